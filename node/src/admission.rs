@@ -1,28 +1,28 @@
-//! Admission: how many commands, and how many of their bytes, may wait for an answer on the whole node. What does not fit is
-//! refused at once, before it costs anything.
+//! Admission control (back-pressure): node-wide limits on the number and size of commands in flight. A request that exceeds them
+//! is rejected immediately, before any work is done for it.
 
 pub(crate) mod read_budget;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What a node does for its clients at one moment. Each has its bound in [`crate::LimitSettings`]; beyond it clients are refused, and told
-/// when to try again.
+/// The client work in progress on a node. Each count has a limit in [`crate::LimitSettings`]. Requests beyond it are rejected
+/// with a retry delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InFlight {
-    /// Commands that wait for their answer; one message alone may hold more than the bound.
+    /// Commands awaiting a response. A single message may exceed the limit if nothing else is in flight.
     pub commands: usize,
-    /// Their bytes.
+    /// Total size of those commands, in bytes.
     pub command_bytes: usize,
-    /// Replays, recoveries, loads of snapshots, and listings.
+    /// Streamed replays, recoveries, snapshot loads and listings.
     pub replays: usize,
-    /// Replays and recoveries within pipelines, until their answers are taken.
+    /// Inline reads: replays and recoveries served on a pipeline, counted until their response is consumed.
     pub short_reads: usize,
-    /// Follows.
+    /// Open subscriptions.
     pub follows: usize,
 }
 
-/// The bounds, and what is taken of them.
+/// The command limits and their current usage.
 #[derive(Debug)]
 pub(crate) struct Admission {
     commands_max: usize,
@@ -31,7 +31,7 @@ pub(crate) struct Admission {
     bytes: AtomicUsize,
 }
 
-/// Room that was taken; given back when it is dropped.
+/// A permit for admitted commands, released on drop.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     admission: Arc<Admission>,
@@ -44,35 +44,33 @@ impl Admission {
         Arc::new(Self { commands_max, bytes_max, commands: AtomicUsize::new(0), bytes: AtomicUsize::new(0) })
     }
 
-    /// Takes room, or says that there is none.
+    /// Acquires a permit, or returns `None` if a limit would be exceeded.
     pub(crate) fn admit(self: &Arc<Self>, commands: usize, bytes: usize) -> Option<Admitted> {
         let commands_before = self.commands.fetch_add(commands, Ordering::Relaxed);
         let bytes_before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let admitted = Admitted { admission: Arc::clone(self), commands, bytes };
-        // One request larger than what is left is let in when nothing else is there, or it could never pass.
+        // An idle node admits a request of any size. Otherwise an oversized request could never succeed.
         let fits = commands_before + commands <= self.commands_max && bytes_before + bytes <= self.bytes_max;
         (fits || commands_before == 0).then_some(admitted)
     }
 
-    /// How many commands wait.
     pub(crate) fn commands(&self) -> usize {
         self.commands.load(Ordering::Relaxed)
     }
 
-    /// How many of their bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 }
 
 impl Admitted {
-    /// Splits off a part of the room that was taken.
+    /// Splits off part of this permit.
     ///
     /// # Panics
-    /// If more is split off than was taken.
+    /// If `commands` or `bytes` exceeds what the permit holds.
     pub(crate) fn split(&mut self, commands: usize, bytes: usize) -> Self {
-        self.commands = self.commands.checked_sub(commands).expect("no more is given back than was taken");
-        self.bytes = self.bytes.checked_sub(bytes).expect("no more is given back than was taken");
+        self.commands = self.commands.checked_sub(commands).expect("split must not exceed the permit");
+        self.bytes = self.bytes.checked_sub(bytes).expect("split must not exceed the permit");
         Self { admission: Arc::clone(&self.admission), commands, bytes }
     }
 }
@@ -89,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_refused_and_takes_no_room() {
+    fn request_over_the_limit_is_rejected_and_holds_no_permit() {
         let admission = Admission::new(10, 1000);
         let mut held = admission.admit(9, 900).expect("fits");
         assert!(admission.admit(2, 1).is_none());
@@ -103,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn one_large_request_passes_when_nothing_else_is_there() {
+    fn oversized_request_is_admitted_when_idle() {
         let admission = Admission::new(10, 1000);
         assert!(admission.admit(1, 5000).is_some());
     }

@@ -1,21 +1,21 @@
-//! Wall time: a part, so that a simulated world sets it. Everything else measures time with `tokio::time`.
+//! Injectable wall clock, so that the simulation can control it. Everything else measures time with `tokio::time`.
 
 use cairn_machine::Timestamp;
 
-/// Tells the time of day. Only leaders ask; their answer travels inside the entry.
+/// A source of wall-clock time. Only leaders read it, and they replicate the value in the log entry.
 pub trait Clock: Send + Sync + 'static {
-    /// Microseconds since 1970 UTC; may jump, the rules make stored timestamps non-decreasing.
+    /// Microseconds since the Unix epoch. The value may jump: the state machine keeps stored timestamps non-decreasing.
     fn now(&self) -> Timestamp;
 }
 
-/// The machine's clock.
+/// The operating system's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the part through which wall time enters")]
+    #[expect(clippy::disallowed_methods, reason = "this component is the only source of wall-clock time")]
     fn now(&self) -> Timestamp {
-        // A clock before 1970 or after the year 294,000 is as good as none: time stands still there.
+        // Clamps times before 1970 or after the year 294,000.
         let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         Timestamp(i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX))
     }

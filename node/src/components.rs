@@ -1,4 +1,4 @@
-//! Parts: the objects that do a node's work and differ between production, one process, and a simulated world.
+//! Dependency injection: the components that differ between production, embedded and simulated nodes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,75 +22,77 @@ use crate::network::{DuplexNetwork, Network, TcpNetwork};
 use crate::settings::{Problem, Settings, StorageSettings};
 use crate::telemetry::process::{OwnProcess, Process};
 
-/// Threads that read the tables, and as many in the background: one flushes while one compacts and one moves a checkpoint.
+/// Size of each of the state store's two thread pools. In the background pool, a flush, a compaction and a checkpoint transfer
+/// can run concurrently.
 pub(crate) const BLOCKING_THREADS: usize = 3;
-/// Tables that are held are waited for for a minute.
-const PREDECESSOR_LOOK_INTERVAL: Duration = Duration::from_millis(50);
-const PREDECESSOR_LOOKS_MAX: u32 = 1_200;
+/// A locked state store is polled for up to 60 s.
+const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const PREDECESSOR_POLLS_MAX: u32 = 1_200;
 
-/// What a node works with.
+/// The injected dependencies of a node.
 #[derive(Clone)]
 pub struct Components {
-    /// How bytes travel.
+    /// The network transport.
     pub network: Arc<dyn Network>,
-    /// The time of day.
+    /// The wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Where randomness comes from: everything random in a node is drawn from it, election timeouts included.
+    /// Seed for all randomness in the node, including election timeouts.
     pub seed: [u8; 32],
-    /// Where the identity is kept, where a new log is made and entries are read back from it, and whose space is watched.
+    /// File system for the identity file, for creating the WAL and reading entries back, and for free-space checks.
     pub fs: Arc<dyn Fs>,
-    /// Where the log is opened and written: the same files, but these calls may block, as only what the log's runner runs makes them.
+    /// File system for opening and writing the WAL. It holds the same files as `fs`, but its calls may block, because they run
+    /// only on the [`LogRunner`].
     pub log_fs: Arc<dyn Fs>,
-    /// What keeps the tables.
+    /// Opens the storage engine of the state store.
     pub engine: Arc<dyn EngineFactory>,
-    /// Where calls that block run.
+    /// Runs blocking calls.
     pub blocking: Arc<dyn Blocking>,
-    /// Where the log's writer runs.
+    /// Runs the WAL writer.
     pub log_runner: Arc<dyn LogRunner>,
-    /// What the process uses up, as the cluster's status tells it.
+    /// Reports the process's resource usage for the cluster status.
     pub process: Arc<dyn Process>,
-    /// How consensus lives through time; none: by the runtime's clock.
+    /// Controls Raft's clock rate and pauses. `None` uses the runtime's clock.
     pub pace: Option<Arc<dyn TimeControl>>,
-    /// What decides commands. Nodes that do not have the same rules diverge.
+    /// The state machine. Nodes with different state machines diverge.
     pub rules: Arc<dyn StateMachine>,
-    /// Hears of every entry that was applied.
+    /// Notified of every applied entry.
     pub applied: Option<Arc<dyn AppliedObserver>>,
 }
 
-/// Opens a node's engine.
+/// Opens a node's storage engine.
 pub trait EngineFactory: Send + Sync + 'static {
-    /// Opens the engine in a folder, which it alone uses. Called where blocking is allowed.
+    /// Opens the engine in a directory that it owns exclusively. May block.
     ///
     /// # Errors
-    /// If it cannot be opened: the node does not start.
+    /// If the engine cannot be opened. The node then fails to start.
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError>;
 }
 
-/// A log that is being opened.
+/// A future that opens and recovers the WAL.
 pub type LogOpening = BoxFuture<'static, Result<(Log, LogWriter, RecoveryReport), LogError>>;
 
-/// Runs what calls a log's files, which may block: its opening, and its writer.
+/// Runs the WAL's blocking file operations: recovery and the writer.
 pub trait LogRunner: Send + Sync + 'static {
-    /// Has the log opened; by default where that is awaited.
+    /// Schedules WAL recovery. By default it runs on the task that awaits it.
     ///
     /// # Errors
-    /// If the system gives no thread.
+    /// If a thread cannot be spawned.
     fn open(&self, opening: LogOpening) -> io::Result<LogOpening> {
         Ok(opening)
     }
 
-    /// Starts the writer; it ends by itself when the log is shut down.
+    /// Starts the writer, which exits when the WAL is shut down.
     ///
     /// # Errors
-    /// If the system gives no thread.
+    /// If a thread cannot be spawned.
     fn run(&self, writer: LogWriter) -> io::Result<()>;
 }
 
 impl Components {
-    /// Real network, files and threads; without a data directory everything is kept in memory.
+    /// TCP with real files and threads. Without a data directory, all data is kept in memory.
     ///
     /// # Errors
-    /// If the system gives no randomness or no threads.
+    /// If the OS random source fails or a thread cannot be spawned.
     pub fn production(settings: &Settings) -> io::Result<Self> {
         let network = Arc::new(TcpNetwork);
         if settings.data_dir.is_none() {
@@ -99,10 +101,10 @@ impl Components {
         Ok(Self { network, ..Self::files()? })
     }
 
-    /// Everything in memory and inside this process; no port is opened.
+    /// In-memory storage and an in-process network. Opens no port.
     ///
     /// # Errors
-    /// If the system gives no randomness.
+    /// If the OS random source fails.
     pub fn memory() -> io::Result<Self> {
         let fs = Arc::new(MemoryFs::new());
         Ok(Self {
@@ -121,10 +123,10 @@ impl Components {
         })
     }
 
-    /// Real files and threads, but no port: for a node embedded into a program.
+    /// Real files and threads with an in-process network, for an embedded node. Opens no port.
     ///
     /// # Errors
-    /// If the system gives no randomness or no threads.
+    /// If the OS random source fails or a thread cannot be spawned.
     pub fn files() -> io::Result<Self> {
         let blocking = Arc::new(ThreadBlocking::start("cairn-tables", BLOCKING_THREADS)?);
         Ok(Self {
@@ -143,22 +145,22 @@ impl Components {
         })
     }
 
-    /// Why these parts would keep the data elsewhere than the settings say, if they would.
+    /// Reports a mismatch between `data_dir` and where these components keep data.
     pub(crate) fn problem_with(&self, settings: &Settings) -> Option<Problem> {
         let reason = match (&settings.data_dir, self.log_fs.outlives_the_process()?) {
             (Some(_), false) => {
-                "is set, but the parts keep all in memory, where it is lost with the process: take `Parts::files`"
+                "is set, but the components keep all data in memory, where it is lost on exit: use `Components::files`"
             }
-            (None, true) => "is not set, but the parts keep files: set it, or take `Parts::memory`",
+            (None, true) => "is not set, but the components store data in files: set it, or use `Components::memory`",
             (Some(_), true) | (None, false) => return None,
         };
         Some(Problem { key: "data_dir".to_owned(), beside: None, reason: reason.to_owned() })
     }
 
-    /// Where the data are kept. Files are named from the root: a program that embeds a node may change its working directory.
+    /// The data directory. Real paths are made absolute, because an embedding program may change its working directory.
     pub(crate) fn data_dir(&self, settings: &Settings) -> PathBuf {
         match (&settings.data_dir, self.log_fs.outlives_the_process()) {
-            // Without a working directory the first use fails, and says so.
+            // Without a working directory, the first use of the path reports the error.
             (Some(dir), Some(true)) => std::path::absolute(dir).unwrap_or_else(|_| dir.clone()),
             (Some(dir), _) => dir.clone(),
             (None, _) => PathBuf::from("memory"),
@@ -168,11 +170,11 @@ impl Components {
 
 fn seed() -> io::Result<[u8; 32]> {
     let mut seed = [0; 32];
-    OsRng.try_fill_bytes(&mut seed).map_err(|error| io::Error::other(format!("draw a seed: {error}")))?;
+    OsRng.try_fill_bytes(&mut seed).map_err(|error| io::Error::other(format!("cannot generate a random seed: {error}")))?;
     Ok(seed)
 }
 
-/// fjall, on real files.
+/// Opens the fjall engine on real files.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FjallFactory;
 
@@ -182,24 +184,24 @@ impl EngineFactory for FjallFactory {
         let (engine, renewed) = FjallEngine::open_or_renew(dir, settings.of_fjall())?;
         if let Some(renewed) = renewed {
             let (damage, aside) = (renewed.damage, renewed.aside.display());
-            tracing::error!(%damage, %aside, "the tables do not open: they were put aside, and come back from the log or from a peer");
+            tracing::error!(%damage, %aside, "state store cannot be opened and was quarantined; restoring it from the WAL or a peer");
         }
         for aside in places_aside(dir).filter(|aside| aside.exists()) {
-            tracing::warn!(aside = %aside.display(), "damaged tables take room here: once this node is ready they can be removed");
+            tracing::warn!(aside = %aside.display(), "a quarantined state store is using disk space; it can be deleted once this node is ready");
         }
         Ok(Arc::new(engine))
     }
 }
 
-/// This node holds the data directory. So whoever holds its tables is a node of this process that has stopped in the middle of a compaction,
-/// and ends with the pass that it is in.
+/// Waits for the state store's lock. This node holds the data directory, so the holder can only be an earlier node in this
+/// process that stopped during a compaction. It releases the lock after the current pass.
 fn wait_for_predecessor(dir: &Path) {
-    for look in (0..PREDECESSOR_LOOKS_MAX).take_while(|_| FjallEngine::is_held(dir)) {
-        if look == 0 {
-            tracing::info!("the node before this one has work on the tables to finish");
+    for poll in (0..PREDECESSOR_POLLS_MAX).take_while(|_| FjallEngine::is_held(dir)) {
+        if poll == 0 {
+            tracing::info!("waiting for the previous node in this process to release the state store");
         }
-        #[expect(clippy::disallowed_methods, reason = "on a thread of the Blocking part, for another one")]
-        std::thread::sleep(PREDECESSOR_LOOK_INTERVAL);
+        #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread and waits for another thread")]
+        std::thread::sleep(PREDECESSOR_POLL_INTERVAL);
     }
 }
 
@@ -209,12 +211,13 @@ impl EngineFactory for MemoryDisk {
     }
 }
 
-/// The log's writer on a thread of its own.
+/// Runs the WAL writer on a dedicated thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OnThread;
 
 impl LogRunner for OnThread {
-    /// Probes and signals are heard meanwhile. An opening that is given up holds the data directory until it has ended.
+    /// Uses a separate thread so that probes and signals are still handled. A cancelled recovery holds the data directory until
+    /// it finishes.
     fn open(&self, opening: LogOpening) -> io::Result<LogOpening> {
         let ((work, opened), runtime) = (opening.remote_handle(), tokio::runtime::Handle::current());
         std::thread::Builder::new().name("log-opening".to_owned()).spawn(move || runtime.block_on(work))?;
@@ -226,7 +229,7 @@ impl LogRunner for OnThread {
     }
 }
 
-/// The log's writer as a task of the node's runtime.
+/// Runs the WAL writer as a task on the node's runtime.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OnRuntime;
 

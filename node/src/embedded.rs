@@ -1,4 +1,5 @@
-//! A cluster of one inside a program: the same code, no port. The client cannot tell the difference.
+//! Embedded mode: a single-node cluster inside a program. It runs the same code without opening a port, and clients use it like
+//! any other cluster.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,33 +11,33 @@ use uuid::Uuid;
 
 use crate::components::Components;
 use crate::error::{Failed, StartError};
-use crate::lifecycle::shutdown::Undo;
+use crate::lifecycle::shutdown::StartupGuard;
 use crate::network::Io;
 use crate::node::Node;
 use crate::settings::{FounderSettings, Settings};
 
-/// The cluster id of every embedded node: nobody else can reach it, so that it need not differ.
+/// The cluster id of every embedded node. It need not be unique, because the node is unreachable from outside.
 const EMBEDDED_CLUSTER: Uuid = Uuid::from_u128(0x6361_6972_6e00_4000_8000_656d_6265_6464);
-/// Where an embedded node listens in its own network, which nobody else reaches.
+/// Addresses on the node's private in-process network.
 const CLIENT_ADDRESS: &str = "localhost:1";
 const PEER_ADDRESS: &str = "localhost:2";
 
 /// Why an embedded node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum EmbeddedError {
-    /// The system gives no randomness or no threads.
-    #[error("gather the parts of a node: {0}")]
+    /// The components could not be created: the OS random source failed, or a thread could not be spawned.
+    #[error("cannot create the node's components: {0}")]
     Parts(#[from] io::Error),
     /// The node did not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// Something broke before it could serve.
+    /// The node failed before it could serve.
     #[error(transparent)]
     Failed(#[from] Failed),
 }
 
 impl Settings {
-    /// Settings of a cluster of one inside a program. With a directory it keeps its data there, without one in memory.
+    /// Settings for an embedded single-node cluster. Data is kept in `data_dir`, or in memory if that is `None`.
     #[must_use]
     pub fn embedded(data_dir: Option<PathBuf>) -> Self {
         let mut settings = Self { data_dir, ..Self::default() };
@@ -57,14 +58,14 @@ impl Settings {
 }
 
 impl Node {
-    /// Starts a cluster of one inside this program and waits until it can serve. On a disk that is nearly full it serves reads and
-    /// deletions, which make room; [`Self::not_ready`] says so.
+    /// Starts a single-node cluster inside this program and waits until it can serve. If the disk is nearly full, it serves only
+    /// reads and deletions, which free space, and [`Self::not_ready`] reports that.
     ///
-    /// **Wait for [`Self::failed`] beside your own work**, and end the program when it comes: a node whose disk has failed serves nobody any more,
-    /// and to its clients that looks like an outage that will pass.
+    /// **Await [`Self::failed`] alongside your own work**, and exit when it completes. A node whose disk has failed never serves
+    /// again, but to its clients that looks like a temporary outage.
     ///
-    /// The node ends with the runtime that starts it. That one's clock may be paused only without a directory: else it runs on, past every
-    /// deadline, while other threads wait for the disk.
+    /// The node stops with the runtime that started it. Pause that runtime's clock only for an in-memory node. Otherwise the
+    /// clock auto-advances past every deadline while other threads wait for the disk.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -84,13 +85,14 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// See [`EmbeddedError`]. No node is left behind then; if this is dropped before it returns, one ends soon after that.
+    /// See [`EmbeddedError`]. No node is left running after an error. If this future is dropped, the node shuts down shortly
+    /// afterwards.
     pub async fn embedded(data_dir: Option<PathBuf>) -> Result<Self, EmbeddedError> {
-        let parts = if data_dir.is_some() { Components::files()? } else { Components::memory()? };
-        Self::embedded_with(Settings::embedded(data_dir), parts).await
+        let components = if data_dir.is_some() { Components::files()? } else { Components::memory()? };
+        Self::embedded_with(Settings::embedded(data_dir), components).await
     }
 
-    /// How a client within this program connects to the node, and to all others on its network: for the client's builder.
+    /// A connector for the client builder. It reaches this node, and all others on its network, from within this program.
     pub fn connector(&self) -> impl Fn(String) -> BoxFuture<'static, io::Result<Io>> + Clone + Send + Sync + use<> {
         let network = self.network();
         move |address| {
@@ -99,18 +101,18 @@ impl Node {
         }
     }
 
-    async fn embedded_with(settings: Settings, parts: Components) -> Result<Self, EmbeddedError> {
-        let node = Self::start(settings, parts).await?;
+    async fn embedded_with(settings: Settings, components: Components) -> Result<Self, EmbeddedError> {
+        let node = Self::start(settings, components).await?;
         let unfinished = node.clone();
-        let undo = Undo::new(async move { unfinished.shutdown().await });
+        let startup_guard = StartupGuard::new(async move { unfinished.shutdown().await });
         tokio::select! {
             biased;
             failed = node.failed() => {
-                undo.run().await;
+                startup_guard.run().await;
                 Err(failed.into())
             }
             () = node.serves() => {
-                undo.forget();
+                startup_guard.forget();
                 Ok(node)
             }
         }
@@ -126,13 +128,14 @@ mod tests {
     use super::*;
 
     async fn embedded_on(fs: MemoryFs) -> Result<Node, EmbeddedError> {
-        let parts = Components { fs: Arc::new(fs.clone()), log_fs: Arc::new(fs), ..Components::memory().expect("randomness") };
-        let started = tokio::time::timeout(Duration::from_secs(20), Node::embedded_with(Settings::embedded(None), parts));
-        started.await.expect("it is told how it went")
+        let components =
+            Components { fs: Arc::new(fs.clone()), log_fs: Arc::new(fs), ..Components::memory().expect("randomness") };
+        let started = tokio::time::timeout(Duration::from_secs(20), Node::embedded_with(Settings::embedded(None), components));
+        started.await.expect("start succeeds or fails in time")
     }
 
     #[tokio::test]
-    async fn a_program_on_a_nearly_full_disk_gets_its_node_and_hears_that_it_takes_no_writes() {
+    async fn embedded_node_starts_read_only_on_a_nearly_full_disk() {
         let fs = MemoryFs::new();
         fs.limit_growth(Some(100 << 20));
         let node = embedded_on(fs).await.expect("it serves reads");
@@ -140,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_runtime_has_ended_is_not_ready() {
+    fn node_is_not_ready_after_its_runtime_is_dropped() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let node = runtime.block_on(Node::embedded(None)).expect("starts");
         assert!(node.not_ready().is_empty());
@@ -150,23 +153,23 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_directory_is_that_of_the_start() {
+    fn relative_data_dir_is_resolved_at_start() {
         let dir = Components::files().expect("are made").data_dir(&Settings::embedded(Some("data".into())));
         assert_eq!(dir, std::env::current_dir().expect("there is one").join("data"));
     }
 
     #[tokio::test]
-    async fn parts_that_keep_the_data_elsewhere_than_the_settings_say_are_refused() {
-        for (data_dir, parts, advice) in
-            [(Some("data".into()), Components::memory(), "Parts::files"), (None, Components::files(), "Parts::memory")]
+    async fn components_that_contradict_data_dir_are_rejected() {
+        for (data_dir, components, advice) in
+            [(Some("data".into()), Components::memory(), "Components::files"), (None, Components::files(), "Components::memory")]
         {
-            let refused = Node::embedded_with(Settings::embedded(data_dir), parts.expect("are made")).await.err();
+            let refused = Node::embedded_with(Settings::embedded(data_dir), components.expect("are made")).await.err();
             assert!(refused.as_ref().is_some_and(|refused| refused.to_string().contains(advice)), "{refused:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_program_whose_disk_fails_at_once_hears_why() {
+    async fn disk_failure_during_start_is_returned_as_an_error() {
         let fs = MemoryFs::new();
         fs.fail_sync_after(3);
         assert!(embedded_on(fs).await.is_err());

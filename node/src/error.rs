@@ -1,4 +1,4 @@
-//! Why a node did not start, and why a running one cannot go on.
+//! Startup errors and fatal runtime errors.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,62 +16,62 @@ use crate::settings::Problem;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The settings cannot be started with.
+    /// The settings are invalid.
     #[error("settings: {}", problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Settings {
-        /// Everything that is wrong.
+        /// All problems found.
         problems: Vec<Problem>,
     },
-    /// The data directory cannot be used: another process holds it, or a node of this process that is not dropped yet, or was not shut
-    /// down; or it cannot be made.
+    /// The data directory cannot be created or is locked. The holder is another process, or a node in this process that has not
+    /// been shut down and dropped.
     #[error("data directory {}: {error}", dir.display())]
     Directory {
-        /// Which.
+        /// Path of the directory.
         dir: PathBuf,
-        /// What the system said.
+        /// The OS error.
         error: io::Error,
     },
-    /// The data directory is another node's, or damaged.
+    /// The identity file is corrupt, or the data directory belongs to another node.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The data directory has lost what its node had acknowledged. It must be wiped, and the node replaced under a new id.
-    #[error("the data directory must not be used again, as {} says: {reason}", path.display())]
+    /// The data directory is quarantined because it lost acknowledged entries. Wipe it and replace the node under a new id.
+    #[error("the data directory is quarantined and must not be used again (see {}): {reason}", path.display())]
     Condemned {
-        /// The file that says so.
+        /// Path of the quarantine marker.
         path: PathBuf,
         /// What was lost.
         reason: String,
     },
-    /// An address cannot be listened at.
-    #[error("listen at {address}: {error}")]
+    /// A listener cannot be bound.
+    #[error("cannot listen on {address}: {error}")]
     Listen {
-        /// Which.
+        /// The listen address.
         address: String,
-        /// What the system said.
+        /// The OS error.
         error: io::Error,
     },
-    /// The log cannot be opened.
-    #[error("open the log: {0}")]
+    /// The WAL cannot be opened.
+    #[error("cannot open the WAL: {0}")]
     Log(#[from] LogError),
-    /// The system gives no thread for the log.
-    #[error("start a thread for the log: {0}")]
+    /// The WAL thread cannot be spawned.
+    #[error("cannot start the WAL thread: {0}")]
     LogThread(io::Error),
     /// The engine cannot be opened.
-    #[error("open the tables: {0}")]
+    #[error("cannot open the state store: {0}")]
     Engine(#[from] EngineError),
-    /// The tables of a shard cannot be opened.
-    #[error("open the tables: {0}")]
+    /// A shard's state store cannot be opened.
+    #[error("cannot open the state store: {0}")]
     Tables(#[from] StoreError),
     /// A shard cannot be opened.
     #[error(transparent)]
     Shard(#[from] cairn_raft::StartError),
-    /// What was open already has broken while other shards were opened.
+    /// The WAL or an open shard failed while other shards were being opened.
     #[error(transparent)]
     Failed(Failed),
 }
 
 impl StartError {
-    /// Whether the settings are at fault: with others it could start.
+    /// Whether this is a configuration error, which different settings could fix.
     #[must_use]
     pub fn is_of_settings(&self) -> bool {
         matches!(
@@ -84,7 +84,7 @@ impl StartError {
         )
     }
 
-    /// Whether what is stored is damaged, or has lost what it must hold.
+    /// Whether stored data is corrupt or lost.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         if let Self::Failed(failed) = self {
@@ -102,52 +102,52 @@ impl StartError {
     }
 }
 
-/// Why there is no digest of a shard. Nothing happened.
+/// Why a shard's digest could not be computed. The call has no side effects.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DigestError {
     /// The cluster has no such shard.
-    #[error("shard {0} is not one of the cluster's")]
+    #[error("the cluster has no shard {0}")]
     NoSuchShard(ShardId),
-    /// Its tables cannot be read.
-    #[error("read the tables: {0}")]
+    /// The shard's state store cannot be read.
+    #[error("cannot read the state store: {0}")]
     Tables(#[from] StoreError),
 }
 
-/// Why a running node cannot go on: the process must end.
+/// A fatal error of a running node. The process must exit.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failed {
-    /// The log broke: a write or a sync failed.
-    #[error("the log broke: {0}")]
+    /// A WAL write or fsync failed.
+    #[error("the WAL failed: {0}")]
     Log(LogError),
-    /// A shard's core stopped, or its tables broke.
+    /// A shard's Raft core stopped, or its state store failed.
     #[error(transparent)]
     Shard(Fatal),
-    /// The cluster cannot be formed with this node.
+    /// Cluster bootstrap failed on this node.
     #[error(transparent)]
     Birth(BirthError),
-    /// A task that the node needs has panicked; the panic's own message says where.
+    /// An essential task panicked. The panic message gives the location.
     #[error("a task of the node panicked")]
     Panicked,
-    /// A port is not served any more.
-    #[error("the {port} port is not served any more: {reason}")]
+    /// A port's server stopped.
+    #[error("the server on the {port} port stopped: {reason}")]
     Port {
-        /// Which.
+        /// Name of the port.
         port: &'static str,
-        /// Why.
+        /// Why it stopped.
         reason: String,
     },
 }
 
 impl Failed {
-    /// Whether what is stored is damaged, or has lost what it must hold.
+    /// Whether stored data is corrupt or lost.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Log(LogError::Damaged { .. }) | Self::Shard(Fatal { is_lasting: true, .. }))
     }
 
-    /// Tells why the node cannot go on. The first cause stands: what breaks after it may only follow from it.
-    pub(crate) fn tell(self, failed: &watch::Sender<Option<Self>>) {
+    /// Publishes this failure. Only the first is kept, because later ones may be consequences of it.
+    pub(crate) fn report(self, failed: &watch::Sender<Option<Self>>) {
         let text = self.to_string();
         let is_first = failed.send_if_modified(|known| {
             let is_first = known.is_none();
@@ -155,7 +155,7 @@ impl Failed {
             is_first
         });
         if is_first {
-            tracing::error!(failure = text, "the node cannot go on");
+            tracing::error!(failure = text, "fatal error; the node must stop");
         }
     }
 }
@@ -165,10 +165,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_breaks_first_is_why_the_node_cannot_go_on() {
+    fn first_failure_is_kept() {
         let (sender, failed) = watch::channel(None);
         for port in ["peer", "client"] {
-            Failed::Port { port, reason: "it ended".to_owned() }.tell(&sender);
+            Failed::Port { port, reason: "it ended".to_owned() }.report(&sender);
         }
         assert!(matches!(&*failed.borrow(), Some(Failed::Port { port: "peer", .. })));
     }

@@ -1,12 +1,12 @@
-//! A Cairn node: settings, parts, and the one assembly of them.
+//! A Cairn node: assembles storage, Raft and the gRPC services.
 //!
-//! Where to start reading: [`Node::start`] builds a node from [`Settings`], which are plain data, and [`Components`], which do work:
-//! production, an embedded node, tests and a simulated world differ in the parts alone. `proposer` is the way of a command to its
-//! shard, `service` the public API, `failure` the table of what callers are told.
+//! Start reading at [`Node::start`], which builds a node from [`Settings`] (plain data) and [`Components`] (injected
+//! dependencies). Production, embedded, test and simulated nodes differ only in their components. `proposer` batches commands for
+//! a shard, `service` implements the public API, and `rpc_error` maps errors for clients.
 //!
 //! Invariants
-//! - A node that cannot go on says so through [`Node::failed`] and is never patched in place.
-//! - Every queue, stream, wait and retry has a bound; every limit is checked before a command is proposed.
+//! - A fatal error is reported through [`Node::failed`]. A failed node is never repaired in place.
+//! - Every queue, stream, wait and retry is bounded. Every limit is checked before a command is proposed.
 
 mod admission;
 mod clock;

@@ -1,4 +1,4 @@
-//! The network: two methods, listen and connect, so that the same node runs over TCP, inside one process, and in a simulation.
+//! Network abstraction (listen and connect), so that the same node runs over TCP, in process and in the simulation.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,44 +12,44 @@ pub(crate) mod connector;
 mod in_process;
 mod tls;
 
-pub(crate) use acceptor::{Guard, GuardSettings};
+pub(crate) use acceptor::{Acceptor, AcceptorSettings};
 pub use in_process::DuplexNetwork;
-pub(crate) use tls::Secured;
+pub(crate) use tls::TlsNetwork;
 
-/// So many connections wait to be accepted, as far as the system allows. After a failover all clients come at once, and one that finds no room
-/// tries again only a second later.
-const UNACCEPTED_MAX: u32 = 4096;
+/// The listen backlog, capped by the OS. After a failover all clients connect together, and one that finds the backlog full
+/// retries only after 1 s.
+const LISTEN_BACKLOG: u32 = 4096;
 
-/// How bytes travel between nodes and clients.
+/// The transport between nodes and clients.
 #[async_trait]
 pub trait Network: Send + Sync + 'static {
-    /// Listens at an address: host:port; port 0 = any.
+    /// Listens on `host:port`. Port 0 picks a free port.
     ///
     /// # Errors
-    /// If the address is taken or is none of ours.
+    /// If the address is in use or is not local.
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>>;
 
-    /// Connects to an address: host:port.
+    /// Connects to `host:port`.
     ///
     /// # Errors
-    /// If nobody listens there, or it cannot be reached.
+    /// If the connection is refused or the host is unreachable.
     async fn connect(&self, address: &str) -> io::Result<Io>;
 }
 
-/// What listens at one address.
+/// A bound listener.
 #[async_trait]
 pub trait Listener: Send + 'static {
-    /// Where it listens, with the port that was chosen.
+    /// The bound address, with the actual port.
     fn address(&self) -> String;
 
-    /// The next connection. Dropping the future loses none.
+    /// Accepts the next connection. This method is cancel safe.
     ///
     /// # Errors
-    /// The failure of one connection, or a passing shortage (of file descriptors): the caller goes on accepting.
+    /// If one connection fails, or a resource such as file descriptors is temporarily exhausted. The caller keeps accepting.
     async fn accept(&mut self) -> io::Result<Io>;
 }
 
-/// Anything that reads and writes.
+/// A bidirectional byte stream.
 pub trait ReadWrite: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> ReadWrite for T {}
@@ -57,14 +57,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> ReadWrite for T {}
 /// One connection.
 pub type Io = Box<dyn ReadWrite>;
 
-/// TCP, without waiting to fill packets.
+/// TCP with `TCP_NODELAY`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNetwork;
 
 #[async_trait]
 impl Network for TcpNetwork {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
-        let mut listening = Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"));
+        let mut listening = Err(io::Error::new(io::ErrorKind::InvalidInput, "the host name resolves to no address"));
         for address in lookup_host(address).await? {
             listening = listening.or_else(|_| listen_at(address));
         }
@@ -78,13 +78,13 @@ impl Network for TcpNetwork {
     }
 }
 
-/// As [`TcpListener::bind`], whose queue holds 128.
+/// Like [`TcpListener::bind`], but with a backlog larger than 128.
 fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // On Windows that would let others take a port that is in use.
+    // On Windows, `SO_REUSEADDR` would let other processes bind a port that is in use.
     socket.set_reuseaddr(cfg!(unix))?;
     socket.bind(address)?;
-    socket.listen(UNACCEPTED_MAX)
+    socket.listen(LISTEN_BACKLOG)
 }
 
 struct Tcp {
@@ -112,12 +112,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn hundreds_of_clients_get_their_connections_while_the_node_is_busy() {
+    async fn backlog_holds_hundreds_of_unaccepted_connections() {
         let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").ok().and_then(|text| text.trim().parse().ok());
         let listener = TcpNetwork.listen("127.0.0.1:0").await.expect("a port");
         for _ in 0..allowed.unwrap_or(128).min(500) {
             let connected = tokio::time::timeout(Duration::from_secs(20), TcpNetwork.connect(&listener.address())).await;
-            connected.expect("there is room in the queue").expect("connects");
+            connected.expect("the backlog is not full").expect("connects");
         }
     }
 }

@@ -1,10 +1,12 @@
-//! The assembly of a node from settings and parts: the only one, for production, embedding, tests and simulation.
+//! Node assembly: the single path from settings and components to a running node, for production, embedding, tests and the
+//! simulation.
 //!
-//! Order of a start: data directory, identity, ports, log, engine, then shard by shard tables and group, then services. Peers are
-//! answered once log and engine are open, since a node that lost its tables needs them; a shard that is not open answers nobody.
+//! Startup order: data directory, identity, ports, WAL, engine, each shard's state store and Raft group, then services. The peer
+//! port is served once the WAL and engine are open, because a node that lost its state store needs its peers. A shard responds
+//! only once it is open.
 //!
-//! Order of a stop: not ready, hand leadership over, end streams, drain what is in flight, flush tables, close groups, close the
-//! log. Each step is bounded.
+//! Shutdown order: report not ready, transfer leadership, end streams, drain commands in flight, flush the state stores, close
+//! the groups, close the WAL. Each step has a timeout.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,26 +29,26 @@ use crate::admission::{Admission, InFlight};
 use crate::components::Components;
 use crate::data_dir::{identity, quarantine};
 use crate::error::{DigestError, Failed, StartError};
-use crate::health::disk_space::{DiskState, OwnDisk};
+use crate::health::disk_space::{DiskState, LocalDisk};
 use crate::lifecycle::recovery_progress::Recovery;
-use crate::lifecycle::shutdown::{Begun, Undo};
+use crate::lifecycle::shutdown::{Resources, StartupGuard};
 use crate::lifecycle::startup;
 use crate::lifecycle::tasks::Background;
 use crate::network::connector::{CONNECT_MAX, NetworkConnector};
-use crate::network::{Guard, GuardSettings, Network, Secured};
+use crate::network::{Acceptor, AcceptorSettings, Network, TlsNetwork};
 use crate::server;
-use crate::service::{Places, Turns};
+use crate::service::{PermitPool, ReadBudgets};
 use crate::settings::Settings;
 use crate::shards::Core;
 use crate::telemetry::metrics::Metrics;
 
-/// Between two looks whether what is in flight is answered, at a stop.
+/// Poll interval while draining commands at shutdown.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
-/// The peer port takes so many connections at least: the other members keep theirs for good, and a checkpoint needs one more.
+/// Lower bound on the peer port's connection limit. Members keep their connections open, and a checkpoint needs one more.
 const PEER_CONNECTIONS_MIN: usize = 32;
 
-/// A running node. Cheap to clone; all clones are the same node. Dropping the last one does not stop it, and it keeps its data directory:
-/// [`Node::shutdown`] stops it, and so does the end of its runtime.
+/// A handle to a running node, cheap to clone. Dropping the last handle neither stops the node nor releases its data directory.
+/// The node stops on [`Node::shutdown`], or with its runtime.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -56,106 +58,107 @@ struct Inner {
     core: Arc<Core>,
     network: Arc<dyn Network>,
     addresses: Addresses,
-    begun: Arc<Begun>,
+    resources: Arc<Resources>,
     stopped: OnceCell<()>,
 }
 
-/// Where a node really listens: ports that were 0 in the settings are known now.
+/// The addresses that a node is bound to, with port 0 resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// For clients.
+    /// The client port.
     pub client: String,
-    /// For the other nodes.
+    /// The peer port.
     pub peer: String,
-    /// For operators; none if there is no such port.
+    /// The HTTP port for probes and metrics, if enabled.
     pub http: Option<String>,
 }
 
-/// What a shard's tables hold on one node, in one number.
+/// A hash of a shard's state store on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardDigest {
-    /// The last entry that was applied; none: the shard is empty.
+    /// The last applied entry, or `None` if the shard is empty.
     pub applied: Option<EntryId>,
-    /// Over everything stored then.
+    /// The hash of all data stored as of that entry.
     pub hash: u128,
 }
 
 impl Node {
-    /// Starts a node and returns when its shards are open and its ports are served; [`Node::ready`] says when it can serve.
+    /// Starts a node. Returns once its shards are open and its ports are served; await [`Node::ready`] for readiness.
     ///
     /// # Errors
-    /// See [`StartError`]. What was started is stopped again; if this is dropped before it returns, soon after that.
-    pub async fn start(settings: Settings, parts: Components) -> Result<Self, StartError> {
-        let begun = Arc::<Begun>::default();
+    /// See [`StartError`]. Everything already started is stopped again. If this future is dropped, that happens shortly
+    /// afterwards.
+    pub async fn start(settings: Settings, components: Components) -> Result<Self, StartError> {
+        let resources = Arc::<Resources>::default();
         let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
-        let unfinished = Arc::clone(&begun);
-        let undo = Undo::new(async move { unfinished.end(Instant::now() + deadline).await });
-        let started = start_boxed(settings, parts, begun).await;
+        let unfinished = Arc::clone(&resources);
+        let startup_guard = StartupGuard::new(async move { unfinished.end(Instant::now() + deadline).await });
+        let started = start_boxed(settings, components, resources).await;
         match &started {
-            Ok(_) => undo.forget(),
-            // Ports are free and the directory is unlocked when this returns, or as soon as its disk allows.
-            Err(_) => undo.run().await,
+            Ok(_) => startup_guard.forget(),
+            // Frees the ports and unlocks the directory before returning, unless the disk is stalled.
+            Err(_) => startup_guard.run().await,
         }
         started
     }
 
-    /// Where the node listens.
+    /// The addresses that the node listens on.
     #[must_use]
     pub fn addresses(&self) -> &Addresses {
         &self.inner.addresses
     }
 
-    /// Who the node is.
+    /// The node's cluster id, node id and instance id.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.inner.core.identity
     }
 
-    /// The network on which the node is reached. Clients within this program take [`Node::connector`].
+    /// The node's network. Clients in the same program use [`Node::connector`].
     #[must_use]
     pub fn network(&self) -> Arc<dyn Network> {
         Arc::clone(&self.inner.network)
     }
 
-    /// Resolves when the node can serve, writes too: every shard has a leader that this node knows, this node has caught up and has room
-    /// on its disk, and the other members know where it is.
+    /// Resolves when the node is ready for reads and writes: it knows a leader for every shard, has caught up, has free disk
+    /// space, and its addresses match the membership.
     pub async fn ready(&self) {
         self.wait_until(|reasons| reasons.is_empty()).await;
     }
 
-    /// As [`Self::ready`], but for writes, where only the lack of room stands in their way.
+    /// Like [`Self::ready`], but also resolves if the node is only read-only for lack of space.
     pub(crate) async fn serves(&self) {
         self.wait_until(|reasons| reasons.iter().all(|reason| *reason == NotReady::ReadOnly)).await;
     }
 
     async fn wait_until(&self, is_met: impl Fn(&[NotReady]) -> bool) {
         let mut readiness = self.inner.core.readiness.clone();
-        // A node that has ended never becomes ready, whatever it has said last.
+        // A stopped node never becomes ready, whatever its last state was.
         if self.has_ended() || readiness.wait_for(|reasons| is_met(reasons)).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Whether its monitor is gone, which lives as long as the node does, and as its runtime.
+    /// Whether the monitor task is gone, which ends with the node or its runtime.
     fn has_ended(&self) -> bool {
         self.inner.core.readiness.has_changed().is_err()
     }
 
-    /// Why the node is not ready, for people; empty = it is.
+    /// Human-readable reasons why the node is not ready. Empty if it is ready.
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
         let reasons: Vec<_> = self.inner.core.readiness.borrow().iter().map(ToString::to_string).collect();
         if reasons.is_empty() && self.has_ended() { vec![NotReady::Ended.to_string()] } else { reasons }
     }
 
-    /// Resolves when something broke that cannot be repaired in the process: the process must end with an error, and be started
-    /// again. What breaks during a [stop](Self::shutdown) is there when that returns.
+    /// Resolves on a fatal error. The process must then exit with an error and be restarted. An error during
+    /// [shutdown](Self::shutdown) is available when that call returns.
     pub async fn failed(&self) -> Failed {
-        let mut failed = self.inner.begun.failed.subscribe();
+        let mut failed = self.inner.resources.failed.subscribe();
         let failure = failed.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
         match failure {
             Some(failure) => failure,
-            // A node that has stopped breaks no more.
+            // A stopped node can no longer fail.
             None => std::future::pending().await,
         }
     }
@@ -165,49 +168,51 @@ impl Node {
         &self.inner.core
     }
 
-    /// Which shards this node leads, by their numbers.
+    /// The ids of the shards that this node leads.
     #[must_use]
     pub fn leads(&self) -> Vec<ShardId> {
         self.inner.core.shards.iter().filter(|shard| shard.group.is_leader()).map(|shard| shard.id).collect()
     }
 
-    /// What this node knows of each shard, by their numbers.
+    /// This node's view of each shard, in id order.
     #[must_use]
     pub fn status(&self) -> Vec<GroupStatus> {
         self.inner.core.statuses()
     }
 
-    /// What this node does for its clients at this moment.
+    /// The client work currently in progress on this node.
     #[must_use]
     pub fn in_flight(&self) -> InFlight {
         self.inner.core.in_flight()
     }
 
-    /// One number over everything that this node stores of a shard: replicas that have applied the same entry have the same. It tells
-    /// whether replicas really hold the same, beyond [`GroupStatus::state_hash`], which says that they decided the same.
+    /// Hashes everything that this node stores for a shard. Replicas at the same applied entry have the same digest. This
+    /// compares stored data, whereas [`GroupStatus::state_hash`] only shows that the replicas made the same decisions.
     ///
-    /// As costly as a checkpoint: it flushes the tables and reads them as a whole. Comparable between nodes of one version of Cairn.
+    /// It costs as much as a checkpoint: it flushes the state store and reads all of it. Digests are comparable only within one
+    /// version of Cairn.
     ///
     /// # Errors
     /// See [`DigestError`].
     pub async fn shard_digest(&self, shard: ShardId) -> Result<ShardDigest, DigestError> {
         let found = self.inner.core.shards.get(usize::from(shard.0)).ok_or(DigestError::NoSuchShard(shard))?;
-        let (applied, hash) = found.tables().digest().await?;
+        let (applied, hash) = found.store().digest().await?;
         Ok(ShardDigest { applied, hash })
     }
 
-    /// Stops the node: hands leadership over, finishes what is in flight, flushes and closes. Bounded by the settings' deadline, and some
-    /// three seconds more where something hangs. A second call waits for the first one. It goes on if this is dropped before.
+    /// Shuts down gracefully: transfers leadership, finishes commands in flight, flushes and closes. Takes at most
+    /// `shutdown_deadline_ms`, plus about 3 s if a step is stuck. A second call waits for the first. Shutdown continues if this
+    /// future is dropped.
     ///
-    /// The data directory is free for another node once the last clone of this one is dropped, too.
+    /// Another node can use the data directory once the last clone of this handle is also dropped.
     pub async fn shutdown(&self) {
         let inner = Arc::clone(&self.inner);
-        // On a task of its own: stopped by half it would serve nobody, and keep its data directory.
+        // Spawned, because a half-stopped node would serve no requests but keep its data directory.
         let stopping = tokio::spawn(async move {
             inner.stopped.get_or_init(|| inner.shutdown()).await;
         });
         if let Err(error) = stopping.await {
-            tracing::error!(%error, "stop the node");
+            tracing::error!(%error, "node shutdown did not complete");
         }
     }
 }
@@ -217,26 +222,26 @@ impl Inner {
         let deadline = Instant::now() + Duration::from_millis(self.core.settings.shutdown_deadline_ms);
         tracing::info!("stopping");
         self.core.draining.cancel();
-        // While it drains and flushes its groups look as fit to lead as ever.
+        // Otherwise peers would still consider it a leadership candidate while it drains and flushes.
         self.core.groups.set_serves(false);
-        self.hand_over(deadline).await;
+        self.transfer_leadership(deadline).await;
         self.core.stopping.cancel();
         let heartbeat = Duration::from_millis(self.core.settings.raft.heartbeat_interval_ms);
         tokio::select! {
             biased;
             () = async { self.drain(deadline).await; self.flush(deadline).await } => {}
-            // It may be elected meanwhile.
+            // The node may win an election meanwhile.
             never = cairn_raft::make_way(&self.core.groups, heartbeat) => match never {},
         }
-        self.begun.end(deadline).await;
+        self.resources.end(deadline).await;
         tracing::info!("stopped");
     }
 
-    async fn hand_over(&self, deadline: Instant) {
+    async fn transfer_leadership(&self, deadline: Instant) {
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
         let groups = self.core.groups.all();
-        let handed_over = groups.iter().filter(|group| group.is_leader()).map(|group| group.relinquish_leadership(half));
-        futures::future::join_all(handed_over).await;
+        let transfers = groups.iter().filter(|group| group.is_leader()).map(|group| group.relinquish_leadership(half));
+        futures::future::join_all(transfers).await;
     }
 
     async fn drain(&self, deadline: Instant) {
@@ -251,40 +256,44 @@ impl Inner {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {
                     let fatal = Fatal { shard: group.shard(), reason: error.to_string(), is_lasting: false };
-                    Failed::Shard(fatal).tell(&self.begun.failed);
+                    Failed::Shard(fatal).report(&self.resources.failed);
                 }
-                // Nothing is lost: the log has it.
-                Err(_) => tracing::warn!(shard = %group.shard(), "the tables were not flushed in time"),
+                // No data is lost, because it is in the WAL.
+                Err(_) => tracing::warn!(shard = %group.shard(), "timed out flushing the state store"),
             }
         }
     }
 }
 
-/// What an `async fn` awaits is compiled in each crate that awaits it: unboxed, the whole server would be, in every program and test.
+/// A future is compiled in every crate that awaits it. Boxing avoids compiling the whole server into every program and test.
 #[inline(never)]
-fn start_boxed(settings: Settings, parts: Components, begun: Arc<Begun>) -> BoxFuture<'static, Result<Node, StartError>> {
-    Box::pin(start(settings, parts, begun))
+fn start_boxed(
+    settings: Settings,
+    components: Components,
+    resources: Arc<Resources>,
+) -> BoxFuture<'static, Result<Node, StartError>> {
+    Box::pin(start(settings, components, resources))
 }
 
-async fn start(settings: Settings, parts: Components, begun: Arc<Begun>) -> Result<Node, StartError> {
+async fn start(settings: Settings, components: Components, resources: Arc<Resources>) -> Result<Node, StartError> {
     let started = Instant::now();
-    let problems: Vec<_> = settings.validate().into_iter().chain(parts.problem_with(&settings)).collect();
+    let problems: Vec<_> = settings.validate().into_iter().chain(components.problem_with(&settings)).collect();
     if !problems.is_empty() {
         return Err(StartError::Settings { problems });
     }
-    let dir = parts.data_dir(&settings);
-    let mut random = StdRng::from_seed(parts.seed);
-    let identity = take_directory(&settings, &parts, &dir, &mut random, &begun).await?;
+    let dir = components.data_dir(&settings);
+    let mut random = StdRng::from_seed(components.seed);
+    let identity = open_data_dir(&settings, &components, &dir, &mut random, &resources).await?;
     let metrics = Metrics::new(settings.cluster.shards);
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
-    let Begun { stop, cut, .. } = &*begun;
+    let Resources { stop, abort, .. } = &*resources;
 
-    let peer_network = peer_network(&settings, &parts);
-    let ports = Ports::listen(&settings, &parts, &*peer_network, cut).await?;
+    let peer_network = peer_network(&settings, &components);
+    let ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;
     let addresses = ports.addresses();
     if let Some(http) = ports.http {
         let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
-        begun.track(crate::telemetry::http::serve(
+        resources.track(crate::telemetry::http::serve(
             http,
             metrics.clone(),
             readiness.clone(),
@@ -295,34 +304,39 @@ async fn start(settings: Settings, parts: Components, begun: Arc<Begun>) -> Resu
     let peers = Peers::new(identity, Arc::new(NetworkConnector(peer_network)));
     let recovery = Recovery::default();
     let (state, disk) = watch::channel(DiskState::default());
-    let own_disk =
-        OwnDisk { settings: settings.disk.clone(), fs: Arc::clone(&parts.fs), dir: dir.clone(), metrics: metrics.clone(), state };
+    let local_disk = LocalDisk {
+        settings: settings.disk.clone(),
+        fs: Arc::clone(&components.fs),
+        dir: dir.clone(),
+        metrics: metrics.clone(),
+        state,
+    };
     let opening = startup::Opening {
         settings: &settings,
-        parts: &parts,
+        components: &components,
         dir: &dir,
         identity,
         peers: Arc::clone(&peers),
         metrics: metrics.clone(),
-        begun: &begun,
+        resources: &resources,
         addresses: &addresses,
         recovery: &recovery,
-        disk: &own_disk,
+        disk: &local_disk,
     };
     let opening = startup::open(opening, ports.peer, random);
-    let groups = recovery.told_during(opening, &readiness_sender).await?;
+    let groups = recovery.report_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
     let core = Arc::new(Core {
-        shards: startup::shards(&groups, &settings, &parts, &metrics, &begun),
+        shards: startup::shards(&groups, &settings, &components, &metrics, &resources),
         admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
         pipelined: Arc::default(),
-        replays: Places::new(settings.limits.replays_max),
-        short_reads: Places::new(settings.limits.replays_max),
-        waiting_reads: Places::new(settings.limits.in_flight_commands_max),
-        waiting_replays: Places::new(settings.limits.replays_max),
-        follows: Places::new(settings.limits.follows_max),
-        turns: Turns::new(),
+        replays: PermitPool::new(settings.limits.replays_max),
+        short_reads: PermitPool::new(settings.limits.replays_max),
+        waiting_reads: PermitPool::new(settings.limits.in_flight_commands_max),
+        waiting_replays: PermitPool::new(settings.limits.replays_max),
+        follows: PermitPool::new(settings.limits.follows_max),
+        read_budgets: ReadBudgets::new(),
         identity,
         own: groups.card().node.clone(),
         groups: Arc::clone(&groups),
@@ -330,98 +344,104 @@ async fn start(settings: Settings, parts: Components, begun: Arc<Begun>) -> Resu
         metrics: metrics.clone(),
         disk,
         readiness: readiness.clone(),
-        process: Arc::clone(&parts.process),
-        clock: Arc::clone(&parts.clock),
+        process: Arc::clone(&components.process),
+        clock: Arc::clone(&components.clock),
         draining: CancellationToken::new(),
         stopping: CancellationToken::new(),
         started,
         settings,
     });
-    let background =
-        Background { core: &core, parts: &parts, dir: &dir, readiness: readiness_sender, disk: own_disk, failed: &begun.failed };
-    background.spawn(&begun);
-    server::spawn(ports.client, Arc::clone(&core), readiness, &begun);
+    let background = Background {
+        core: &core,
+        components: &components,
+        dir: &dir,
+        readiness: readiness_sender,
+        disk: local_disk,
+        failed: &resources.failed,
+    };
+    background.spawn(&resources);
+    server::spawn(ports.client, Arc::clone(&core), readiness, &resources);
     groups.set_serves(true);
     tracing::info!(node = %identity.node_id, client = addresses.client, peer = addresses.peer, "started");
-    let inner = Inner { core, network: parts.network, addresses, begun, stopped: OnceCell::new() };
+    let inner = Inner { core, network: components.network, addresses, resources, stopped: OnceCell::new() };
     Ok(Node { inner: Arc::new(inner) })
 }
 
-async fn take_directory(
+async fn open_data_dir(
     settings: &Settings,
-    parts: &Components,
+    components: &Components,
     dir: &Path,
     random: &mut StdRng,
-    begun: &Begun,
+    resources: &Resources,
 ) -> Result<Identity, StartError> {
     let unusable = |error| StartError::Directory { dir: dir.to_owned(), error };
-    make_dir(&*parts.fs, dir).await.map_err(unusable)?;
-    let lock = parts.fs.lock_dir(dir).await.map_err(unusable)?;
-    begun.lock.get_or_init(|| lock.into());
-    quarantine::check(&*parts.fs, dir).await?;
-    if let Some(identity) = identity::read(&*parts.fs, dir, settings).await? {
-        // No reason to refuse: a volume may be all the room that there is for a copy.
-        if let Err(identity::IdentityError::Nested { path }) = identity::check_holds_none(&*parts.fs, dir).await {
+    make_dir(&*components.fs, dir).await.map_err(unusable)?;
+    let lock = components.fs.lock_dir(dir).await.map_err(unusable)?;
+    resources.lock.get_or_init(|| lock.into());
+    quarantine::check(&*components.fs, dir).await?;
+    if let Some(identity) = identity::read(&*components.fs, dir, settings).await? {
+        // Only a warning: the volume may be the only space available for a backup.
+        if let Err(identity::IdentityError::Nested { path }) = identity::check_not_nested(&*components.fs, dir).await {
             tracing::warn!(
                 path,
-                "another data directory lies within this one, and is not used: was a copy put one level too deep?"
+                "the data directory contains another one, which is ignored; was a backup restored one level too deep?"
             );
         }
         return Ok(identity);
     }
     if !settings.cluster.join {
-        identity::check_holds_none(&*parts.fs, dir).await?;
+        identity::check_not_nested(&*components.fs, dir).await?;
     }
-    // The log first: a directory with an identity and without a log has lost what it voted and acknowledged.
-    match Log::create(&*parts.fs, &startup::log_dir(dir)).await {
+    // Creates the WAL first: an identity without a WAL means that votes and acknowledged entries were lost.
+    match Log::create(&*components.fs, &startup::log_dir(dir)).await {
         Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),
         created => created?,
     }
     let birth_id = uuid::Builder::from_random_bytes(rand::Rng::random(random)).into_uuid();
-    Ok(identity::create(&*parts.fs, dir, settings, birth_id).await?)
+    Ok(identity::create(&*components.fs, dir, settings, birth_id).await?)
 }
 
-/// How nodes reach each other: as everybody does, or so that only those are heard who know the cluster's secret.
-fn peer_network(settings: &Settings, parts: &Components) -> Arc<dyn Network> {
-    let (network, cluster) = (Arc::clone(&parts.network), &settings.cluster);
+/// The network for peer traffic, wrapped in TLS if a cluster secret is set.
+fn peer_network(settings: &Settings, components: &Components) -> Arc<dyn Network> {
+    let (network, cluster) = (Arc::clone(&components.network), &settings.cluster);
     if cluster.secret.is_empty() {
         return network;
     }
-    Arc::new(Secured::new(network, cluster.secret.reveal(), cluster.secret_accepted.reveal()))
+    Arc::new(TlsNetwork::new(network, cluster.secret.reveal(), cluster.secret_accepted.reveal()))
 }
 
-/// The ports, taken before the log and the tables are opened, so that a start that cannot succeed does not take long to fail.
+/// The listeners. They are bound before storage is opened, so that a port conflict fails fast.
 struct Ports {
-    client: Guard,
-    peer: Guard,
-    http: Option<Guard>,
+    client: Acceptor,
+    peer: Acceptor,
+    http: Option<Acceptor>,
 }
 
 impl Ports {
     async fn listen(
         settings: &Settings,
-        parts: &Components,
+        components: &Components,
         peer_network: &dyn Network,
-        cut: &CancellationToken,
+        abort: &CancellationToken,
     ) -> Result<Self, StartError> {
-        let mut guard = server::guard_settings(&settings.limits, cut);
-        let listen = async |network: &dyn Network, address: &str, guard: &GuardSettings| {
+        let mut acceptor = server::acceptor_settings(&settings.limits, abort);
+        let listen = async |network: &dyn Network, address: &str, acceptor: &AcceptorSettings| {
             let listener = network.listen(address).await;
             let listener = listener.map_err(|error| StartError::Listen { address: address.to_owned(), error })?;
-            Ok::<_, StartError>(Guard::new(listener, guard.clone()))
+            Ok::<_, StartError>(Acceptor::new(listener, acceptor.clone()))
         };
-        let network = &*parts.network;
-        let client = listen(network, &settings.listen.client, &guard).await?;
+        let network = &*components.network;
+        let client = listen(network, &settings.listen.client, &acceptor).await?;
         let http = &settings.listen.http;
-        let http = if http.is_empty() { None } else { Some(listen(network, http, &guard).await?) };
-        // A node that was not heard within that has given up.
-        guard.handshake_deadline = guard.handshake_deadline.min(2 * CONNECT_MAX);
-        guard.connections_max = guard.connections_max.max(PEER_CONNECTIONS_MIN);
-        let peer = listen(peer_network, &settings.listen.peer, &guard).await?;
+        let http = if http.is_empty() { None } else { Some(listen(network, http, &acceptor).await?) };
+        // By then the connecting peer has timed out.
+        acceptor.handshake_deadline = acceptor.handshake_deadline.min(2 * CONNECT_MAX);
+        acceptor.connections_max = acceptor.connections_max.max(PEER_CONNECTIONS_MIN);
+        let peer = listen(peer_network, &settings.listen.peer, &acceptor).await?;
         Ok(Self { client, peer, http })
     }
 
     fn addresses(&self) -> Addresses {
-        Addresses { client: self.client.address(), peer: self.peer.address(), http: self.http.as_ref().map(Guard::address) }
+        Addresses { client: self.client.address(), peer: self.peer.address(), http: self.http.as_ref().map(Acceptor::address) }
     }
 }

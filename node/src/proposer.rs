@@ -1,18 +1,20 @@
-//! The proposer of one shard: gathers the commands that wait into batches, proposes them in order, and brings each caller its
-//! answers.
+//! Group commit: a shard's proposer batches waiting commands into Raft entries, proposes them in order, and routes the replies to
+//! the callers.
 //!
-//! A Raft entry costs a sync on every replica, whether it holds one command or a thousand; gathering is most of our throughput.
-//! Nothing lingers: a batch is what waits when a place in flight is free.
+//! An entry costs one fsync on every replica, whether it holds one command or a thousand, so batching provides most of the
+//! throughput. There is no linger timer: a batch takes the commands that are waiting when an in-flight slot becomes free.
 //!
 //! Invariants
-//! - Commands for one journal are proposed in the order in which they were submitted, and a command is never split.
-//! - A batch has room for small commands and room for large ones, so that small ones pass large ones; a large one waits only for what came before it.
-//! - Each command is answered exactly once, also if its caller is gone; the answer is awaited for a bounded time.
-//! - What waits too long for a batch is refused while its caller still listens, however slowly batches are answered.
-//! - A batch keeps its place in flight until the target answers, also when nobody waits for it any more: it is still in memory. While such batches
-//!   take all places, or two, what comes is refused at once.
-//! - A command is proposed in the term in which it was taken in, or never, and its intake is kept until the target answers (decision 57).
-//! - What was never proposed is never answered as unknown, and what was proposed and has no reply always is.
+//! - Commands for one journal are proposed in submission order, and a command is never split.
+//! - A batch has separate budgets for small and large commands, so small ones can overtake large ones. A large one waits only for
+//!   earlier commands.
+//! - Each command gets exactly one response, even if its caller is gone. The wait for a reply is bounded.
+//! - A command that waits too long for a batch is rejected before its caller times out, however slowly batches commit.
+//! - A timed-out batch keeps its slot until the target responds, because it is still in memory. While such batches hold two
+//!   slots, or all of them, new commands are rejected immediately.
+//! - A command is proposed in the term in which it was admitted, or never. It stays registered as pending until the target
+//!   responds, so that a read of the highest sequence number waits for it.
+//! - A command that was never proposed never has an unknown outcome. One that was proposed and has no reply always does.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -37,43 +39,42 @@ use crate::telemetry::metrics::ShardMetrics;
 #[cfg(test)]
 mod tests;
 
-/// A command above this size in bytes is a large one: of these a batch holds a few, or one of any size.
+/// Commands above this size are large. A batch holds a few of them, or a single one of any size.
 const LARGE_BYTES: usize = BATCH_BYTES_TARGET / 4;
-/// To delete a snapshot takes every replica about as long as to store a write of so many bytes, and it does nothing else within a batch.
+/// The cost of deleting one snapshot, as the size of an equally slow write. A replica does nothing else while it applies a batch.
 const DELETED_SNAPSHOT_BYTES: usize = 512;
-/// How many snapshots a journal is taken to have where that is not known.
-const SNAPSHOTS_GUESSED: u32 = 64;
+/// The assumed snapshot count of a journal when it is unknown.
+const SNAPSHOTS_ASSUMED: u32 = 64;
 
-/// A command that has waited so long for a batch is refused. Our client gives a try 5 s and then sends the same again: behind a longer queue it
-/// would hear no answer at all, and every write would be proposed once for each try.
+/// A command that has waited this long for a batch is rejected. The client retries after 5 s, so with a longer queue it would
+/// never see a response, and every write would be proposed once per attempt.
 const WAITING_MAX: Duration = Duration::from_secs(2);
-/// A shard with so many batches whose answers are overdue is stuck. They have given back their room in the node, and are in memory still.
+/// A shard with this many timed-out batches is stuck. They have released their admission permits but are still in memory.
 const OVERDUE_MAX: usize = 2;
-/// While no place in flight is free, what waits is looked at so often.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often waiting commands are checked for expiry while no slot is free.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a proposer proposes to: a shard's Raft group.
+/// The destination of proposals: a shard's Raft group.
 pub(crate) trait Target: Send + Sync + 'static {
-    /// Puts a batch into the log behind those before it, in this term or not at all, and answers when it is applied here.
+    /// Appends a batch after all earlier ones, in `term` or not at all. Resolves once it is applied locally.
     fn propose(&self, term: u64, batch: Batch) -> BoxFuture<'static, Result<Vec<Reply>, Failure>>;
 
-    /// Whether what was taken in in this term may be proposed still: an early no, for what waits.
+    /// Fails if commands admitted in `term` can no longer be proposed, so that they are rejected early.
     fn check_term(&self, term: u64) -> Result<(), Failure>;
 
-    /// How many snapshots a journal has, if that can be told at once.
+    /// A journal's snapshot count, if it is known without waiting.
     fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32>;
 }
 
-/// How a proposer works.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProposerSettings {
-    /// Batches that are proposed and not yet answered.
+    /// Limit on batches that are proposed and await a reply.
     pub in_flight_max: usize,
-    /// How long a command waits for its reply. To be proposed it waits no longer, nor longer than [`WAITING_MAX`].
+    /// Timeout for a reply. The wait for a batch is limited by both this and [`WAITING_MAX`].
     pub deadline: Duration,
 }
 
-/// The way to a shard's proposer.
+/// A handle to a shard's proposer.
 #[derive(Clone, Debug)]
 pub(crate) struct Proposer {
     submissions: mpsc::UnboundedSender<Submission>,
@@ -83,89 +84,94 @@ pub(crate) struct Proposer {
 #[derive(Debug)]
 pub(crate) struct Submission {
     items: VecDeque<Item>,
-    taken: Taken,
+    permits: CommandPermits,
     route: Route,
     arrived: Instant,
 }
 
-/// What commands hold from when they are taken in until they are answered.
+/// The permits that commands hold from admission until their response.
 #[derive(Debug)]
-pub(crate) struct Taken {
-    /// Their room in the node.
+pub(crate) struct CommandPermits {
+    /// Their share of the node's in-flight limits.
     pub admitted: Admitted,
-    /// What a read of the highest number waits for.
-    pub intake: PendingProposal,
+    /// Makes a read of the highest sequence number wait for these commands.
+    pub pending_proposal: PendingProposal,
 }
 
-/// What a command is answered by.
+/// Identifies a command's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
-    /// What its caller knows it by.
+    /// The caller's id for the request.
     pub request_id: u64,
-    /// How many outcomes its answer may hold: one for each atomic write, and at least one.
+    /// The most outcomes that the response can hold: one per atomic write, and at least one.
     pub outcomes: usize,
 }
 
 /// One command.
 #[derive(Debug)]
 pub(crate) struct Item {
-    /// What it is answered by.
+    /// Identifies its response.
     pub ticket: Ticket,
-    /// Its size as encoded, in bytes.
+    /// Its encoded size.
     pub bytes: usize,
     /// The command.
     pub command: Command,
 }
 
-/// Where answers go.
+/// Where responses are sent.
 #[derive(Debug)]
 enum Route {
     One(Option<oneshot::Sender<Result<Reply, Failure>>>),
-    Stream(mpsc::UnboundedSender<Answers>),
+    Stream(mpsc::UnboundedSender<Responses>),
 }
 
-/// Answers to commands of one submission, in order.
+/// Responses to commands of one submission, in order.
 #[derive(Debug)]
-pub(crate) struct Answers {
+pub(crate) struct Responses {
     /// The commands' tickets.
     pub tickets: Vec<Ticket>,
-    /// One reply for each, or why none of them has one.
+    /// One reply per command, or an error for all of them.
     pub outcome: Result<Vec<Reply>, Failure>,
 }
 
 impl Ticket {
-    /// Of a request whose answer is one outcome.
+    /// A ticket for a request with a single outcome.
     pub(crate) fn of_one_outcome(request_id: u64) -> Self {
         Self { request_id, outcomes: 1 }
     }
 }
 
 impl Item {
-    /// What it counts for in a batch, in bytes: a deletion of a few bytes may be the work of thousands of writes.
+    /// The command's cost in a batch, in bytes. A deletion of a few bytes can be as much work as thousands of writes.
     fn weight(&self, target: &dyn Target) -> usize {
         let Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, .. }) = &self.command else { return self.bytes };
         let numbers = criteria.sequence_number_max.0.saturating_sub(criteria.sequence_number_min.0).saturating_add(1);
-        let deleted_max = numbers.min(target.snapshots_known(persistence_id).unwrap_or(SNAPSHOTS_GUESSED).into());
+        let deleted_max = numbers.min(target.snapshots_known(persistence_id).unwrap_or(SNAPSHOTS_ASSUMED).into());
         self.bytes + deleted_max as usize * DELETED_SNAPSHOT_BYTES
     }
 }
 
 impl Submission {
-    /// Commands whose answers go to a stream of answers.
-    pub(crate) fn of_stream(items: VecDeque<Item>, taken: Taken, answers: mpsc::UnboundedSender<Answers>) -> Self {
-        Self { items, taken, route: Route::Stream(answers), arrived: Instant::now() }
+    /// Commands whose responses go to a pipeline.
+    pub(crate) fn of_stream(items: VecDeque<Item>, permits: CommandPermits, responses: mpsc::UnboundedSender<Responses>) -> Self {
+        Self { items, permits, route: Route::Stream(responses), arrived: Instant::now() }
     }
 
-    /// One command, and where its answer comes.
-    pub(crate) fn of_one(command: Command, bytes: usize, taken: Taken) -> (Self, oneshot::Receiver<Result<Reply, Failure>>) {
-        let (sender, answer) = oneshot::channel();
+    /// A single command, and the receiver of its response.
+    pub(crate) fn of_one(
+        command: Command,
+        bytes: usize,
+        permits: CommandPermits,
+    ) -> (Self, oneshot::Receiver<Result<Reply, Failure>>) {
+        let (sender, response) = oneshot::channel();
         let items = VecDeque::from([Item { ticket: Ticket::of_one_outcome(0), bytes, command }]);
-        (Self { items, taken, route: Route::One(Some(sender)), arrived: Instant::now() }, answer)
+        (Self { items, permits, route: Route::One(Some(sender)), arrived: Instant::now() }, response)
     }
 }
 
 impl Proposer {
-    /// Starts a shard's proposer: the task ends when `stop` is cancelled, or the last handle is gone, and everything is answered.
+    /// Creates a shard's proposer and its task. The task exits once `stop` is cancelled or the last handle is dropped, and every
+    /// command has a response.
     pub(crate) fn start(
         target: Arc<dyn Target>,
         clock: Arc<dyn Clock>,
@@ -174,14 +180,14 @@ impl Proposer {
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send) {
         let (sender, submissions) = mpsc::unbounded_channel();
-        let task = Gatherer { submissions, waiting: VecDeque::new(), target, clock, metrics, settings, stop };
+        let task = Batcher { submissions, waiting: VecDeque::new(), target, clock, metrics, settings, stop };
         (Self { submissions: sender }, task.run())
     }
 
-    /// Hands commands over. The queue needs no bound of its own: what is in it has been admitted.
+    /// Queues commands. The queue is unbounded, because admission control already limits them.
     pub(crate) fn submit(&self, submission: Submission) {
         if let Err(mpsc::error::SendError(submission)) = self.submissions.send(submission) {
-            submission.refuse(stopping());
+            submission.reject(stopping());
         }
     }
 }
@@ -192,12 +198,12 @@ struct Part {
     tickets: Vec<Ticket>,
     route: Route,
     arrived: Instant,
-    taken: Taken,
+    permits: CommandPermits,
 }
 
 impl Part {
-    fn answer(self, outcome: Result<Vec<Reply>, Failure>) {
-        // Whoever asked may be gone: then nobody is told.
+    fn respond(self, outcome: Result<Vec<Reply>, Failure>) {
+        // The caller may be gone, so send errors are ignored.
         match self.route {
             Route::One(Some(sender)) => {
                 let reply = outcome
@@ -205,49 +211,52 @@ impl Part {
                 let _ = sender.send(reply);
             }
             Route::One(None) => {}
-            Route::Stream(answers) => {
-                let _ = answers.send(Answers { tickets: self.tickets, outcome });
+            Route::Stream(responses) => {
+                let _ = responses.send(Responses { tickets: self.tickets, outcome });
             }
         }
     }
 }
 
 impl Submission {
-    /// The part of it that goes with a batch.
+    /// Splits off the part that goes into a batch.
     fn part(&mut self, tickets: Vec<Ticket>, bytes: usize) -> Part {
         let route = match &mut self.route {
             Route::One(sender) => Route::One(sender.take()),
-            Route::Stream(answers) => Route::Stream(answers.clone()),
+            Route::Stream(responses) => Route::Stream(responses.clone()),
         };
-        let taken = Taken { admitted: self.taken.admitted.split(tickets.len(), bytes), intake: self.taken.intake.clone() };
-        Part { tickets, route, arrived: self.arrived, taken }
+        let permits = CommandPermits {
+            admitted: self.permits.admitted.split(tickets.len(), bytes),
+            pending_proposal: self.permits.pending_proposal.clone(),
+        };
+        Part { tickets, route, arrived: self.arrived, permits }
     }
 
-    /// Answers what is left of it, none of which was proposed.
-    fn refuse(self, failure: Failure) {
+    /// Rejects the remaining commands, none of which was proposed.
+    fn reject(self, failure: Failure) {
         let tickets = self.items.into_iter().map(|item| item.ticket).collect();
-        Part { tickets, route: self.route, arrived: self.arrived, taken: self.taken }.answer(Err(failure));
+        Part { tickets, route: self.route, arrived: self.arrived, permits: self.permits }.respond(Err(failure));
     }
 }
 
-/// A batch while it is gathered.
+/// A batch under construction.
 #[derive(Default)]
-struct Gathered {
+struct BatchBuilder {
     commands: Vec<Command>,
     parts: Vec<Part>,
     small_bytes: usize,
     large_bytes: usize,
-    /// Journals of large commands that it has no room for: what is behind those waits with them.
-    passed: BTreeSet<PersistenceId>,
+    /// Journals with a large command that did not fit. Their later commands must wait too.
+    deferred: BTreeSet<PersistenceId>,
     is_full: bool,
 }
 
-impl Gathered {
-    /// Takes from what waits as much of one term as a batch may hold; the rest stays in its order.
+impl BatchBuilder {
+    /// Takes as many waiting commands of `term` as fit. The rest keep their order.
     fn from_waiting(waiting: &mut VecDeque<Submission>, term: u64, target: &dyn Target) -> Self {
         let (mut batch, mut left) = (Self::default(), Vec::new());
         while !batch.is_full
-            && waiting.front().is_some_and(|first| first.taken.intake.term() == term)
+            && waiting.front().is_some_and(|first| first.permits.pending_proposal.term() == term)
             && let Some(mut submission) = waiting.pop_front()
         {
             batch.take(&mut submission, target);
@@ -265,7 +274,7 @@ impl Gathered {
         while !self.is_full
             && let Some(item) = submission.items.pop_front()
         {
-            if self.makes_room(item.command.persistence_id(), item.weight(target)) {
+            if self.try_reserve(item.command.persistence_id(), item.weight(target)) {
                 bytes += item.bytes;
                 tickets.push(item.ticket);
                 self.commands.push(item.command);
@@ -279,16 +288,16 @@ impl Gathered {
         }
     }
 
-    /// Whether the next command goes with the batch; it is counted then.
-    fn makes_room(&mut self, journal: &PersistenceId, bytes: usize) -> bool {
-        if !self.passed.is_empty() && self.passed.contains(journal) {
+    /// Reserves space for the next command. Returns false if it must wait.
+    fn try_reserve(&mut self, journal: &PersistenceId, bytes: usize) -> bool {
+        if !self.deferred.is_empty() && self.deferred.contains(journal) {
             return false;
         }
         let is_large = bytes > LARGE_BYTES;
         let held = if is_large { &mut self.large_bytes } else { &mut self.small_bytes };
         if *held > 0 && *held + bytes > BATCH_BYTES_TARGET {
             if is_large {
-                self.passed.insert(journal.clone());
+                self.deferred.insert(journal.clone());
             } else {
                 self.is_full = true;
             }
@@ -300,15 +309,15 @@ impl Gathered {
     }
 }
 
-/// A batch that was proposed, with everybody who waits for it.
+/// A proposed batch and its callers.
 struct Proposed {
     parts: Vec<Part>,
     outcome: Result<Vec<Reply>, Failure>,
-    /// Its reply, if that did not come in time.
+    /// The pending reply, if it timed out.
     overdue: Option<BoxFuture<'static, Result<Vec<Reply>, Failure>>>,
 }
 
-struct Gatherer {
+struct Batcher {
     submissions: mpsc::UnboundedReceiver<Submission>,
     waiting: VecDeque<Submission>,
     target: Arc<dyn Target>,
@@ -318,23 +327,23 @@ struct Gatherer {
     stop: CancellationToken,
 }
 
-impl Gatherer {
+impl Batcher {
     async fn run(mut self) {
         let mut in_flight = FuturesOrdered::new();
         let mut overdue = FuturesUnordered::new();
         let mut open = true;
-        let mut looks = tokio::time::interval(LOOK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             while let Ok(submission) = self.submissions.try_recv() {
                 self.waiting.push_back(submission);
             }
             let is_stuck = overdue.len() >= self.settings.in_flight_max.min(OVERDUE_MAX);
-            self.refuse_stale(is_stuck);
-            self.refuse_earlier_terms();
-            let room = in_flight.len() + overdue.len() < self.settings.in_flight_max;
-            if room && let Some(first) = self.waiting.front() {
-                in_flight.push_back(self.propose(first.taken.intake.term()));
+            self.reject_stale(is_stuck);
+            self.reject_earlier_terms();
+            let has_slot = in_flight.len() + overdue.len() < self.settings.in_flight_max;
+            if has_slot && let Some(first) = self.waiting.front() {
+                in_flight.push_back(self.propose(first.permits.pending_proposal.term()));
                 continue;
             }
             if !open && in_flight.is_empty() {
@@ -344,41 +353,46 @@ impl Gatherer {
                 biased;
                 Some(mut proposed) = in_flight.next(), if !in_flight.is_empty() => {
                     overdue.extend(proposed.overdue.take());
-                    self.answer(proposed);
+                    self.respond(proposed);
                 }
                 Some(_) = overdue.next(), if !overdue.is_empty() => {}
-                submission = self.submissions.recv(), if (room || is_stuck) && open => match submission {
+                submission = self.submissions.recv(), if (has_slot || is_stuck) && open => match submission {
                     Some(submission) => self.waiting.push_back(submission),
                     None => open = false,
                 },
                 () = self.stop.cancelled(), if !self.submissions.is_closed() => self.submissions.close(),
-                _ = looks.tick(), if !room && !is_stuck => {}
+                _ = ticks.tick(), if !has_slot && !is_stuck => {}
             }
         }
     }
 
-    /// What waited too long to be proposed was certainly not applied. Nothing waits for a shard that is stuck: another node may lead it by now.
-    fn refuse_stale(&mut self, is_stuck: bool) {
+    /// Rejects commands that waited too long; they were certainly not applied. If the shard is stuck, rejects all: another node
+    /// may lead it by now.
+    fn reject_stale(&mut self, is_stuck: bool) {
         let waiting_max = self.settings.deadline.min(WAITING_MAX);
         while self.waiting.front().is_some_and(|submission| is_stuck || submission.arrived.elapsed() >= waiting_max) {
-            let submission = self.waiting.pop_front().expect("there is a first one");
+            let submission = self.waiting.pop_front().expect("the queue is not empty");
             self.metrics.overloaded.inc_by(submission.items.len() as u64);
-            submission.refuse(match is_stuck {
-                true => Failure::new(Reason::Unavailable, "the shard does not answer: it waits for its disk, or for a quorum"),
-                false => Failure::overloaded("commands that wait to be proposed", RETRY_LATER),
+            submission.reject(match is_stuck {
+                true => {
+                    Failure::new(Reason::Unavailable, "the shard is not committing: it is waiting for its disk or for a quorum")
+                }
+                false => Failure::overloaded("commands waiting to be proposed", RETRY_LATER),
             });
         }
     }
 
-    /// Readers have been told by now that it will not come, also if this node leads again.
-    fn refuse_earlier_terms(&mut self) {
-        while let Some(Err(failure)) = self.waiting.front().map(|first| self.target.check_term(first.taken.intake.term())) {
-            self.waiting.pop_front().expect("there is a first one").refuse(failure);
+    /// Reads may already have reported these commands as absent, so they must not be proposed even if this node leads again.
+    fn reject_earlier_terms(&mut self) {
+        while let Some(Err(failure)) =
+            self.waiting.front().map(|first| self.target.check_term(first.permits.pending_proposal.term()))
+        {
+            self.waiting.pop_front().expect("the queue is not empty").reject(failure);
         }
     }
 
     fn propose(&mut self, term: u64) -> impl Future<Output = Proposed> + Send + use<> {
-        let Gathered { commands, parts, .. } = Gathered::from_waiting(&mut self.waiting, term, &*self.target);
+        let BatchBuilder { commands, parts, .. } = BatchBuilder::from_waiting(&mut self.waiting, term, &*self.target);
         #[expect(clippy::cast_precision_loss, reason = "at most 1024")]
         self.metrics.batch_commands.observe(commands.len() as f64);
         let mut reply = self.target.propose(term, Batch { moment: self.clock.now(), commands });
@@ -387,15 +401,15 @@ impl Gatherer {
             match tokio::time::timeout(deadline, &mut reply).await {
                 Ok(outcome) => Proposed { parts, outcome, overdue: None },
                 Err(_) => {
-                    let outcome = Err(Failure::unknown("the command has no reply within its deadline"));
-                    let intakes: Vec<_> = parts.iter().map(|part| part.taken.intake.clone()).collect();
-                    Proposed { parts, outcome, overdue: Some(reply.inspect(move |_| drop(intakes)).boxed()) }
+                    let outcome = Err(Failure::unknown("the command timed out waiting for its reply"));
+                    let pending: Vec<_> = parts.iter().map(|part| part.permits.pending_proposal.clone()).collect();
+                    Proposed { parts, outcome, overdue: Some(reply.inspect(move |_| drop(pending)).boxed()) }
                 }
             }
         }
     }
 
-    fn answer(&self, proposed: Proposed) {
+    fn respond(&self, proposed: Proposed) {
         match proposed.outcome {
             Ok(replies) => {
                 self.count(&replies);
@@ -403,14 +417,14 @@ impl Gatherer {
                 for part in proposed.parts {
                     self.metrics.append_duration.observe(part.arrived.elapsed().as_secs_f64());
                     let of_part = replies.by_ref().take(part.tickets.len()).collect();
-                    part.answer(Ok(of_part));
+                    part.respond(Ok(of_part));
                 }
             }
             Err(failure) => {
                 for part in proposed.parts {
                     self.metrics.append_duration.observe(part.arrived.elapsed().as_secs_f64());
                     self.metrics.append_failed.inc_by(part.tickets.len() as u64);
-                    part.answer(Err(failure.clone()));
+                    part.respond(Err(failure.clone()));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The client port: the public services behind their limits, and gRPC health. And what all gRPC ports of a node have in common.
+//! The gRPC server of the client port (public services, HTTP/2 limits, health checks), and helpers shared with the peer port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,38 +20,37 @@ use tonic_health::server::HealthReporter;
 use tower::util::MapResponseLayer;
 
 use crate::error::Failed;
-use crate::lifecycle::shutdown::Begun;
-use crate::network::{Guard, GuardSettings};
+use crate::lifecycle::shutdown::Resources;
+use crate::network::{Acceptor, AcceptorSettings};
 use crate::rpc_error;
 use crate::service::{ClusterService, JournalService, SnapshotsService};
 use crate::settings::LimitSettings;
 use crate::shards::Core;
 
-/// Bytes that a client may have on their way in one stream, and in one connection.
+/// HTTP/2 flow-control windows per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// Largest frame that a client may send, in bytes: fewer system calls for a large request, and not so large that the memory which one is
-/// read into is new each time.
+/// Maximum HTTP/2 frame size. Larger frames save system calls, but much larger ones would need a new read buffer each time.
 const FRAME_BYTES: u32 = 64 * 1024;
-/// Calls and pipelines of one connection at the same time, beside follows and replays.
+/// Concurrent RPCs and pipelines per connection, in addition to subscriptions and replays.
 const CALLS_PER_CONNECTION_MAX: usize = 1024;
-/// Streams that are reset here for what a client has sent; beyond it the connection is closed.
+/// Limit on streams reset because of client errors. Beyond it the connection is closed.
 const RESET_STREAMS_MAX: usize = 64;
-/// A connection that takes nothing is kept for so long, or for as long as one that does not answer its pings.
+/// Lower bound on the write timeout, which is otherwise the keepalive interval plus its timeout.
 const STALL_MIN: Duration = Duration::from_secs(60);
 
-/// How a port of this node is guarded.
-pub(crate) fn guard_settings(limits: &LimitSettings, cut: &CancellationToken) -> GuardSettings {
-    GuardSettings {
+/// The connection limits of this node's ports.
+pub(crate) fn acceptor_settings(limits: &LimitSettings, abort: &CancellationToken) -> AcceptorSettings {
+    AcceptorSettings {
         connections_max: limits.connections_max,
         handshake_deadline: Duration::from_millis(limits.handshake_deadline_ms),
         stall_max: STALL_MIN.max(Duration::from_millis(limits.keepalive_interval_ms.saturating_add(limits.keepalive_timeout_ms))),
-        cut: cut.clone(),
+        abort: abort.clone(),
     }
 }
 
-/// Streams of one connection at the same time. One more would wait, silently and with all that comes behind it, until another one ends: so
-/// there is room for everything that the node takes, and what is too much hears why it is refused.
+/// The HTTP/2 stream limit per connection. A stream over the limit would wait silently and block those behind it. So the limit
+/// covers everything that the node admits, and excess requests get an explicit error.
 fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
     let reading_or_waiting = limits.replays_max.saturating_mul(2);
     let streams = limits.follows_max.saturating_add(reading_or_waiting).saturating_add(CALLS_PER_CONNECTION_MAX);
@@ -59,17 +58,18 @@ fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
 }
 
 /// Serves the client port until the node's streams have ended.
-pub(crate) fn spawn(port: Guard, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, begun: &Begun) {
+pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, resources: &Resources) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let stopping = core.stopping.clone();
-    begun.track(report_health(reporter, readiness, core.stopping.clone()));
+    resources.track(report_health(reporter, readiness, core.stopping.clone()));
     let limits = &core.settings.limits;
     let mut server = Server::builder()
         .max_concurrent_streams(Some(streams_per_connection_max(limits)))
         .http2_max_header_list_size(Some(limits.header_bytes_max))
         .http2_keepalive_interval(Some(Duration::from_millis(limits.keepalive_interval_ms)))
         .http2_keepalive_timeout(Some(Duration::from_millis(limits.keepalive_timeout_ms)))
-        // Beyond it the connection is closed (rapid reset). After a pause of this node all its calls may have been given up.
+        // Rapid-reset protection: beyond this the connection is closed. After a pause of this node, all of a client's RPCs may
+        // have been cancelled.
         .http2_max_pending_accept_reset_streams(Some(CALLS_PER_CONNECTION_MAX))
         .http2_max_local_error_reset_streams(Some(RESET_STREAMS_MAX))
         .initial_stream_window_size(Some(STREAM_WINDOW_BYTES))
@@ -91,10 +91,10 @@ pub(crate) fn spawn(port: Guard, core: Arc<Core>, readiness: watch::Receiver<Vec
         )
         .add_service(ClusterServer::new(ClusterService::new(core)).max_decoding_message_size(MESSAGE_BYTES_MAX));
     let serving = router.serve_with_incoming_shutdown(port.into_stream(), stopping.clone().cancelled_owned());
-    begun.track(keep_serving("client", serving, stopping, begun.failed.clone()));
+    resources.track(keep_serving("client", serving, stopping, resources.failed.clone()));
 }
 
-/// Serves a port until `stop`. The node cannot go on with one that ends before.
+/// Serves a port until `stop`. An earlier exit is fatal to the node.
 pub(crate) async fn keep_serving(
     port: &'static str,
     serving: impl Future<Output = Result<(), tonic::transport::Error>>,
@@ -103,37 +103,41 @@ pub(crate) async fn keep_serving(
 ) {
     let served = serving.await;
     if !stop.is_cancelled() {
-        let reason = served.err().map_or_else(|| "it ended".to_owned(), |error| error.to_string());
-        Failed::Port { port, reason }.tell(&failed);
+        let reason = served.err().map_or_else(|| "it exited unexpectedly".to_owned(), |error| error.to_string());
+        Failed::Port { port, reason }.report(&failed);
     }
 }
 
-/// Refuses calls that are meant for another cluster: their callers knew somebody else at this address.
+/// Rejects requests for another cluster, from clients that knew a different node at this address.
 fn for_this_cluster(core: &Core) -> impl Interceptor + Clone + use<> {
     let (id, shards) = (core.identity.cluster_id.to_string(), core.settings.cluster.shards.to_string());
     let address = core.own.client_address.clone();
     move |request: Request<()>| {
-        let other = |key, own: &str| request.metadata().get(key).filter(|meant| *meant != own);
+        let other = |key, own: &str| request.metadata().get(key).filter(|expected| *expected != own);
         let message = match (other(CLUSTER_ID_METADATA, &id), other(SHARDS_METADATA, &shards)) {
-            (Some(meant), _) => format!("the node at {address} is of cluster {id}, and not of cluster {meant:?}, which is meant"),
-            (_, Some(meant)) => format!("the node at {address} is of cluster {id} with {shards} shards, and {meant:?} are meant"),
+            (Some(expected), _) => {
+                format!("the node at {address} belongs to cluster {id}, but the request is for cluster {expected:?}")
+            }
+            (_, Some(expected)) => format!(
+                "the node at {address} belongs to cluster {id} with {shards} shards, but the request expects {expected:?}"
+            ),
             (None, None) => return Ok(request),
         };
         Err(Failure::new(Reason::Unavailable, message).into())
     }
 }
 
-/// Gives the answer to a request that could not be read the form of all others. No handler was asked: those answer in that form.
+/// Adds failure details to tonic's rejection of an undecodable request, so that it looks like a handler's error.
 fn with_reason(response: http::Response<Body>) -> http::Response<Body> {
-    // Only where nothing but a status comes back does it stand in the headers.
+    // The status is in the headers only in a trailers-only response.
     let refused = Status::from_header_map(response.headers()).filter(|status| status.details().is_empty());
-    match refused.as_ref().and_then(rpc_error::of_unread) {
+    match refused.as_ref().and_then(rpc_error::from_decode_status) {
         Some(failure) => Status::from(failure).into_http(),
         None => response,
     }
 }
 
-/// Keeps gRPC health as the node's readiness is: of the node as a whole, under the empty name.
+/// Mirrors readiness into gRPC health, under the empty service name (the whole server).
 async fn report_health(reporter: HealthReporter, mut readiness: watch::Receiver<Vec<NotReady>>, stopping: CancellationToken) {
     loop {
         let status = if readiness.borrow_and_update().is_empty() { ServingStatus::Serving } else { ServingStatus::NotServing };

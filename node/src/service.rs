@@ -1,7 +1,7 @@
-//! The public API, one file for each family of calls.
+//! The public gRPC API, with one module per group of RPCs.
 //!
-//! Each handler parses its request (limits and syntax are checked there and never later), asks the shard, and turns the answer
-//! into wire messages. Failures become statuses in one place, [`answered`].
+//! Each handler parses its request, calls the shard and converts the result to wire messages. Syntax and limits are checked only
+//! during parsing. [`respond`] converts all failures to statuses.
 
 use std::time::Duration;
 
@@ -24,15 +24,15 @@ pub(crate) mod replay;
 mod snapshots;
 mod stream;
 
-pub(crate) use crate::admission::read_budget::Turns;
+pub(crate) use crate::admission::read_budget::ReadBudgets;
 pub(crate) use cluster::ClusterService;
 pub(crate) use journal::JournalService;
 pub(crate) use pipeline::Pipelined;
 pub(crate) use snapshots::SnapshotsService;
-pub(crate) use stream::{Place, Places};
+pub(crate) use stream::{Permit, PermitPool};
 
-/// Counts a call and turns its outcome into gRPC's form.
-fn answered<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -> Result<Response<T>, Status> {
+/// Counts an RPC and converts its result to a gRPC response.
+fn respond<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -> Result<Response<T>, Status> {
     match outcome {
         Ok(message) => {
             core.metrics.request(method, Code::Ok);
@@ -46,14 +46,14 @@ fn answered<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -
     }
 }
 
-/// Answers a call that is one command: `wrap` makes the command of what was asked, `read` the answer of its reply.
-async fn command<Message, Parsed, Answer>(
+/// Handles an RPC that is a single command. `wrap` builds the command, and `read` converts its reply.
+async fn command<Message, Parsed, Output>(
     core: &Core,
     method: &'static str,
     request: Request<Message>,
     wrap: impl FnOnce(Parsed) -> Command,
-    read: impl FnOnce(Reply) -> Result<Answer, Failure>,
-) -> Result<Response<Answer>, Status>
+    read: impl FnOnce(Reply) -> Result<Output, Failure>,
+) -> Result<Response<Output>, Status>
 where
     Parsed: TryFrom<Message, Error = Invalid>,
 {
@@ -62,12 +62,12 @@ where
         let command = wrap(Parsed::try_from(request.into_inner())?);
         read(core.command(command, deadline).await?)
     };
-    answered(core, method, outcome.await)
+    respond(core, method, outcome.await)
 }
 
-/// When a request must be answered: the caller's deadline if it is nearer than the node's own.
+/// The request's deadline: the earlier of the caller's and the node's.
 ///
-/// A little before the caller's, so that the answer still arrives with its reason.
+/// The caller's is shortened by 5%, so that the error still reaches it.
 fn deadline(core: &Core, metadata: &MetadataMap) -> Instant {
     let own = core.settings.request_deadline();
     let callers = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value.to_str().ok()?));
@@ -75,7 +75,7 @@ fn deadline(core: &Core, metadata: &MetadataMap) -> Instant {
     Instant::now() + left
 }
 
-/// The form of gRPC's timeouts: at most eight digits and a unit.
+/// Parses a `grpc-timeout` value: at most eight digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (unit_at, unit) = text.char_indices().next_back()?;
     let digits = &text[..unit_at];
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_in_every_unit_and_nonsense_is_none() {
+    fn timeout_parses_every_unit_and_rejects_invalid_values() {
         assert_eq!(parse_timeout("2H"), Some(Duration::from_secs(7200)));
         assert_eq!(parse_timeout("3M"), Some(Duration::from_secs(180)));
         assert_eq!(parse_timeout("15S"), Some(Duration::from_secs(15)));

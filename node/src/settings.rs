@@ -1,8 +1,8 @@
-//! Settings: plain data that a person writes, each with its unit, default and reason.
+//! Node configuration. Each setting documents its unit and default.
 //!
-//! Nothing here does work; the objects that do are [`crate::Components`]. Every value has a default, so that a file holds only what
-//! differs. Unknown names are refused, so that a misspelt one is never silently the default. [`Settings::validate`] checks what
-//! types cannot, names each key, and finds everything that is wrong at once.
+//! Settings are plain data; injected behavior is in [`crate::Components`]. Every setting has a default, so a file lists only the
+//! differences. Unknown keys are rejected, so a typo never falls back to a default. [`Settings::validate`] checks what the types
+//! cannot, and reports all problems together with their keys.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub use secret::Secret;
 pub use validate::Problem;
 pub(crate) use validate::is_loopback;
 
-/// Everything about one node that can be set.
+/// The configuration of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
@@ -28,58 +28,58 @@ pub struct Settings {
     pub cluster: ClusterSettings,
     /// This node.
     pub node: NodeSettings,
-    /// Where it listens.
+    /// The addresses to listen on.
     pub listen: ListenSettings,
-    /// Where others reach it, if that is not where it listens.
+    /// The addresses that others connect to, if they differ from `listen`.
     pub advertise: AdvertiseSettings,
-    /// Where its files are. Default: none, everything is kept in memory and gone with the process.
+    /// The data directory. Default: none, which keeps all data in memory and loses it on exit.
     pub data_dir: Option<PathBuf>,
-    /// What clients may use up.
+    /// Resource limits for clients.
     pub limits: LimitSettings,
-    /// The timing of consensus.
+    /// Raft timing and log retention.
     pub raft: RaftSettings,
-    /// The log and the tables.
+    /// The WAL and the state store.
     pub storage: StorageSettings,
-    /// When a disk counts as nearly full.
+    /// Free-space thresholds for read-only mode.
     pub disk: DiskSettings,
-    /// What the process writes about itself.
+    /// Logging.
     pub telemetry: TelemetrySettings,
-    /// Lets the peer port listen where other machines reach it, although the cluster has no secret. Default: false.
+    /// Allows the peer port to listen on a non-loopback address without `cluster.secret`. Default: false.
     pub insecure: bool,
-    /// How long a stop may take to hand leadership over and to finish what is in flight, in milliseconds. Default: 10000.
+    /// Time limit for transferring leadership and finishing commands in flight at shutdown, in milliseconds. Default: 10000.
     pub shutdown_deadline_ms: u64,
 }
 
-/// The cluster that a node belongs to; the same on every founder.
+/// The cluster that a node belongs to. It must be the same on every initial member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterSettings {
-    /// The cluster's id: a UUID that you choose once. Nodes of another id are refused. Default: all zeros, which is refused.
+    /// The cluster id: a UUID that you choose once. Nodes with another id are rejected. Default: all zeros, which is invalid.
     pub id: Uuid,
-    /// The nodes that form the cluster, the same list on each of them. It stays as it is when others come and go: each founder is where
-    /// its own entry says. Default: empty.
+    /// The initial members, which bootstrap the cluster. Use the same list on each of them, and do not change it when nodes are
+    /// added or removed: an initial member takes its addresses from its own entry. Default: empty.
     pub founders: Vec<FounderSettings>,
-    /// Into how many shards the journals are spread: a power of two from 1 to 64, fixed when the cluster is born. Default: 2.
-    /// More shards use more cores, and cost more while idle: each has heartbeats of its own.
+    /// The number of shards: a power of two from 1 to 64, fixed at bootstrap. More shards use more cores, and cost more while
+    /// idle because each has its own heartbeats. Default: 2.
     pub shards: u16,
-    /// This node was not there from the start: it waits until somebody adds it to the cluster. Default: false.
+    /// Wait to be added to an existing cluster instead of bootstrapping one. Default: false.
     pub join: bool,
-    /// By which the nodes know each other: at least 16 characters that nobody else knows, the same on every node. What goes over the peer port is
-    /// encrypted then. Default: none; then whoever reaches the peer port can do harm.
+    /// The shared secret that authenticates nodes and enables TLS on the peer port: at least 16 characters, the same on every
+    /// node. Default: none, which leaves the cluster open to anyone who can reach the peer port.
     pub secret: Secret,
-    /// Another secret that is believed too, so that a cluster can change its secret one node at a time. Default: none.
+    /// A second secret that is also accepted, for rotating the secret one node at a time. Default: none.
     pub secret_accepted: Secret,
 }
 
-/// One founder.
+/// An initial member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FounderSettings {
     /// Its node id.
     pub node_id: u64,
-    /// Where other nodes reach it: host:port.
+    /// The `host:port` that other nodes connect to.
     pub peer_address: String,
-    /// Where clients reach it: host:port.
+    /// The `host:port` that clients connect to.
     pub client_address: String,
 }
 
@@ -87,157 +87,162 @@ pub struct FounderSettings {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeSettings {
-    /// Its id: from 1, never used again for another node. Default: 1.
+    /// The node id: at least 1, and never reused for another node. Default: 1.
     pub id: u64,
 }
 
-/// Where a node listens.
+/// The addresses that a node listens on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListenSettings {
-    /// For clients (gRPC): host:port. Default: 127.0.0.1:7101.
+    /// The `host:port` for clients (gRPC). Default: 127.0.0.1:7101.
     pub client: String,
-    /// For the other nodes (gRPC): host:port. Default: 127.0.0.1:7201.
+    /// The `host:port` for other nodes (gRPC). Default: 127.0.0.1:7201.
     pub peer: String,
-    /// For operators (HTTP: `/livez`, `/readyz`, `/metrics`): host:port, or empty for none. Default: 127.0.0.1:7301.
+    /// The `host:port` for `/livez`, `/readyz` and `/metrics` (HTTP), or empty to disable. Default: 127.0.0.1:7301.
     pub http: String,
 }
 
-/// Where others reach a node, where that differs from where it listens. Both addresses are for the node's life.
+/// The addresses that others connect to, if they differ from the listen addresses. They cannot change once the node is a member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdvertiseSettings {
-    /// For clients: host:port. Default: none; a founder is where `cluster.founders` has it, another node where it listens.
+    /// The `host:port` for clients. Default: the node's entry in `cluster.founders`, otherwise `listen.client`.
     pub client: Option<String>,
-    /// For the other nodes: host:port. Default: none, as for clients.
+    /// The `host:port` for other nodes. Default: the node's entry in `cluster.founders`, otherwise `listen.peer`.
     pub peer: Option<String>,
 }
 
-/// What clients may use up; beyond it they are refused early, and told when to try again.
+/// Resource limits for clients. Requests beyond a limit are rejected early, with a retry delay.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitSettings {
-    /// Commands that wait for their answer, on the whole node; as many reads of the highest number may wait for one. Default: 65536.
+    /// Commands in flight on the node. The same limit applies separately to highest-sequence-number reads that wait for a
+    /// sequence number. Default: 65536.
     pub in_flight_commands_max: usize,
-    /// Bytes of commands that wait for their answer, on the whole node. Default: 256 MiB.
+    /// Total size of the commands in flight on the node, in bytes. Default: 256 MiB.
     pub in_flight_bytes_max: usize,
-    /// Requests that wait for their answer on one pipeline, a write counted by its atomic writes; the node reads no more of it until some
-    /// are answered. Default: 8192.
+    /// Outstanding requests per pipeline, counting each atomic write. At the limit, the node stops reading from the pipeline.
+    /// Default: 8192.
     pub pipeline_requests_max: usize,
-    /// Replays, recoveries, snapshot loads and listings that run at the same time, on the whole node. As many short replays and
-    /// recoveries may be within pipelines beside them, and as many may wait for a number. Default: 1024.
+    /// Concurrent replays, recoveries, snapshot loads and listings on the node. The same limit applies separately to inline reads
+    /// on pipelines, and to such reads that wait for a sequence number. Default: 1024.
     pub replays_max: usize,
-    /// Follows that run at the same time, on the whole node. Default: 8192.
+    /// Concurrent subscriptions on the node. Default: 8192.
     pub follows_max: usize,
-    /// Connections at the same time, to each port; one more takes the place of one that has said nothing yet, or is closed. Default: 4096.
+    /// Open connections per port. A further connection evicts one that has not completed its handshake, or is closed. Default:
+    /// 4096.
     pub connections_max: usize,
-    /// Header bytes of one request. Default: 16 KiB.
+    /// Header size of a request, in bytes. Default: 16 KiB.
     pub header_bytes_max: u32,
-    /// Raft entries of one shard that are proposed and not yet answered. Default: 2.
+    /// Raft entries per shard that are proposed but not yet applied. Default: 2.
     pub proposals_in_flight_max: usize,
-    /// How long a read may wait for its freshness, and a command that was proposed for its answer, in milliseconds. The deadline of a call may
-    /// shorten it. To be proposed a command waits no longer, and 2 s at most. Default: 10000.
+    /// How long a read waits for its freshness and a proposed command for its reply, in milliseconds. An RPC's own deadline can
+    /// shorten it. It also limits the wait to be proposed, which is at most 2 s. Default: 10000.
     pub request_deadline_ms: u64,
-    /// How long a new connection may take to say hello, in milliseconds; on the peer port 2000 at most. Default: 10000.
+    /// Handshake timeout of a new connection, in milliseconds. Capped at 2000 on the peer port. Default: 10000.
     pub handshake_deadline_ms: u64,
-    /// How long a connection may be silent before it is asked whether it is still there, in milliseconds. Default: 10000.
+    /// Idle time before a keepalive ping, in milliseconds. Default: 10000.
     pub keepalive_interval_ms: u64,
-    /// How long it may take to answer that, in milliseconds. Default: 10000.
+    /// Timeout of a keepalive ping, in milliseconds. Default: 10000.
     pub keepalive_timeout_ms: u64,
-    /// How long a reader of a stream may take nothing before the stream is ended, in milliseconds. From ten seconds on one gives way to
-    /// each caller that finds no place among streams of its kind. Default: 300000.
+    /// How long a client may leave a stream unread before it is closed, in milliseconds. After 10 s it can be evicted earlier,
+    /// when another request hits the limit for streams of its kind. Default: 300000.
     pub stalled_reader_ms: u64,
 }
 
-/// The timing of consensus: no time above an hour.
+/// Raft timing and log retention. Intervals and timeouts are at most one hour.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftSettings {
-    /// How often a leader says that it is there, in milliseconds. Default: 140.
+    /// Interval between leader heartbeats, in milliseconds. Default: 140.
     pub heartbeat_interval_ms: u64,
-    /// Shortest draw of the time that a follower waits, beyond `election_timeout_ms_max`, before it stands for election, in
-    /// milliseconds; more than 1.25 heartbeats. Default: 180.
+    /// Lower bound of the random election timeout, in milliseconds. A follower waits this long after the leader lease
+    /// (`election_timeout_ms_max`) expires before it campaigns. Must exceed 1.25 heartbeat intervals. Default: 180.
     pub election_timeout_ms_min: u64,
-    /// Longest draw, and how long a leader's lease lasts, in milliseconds. Default: 240.
+    /// Upper bound of the random election timeout, and the length of the leader lease, in milliseconds. Default: 240.
     pub election_timeout_ms_max: u64,
-    /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it, in
-    /// milliseconds; more than a heartbeat counts as a heartbeat. 0: every follower is sent every entry at once. Default: 8.
+    /// Maximum delay for coalescing entries to a follower outside the fastest quorum, in milliseconds. It applies while commits
+    /// take less than a quarter of it, and is capped at the heartbeat interval. 0 sends every entry immediately. Default: 8.
     pub trailing_ms_max: u64,
-    /// Entries kept in the log behind the tables, so that a slow follower needs no checkpoint; what all members hold goes earlier,
-    /// where they are several. This bound and the next grow beside tables of more than 4 GiB a shard. Default: 20000.
+    /// Log entries retained after they are flushed to the state store, so that a slow follower needs no checkpoint. In a cluster
+    /// of several nodes, entries that all members have are purged earlier. This limit and `log_keep_bytes` grow once a shard's
+    /// state store exceeds 4 GiB. Default: 20000.
     pub log_keep_entries: u64,
-    /// Bytes of such entries at most, in each shard; up to eight times as many while a follower is behind, and more where it needs a
-    /// checkpoint and the disk has room. The log's files take about twice what all shards keep. Default: 64 MiB.
+    /// Size limit of those entries per shard, in bytes. Up to 8 times as much is retained while a follower lags, and more while
+    /// it needs a checkpoint and the disk has space. The WAL files take about twice the total that the shards retain. Default: 64
+    /// MiB.
     pub log_keep_bytes: u64,
-    /// Where the log of all shards has more entries, nothing is kept for a follower behind its checkpoint: each takes 32 bytes of memory.
-    /// Default: 8000000.
+    /// Once the log of all shards has more entries than this, none are retained for a follower that receives a checkpoint. Each
+    /// entry takes 32 bytes of memory. Default: 8000000.
     pub log_entries_max: usize,
     /// Committed entries that a replica may lack and still be ready. Default: 5000.
     pub lag_entries_max: u64,
-    /// Whether leaders of shards spread over the nodes by themselves. Default: true.
+    /// Balance shard leaders across the nodes automatically. Default: true.
     pub spread_leaders: bool,
 }
 
-/// The log and the tables.
+/// The WAL and the state store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StorageSettings {
-    /// Size of one file of the log, in bytes: at least 8 MiB, so that the largest entry fits. Default: 16 MiB.
+    /// Size of a WAL segment, in bytes. At least 8 MiB, so that the largest entry fits. Default: 16 MiB.
     pub segment_bytes: u32,
-    /// Recent log entries kept in memory over all shards, in bytes. Default: 8 MiB.
+    /// Cache of recent log entries for all shards, in bytes. Default: 8 MiB.
     pub log_cache_bytes_max: usize,
-    /// Size at which one shard's events in memory are written to the tables at the latest, in bytes; up to three times as much is
-    /// in memory while it is written. Default: 8 MiB.
+    /// Memtable size at which a shard flushes at the latest, in bytes. Up to three times as much is in memory during a flush.
+    /// Default: 8 MiB.
     pub memtable_bytes: usize,
-    /// Memory of the tables for blocks read from disk, in bytes. Default: 16 MiB.
+    /// Block cache of the state store, in bytes. Default: 16 MiB.
     pub table_cache_bytes: u64,
-    /// Whether tables that are made from now on compress their small rows, as single events are: less disk, more CPU. Default: no.
+    /// Compress small rows, such as single events, in state stores created from now on. Uses less disk and more CPU. Default:
+    /// false.
     pub compressed: bool,
-    /// Heads of journals kept in memory, for each shard: 300 bytes each, 2 KiB after many writers and snapshots. Default: 65536.
+    /// Journal heads (per-journal metadata) cached per shard. Each takes 300 bytes, or 2 KiB after many writers and snapshots.
+    /// Default: 65536.
     pub heads_cached_max: usize,
-    /// So many events over all shards, deleted permanently at one time, give their space back also where they are as little as a 64th of
-    /// their files, which are written anew for that. Default: 100000.
+    /// Permanently deleting this many events at one time, over all shards, triggers a major compaction even if they are as little
+    /// as 1/64 of the files that it rewrites. Default: 100000.
     pub mass_deletion_events_min: u64,
-    /// How fast the files of the tables are read to compare them with their checksums, in bytes a second; 0 = never. Default: 4 MiB.
+    /// Read rate of the checksum scrub of the state store, in bytes per second. 0 disables it. Default: 4 MiB.
     pub scrub_bytes_per_second: u64,
-    /// From the beginning of one such pass to the next at least, in milliseconds; the first one begins within as long after a start.
-    /// Default: a day.
+    /// Minimum time between the starts of two scrubs, in milliseconds. The first starts at a random time within this interval.
+    /// Default: one day.
     pub scrub_interval_ms: u64,
 }
 
-/// When a disk counts as nearly full.
+/// Free-space thresholds for read-only mode.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiskSettings {
-    /// Free bytes below which the node takes no more writes: what is left is reserved for deletions and checkpoints.
-    /// Default: 512 MiB.
+    /// The node rejects writes below this many free bytes. The rest is reserved for deletions and checkpoints. Default: 512 MiB.
     pub read_only_below_bytes: u64,
-    /// Free bytes above which it takes them again, and below which its log keeps nothing for single followers that are behind. Default: 768 MiB.
+    /// The node accepts writes again above this many free bytes. Below it, no extra log is retained for individual lagging
+    /// followers. Default: 768 MiB.
     pub writable_above_bytes: u64,
-    /// How often it looks, in milliseconds. Default: 2000.
+    /// Interval between free-space checks, in milliseconds. Default: 2000.
     pub check_interval_ms: u64,
 }
 
-/// What the process writes about itself.
+/// Logging.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetrySettings {
-    /// How log lines look. Default: text.
+    /// The log format. Default: text.
     pub format: LogFormat,
-    /// Which log lines are written, as `tracing` filters are: `info`, or `info,cairn_raft=debug`. Default:
-    /// `info,openraft=error`, since openraft warns of every append that does not reach a node that is down. A release
-    /// build has no lines of the level `trace`.
+    /// A `tracing` filter, such as `info` or `info,cairn_raft=debug`. Release builds omit the `trace` level. Default:
+    /// `info,openraft=error`, because openraft warns about every failed append to a node that is down.
     pub filter: String,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -325,7 +330,7 @@ impl Default for RaftSettings {
 }
 
 impl StorageSettings {
-    /// What they ask of fjall.
+    /// The corresponding settings of the fjall engine.
     #[must_use]
     pub fn of_fjall(&self) -> FjallSettings {
         FjallSettings { cache_bytes: self.table_cache_bytes, is_compressed: self.compressed, ..FjallSettings::default() }
@@ -361,14 +366,14 @@ impl Default for TelemetrySettings {
 }
 
 impl Settings {
-    /// Where clients reach this node: as it says, as the list of founders says, or where it listens.
+    /// The advertised client address: `advertise.client`, else this node's entry in `cluster.founders`, else `listen.client`.
     #[must_use]
     pub fn client_address(&self) -> &str {
         let founder = self.own_founder().map(|founder| founder.client_address.as_str());
         self.advertise.client.as_deref().or(founder).unwrap_or(&self.listen.client)
     }
 
-    /// Where the other nodes reach this node: as it says, as the list of founders says, or where it listens.
+    /// The advertised peer address: `advertise.peer`, else this node's entry in `cluster.founders`, else `listen.peer`.
     #[must_use]
     pub fn peer_address(&self) -> &str {
         let founder = self.own_founder().map(|founder| founder.peer_address.as_str());

@@ -1,4 +1,4 @@
-//! What all services of a node share: its shards, what it admits, and how a command or a read reaches its shard.
+//! State shared by all services of a node: its shards and limits, and the paths by which commands and reads reach a shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +16,18 @@ use tokio_util::sync::CancellationToken;
 use crate::admission::{Admission, InFlight};
 use crate::clock::Clock;
 use crate::health::disk_space::DiskState;
-use crate::proposer::{Proposer, Submission, Taken};
+use crate::proposer::{CommandPermits, Proposer, Submission};
 use crate::rpc_error::{self, RETRY_LATER, RETRY_SOON};
-use crate::service::{Pipelined, Place, Places, Turns};
+use crate::service::{Permit, PermitPool, Pipelined, ReadBudgets};
 use crate::settings::Settings;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Process;
 
-/// A node that has lost its leader sends elsewhere who may ask any node after this time: it may be cut off, while the rest could answer.
+/// How long a node without a leader holds a request that any node could serve. It may be partitioned while the others could
+/// respond.
 const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(2);
-/// A replica that is behind, and applies nothing for so long, sends elsewhere who may ask any node.
-const STANDING_STILL_MAX: Duration = Duration::from_secs(2);
+/// A lagging replica that applies nothing for this long rejects requests that any node could serve.
+const NO_PROGRESS_MAX: Duration = Duration::from_secs(2);
 
 /// One shard on this node.
 #[derive(Clone)]
@@ -36,20 +37,21 @@ pub(crate) struct Shard {
     pub proposer: Proposer,
 }
 
-/// Whom a read waits for. Those that are answered together wait for the same: a quorum may be gone, and one that confirms reads may commit nothing.
+/// What a read waits for. Only reads that wait for the same thing are batched: the quorum may be gone, and a quorum that confirms
+/// reads may still be unable to commit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Awaits {
-    /// It may [wait for a number](Core::wait_for_number) all the same.
-    Nobody,
+    /// Nothing, although it may still [wait for a sequence number](Core::wait_for_number).
+    Nothing,
     Quorum,
-    /// That of the writes that the leader has taken in (decision 57).
+    /// The outcome of all writes that the leader has already admitted.
     Commit,
 }
 
 impl From<Freshness> for Awaits {
     fn from(freshness: Freshness) -> Self {
         match freshness {
-            Freshness::Local | Freshness::AtLeast(_) => Self::Nobody,
+            Freshness::Local | Freshness::AtLeast(_) => Self::Nothing,
             Freshness::Strong => Self::Quorum,
         }
     }
@@ -61,11 +63,11 @@ impl From<&ReadHighest> for Awaits {
     }
 }
 
-/// What all services of a node share.
+/// State shared by all services of a node.
 pub(crate) struct Core {
     pub settings: Settings,
     pub identity: Identity,
-    /// What the node says of itself: where it is now.
+    /// This node with its currently configured addresses.
     pub own: NodeInfo,
     pub peers: Arc<Peers>,
     pub groups: Arc<Groups>,
@@ -73,78 +75,81 @@ pub(crate) struct Core {
     pub admission: Arc<Admission>,
     pub pipelined: Arc<Pipelined>,
     pub metrics: Metrics,
-    pub replays: Places,
-    /// For replays and recoveries within pipelines. They have places of their own, as they give way to nobody.
-    pub short_reads: Places,
-    /// For reads of the highest number that may wait for one.
-    pub waiting_reads: Places,
-    /// For those that wait for one before they take a place among the replays.
-    pub waiting_replays: Places,
-    pub follows: Places,
-    pub turns: Turns,
+    pub replays: PermitPool,
+    /// For inline reads. A separate pool, because they cannot be evicted.
+    pub short_reads: PermitPool,
+    /// For highest-sequence-number reads that wait for a sequence number.
+    pub waiting_reads: PermitPool,
+    /// For reads that wait for a sequence number before they take a replay permit.
+    pub waiting_replays: PermitPool,
+    pub follows: PermitPool,
+    pub read_budgets: ReadBudgets,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,
     pub process: Arc<dyn Process>,
     pub clock: Arc<dyn Clock>,
-    /// The node is about to stop: it is not ready, and hands leadership over.
+    /// Cancelled when shutdown begins: the node is not ready and transfers leadership.
     pub draining: CancellationToken,
-    /// The node stops: streams end.
+    /// Cancelled next: streams end.
     pub stopping: CancellationToken,
     pub started: Instant,
 }
 
 impl Shard {
-    /// The shard's tables on this node.
-    pub(crate) fn tables(&self) -> &ShardStore {
+    /// The shard's state store on this node.
+    pub(crate) fn store(&self) -> &ShardStore {
         self.group.tables()
     }
 
     /// The newest position on this node.
     pub(crate) fn newest_position(&self) -> Position {
-        *self.tables().newest_position().borrow()
+        *self.store().newest_position().borrow()
     }
 
-    /// What is known of a journal; the default for one that was never written.
+    /// A journal's head, or the default if it was never written.
     pub(crate) async fn head(&self, persistence_id: &PersistenceId) -> Result<Head, Failure> {
-        let head = self.tables().head(persistence_id).await.map_err(|error| rpc_error::of_tables(&error))?;
+        let head = self.store().head(persistence_id).await.map_err(|error| rpc_error::from_store_error(&error))?;
         Ok(head.unwrap_or_default())
     }
 
-    /// The answer to a read of the highest number, at a replica that is [fresh](Self::freshen) enough for it.
+    /// Reads the highest sequence number. Call [`Self::freshen`] first.
     pub(crate) async fn highest(&self, read: &ReadHighest) -> Result<HighestResponse, Failure> {
         Ok(HighestReply::from(&self.head(&read.persistence_id).await?).into())
     }
 
-    /// Waits until this replica has what a read awaits.
+    /// Waits until this replica is fresh enough for a read.
     pub(crate) async fn freshen(&self, awaits: Awaits, deadline: Instant) -> Result<(), Failure> {
         match awaits {
-            Awaits::Nobody => self.check_is_replica(),
+            Awaits::Nothing => self.check_is_replica(),
             Awaits::Quorum => self.barrier(deadline).await,
-            Awaits::Commit => self.group.settling_barrier(time_until(deadline)).await.map(|_| ()).map_err(rpc_error::of_read),
+            Awaits::Commit => {
+                self.group.settling_barrier(time_until(deadline)).await.map(|_| ()).map_err(rpc_error::from_read_error)
+            }
         }
     }
 
-    /// Refuses where this node waits to be taken in: that it has nothing says nothing of any journal.
+    /// Fails while this node waits to join the shard, because its empty state says nothing about any journal.
     pub(crate) fn check_is_replica(&self) -> Result<(), Failure> {
         if self.group.is_initialized() {
             return Ok(());
         }
-        Err(Failure::new(Reason::Unavailable, format!("node {} is no member of shard {} yet", self.group.node_id(), self.id)))
+        Err(Failure::new(Reason::Unavailable, format!("node {} is not a member of shard {} yet", self.group.node_id(), self.id)))
     }
 
     /// Waits until this replica has applied everything that was acknowledged before the call.
     pub(crate) async fn barrier(&self, deadline: Instant) -> Result<(), Failure> {
-        self.group.read_barrier(time_until(deadline)).await.map(|_| ()).map_err(rpc_error::of_read)
+        self.group.read_barrier(time_until(deadline)).await.map(|_| ()).map_err(rpc_error::from_read_error)
     }
 
-    /// Whether this node was removed from the shard, by what it has applied or what the members say.
+    /// Whether this node was removed from the shard, according to its own log or the members.
     pub(crate) async fn is_removed(&self) -> bool {
         self.group.was_removed() || self.group.ask_whether_removed().await
     }
 
-    /// A journal's head, if it has reached a number here. An unsound replica refuses: its numbers may be of another history.
+    /// A journal's head, if it has reached sequence number `number` here. Fails on an inconsistent replica, whose numbers may
+    /// belong to another history.
     pub(crate) async fn head_at_least(&self, persistence_id: &PersistenceId, number: u64) -> Result<Option<Head>, Failure> {
-        self.group.check_sound_for_reads().map_err(rpc_error::of_read)?;
+        self.group.check_sound_for_reads().map_err(rpc_error::from_read_error)?;
         Ok(Some(self.head(persistence_id).await?).filter(|head| head.highest.0 >= number))
     }
 
@@ -153,15 +158,17 @@ impl Shard {
         if self.head_at_least(persistence_id, number).await?.is_some() {
             return Ok(());
         }
-        let mut subscription = self.tables().subscribe(persistence_id).await.map_err(|error| rpc_error::of_tables(&error))?;
-        // At least 1: number 0 is reached by every journal.
+        let mut subscription =
+            self.store().subscribe(persistence_id).await.map_err(|error| rpc_error::from_store_error(&error))?;
+        // `number` is at least 1 here, because every journal has reached 0.
         let below = SequenceNumber(number - 1);
         match tokio::time::timeout_at(deadline, subscription.wait_above(below)).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(rpc_error::stopping()),
-            Err(_) => {
-                Err(Failure::new(Reason::Behind, format!("the replica has not reached number {number} within the deadline")))
-            }
+            Err(_) => Err(Failure::new(
+                Reason::Behind,
+                format!("the replica did not reach sequence number {number} within the deadline"),
+            )),
         }
     }
 }
@@ -170,19 +177,19 @@ fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// Where commands come to a shard that this node leads.
+/// Checks commands for a shard that this node leads.
 pub(crate) struct Gate<'a> {
     core: &'a Core,
     shard: &'a Shard,
-    /// Why it takes nothing that needs room on the disks.
-    no_room: Option<Failure>,
+    /// The error for commands that need disk space, if the shard is read-only.
+    no_space: Option<Failure>,
 }
 
 impl Gate<'_> {
-    /// Whether a command may be proposed: it is within its limits, and the disk and the shard have room for it. Deletions and claims need
-    /// next to nothing and lead out of a full disk: for them there is always room.
-    pub(crate) fn let_in(&self, command: &Command) -> Result<(), Failure> {
-        // A command that is committed is applied: its limits are held here and never later.
+    /// Checks that a command is within its limits and that the disk and the shard have space for it. Deletions and claims need
+    /// almost none and are how a full disk is freed, so they are always allowed.
+    pub(crate) fn check_command(&self, command: &Command) -> Result<(), Failure> {
+        // A committed command must be applied, so limits are enforced here and never later.
         command.check()?;
         let grows = match command {
             Command::Write(write) => !write.atomic_writes.is_empty(),
@@ -193,13 +200,13 @@ impl Gate<'_> {
             | Command::DeleteSnapshot(_)
             | Command::DeleteSnapshots(_) => false,
         };
-        if grows && let Some(failure) = &self.no_room {
+        if grows && let Some(failure) = &self.no_space {
             return Err(failure.clone());
         }
-        // The rules would say so too, behind a log entry with all its bytes, at each try.
+        // The state machine would reject it too, but only after each attempt had written the whole chunk to the log.
         if let Command::SnapshotChunk(chunk) = command
             && chunk.index == 0
-            && !self.shard.tables().takes_upload(chunk.save_id, self.core.clock.now())
+            && !self.shard.store().takes_upload(chunk.save_id, self.core.clock.now())
         {
             return Err(Refusal::TooMany { what: TooMany::Uploads }.into());
         }
@@ -214,19 +221,19 @@ impl Core {
         &self.shards[usize::from(shard.0)]
     }
 
-    /// A shard by its number.
+    /// A shard by id.
     pub(crate) fn shard(&self, shard: ShardId) -> Result<&Shard, Failure> {
         self.shards.get(usize::from(shard.0)).ok_or_else(|| {
             Failure::new(Reason::NotFound, format!("there is no shard {shard}: the cluster has {}", self.shards.len()))
         })
     }
 
-    /// What this node knows of each shard, by their numbers.
+    /// This node's view of each shard, in id order.
     pub(crate) fn statuses(&self) -> Vec<GroupStatus> {
         self.shards.iter().map(|shard| shard.group.status()).collect()
     }
 
-    /// An early no to commands for a shard: nothing here decides what the rules or the log will not decide again.
+    /// Rejects commands early if this node is not the leader. Raft checks again.
     pub(crate) fn may_propose(&self, shard: &Shard) -> Result<(), Failure> {
         if shard.group.is_leader() {
             return Ok(());
@@ -237,44 +244,44 @@ impl Core {
         })
     }
 
-    /// Asks once, for commands that have come together, whether a shard takes any: a node that begins to lead between two of them, or gets
-    /// room, would store the second without the first.
+    /// Checks leadership and disk space once for commands that arrived together. Otherwise a node that became leader or writable
+    /// between two of them would store the second without the first.
     pub(crate) fn gate<'a>(&'a self, shard: &'a Shard) -> Result<Gate<'a>, Failure> {
-        // Before the disk is asked: a node that handed over from a full one is to name who leads now.
+        // Leadership first, so that a node that transferred it because of a full disk redirects to the new leader.
         self.may_propose(shard)?;
-        let no_room = self.disk.borrow().refusal(&shard.group, self.identity.node_id).map(|failure| {
+        let no_space = self.disk.borrow().refusal(&shard.group, self.identity.node_id).map(|failure| {
             let retry_after_millis = self.settings.disk.check_interval_ms;
             self.busy(std::slice::from_ref(shard), Failure { retry_after_millis, ..failure })
         });
-        Ok(Gate { core: self, shard, no_room })
+        Ok(Gate { core: self, shard, no_space })
     }
 
-    /// Takes commands to a shard in, if there is room for them to wait for their answer.
-    pub(crate) fn admit(&self, shard: &Shard, commands: usize, bytes: usize) -> Result<Taken, Failure> {
+    /// Admits commands for a shard, unless the node's in-flight limits are reached.
+    pub(crate) fn admit(&self, shard: &Shard, commands: usize, bytes: usize) -> Result<CommandPermits, Failure> {
         let Some(admitted) = self.admission.admit(commands, bytes) else {
             self.metrics.overloaded.inc_by(commands as u64);
-            return Err(self.full(std::slice::from_ref(shard), "commands that wait for their answer", RETRY_SOON));
+            return Err(self.full(std::slice::from_ref(shard), "commands awaiting a response", RETRY_SOON));
         };
-        Ok(Taken { admitted, intake: shard.group.take_in() })
+        Ok(CommandPermits { admitted, pending_proposal: shard.group.take_in() })
     }
 
-    /// There is no room for what shards are asked for.
+    /// The error for a limit that has been reached.
     fn full(&self, shards: &[Shard], what: &str, retry_after: Duration) -> Failure {
         self.busy(shards, Failure::overloaded(what, retry_after))
     }
 
-    /// What a caller hears that is to come again. Where a shard has lost its leader, that is it: what keeps this node busy may wait for a
-    /// disk that hangs, while another node leads and has room. Who is told to come again here would not look for it.
+    /// Returns the retryable `failure`, or "no leader" if one of the shards has lost its leader. This node may be busy because
+    /// its disk is stalled while another node leads, and a client that is asked to retry here would not look for it.
     fn busy(&self, shards: &[Shard], failure: Failure) -> Failure {
         if shards.iter().any(|shard| self.has_lost_leader(shard)) { rpc_error::not_leader(None) } else { failure }
     }
 
-    /// Whether this node has found at its last look that no leader of a shard answers it, or that it follows none any more.
+    /// Whether the last health check found no responding leader for the shard, or that this replica has diverged.
     fn has_lost_leader(&self, shard: &Shard) -> bool {
         self.is_not_ready(|reason| matches!(reason, NotReady::NoLeader(id) | NotReady::ReplicasDiffer(id) if *id == shard.id))
     }
 
-    /// Whether it has found that it does not keep up with a shard.
+    /// Whether the last health check found this replica lagging or unreached.
     fn is_behind(&self, shard: &Shard) -> bool {
         self.is_not_ready(|reason| matches!(reason, NotReady::Lagging(id, _) | NotReady::Unreached(id) if *id == shard.id))
     }
@@ -283,19 +290,20 @@ impl Core {
         self.readiness.borrow().iter().any(is_reason)
     }
 
-    /// A [barrier](Shard::barrier) for what clients ask [of any node](Self::as_member).
+    /// A [barrier](Shard::barrier) for requests that [any node can serve](Self::as_member).
     pub(crate) async fn barrier_of_member(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {
         self.as_member(shard, deadline, |deadline| shard.barrier(deadline)).await
     }
 
-    /// The same without catching up: it only makes sure that the leader which this node knows has a quorum.
+    /// Confirms that the known leader has a quorum, without catching up.
     pub(crate) async fn confirm_leader(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {
-        let ask = |deadline| async move { shard.group.lag(time_until(deadline)).await.map(drop).map_err(rpc_error::of_read) };
+        let ask =
+            |deadline| async move { shard.group.lag(time_until(deadline)).await.map(drop).map_err(rpc_error::from_read_error) };
         self.as_member(shard, deadline, ask).await
     }
 
-    /// Asks a shard's leader for a client that has taken any node that it knows. One that was removed, waits to be taken in, has lost its leader
-    /// or stands still behind it, comes to no commit: it says so soon, and another is asked.
+    /// Contacts a shard's leader for a client that could have picked any node. Fails early, so that the client tries another, if
+    /// this node was removed, waits to join, has lost its leader, or is stuck behind it.
     async fn as_member<Asked: Future<Output = Result<(), Failure>>>(
         &self,
         shard: &Shard,
@@ -316,24 +324,24 @@ impl Core {
             biased;
             seen = ask(deadline) => return seen,
             () = found_removed => "was removed from",
-            () = self.found_standing_still(shard) => "stands still behind what is committed in",
+            () = self.detect_no_progress(shard) => "is behind and making no progress in",
         };
         Err(Failure::new(Reason::Unavailable, format!("node {} {why} shard {}", self.identity.node_id, shard.id)))
     }
 
-    /// Ends when this node knows that it does not keep up with a shard, and has applied nothing of it for a while. One that is on its way is
-    /// waited for: asked anew it would have further to go.
-    async fn found_standing_still(&self, shard: &Shard) {
+    /// Resolves once this replica is lagging and has applied nothing for [`NO_PROGRESS_MAX`]. A replica that makes progress is
+    /// waited for, because a retry would only have a later index to reach.
+    async fn detect_no_progress(&self, shard: &Shard) {
         loop {
-            let applied = shard.tables().applied();
-            tokio::time::sleep(STANDING_STILL_MAX).await;
-            if shard.tables().applied() == applied && self.is_behind(shard) {
+            let applied = shard.store().applied();
+            tokio::time::sleep(NO_PROGRESS_MAX).await;
+            if shard.store().applied() == applied && self.is_behind(shard) {
                 return;
             }
         }
     }
 
-    /// What clients wait for, or read, at this moment.
+    /// The client work currently in progress.
     pub(crate) fn in_flight(&self) -> InFlight {
         let limits = &self.settings.limits;
         InFlight {
@@ -348,53 +356,54 @@ impl Core {
     /// Proposes one command and waits for its reply.
     pub(crate) async fn command(&self, command: Command, deadline: Instant) -> Result<Reply, Failure> {
         let shard = self.shard_of(command.persistence_id());
-        self.gate(shard)?.let_in(&command)?;
+        self.gate(shard)?.check_command(&command)?;
         let bytes = command.encoded_len();
-        let (submission, answer) = Submission::of_one(command, bytes, self.admit(shard, 1, bytes)?);
+        let (submission, response) = Submission::of_one(command, bytes, self.admit(shard, 1, bytes)?);
         shard.proposer.submit(submission);
-        match tokio::time::timeout_at(deadline, answer).await {
+        match tokio::time::timeout_at(deadline, response).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(Failure::unknown("the node is stopping")),
-            Err(_) => Err(Failure::unknown("the command has no reply within its deadline")),
+            Err(_) => Err(Failure::unknown("the command timed out waiting for its reply")),
         }
     }
 
-    /// A place among the streams that read stored data, for one that reads a shard.
-    pub(crate) fn replay_place(&self, shard: &Shard) -> Result<Place, Failure> {
-        self.place(&self.replays, std::slice::from_ref(shard), "replays")
+    /// A permit for a stream that reads stored data from one shard.
+    pub(crate) fn replay_permit(&self, shard: &Shard) -> Result<Permit, Failure> {
+        self.permit(&self.replays, std::slice::from_ref(shard), "replays")
     }
 
-    /// The same once this replica is as fresh as a read of one journal asks. One that waits for a number, which may never come, waits without it.
-    pub(crate) async fn fresh_replay_place(
+    /// Takes a replay permit and waits for the requested freshness. A wait for a sequence number may never end, so it happens
+    /// before the permit is taken.
+    pub(crate) async fn fresh_replay_permit(
         &self,
         persistence_id: &PersistenceId,
         freshness: Freshness,
         deadline: Instant,
-    ) -> Result<Place, Failure> {
+    ) -> Result<Permit, Failure> {
         let shard = self.shard_of(persistence_id);
         let Freshness::AtLeast(number) = freshness else {
-            let place = self.replay_place(shard)?;
-            return shard.freshen(freshness.into(), deadline).await.map(|()| place);
+            let permit = self.replay_permit(shard)?;
+            return shard.freshen(freshness.into(), deadline).await.map(|()| permit);
         };
-        self.wait_for_number(self.waiting_read_place(&self.waiting_replays, shard)?, persistence_id, number, deadline).await?;
-        self.replay_place(shard)
+        self.wait_for_number(self.waiting_read_permit(&self.waiting_replays, shard)?, persistence_id, number, deadline).await?;
+        self.replay_permit(shard)
     }
 
-    /// The same for a listing, which reads all shards.
-    pub(crate) fn listing_place(&self) -> Result<Place, Failure> {
-        self.place(&self.replays, &self.shards, "replays")
+    /// A replay permit for a listing, which reads all shards.
+    pub(crate) fn list_request_permit(&self) -> Result<Permit, Failure> {
+        self.permit(&self.replays, &self.shards, "replays")
     }
 
-    /// A place among the reads that may wait for a number, of one pipeline or of all, for one in a shard.
-    pub(crate) fn waiting_read_place(&self, places: &Places, shard: &Shard) -> Result<Place, Failure> {
-        self.place(places, std::slice::from_ref(shard), "reads that wait for a number")
+    /// A permit from `permits` (a pipeline's or the node's) for a read that may wait for a sequence number.
+    pub(crate) fn waiting_read_permit(&self, permits: &PermitPool, shard: &Shard) -> Result<Permit, Failure> {
+        self.permit(permits, std::slice::from_ref(shard), "reads waiting for a sequence number")
     }
 
-    /// Waits until a journal has reached a number on this replica. That may never come: so it needs a [place](Self::waiting_read_place), and
-    /// ends with the node.
+    /// Waits until a journal has reached a sequence number on this replica. That may never happen, so the wait needs a
+    /// [permit](Self::waiting_read_permit) and ends at shutdown.
     pub(crate) async fn wait_for_number(
         &self,
-        _place: Place,
+        _permit: Permit,
         persistence_id: &PersistenceId,
         number: u64,
         deadline: Instant,
@@ -403,12 +412,12 @@ impl Core {
         self.stopping.run_until_cancelled(reached).await.ok_or_else(rpc_error::stopping)?
     }
 
-    /// A place among the streams that follow, for one that follows a shard or a journal in it.
-    pub(crate) fn follow_place(&self, shard: &Shard) -> Result<Place, Failure> {
-        self.place(&self.follows, std::slice::from_ref(shard), "follows")
+    /// A permit for a subscription to a shard or one of its journals.
+    pub(crate) fn follow_permit(&self, shard: &Shard) -> Result<Permit, Failure> {
+        self.permit(&self.follows, std::slice::from_ref(shard), "subscriptions")
     }
 
-    fn place(&self, places: &Places, shards: &[Shard], what: &str) -> Result<Place, Failure> {
-        places.take().ok_or_else(|| self.full(shards, what, RETRY_LATER))
+    fn permit(&self, permits: &PermitPool, shards: &[Shard], what: &str) -> Result<Permit, Failure> {
+        permits.take().ok_or_else(|| self.full(shards, what, RETRY_LATER))
     }
 }

@@ -1,30 +1,32 @@
-//! Bad input leaves nothing behind: neither memory nor places that it took. Alone in its process, as the memory of that is looked at.
+//! Invalid input leaks neither memory nor permits. This test needs its own process, because it measures process memory.
 
 mod common;
-#[path = "common/stranger.rs"]
-mod stranger;
+#[path = "common/raw_http2.rs"]
+mod raw_http2;
 
 use bytes::Bytes;
 use cairn_api::v1::{self, Reason};
 use cairn_node::{OwnProcess, Process};
 use common::{Cluster, Disk, eventually, founder_settings, reason, replay_request, strong, write_request};
 use prost::Message;
-use stranger::{GRPC, PORTS, Port, WRITE, call, connect, frame, header_block, honest, http2, is_cut_off, message, post, preface};
+use raw_http2::{
+    GRPC, PORTS, Port, WRITE, call, connect, frame, header_block, http2, is_cut_off, message, post, preface, well_framed,
+};
 use tokio::io::AsyncWriteExt;
 
-/// Rounds after which everything has been as large as it gets, and rounds in which it must not grow any more.
+/// Warm-up rounds, and then the rounds in which memory must not grow.
 const ROUNDS_BEFORE: usize = 5;
 const ROUNDS: usize = 20;
-/// What memory may be larger afterwards: an allocator is no accountant. One message that is kept in each round is six times as much.
+/// Allowance for allocator noise. Leaking one message per round would be six times as much.
 const GROWTH_BYTES_MAX: u64 = 20 * MIB;
 const MIB: u64 = 1024 * 1024;
-/// Connections in one round that say nothing, or stop in the middle.
+/// Connections per round that stop in the middle of a request.
 const CONNECTIONS: usize = 50;
 
 #[tokio::test]
-async fn after_much_bad_input_memory_and_admission_are_where_they_were() {
+async fn invalid_input_leaks_no_memory_or_permits() {
     let mut settings = founder_settings(1, 1, 1);
-    // Without one, what strangers send gets further at the peer port.
+    // Without a secret, invalid input gets past TLS on the peer port.
     settings.cluster.secret = cairn_node::Secret::default();
     settings.insecure = true;
     settings.limits.in_flight_commands_max = 1;
@@ -47,20 +49,20 @@ async fn after_much_bad_input_memory_and_admission_are_where_they_were() {
     let after = OwnProcess.usage().memory_bytes;
     println!("resident: {} MiB, and {} MiB after {ROUNDS} rounds", before / MIB, after / MIB);
     assert!(after < before + GROWTH_BYTES_MAX, "{before} bytes became {after}");
-    // One command at a time: it passes only where nothing else is held.
+    // The limit is one command, so this succeeds only if no permit leaked.
     let write = write_request("witness", 1, b"x");
-    eventually("all that was admitted is given back", async || cluster.journal(1).write(write.clone()).await.ok()).await;
-    eventually("all places of readers are free", async || {
+    eventually("all admission permits are released", async || cluster.journal(1).write(write.clone()).await.ok()).await;
+    eventually("all replay permits are released", async || {
         let replays = (0..4).map(|_| async { cluster.journal(1).replay(replay_request("witness", strong())).await });
         futures::future::join_all(replays).await.into_iter().collect::<Result<Vec<_>, _>>().ok()
     })
     .await;
 }
 
-/// Messages that cost a node most.
+/// The most expensive messages for a node.
 struct Worst {
     unknown_fields: Bytes,
-    /// Room is made for 7 MiB, of which 6 come.
+    /// Announces 7 MiB but sends only 6.
     cut: Bytes,
     empty_writes: Bytes,
 }
@@ -70,9 +72,9 @@ impl Worst {
         let atomic_writes = vec![v1::AtomicWrite::default(); 50_000];
         let empty_writes = v1::WriteRequest { atomic_writes, ..write_request("account-1", 1, b"") };
         Self {
-            unknown_fields: honest(&[0xc0, 0x3e, 0x01].repeat(100_000)).into(),
+            unknown_fields: well_framed(&[0xc0, 0x3e, 0x01].repeat(100_000)).into(),
             cut: message(7 * MIB as u32, &vec![1; 6 * MIB as usize]).into(),
-            empty_writes: honest(&empty_writes.encode_to_vec()).into(),
+            empty_writes: well_framed(&empty_writes.encode_to_vec()).into(),
         }
     }
 }
@@ -101,12 +103,12 @@ async fn send_the_worst(cluster: &Cluster, worst: &Worst) {
     abandoned_replay(cluster).await;
 }
 
-/// More than the node admits, and more than it takes at all.
+/// Writes beyond the in-flight limit, and one beyond the message size limit.
 async fn refused_writes(cluster: &Cluster) {
     let data = vec![1; 32 * 1024];
     let writes = (0..8).map(|number| {
         let mut write = write_request(&format!("journal-{number}"), 1, &data);
-        // Refused by the rules, if it comes so far; the log has it all the same.
+        // If admitted, the state machine refuses it, but it is still written to the log.
         write.after = Some(5);
         async move { cluster.journal(1).write(write).await }
     });
@@ -115,10 +117,10 @@ async fn refused_writes(cluster: &Cluster) {
     assert_eq!(reason(cluster.journal(1).write(too_large).await), Reason::TooLarge);
 }
 
-/// Somebody asks for much, takes nothing of it, and is gone.
+/// Requests a large replay and disconnects without reading it.
 async fn abandoned_replay(cluster: &Cluster) {
     let mut client = http2(cluster, Port::Client).await;
     let (response, mut stream) = client.send_request(post("/cairn.v1.Journal/Replay", GRPC), false).expect("is sent");
-    stream.send_data(Bytes::from(honest(&replay_request("large", strong()).encode_to_vec())), true).expect("is sent");
-    response.await.expect("an answer");
+    stream.send_data(Bytes::from(well_framed(&replay_request("large", strong()).encode_to_vec())), true).expect("is sent");
+    response.await.expect("a response");
 }

@@ -1,4 +1,4 @@
-//! What follows cost that wait for something to happen. Alone in its process, as the memory of that is looked at.
+//! The memory cost of idle subscriptions. This test needs its own process, because it measures process memory.
 
 mod common;
 
@@ -9,11 +9,11 @@ use cairn_node::{OwnProcess, Process};
 use common::{Cluster, Disk, WAIT_MAX, founder_settings, reason};
 
 const FOLLOWS: usize = 2_000;
-/// What one takes at most, at its node and at its client together, in bytes.
+/// Limit per subscription, for node and client together.
 const FOLLOW_BYTES_MAX: u64 = 128 * 1024;
 
 #[tokio::test]
-async fn thousands_of_follows_on_one_connection_cost_little_and_one_too_many_is_refused_at_once() {
+async fn thousands_of_subscriptions_are_cheap_and_the_excess_is_rejected_immediately() {
     let mut settings = founder_settings(1, 1, 1);
     settings.limits.follows_max = FOLLOWS;
     let mut cluster = Cluster::of_nobody();
@@ -29,15 +29,15 @@ async fn thousands_of_follows_on_one_connection_cost_little_and_one_too_many_is_
     let mut follows = Vec::new();
     for number in 0..FOLLOWS {
         let mut opened = follow(number).await.expect("opens").into_inner();
-        assert_eq!(opened.message().await.expect("goes on").expect("is not over").followed_to, 0);
+        assert_eq!(opened.message().await.expect("continues").expect("has not ended").followed_to, 0);
         follows.push(opened);
     }
     let each = OwnProcess.usage().memory_bytes.saturating_sub(before) / FOLLOWS as u64;
-    println!("{each} bytes for each follow");
+    println!("{each} bytes per subscription");
     assert!(each < FOLLOW_BYTES_MAX, "{each} bytes");
     assert_eq!(reason(follow(FOLLOWS).await), Reason::Overloaded);
     cluster.write("journal-0", 1, b"x").await;
-    // A message may come before that only tells how far it is.
-    let heard = async { while follows[0].message().await.expect("goes on").expect("is not over").followed_to == 0 {} };
-    tokio::time::timeout(WAIT_MAX, heard).await.expect("it hears of what happens");
+    // Skips progress messages.
+    let received = async { while follows[0].message().await.expect("continues").expect("has not ended").followed_to == 0 {} };
+    tokio::time::timeout(WAIT_MAX, received).await.expect("it receives the event");
 }

@@ -1,12 +1,15 @@
-//! Turns of readers to make their pages: of replays, follows and listings.
+//! Read budget: cooperative scheduling that makes replays, subscriptions and listings yield to Raft.
 //!
-//! One commit wakes all who follow it, one read index all who replay, and a page from memory is made without a wait. The runtime takes tasks as
-//! they come: heartbeats and appends would stand behind the pages of thousands, for longer than a leader's lease.
+//! One commit wakes every subscriber, one read index wakes every waiting replay, and building a page from memory never yields.
+//! The runtime runs tasks in FIFO order, so heartbeats and appends could queue behind thousands of pages for longer than the
+//! leader lease.
 //!
 //! Invariants
-//! - Once pages of [`ROUND_BYTES`] are made none of their kind is begun before the runtime has come round to everybody else. Those who wait keep their order.
-//! - A page counts when it is made, as nobody knows its size before. Those from the engine may be begun together: its threads bring them one by one.
-//! - Nobody holds a turn while waiting for a reader, and only a listing while waiting for the engine.
+//! - After [`ROUND_BYTES`] of pages, no page of the same kind starts until the runtime has run its other tasks. Waiters keep
+//!   their order.
+//! - A page is charged after it is built, because its size is unknown before. Pages read from the engine may start together: the
+//!   engine's threads deliver them one at a time.
+//! - No permit is held while waiting for a client. Only listings hold one while waiting for the engine.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -16,58 +19,58 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::rpc_error::RETRY_LATER;
 
-/// What the pages of one round count for: a millisecond or two.
+/// Budget per round: 1 to 2 ms of work.
 const ROUND_BYTES: usize = 1024 * 1024;
-/// What a page counts for, however little it holds,
+/// Fixed cost charged per page.
 const PAGE_BYTES: usize = 2 * 1024;
-/// and each of its events, however small it is.
+/// Fixed cost charged per event.
 const EVENT_BYTES: usize = 128;
-/// So many of those who wait are woken for a round: as many as it has room for. One by one, each would wait for all other tasks.
+/// Waiters woken per round: as many as can fit in it. If woken one at a time, each would wait behind all other tasks.
 const FRONT_READERS_MAX: usize = ROUND_BYTES / PAGE_BYTES;
-/// Listings that are made at one time. Each goes through the memtables before it asks the engine, however little it then shows.
+/// Limit on concurrent listings. Each scans the memtables before it reads the engine, however small its result.
 const LISTINGS_MAX: usize = 4;
 
-/// Of all readers of a node.
-pub(crate) struct Turns {
-    pub(crate) replays: Rounds,
-    /// Apart: else each page of an actor that recovers would wait behind all whom a commit has woken.
-    pub(crate) follows: Rounds,
+/// The read budgets of a node.
+pub(crate) struct ReadBudgets {
+    pub(crate) replays: ReadBudget,
+    /// Separate, so that actor recovery does not queue behind all the subscribers that a commit wakes.
+    pub(crate) follows: ReadBudget,
     listings: Semaphore,
 }
 
-impl Turns {
+impl ReadBudgets {
     pub(crate) fn new() -> Self {
-        Self { replays: Rounds::new(), follows: Rounds::new(), listings: Semaphore::new(LISTINGS_MAX) }
+        Self { replays: ReadBudget::new(), follows: ReadBudget::new(), listings: Semaphore::new(LISTINGS_MAX) }
     }
 
-    /// Waits until a listing may be made, for as long as this is held.
-    pub(crate) async fn of_listing(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, Failure> {
-        let turn =
+    /// Acquires a permit to run a listing.
+    pub(crate) async fn listing_permit(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, Failure> {
+        let permit =
             timeout_at(deadline, self.listings.acquire()).await.map_err(|_| Failure::overloaded("listings", RETRY_LATER))?;
-        Ok(turn.expect("it is never closed"))
+        Ok(permit.expect("semaphore is never closed"))
     }
 }
 
-/// In which readers of one kind make their pages.
-pub(crate) struct Rounds {
-    /// The places of those who are woken for each round.
+/// The budget for one kind of reader, refilled every round.
+pub(crate) struct ReadBudget {
+    /// Permits for the waiters that are woken each round.
     front: Semaphore,
-    /// In this round.
+    /// Bytes charged in the current round.
     counted_bytes: AtomicUsize,
-    /// Whether somebody holds a [`Pause`].
+    /// Whether a reader holds a [`Pause`].
     is_paused: AtomicBool,
     pause_ended: Notify,
 }
 
-impl Rounds {
+impl ReadBudget {
     fn new() -> Self {
         let front = Semaphore::new(FRONT_READERS_MAX);
         Self { front, counted_bytes: AtomicUsize::new(0), is_paused: AtomicBool::new(false), pause_ended: Notify::new() }
     }
 
-    /// Waits until a page may be made.
+    /// Waits until the budget allows another page.
     pub(crate) async fn wait(&self) {
-        let _place = self.front.acquire().await.expect("it is never closed");
+        let _permit = self.front.acquire().await.expect("semaphore is never closed");
         while self.counted_bytes.fetch_add(PAGE_BYTES, Ordering::Relaxed) >= ROUND_BYTES {
             let pause_ended = self.pause_ended.notified();
             if self.is_paused.swap(true, Ordering::SeqCst) {
@@ -80,14 +83,15 @@ impl Rounds {
         }
     }
 
-    /// Counts a message that was made by a look at so many events.
+    /// Charges a page that was built by scanning `events` events.
     pub(crate) fn count(&self, page: &impl prost::Message, events: usize) {
         self.counted_bytes.fetch_add(page.encoded_len() + events * EVENT_BYTES, Ordering::Relaxed);
     }
 }
 
-/// Between two rounds. The first who finds one full holds it, and may be given up meanwhile.
-struct Pause<'a>(&'a Rounds);
+/// The pause between two rounds. It is held by the first reader that finds the budget exhausted, and also ends if that reader is
+/// cancelled.
+struct Pause<'a>(&'a ReadBudget);
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {

@@ -1,23 +1,23 @@
-//! Small text files that tell when they are damaged: a body, and its checksum in the last line.
+//! Checksummed text files: a body followed by a line with its CRC-32.
 
-/// Why a text is not what was written.
-pub(crate) type Damage = &'static str;
+/// Why a file failed validation.
+pub(crate) type Corruption = &'static str;
 
-/// A body with its checksum. Persisted: the form never changes.
+/// Appends the checksum line. This is an on-disk format and must not change.
 pub(crate) fn seal(body: &str) -> String {
     let checksum = crc32fast::hash(body.as_bytes());
     format!("{body}checksum {checksum:08x}\n")
 }
 
-/// The body of what was sealed.
+/// Verifies the checksum and returns the body.
 ///
 /// # Errors
-/// What is wrong with it.
-pub(crate) fn open(bytes: &[u8]) -> Result<&str, Damage> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "not text")?;
+/// If the file is corrupt.
+pub(crate) fn open(bytes: &[u8]) -> Result<&str, Corruption> {
+    let text = std::str::from_utf8(bytes).map_err(|_| "not valid UTF-8")?;
     let (body, checksum) = text.rsplit_once("checksum ").ok_or("no checksum")?;
     if checksum != format!("{:08x}\n", crc32fast::hash(body.as_bytes())) {
-        return Err("the checksum does not match");
+        return Err("checksum mismatch");
     }
     Ok(body)
 }

@@ -1,11 +1,12 @@
-//! Who this data directory belongs to: written once, when the node starts for the first time, and checked at every later start.
+//! The identity file: binds a data directory to one node of one cluster. It is written at the first start and checked at every
+//! later one.
 //!
-//! The birth id tells one life of a directory from the next: the membership knows it, and a wiped directory comes back with
-//! another one and is refused under the old number.
+//! The instance id (`birth_id`) is recorded in the Raft membership. A wiped directory gets a new one, so it is rejected under its
+//! old node id.
 //!
 //! Invariants
-//! - A directory is used by one node of one cluster, with the number of shards that the cluster was born with.
-//! - A damaged file is named; it is never written anew over an old life.
+//! - A directory is used by one node of one cluster, with the shard count fixed at bootstrap.
+//! - A corrupt file is reported, and never replaced with a new identity.
 
 use std::io;
 use std::path::Path;
@@ -19,71 +20,72 @@ use uuid::Uuid;
 use crate::data_dir::checksummed_file;
 use crate::settings::Settings;
 
-/// The file's name in the data directory.
 const FILE: &str = "identity";
-/// The first line. The number is the version of the format; persisted.
+/// The first line, with the format version. Persisted.
 const HEADING: &str = "cairn-identity 1";
-/// No identity is longer, in bytes.
 const FILE_BYTES_MAX: usize = 4096;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file cannot be read or written.
-    #[error("identity of the data directory: {0}")]
+    #[error("cannot access the identity file: {0}")]
     Io(#[from] io::Error),
-    /// The file is not what was written.
-    #[error("identity of the data directory: {path} is damaged: {reason}")]
+    /// The file is corrupt, or missing from a directory that has been used.
+    #[error("identity file {path} is corrupt: {reason}")]
     Damaged {
-        /// Which file.
+        /// Path of the file.
         path: String,
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The file is of a later version of Cairn.
-    #[error("identity of the data directory: {path} has the heading {found:?}, this version knows {HEADING:?}")]
+    /// The file was written by a newer version of Cairn.
+    #[error("identity file {path} has the header {found:?}, but this version supports only {HEADING:?}")]
     UnknownVersion {
-        /// Which file.
+        /// Path of the file.
         path: String,
         /// Its first line.
         found: String,
     },
-    /// A first start, in a directory that holds a data directory.
+    /// The directory is uninitialized but contains another data directory.
     #[error(
-        "the data directory is new, but {path} within it is one: if all nodes go back to copies, put its files in place; else move it out of there"
+        "the data directory is uninitialized but contains another at {path}: move its files up if you are restoring all \
+         nodes from backup, otherwise move it elsewhere"
     )]
     Nested {
-        /// The inner one.
+        /// Path of the nested directory.
         path: String,
     },
-    /// The directory is another node's, or another cluster's.
+    /// The directory belongs to another node or cluster.
     #[error(
-        "the data directory belongs to {what} {found}, but the settings say {expected}; if it was made by a first start with wrong \
-         settings, and this node has never been a member, empty it"
+        "the data directory belongs to {what} {found}, but the settings specify {expected}; if it was created by a first \
+         start with wrong settings and this node has never been a member, empty it"
     )]
     Mismatch {
-        /// What differs.
+        /// The property that differs.
         what: &'static str,
-        /// What the directory says.
+        /// The value in the directory.
         found: String,
-        /// What the settings say.
+        /// The value in the settings.
         expected: String,
     },
 }
 
-/// What the file holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Record {
     identity: Identity,
     shards: u16,
 }
 
-/// What is wrong with a directory that was used and has no identity.
+/// The error for a used directory that has no identity file.
 pub(crate) fn lost(dir: &Path) -> IdentityError {
-    IdentityError::Damaged { path: dir.join(FILE).display().to_string(), reason: "it is missing, and the log was written to" }
+    IdentityError::Damaged {
+        path: dir.join(FILE).display().to_string(),
+        reason: "it is missing, but the WAL has been written to",
+    }
 }
 
-/// Reads the directory's identity; none if it has none yet.
+/// Reads and checks the identity. Returns `None` if the directory has none yet.
 ///
 /// # Errors
 /// See [`IdentityError`].
@@ -98,13 +100,14 @@ pub(crate) async fn read(fs: &dyn Fs, dir: &Path, settings: &Settings) -> Result
     Ok(Some(record.identity))
 }
 
-/// A copy that was put back one level too deep would look like a first start, and all founders together would begin an empty cluster.
+/// Rejects a nested data directory. A backup restored one level too deep would look like a first start, and the initial members
+/// would bootstrap an empty cluster.
 ///
 /// # Errors
 /// See [`IdentityError`].
-pub(crate) async fn check_holds_none(fs: &dyn Fs, dir: &Path) -> Result<(), IdentityError> {
+pub(crate) async fn check_not_nested(fs: &dyn Fs, dir: &Path) -> Result<(), IdentityError> {
     for name in fs.list(dir).await? {
-        // What cannot be looked into, as `lost+found`, is none.
+        // Ignores unreadable entries such as `lost+found`.
         let inner = read_file(fs, &dir.join(&name).join(FILE), FILE_BYTES_MAX).await;
         if inner.is_ok_and(|bytes| bytes.starts_with(HEADING.as_bytes())) {
             return Err(IdentityError::Nested { path: dir.join(name).display().to_string() });
@@ -113,7 +116,8 @@ pub(crate) async fn check_holds_none(fs: &dyn Fs, dir: &Path) -> Result<(), Iden
     Ok(())
 }
 
-/// Gives a directory its identity. What an old life must have is made before: from here on what is missing is lost.
+/// Writes the identity file. Everything an initialized directory needs must exist first: from now on, a missing file means data
+/// loss.
 ///
 /// # Errors
 /// See [`IdentityError`].
@@ -131,7 +135,7 @@ fn check(record: &Record, settings: &Settings) -> Result<(), IdentityError> {
     };
     same("cluster", record.identity.cluster_id.to_string(), settings.cluster.id.to_string())?;
     same("node", record.identity.node_id.to_string(), settings.node.id.to_string())?;
-    same("a cluster with a number of shards of", record.shards.to_string(), settings.cluster.shards.to_string())
+    same("a cluster with shard count", record.shards.to_string(), settings.cluster.shards.to_string())
 }
 
 fn encode(record: &Record) -> String {
@@ -151,9 +155,9 @@ fn decode(bytes: &[u8], path: &Path) -> Result<Record, IdentityError> {
     let identity = Identity {
         cluster_id: value("cluster").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no cluster id"))?,
         node_id: value("node").and_then(|text| text.parse().ok()).map(NodeId).ok_or_else(|| damaged("no node id"))?,
-        birth_id: value("birth").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no birth id"))?,
+        birth_id: value("birth").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no instance id"))?,
     };
-    let shards = value("shards").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no number of shards"))?;
+    let shards = value("shards").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no shard count"))?;
     Ok(Record { identity, shards })
 }
 
@@ -183,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_start_gives_the_directory_its_identity_and_later_ones_keep_it() {
+    async fn first_start_creates_the_identity_and_later_starts_read_it() {
         let fs = directory().await;
         assert_eq!(read(&fs, Path::new("data"), &settings()).await.expect("is read"), None);
         let first = create(&fs, Path::new("data"), &settings(), Uuid::from_u128(1)).await.expect("is written");
@@ -193,14 +197,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_of_another_cluster_or_node_is_refused() {
+    async fn directory_of_another_cluster_or_node_is_rejected() {
         let fs = directory().await;
         create(&fs, Path::new("data"), &settings(), Uuid::from_u128(1)).await.expect("is written");
         type Change = (&'static str, fn(&mut Settings));
         let changes: [Change; 3] = [
             ("cluster", |settings| settings.cluster.id = Uuid::from_u128(8)),
             ("node", |settings| settings.node.id = 2),
-            ("a cluster with a number of shards of", |settings| settings.cluster.shards = 8),
+            ("a cluster with shard count", |settings| settings.cluster.shards = 8),
         ];
         for (expected, change) in changes {
             let mut settings = settings();
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn version_one_is_read_for_ever_and_a_flipped_bit_or_a_cut_is_found() {
+    async fn version_one_format_is_stable_and_detects_bit_flips_and_truncation() {
         let record = Record {
             identity: Identity { cluster_id: Uuid::from_u128(7), node_id: NodeId(1), birth_id: Uuid::from_u128(3) },
             shards: 4,
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_damaged_identity_is_not_taken_for_a_new_directory() {
+    async fn corrupt_identity_is_not_treated_as_a_new_directory() {
         let fs = directory().await;
         create(&fs, Path::new("data"), &settings(), Uuid::from_u128(1)).await.expect("is written");
         let file = fs.open(Path::new("data/identity"), OpenMode::ReadWrite).await.expect("opens");

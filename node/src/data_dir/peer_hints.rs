@@ -1,9 +1,9 @@
-//! Where the other members' peer ports are, kept beside the tables and not in them: a node that lost its tables asks there for a
-//! checkpoint. The founders in the settings are not enough: a node that joined has none, and founders are replaced.
+//! Peer hints: the other members' peer addresses, stored outside the state store so that a node that lost its store knows where
+//! to fetch a checkpoint. `cluster.founders` is not enough: a node that joined later has none, and initial members get replaced.
 //!
 //! Invariants
-//! - The file is a hint: nobody is trusted because an address stands in it, and one that is missing or damaged costs only the hint.
-//! - It is replaced as a whole, and never by an empty one.
+//! - The file is only a hint. A listed address grants no trust, and a missing or corrupt file loses only the hint.
+//! - It is replaced atomically, and never by an empty list.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,16 +19,14 @@ use tokio::sync::watch;
 
 use crate::data_dir::checksummed_file;
 
-/// A write that has failed is made again after so long: the members may not change for months.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
-/// The file's name in the data directory.
+/// Retry interval for a failed write. The membership may not change again for months.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const FILE: &str = "peers";
-/// The first line. The number is the version of the format; persisted.
+/// The first line, with the format version. Persisted.
 const HEADING: &str = "cairn-peers 1";
-/// The file is never longer, in bytes.
 const FILE_BYTES_MAX: usize = 64 * 1024;
 
-/// The addresses that were known when the node ran last.
+/// Returns the addresses recorded by the previous run.
 pub(crate) async fn read(fs: &dyn Fs, dir: &Path) -> BTreeSet<String> {
     let path = dir.join(FILE);
     let found = async {
@@ -36,15 +34,15 @@ pub(crate) async fn read(fs: &dyn Fs, dir: &Path) -> BTreeSet<String> {
             return Ok(BTreeSet::new());
         }
         let bytes = read_file(fs, &path, FILE_BYTES_MAX).await?;
-        decode(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))
+        decode(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file is corrupt"))
     };
     found.await.unwrap_or_else(|error: io::Error| {
-        tracing::warn!(path = %path.display(), %error, "the known peers are not read: only founders are asked for lost tables");
+        tracing::warn!(path = %path.display(), %error, "cannot read the peer hints; a lost state store can be fetched only from initial members");
         BTreeSet::new()
     })
 }
 
-/// Keeps the file as the members are, for as long as it runs.
+/// Keeps the file in sync with the membership.
 pub(crate) async fn keep(fs: Arc<dyn Fs>, dir: PathBuf, own: NodeId, groups: Vec<Group>) {
     let mut known = read(&*fs, &dir).await;
     let mut watches: Vec<watch::Receiver<Leadership>> = groups.iter().map(Group::watch).collect();
@@ -53,18 +51,18 @@ pub(crate) async fn keep(fs: Arc<dyn Fs>, dir: PathBuf, own: NodeId, groups: Vec
         if !now.is_empty() && now != known {
             match write_file_atomically(&*fs, &dir.join(FILE), Bytes::from(encode(&now))).await {
                 Ok(()) => known = now,
-                Err(error) => tracing::warn!(%error, "the known peers are not written"),
+                Err(error) => tracing::warn!(%error, "cannot write the peer hints"),
             }
         }
         let changes = watches.iter_mut().map(|watch| Box::pin(watch.changed()));
-        let changed = tokio::time::timeout(LOOK_INTERVAL, futures::future::select_all(changes)).await;
+        let changed = tokio::time::timeout(RETRY_INTERVAL, futures::future::select_all(changes)).await;
         if changed.is_ok_and(|(changed, _, _)| changed.is_err()) {
             return;
         }
     }
 }
 
-/// The addresses of all members of all shards but this node.
+/// The peer addresses of all other members of any shard.
 fn addresses(watches: &mut [watch::Receiver<Leadership>], own: NodeId) -> BTreeSet<String> {
     let mut addresses = BTreeSet::new();
     for watch in watches {
@@ -99,7 +97,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_written_is_read_and_without_a_file_nothing_is_known() {
+    async fn hints_round_trip_and_a_missing_file_yields_none() {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new("data")).await.expect("is made");
         assert_eq!(read(&fs, Path::new("data")).await, BTreeSet::new());
@@ -108,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn version_one_is_read_for_ever_and_a_flipped_bit_or_a_cut_is_found() {
+    fn version_one_format_is_stable_and_detects_bit_flips_and_truncation() {
         let good = b"cairn-peers 1\npeer node-1:7201\npeer node-2:7201\nchecksum 6785c75f\n";
         assert_eq!(encode(&some()).as_bytes(), good);
         assert_eq!(decode(good), Some(some()));

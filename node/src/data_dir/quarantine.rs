@@ -1,9 +1,10 @@
-//! A data directory that must not be used again: it was found to have lost what its node had acknowledged, as when an older copy of it
-//! was put back. A restart does not help, and the leader that found it out may be gone by then: so the directory itself says it.
+//! Quarantine marker (the file `condemned`): prevents reuse of a data directory that lost acknowledged entries, for example
+//! because an older copy was restored. A restart does not fix that, and the leader that detected it may be gone by then, so it is
+//! recorded in the directory.
 //!
 //! Invariants
-//! - The file is written before the node tells that it failed, by one shard for all, and never removed by the program.
-//! - One that is damaged condemns as well.
+//! - One shard writes the file for all, before the node reports its failure. Cairn never removes it.
+//! - A corrupt marker also quarantines the directory.
 
 use std::path::Path;
 
@@ -14,19 +15,17 @@ use tokio::sync::OnceCell;
 use crate::data_dir::checksummed_file;
 use crate::error::StartError;
 
-/// The file's name in the data directory.
 const FILE: &str = "condemned";
-/// The first line. The number is the version of the format; persisted.
+/// The first line, with the format version. Persisted.
 const HEADING: &str = "cairn-condemned 1";
-/// What is told instead of a reason that cannot be read any more: like every reason it ends with what comes next.
-const DAMAGED: &str = "the file is damaged. Wipe the data directory and replace the node under a new id";
-/// The file is never longer, in bytes.
+/// Reported when the stored reason is unreadable. Like every reason, it ends with the remedy.
+const CORRUPT_REASON: &str = "the file is corrupt; wipe the data directory and replace the node under a new id";
 const FILE_BYTES_MAX: usize = 64 * 1024;
 
-/// Refuses a directory that is condemned.
+/// Rejects a quarantined directory.
 ///
 /// # Errors
-/// [`StartError::Condemned`]; [`StartError::Directory`] if that cannot be told.
+/// [`StartError::Condemned`], or [`StartError::Directory`] if the marker cannot be read.
 pub(crate) async fn check(fs: &dyn Fs, dir: &Path) -> Result<(), StartError> {
     let path = dir.join(FILE);
     let failed = |error| StartError::Directory { dir: dir.to_owned(), error };
@@ -34,16 +33,17 @@ pub(crate) async fn check(fs: &dyn Fs, dir: &Path) -> Result<(), StartError> {
         return Ok(());
     }
     let bytes = read_file(fs, &path, FILE_BYTES_MAX).await.map_err(failed)?;
-    let reason = checksummed_file::open(&bytes).ok().and_then(|body| body.strip_prefix(HEADING)).unwrap_or(DAMAGED);
+    let reason = checksummed_file::open(&bytes).ok().and_then(|body| body.strip_prefix(HEADING)).unwrap_or(CORRUPT_REASON);
     Err(StartError::Condemned { path, reason: reason.trim().to_owned() })
 }
 
-/// Condemns a directory, unless that is `done`. The shards of an older copy find it out all at once: one writes, the others wait for it.
-pub(crate) async fn condemn(done: &OnceCell<()>, fs: &dyn Fs, dir: &Path, reason: &str) {
+/// Writes the marker once. The shards of a restored copy all detect the loss concurrently: one writes and the others wait on
+/// `done`.
+pub(crate) async fn write_marker(done: &OnceCell<()>, fs: &dyn Fs, dir: &Path, reason: &str) {
     let write = || async {
         let text = checksummed_file::seal(&format!("{HEADING}\n{reason}\n"));
         if let Err(error) = write_file_atomically(fs, &dir.join(FILE), Bytes::from(text)).await {
-            tracing::error!(%error, reason, "the data directory must not be used again, and could not be marked so");
+            tracing::error!(%error, reason, "the data directory must not be used again, but the quarantine marker could not be written");
         }
     };
     done.get_or_init(write).await;
@@ -66,34 +66,34 @@ mod tests {
     }
 
     #[test]
-    fn a_condemned_directory_is_refused_with_the_reason_and_so_is_one_with_a_damaged_mark() {
+    fn quarantined_directory_is_rejected_even_if_the_marker_is_corrupt() {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new("data")).now_or_never().expect("no wait").expect("made");
-        checked(&fs).expect("nothing is said against it");
-        condemn(&OnceCell::new(), &fs, Path::new("data"), "it forgot entry 7").now_or_never().expect("no wait");
+        checked(&fs).expect("not quarantined");
+        write_marker(&OnceCell::new(), &fs, Path::new("data"), "it forgot entry 7").now_or_never().expect("no wait");
         let written =
             read_file(&fs, &PathBuf::from("data").join(FILE), FILE_BYTES_MAX).now_or_never().expect("no wait").expect("read");
-        assert_eq!(written, VERSION_ONE, "version one is read for ever");
-        let refused = checked(&fs).expect_err("condemned");
+        assert_eq!(written, VERSION_ONE, "the version 1 format must not change");
+        let refused = checked(&fs).expect_err("quarantined");
         assert!(refused.to_string().contains("it forgot entry 7"), "{refused}");
 
         let file =
             fs.open(&PathBuf::from("data").join(FILE), OpenMode::ReadWrite).now_or_never().expect("no wait").expect("there");
         file.write_at(3, Bytes::from_static(b"?")).now_or_never().expect("no wait").expect("written");
-        let refused = checked(&fs).expect_err("condemned all the same");
-        assert!(refused.to_string().contains("damaged") && refused.to_string().contains("under a new id"), "{refused}");
+        let refused = checked(&fs).expect_err("still quarantined");
+        assert!(refused.to_string().contains("corrupt") && refused.to_string().contains("under a new id"), "{refused}");
     }
 
     #[test]
-    fn of_shards_that_condemn_a_directory_at_once_one_writes_and_all_wait_for_it() {
+    fn concurrent_quarantines_write_once_and_all_wait_for_the_sync() {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new("data")).now_or_never().expect("no wait").expect("made");
         let done = OnceCell::new();
-        let shard = |reason| condemn(&done, &fs, Path::new("data"), reason);
+        let shard = |reason| write_marker(&done, &fs, Path::new("data"), reason);
         let mut first = pin!(shard("it forgot entry 7"));
         let mut second = pin!(shard("it forgot entry 12"));
         fs.hold_syncs(true);
-        assert!(first.as_mut().now_or_never().is_none(), "the disk hangs");
+        assert!(first.as_mut().now_or_never().is_none(), "the disk is stalled");
         assert!(second.as_mut().now_or_never().is_none(), "nothing is durable yet");
         fs.hold_syncs(false);
         first.now_or_never().expect("the disk works");

@@ -1,13 +1,14 @@
-//! The disk watch: a node whose disk is nearly full hands leadership over where most disks have room, and takes no writes while a quorum of
-//! roomy nodes is missing. It clears by itself.
+//! Disk space monitor: read-only mode when disks are nearly full. A leader that is nearly full transfers leadership if a majority
+//! of voters has free space. A shard rejects writes while it has no quorum of nodes with free space, and recovers automatically.
 //!
-//! What is left below the mark is reserved: deletions, claims and checkpoints go on, so that there is a way out.
+//! The space below the threshold is a reserve. Deletions, claims and checkpoints continue, so that space can be freed.
 //!
 //! Invariants
-//! - A shard is read-only where this node leads it and either this node's disk is nearly full, or fewer than a majority of the
-//!   voters are alive and have room.
-//! - Followers know whose disks are nearly full, too: one that comes to lead takes no write that its predecessor has refused for that.
-//! - Between the two marks nothing changes: no flapping.
+//! - A shard that this node leads is read-only if this node's disk is nearly full, or if fewer than a majority of the voters are
+//!   reachable and have free space.
+//! - Followers also track which disks are nearly full, so a new leader does not accept writes that its predecessor rejected for
+//!   lack of space.
+//! - The state does not change between the two thresholds (hysteresis).
 
 mod local;
 
@@ -21,36 +22,36 @@ use cairn_raft::{Fitness, Group, Groups, Hello, MembersError, NodeInfo, Peers, T
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(crate) use local::OwnDisk;
+pub(crate) use local::LocalDisk;
 
-/// A follower is given up here after so many times [`Group::silent_max`]: answers wait for disks, and one that is nearly full is slow.
-/// Who is given up too early costs writes, who is given up late some bytes of what is reserved.
+/// A follower counts as unreachable after this multiple of [`Group::silent_max`]. Responses wait for the disk, and a nearly full
+/// disk is slow. A timeout that is too short rejects writes; one that is too long only uses some of the reserve.
 const SILENCE_FACTOR: u32 = 4;
-/// So long a shard without room waits for another leader, or for those with room that do not answer: one that is only started again is back by
-/// then. After that whoever writes is told at once, instead of trying again until his deadline.
-const HOPE_MAX: Duration = Duration::from_secs(10);
-/// Leadership is handed over within this time, or stays.
-const HAND_OVER_MAX: Duration = Duration::from_secs(2);
-/// Why a leader whose own disk is nearly full refuses a write, while others may have room.
-const ANOTHER_IS_TO_LEAD: &str = "the disk is nearly full: another node is to lead";
+/// How long a shard without free space waits for a new leader, or for unresponsive voters that have space. A restarting node is
+/// back by then. Afterwards writes fail immediately instead of being retried until their deadline.
+const READ_ONLY_GRACE: Duration = Duration::from_secs(10);
+/// Timeout for a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Rejection message of a nearly full leader while other nodes may have space.
+const AWAITING_NEW_LEADER: &str = "the leader's disk is nearly full; waiting for another node to take over";
 
-/// What is known of the disks.
+/// The last known disk state of this node and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskState {
-    /// Free bytes of this node's disk; none before the first look, and for a disk without an end.
+    /// Free bytes on this node's disk. `None` before the first poll, and for an unbounded disk.
     pub free_bytes: Option<u64>,
-    /// Its size in bytes.
+    /// Size of this node's disk in bytes.
     pub total_bytes: Option<u64>,
     /// This node's disk is nearly full.
     pub nearly_full: bool,
-    /// Shards led here that take no writes, and since when.
+    /// Shards led by this node that reject writes, and since when.
     pub read_only: BTreeMap<ShardId, Instant>,
     /// Members other than this node whose disks are nearly full.
     pub others_nearly_full: BTreeSet<NodeId>,
 }
 
 impl DiskState {
-    /// Whether this node takes no writes where it should: its own disk is nearly full, or too many of a shard's that it leads.
+    /// Whether this node's disk is nearly full, or a shard that it leads is read-only.
     pub(crate) fn refuses_writes(&self) -> bool {
         self.nearly_full || !self.read_only.is_empty()
     }
@@ -60,41 +61,43 @@ impl DiskState {
         self.nearly_full || !self.others_nearly_full.is_empty()
     }
 
-    /// Why a shard that this node leads takes no writes, if it takes none. Where too few disks have room it is for the caller to do something.
-    /// Otherwise it should try again for a while: another node is about to lead, or those with room do not all answer and may at any moment.
+    /// The error for a write to a shard that this node leads, if the shard is read-only. It is `ReadOnly` if too few disks have
+    /// free space, which requires action. Otherwise it is retryable for [`READ_ONLY_GRACE`]: another node is about to take over,
+    /// or unresponsive voters with space may return.
     pub(crate) fn refusal(&self, group: &Group, own: NodeId) -> Option<Failure> {
         if !self.is_nearly_full_anywhere() {
             return None;
         }
-        // None also where it has come to lead since the last look.
+        // Also `None` if this node became leader after the last poll.
         let since = self.read_only.get(&group.shard());
-        let passing = if since.is_none_or(|since| since.elapsed() < HOPE_MAX) { Reason::Overloaded } else { Reason::ReadOnly };
+        let transient_reason =
+            if since.is_none_or(|since| since.elapsed() < READ_ONLY_GRACE) { Reason::Overloaded } else { Reason::ReadOnly };
         let is_full = |id| if id == own { self.nearly_full } else { self.others_nearly_full.contains(&id) };
-        let (reason, message) = if !has_room_on_most(group, is_full) {
+        let (reason, message) = if !majority_has_space(group, is_full) {
             (Reason::ReadOnly, "the disk is nearly full: deletions and reads still work")
         } else if self.nearly_full {
-            (passing, ANOTHER_IS_TO_LEAD)
-        } else if since.is_none() || has_roomy_quorum(group, own, &self.others_nearly_full, Duration::MAX) {
+            (transient_reason, AWAITING_NEW_LEADER)
+        } else if since.is_none() || has_quorum_with_space(group, own, &self.others_nearly_full, Duration::MAX) {
             return None;
         } else {
-            (passing, "a disk is nearly full, and too few of the others answer")
+            (transient_reason, "a disk is nearly full, and too few of the other nodes are responding")
         };
         Some(Failure::new(reason, message))
     }
 }
 
-/// Whether the disk of a node that answers so is nearly full, where those of these were. One that does not serve may not have looked
-/// yet, if it is of an earlier version.
-pub(crate) fn is_believed_full(hello: &Hello, before: &BTreeSet<NodeId>) -> bool {
+/// Whether a peer counts as nearly full, given its probe response and the peers that were full `before`. A peer that is not
+/// serving yet keeps its previous state, because an older version may not have checked its disk yet.
+pub(crate) fn counts_as_full(hello: &Hello, before: &BTreeSet<NodeId>) -> bool {
     hello.disk_nearly_full || !hello.serves && before.contains(&hello.node.node_id)
 }
 
-/// How the other members that have answered would do in the place of a leader whose disk is nearly full.
+/// How suitable each responding member is to replace a nearly full leader.
 type Successors = BTreeMap<NodeId, Fitness>;
 
-/// Watches the disks for as long as the node runs.
+/// Monitors disk space while the node runs.
 pub(crate) struct DiskWatch {
-    pub disk: OwnDisk,
+    pub disk: LocalDisk,
     pub own: NodeId,
     pub groups: Arc<Groups>,
     pub peers: Arc<Peers>,
@@ -103,128 +106,133 @@ pub(crate) struct DiskWatch {
 impl DiskWatch {
     pub(crate) async fn run(self) {
         let (full, is_full) = watch::channel(None);
-        tokio::join!(self.keep_looking(full), self.lead_nothing_while_full(is_full));
+        tokio::join!(self.poll_loop(full), self.shed_leadership_while_full(is_full));
     }
 
-    /// Says, while the own disk is nearly full, who could lead in its place.
-    async fn keep_looking(&self, full: watch::Sender<Option<Successors>>) {
+    /// Polls the disks. While the local one is nearly full, publishes the candidates for leadership.
+    async fn poll_loop(&self, full: watch::Sender<Option<Successors>>) {
         let mut members = Members::default();
         loop {
-            self.look(&mut members, &full).await;
+            self.poll(&mut members, &full).await;
             tokio::time::sleep(self.disk.interval()).await;
         }
     }
 
-    /// Beside the looks: a hand-over takes as long as its successor does, and what is read-only changes meanwhile.
-    async fn lead_nothing_while_full(&self, mut full: watch::Receiver<Option<Successors>>) {
+    /// Runs separately from the polls: a transfer takes as long as its target does, and the read-only state must stay current
+    /// meanwhile.
+    async fn shed_leadership_while_full(&self, mut full: watch::Receiver<Option<Successors>>) {
         while full.wait_for(Option::is_some).await.is_ok() {
             let mut failures = TransferBackoff::default();
             while let Some(successors) = { full.borrow_and_update().clone() } {
-                for successor in self.hand_over(&successors, &failures).await {
+                for successor in self.transfer_leadership(&successors, &failures).await {
                     failures.note(successor, self.disk.interval(), Instant::now());
                 }
-                // Not by a timer of its own: one who has stopped since the last look would be handed the shard in vain.
-                full.changed().await.expect("the looks go on as long as this does");
+                // Waits for the next poll instead of a timer, so as not to pick a node that has stopped since the last one.
+                full.changed().await.expect("the poll loop outlives this loop");
             }
         }
     }
 
-    async fn look(&self, members: &mut Members, full: &watch::Sender<Option<Successors>>) {
-        // Before the others are asked: one of them may be silent.
-        let nearly_full = self.disk.look(&self.groups).await;
+    async fn poll(&self, members: &mut Members, full: &watch::Sender<Option<Successors>>) {
+        // Checks the local disk first, because a probe may have to time out.
+        let nearly_full = self.disk.poll(&self.groups).await;
         let groups = self.groups.all();
         let others_nearly_full = members.nearly_full(&self.peers, &groups).await;
-        members.note_led(&groups);
+        members.record_leadership(&groups);
         let read_only = groups.iter().filter(|group| group.is_leader());
-        let has_room = |group: &Group| has_roomy_quorum(group, self.own, &others_nearly_full, members.led_for(group.shard()));
-        let read_only = read_only.filter(|group| nearly_full || !has_room(group)).map(Group::shard);
+        let has_space =
+            |group: &Group| has_quorum_with_space(group, self.own, &others_nearly_full, members.led_for(group.shard()));
+        let read_only = read_only.filter(|group| nearly_full || !has_space(group)).map(Group::shard);
         let before = self.disk.known();
         let since = |shard| before.read_only.get(&shard).copied().unwrap_or_else(Instant::now);
         let read_only = read_only.map(|shard| (shard, since(shard))).collect();
-        let successors = nearly_full.then(|| Fitness::of_each(&members.greeted));
-        self.disk.tell(DiskState { read_only, others_nearly_full, ..before });
+        let successors = nearly_full.then(|| Fitness::of_each(&members.probed));
+        self.disk.publish(DiskState { read_only, others_nearly_full, ..before });
         full.send_replace(successors);
     }
 
-    /// Leads nothing here that somebody fit for it could lead; gives who has not taken over, and has cost a shard its leader for nothing.
+    /// Transfers every shard that has a suitable successor. Returns the targets that failed to take over, which cost a shard its
+    /// leader.
     ///
-    /// Where writes wait for it, it is tried at each look. Deletions are the way out else, and need a leader: where too few disks have room it
-    /// stays, and where too few of those answer here, which the successor may yet reach, who has failed is left alone for longer and longer.
-    async fn hand_over(&self, successors: &Successors, failures: &TransferBackoff) -> Vec<NodeId> {
+    /// If writes are waiting for the transfer, it is retried at every poll. Otherwise only deletions can help, and they need a
+    /// leader. So leadership stays if too few disks have free space. If too few of those nodes respond to this one (the successor
+    /// may still reach them), a failed target is retried with increasing backoff.
+    async fn transfer_leadership(&self, successors: &Successors, failures: &TransferBackoff) -> Vec<NodeId> {
         let known = self.disk.known();
         if !known.nearly_full {
             return Vec::new();
         }
-        // One that is silent here may have room by now.
+        // A node that does not respond may have freed space since.
         let is_full = |id| id == self.own || known.others_nearly_full.contains(&id) && successors.contains_key(&id);
-        let led = self.groups.all().into_iter().filter(|group| group.is_leader() && has_room_on_most(group, is_full));
-        // Side by side: the writes to all of them wait from the same moment on, and not for long.
-        let handed_over = led.map(async |group| {
-            let roomy = roomy_voters(&group, self.own, &known.others_nearly_full, Duration::MAX);
-            let writes_wait = is_majority(roomy.len(), group.status().members.voters.len());
-            let successor = group.successor_for_full_disk(&roomy, successors)?;
+        let led = self.groups.all().into_iter().filter(|group| group.is_leader() && majority_has_space(group, is_full));
+        // Concurrently, because writes to all shards share the same short grace period.
+        let transferred = led.map(async |group| {
+            let with_space = voters_with_space(&group, self.own, &known.others_nearly_full, Duration::MAX);
+            let writes_wait = is_majority(with_space.len(), group.status().members.voters.len());
+            let successor = group.successor_for_full_disk(&with_space, successors)?;
             let is_due = writes_wait || !failures.is_left_alone(successor, Instant::now());
-            (is_due && is_handed_over_in_vain(&group, successor).await).then_some(successor)
+            (is_due && transfer_fails(&group, successor).await).then_some(successor)
         });
-        futures::future::join_all(handed_over).await.into_iter().flatten().collect()
+        futures::future::join_all(transferred).await.into_iter().flatten().collect()
     }
 }
 
-/// Hands a shard over; true where its term has ended, or may have, and the successor does not lead.
-async fn is_handed_over_in_vain(group: &Group, successor: NodeId) -> bool {
-    let handed_over = tokio::time::timeout(HAND_OVER_MAX, group.transfer_own_leadership(successor)).await;
-    let handed_over = handed_over.unwrap_or_else(|_| Err(MembersError::Unknown { reason: "not in time".to_owned() }));
-    match &handed_over {
-        Ok(()) => tracing::info!(shard = %group.shard(), %successor, "handed over: the disk is nearly full"),
-        Err(error) => tracing::warn!(shard = %group.shard(), %successor, %error, "hand over from a full disk"),
+/// Transfers leadership. Returns true if the term may have ended without the successor becoming leader.
+async fn transfer_fails(group: &Group, successor: NodeId) -> bool {
+    let transferred = tokio::time::timeout(TRANSFER_TIMEOUT, group.transfer_own_leadership(successor)).await;
+    let transferred = transferred.unwrap_or_else(|_| Err(MembersError::Unknown { reason: "timed out".to_owned() }));
+    match &transferred {
+        Ok(()) => tracing::info!(shard = %group.shard(), %successor, "transferred leadership: the disk is nearly full"),
+        Err(error) => {
+            tracing::warn!(shard = %group.shard(), %successor, %error, "cannot transfer leadership away from a nearly full disk")
+        }
     }
-    matches!(handed_over, Err(MembersError::Unknown { .. }))
+    matches!(transferred, Err(MembersError::Unknown { .. }))
 }
 
-/// Whether most voters of a shard have room, be they heard of or not.
-fn has_room_on_most(group: &Group, is_full: impl Fn(NodeId) -> bool) -> bool {
+/// Whether a majority of the shard's voters has free space, reachable or not.
+fn majority_has_space(group: &Group, is_full: impl Fn(NodeId) -> bool) -> bool {
     let voters = group.watch().borrow().members.voters.clone();
     is_majority(voters.iter().filter(|voter| !is_full(voter.node_id)).count(), voters.len())
 }
 
-/// Voters other than this node that have room and were silent for less than a while, which is so much if they never answered this
-/// leader; by what of the log they have.
-fn roomy_voters(
+/// The other voters that have free space and responded recently, with their match index. A voter that never responded to this
+/// leader counts as silent for `never_responded`.
+fn voters_with_space(
     group: &Group,
     own: NodeId,
     nearly_full: &BTreeSet<NodeId>,
-    never_heard: Duration,
+    never_responded: Duration,
 ) -> BTreeMap<NodeId, Option<u64>> {
     let (status, silent_max) = (group.status(), group.silent_max() * SILENCE_FACTOR);
     let others = status.replication.iter().filter(|(id, follower)| {
         **id != own
             && status.members.is_voter(**id)
             && !nearly_full.contains(id)
-            && follower.silent.unwrap_or(never_heard) < silent_max
+            && follower.silent.unwrap_or(never_responded) < silent_max
     });
     others.map(|(id, follower)| (*id, follower.matched)).collect()
 }
 
-/// A leader that has just begun has yet to hear of the others: until it could have, they count.
-fn has_roomy_quorum(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, led_for: Duration) -> bool {
-    // Without a full disk anywhere nothing is refused here: whether a quorum is alive is for consensus to say.
-    let roomy = || roomy_voters(group, own, nearly_full, led_for).len() + 1;
-    nearly_full.is_empty() || is_majority(roomy(), group.status().members.voters.len())
+/// A new leader has had no responses yet, so followers count as reachable until they could have responded.
+fn has_quorum_with_space(group: &Group, own: NodeId, nearly_full: &BTreeSet<NodeId>, led_for: Duration) -> bool {
+    // If no disk is full, nothing is rejected here: Raft decides whether there is a quorum.
+    let with_space = || voters_with_space(group, own, nearly_full, led_for).len() + 1;
+    nearly_full.is_empty() || is_majority(with_space(), group.status().members.voters.len())
 }
 
-/// What a leader must know of the other members, and whoever may come to lead.
+/// The state of the other members, tracked by leaders and followers alike.
 #[derive(Default)]
 struct Members {
     nearly_full: BTreeSet<NodeId>,
-    /// What they said at the last look.
-    greeted: BTreeMap<NodeId, Hello>,
-    /// Since when this node is seen to lead a shard.
+    /// Responses to the last probe.
+    probed: BTreeMap<NodeId, Hello>,
+    /// When this node was first seen to lead each shard.
     led_since: BTreeMap<ShardId, Instant>,
 }
 
 impl Members {
-    /// Remembers since when this node leads what it leads.
-    fn note_led(&mut self, groups: &[Group]) {
+    fn record_leadership(&mut self, groups: &[Group]) {
         for group in groups {
             if group.is_leader() {
                 self.led_since.entry(group.shard()).or_insert_with(Instant::now);
@@ -238,16 +246,16 @@ impl Members {
         self.led_since.get(&shard).map_or(Duration::ZERO, Instant::elapsed)
     }
 
-    /// Asks the members how they are, and gives whose disks are nearly full. One that does not answer, or does not serve, is believed to
-    /// have as much room as before.
+    /// Probes the voters and returns those that are nearly full. A voter that does not respond or is not serving keeps its
+    /// previous state.
     async fn nearly_full(&mut self, peers: &Peers, groups: &[Group]) -> BTreeSet<NodeId> {
         let own = peers.identity().node_id;
         let voters = groups.iter().flat_map(|group| group.watch().borrow().members.voters.clone());
         let members: Vec<NodeInfo> = voters.filter(|node| node.node_id != own).collect();
         self.nearly_full.retain(|id| members.iter().any(|node| node.node_id == *id));
-        self.greeted = peers.greet(members).await;
-        for (id, hello) in &self.greeted {
-            if is_believed_full(hello, &self.nearly_full) {
+        self.probed = peers.greet(members).await;
+        for (id, hello) in &self.probed {
+            if counts_as_full(hello, &self.nearly_full) {
                 self.nearly_full.insert(*id);
             } else {
                 self.nearly_full.remove(id);
@@ -261,8 +269,8 @@ impl Members {
 pub(crate) mod tests {
     use super::*;
 
-    /// What a node says with which all is well.
-    pub(crate) fn fit(node_id: NodeId) -> Hello {
+    /// The probe response of a healthy node.
+    pub(crate) fn healthy(node_id: NodeId) -> Hello {
         let birth_id = uuid::Uuid::nil();
         Hello {
             cluster_id: birth_id,
@@ -280,11 +288,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn that_a_disk_has_room_again_is_believed_only_of_a_node_that_serves() {
+    fn only_a_serving_node_clears_its_nearly_full_state() {
         let node_id = NodeId(2);
-        let hello = |serves, disk_nearly_full| Hello { serves, disk_nearly_full, ..fit(node_id) };
+        let hello = |serves, disk_nearly_full| Hello { serves, disk_nearly_full, ..healthy(node_id) };
         let believed =
-            |before| [hello(true, false), hello(false, false), hello(false, true)].map(|hello| is_believed_full(&hello, before));
+            |before| [hello(true, false), hello(false, false), hello(false, true)].map(|hello| counts_as_full(&hello, before));
         let (none, it) = (BTreeSet::new(), BTreeSet::from([node_id]));
         assert_eq!((believed(&none), believed(&it)), ([false, false, true], [false, true, true]));
     }

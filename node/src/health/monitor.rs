@@ -1,4 +1,4 @@
-//! Watches a node while it runs: whether it is ready, what its metrics are, and what breaks.
+//! Health monitor: computes readiness, samples metrics and watches for fatal errors.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,51 +16,52 @@ use tokio::time::Instant;
 
 use crate::data_dir::quarantine;
 use crate::error::Failed;
-use crate::health::replica_lag::{Level, Mark};
+use crate::health::replica_lag::{CommitSample, LagTracker};
 use crate::lifecycle::startup::Opening;
 use crate::shards::{Core, Shard};
 use crate::telemetry::metrics::ShardMetrics;
 
-/// Between two looks at the shards. An idle node spends next to nothing on it.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// Between two looks at what takes longer to find out: the size of the tables, and their damage.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two questions whether a shard has a leader with a quorum and how far it is: while all is well, and while it is not.
+/// Interval between shard polls, which cost an idle node almost nothing.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between the slower checks: state store size and corruption.
+const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between leader probes (is there a leader with a quorum, and at which index) while healthy. Shorter while not ready.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
-/// How long the answer may take, unless consensus is timed more slowly.
-const PROBE_MAX: Duration = Duration::from_millis(1_000);
-/// A node whose disk hangs is ready for so long: behind a slow flush all may stand still for seconds, and none must be taken out of service.
-const HUNG_READY_MAX: Duration = Duration::from_secs(10);
-/// A node to which no heartbeat has come for so long, beside the time for which a leader waits, is not reached.
+/// Probe timeout, unless Raft's timeouts are longer.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// How long a node stays ready while its disk is stalled. A slow flush can stall all nodes for seconds, and must not take them
+/// out of service.
+const DISK_STALL_GRACE: Duration = Duration::from_secs(10);
+/// A node is `unreached` after this long without a heartbeat, plus [`Group::silent_max`].
 const UNREACHED_MIN: Duration = Duration::from_secs(4);
-/// A replica that lacks what was committed so long ago, beside that time, is lagging, however few entries that is.
+/// A replica is `lagging` if it lacks any entry committed this long ago, plus [`Group::silent_max`].
 const BEHIND_MIN: Duration = Duration::from_secs(10);
-/// Between two looks whether a node was removed that hears of no leader.
+/// Interval between removal checks while no leader responds.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Looks after a node.
+/// Monitors a running node.
 pub(crate) struct Monitor {
     pub core: Arc<Core>,
     pub readiness: watch::Sender<Vec<NotReady>>,
     pub failed: watch::Receiver<Option<Failed>>,
-    /// For each shard, what its leader said lately.
-    pub heard: Arc<[Heard]>,
-    /// Of something else than it said before: a node that has become ready does not wait for the next look to say so.
-    news: Arc<Notify>,
+    /// The latest probe results, per shard.
+    pub health: Arc<[ShardHealth]>,
+    /// Signals a changed probe result, so that readiness is updated before the next poll.
+    probe_changed: Arc<Notify>,
 }
 
-/// What the other members of a shard said lately. What a node believes of its leader says little: a leader does not notice that it has lost its
+/// What a shard's other members reported recently. Local Raft state is not enough: a leader may not notice that it lost its
 /// quorum, nor a follower that its leader is gone.
 #[derive(Default)]
-pub(crate) struct Heard {
-    probed: watch::Sender<Probed>,
-    /// That this node is no member any more, which is final.
+pub(crate) struct ShardHealth {
+    probed: watch::Sender<ProbeResult>,
+    /// Whether this node was removed from the shard. This is permanent.
     removed: AtomicBool,
 }
 
-impl Heard {
-    fn probed(&self) -> Probed {
+impl ShardHealth {
+    fn probed(&self) -> ProbeResult {
         *self.probed.borrow()
     }
 
@@ -69,103 +70,107 @@ impl Heard {
     }
 }
 
-/// What one question for a shard's leader has brought.
+/// The result of one leader probe.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Probed {
-    /// How many committed entries the shard lacks here, as a leader with a quorum said; none if none answered.
-    lacks: Option<u64>,
-    /// Whether its heartbeats come here, or this node leads.
+struct ProbeResult {
+    /// Committed entries that this replica lacks, according to a leader with a quorum. `None` if no leader responded.
+    missing: Option<u64>,
+    /// Whether this node receives the leader's heartbeats, or is the leader.
     is_reached: bool,
-    /// See [`Level`].
-    is_level: bool,
+    /// See [`LagTracker`].
+    is_caught_up: bool,
 }
 
-impl Probed {
-    /// Why a shard keeps the node from being ready.
+impl ProbeResult {
+    /// The reason, if any, why this shard makes the node not ready.
     fn not_ready(self, status: &GroupStatus, lag_max: u64) -> Option<NotReady> {
-        let Some(lacks) = self.lacks.filter(|_| status.leader.is_some()) else { return Some(NotReady::NoLeader(status.shard)) };
-        // What this node itself knows to be committed may be newer, or older, than what the leader said.
-        let behind = lacks.max(status.committed.unwrap_or(0).saturating_sub(status.applied.unwrap_or(0)));
+        let Some(missing) = self.missing.filter(|_| status.leader.is_some()) else {
+            return Some(NotReady::NoLeader(status.shard));
+        };
+        // The local commit index may be newer or older than the leader's response.
+        let behind = missing.max(status.committed.unwrap_or(0).saturating_sub(status.applied.unwrap_or(0)));
         if behind > lag_max {
             Some(NotReady::Lagging(status.shard, behind))
         } else if !self.is_reached {
             Some(NotReady::Unreached(status.shard))
         } else {
-            (!self.is_level).then_some(NotReady::Lagging(status.shard, lacks))
+            (!self.is_caught_up).then_some(NotReady::Lagging(status.shard, missing))
         }
     }
 }
 
 impl Monitor {
     pub(crate) fn new(core: Arc<Core>, readiness: watch::Sender<Vec<NotReady>>, failed: watch::Receiver<Option<Failed>>) -> Self {
-        let heard = core.shards.iter().map(|_| Heard::default()).collect();
-        Self { core, readiness, failed, heard, news: Arc::default() }
+        let health = core.shards.iter().map(|_| ShardHealth::default()).collect();
+        Self { core, readiness, failed, health, probe_changed: Arc::default() }
     }
 
-    /// All that it does, side by side for as long as the node runs.
+    /// The monitor's tasks, which run until the node stops.
     pub(crate) fn tasks(self) -> Vec<BoxFuture<'static, ()>> {
         let mut tasks = Vec::new();
         for (index, shard) in self.core.shards.iter().enumerate() {
             let lag_max = self.core.settings.raft.lag_entries_max;
-            tasks.push(probe(shard.clone(), Arc::clone(&self.heard), index, lag_max, Arc::clone(&self.news)).boxed());
-            tasks.push(learn_removal(self.core.identity.node_id, shard.clone(), Arc::clone(&self.heard), index).boxed());
+            tasks.push(probe(shard.clone(), Arc::clone(&self.health), index, lag_max, Arc::clone(&self.probe_changed)).boxed());
+            tasks.push(detect_removal(self.core.identity.node_id, shard.clone(), Arc::clone(&self.health), index).boxed());
         }
         tasks.push(self.run().boxed());
         tasks
     }
 }
 
-/// Asks for a shard's leader, again and again.
-async fn probe(shard: Shard, heard: Arc<[Heard]>, index: usize, lag_max: u64, news: Arc<Notify>) {
-    let (group, heard) = (&shard.group, &heard[index]);
-    let (mut heartbeats, mut reached_at, mut level) = (0, None, Level::within(BEHIND_MIN + group.silent_max()));
+/// Periodically probes a shard's leader.
+async fn probe(shard: Shard, health: Arc<[ShardHealth]>, index: usize, lag_max: u64, probe_changed: Arc<Notify>) {
+    let (group, health) = (&shard.group, &health[index]);
+    let (mut heartbeats, mut reached_at, mut lag_tracker) = (0, None, LagTracker::within(BEHIND_MIN + group.silent_max()));
     loop {
-        let asked = Instant::now();
-        let lacks = group.lag(PROBE_MAX.max(group.silent_max())).await.ok();
+        let requested_at = Instant::now();
+        let missing = group.lag(PROBE_TIMEOUT.max(group.silent_max())).await.ok();
         let GroupStatus { committed, applied, .. } = group.status();
-        // Its log counts, not its tables: a slow flush may hold up all nodes together.
-        let is_level = level
-            .look(committed.max(applied).unwrap_or(0), lacks.map(|lacks| Mark { index: applied.unwrap_or(0) + lacks, asked }));
+        // Compares the log, not the applied state: a slow flush can delay all nodes together.
+        let is_caught_up = lag_tracker.poll(
+            committed.max(applied).unwrap_or(0),
+            missing.map(|missing| CommitSample { index: applied.unwrap_or(0) + missing, requested_at }),
+        );
         if std::mem::replace(&mut heartbeats, group.heartbeats_heard()) != heartbeats || group.is_leader() {
             reached_at = Some(Instant::now());
         }
         let is_reached = reached_at.is_some_and(|at| at.elapsed() < UNREACHED_MIN + group.silent_max());
-        let probed = Probed { lacks, is_reached, is_level };
-        if heard.probed.send_replace(probed) != probed {
-            news.notify_one();
+        let probed = ProbeResult { missing, is_reached, is_caught_up };
+        if health.probed.send_replace(probed) != probed {
+            probe_changed.notify_one();
         }
-        let is_well = lacks.is_some_and(|lacks| lacks <= lag_max) && is_reached && is_level;
-        tokio::time::sleep(if is_well { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
+        let is_healthy = missing.is_some_and(|missing| missing <= lag_max) && is_reached && is_caught_up;
+        tokio::time::sleep(if is_healthy { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
     }
 }
 
-/// Finds out why nothing is heard of a shard's leader, if it is because this node was removed: nobody tells it that by himself.
-async fn learn_removal(own: NodeId, shard: Shard, heard: Arc<[Heard]>, index: usize) {
+/// Detects that this node was removed from a shard. The leader does not notify a removed node, so it has to ask.
+async fn detect_removal(own: NodeId, shard: Shard, health: Arc<[ShardHealth]>, index: usize) {
     loop {
         tokio::time::sleep(REMOVAL_INTERVAL).await;
-        let is_silent = heard[index].probed().lacks.is_none();
-        // Its addition broke off before this shard, and cannot go on.
-        let never_comes = !shard.group.has_known(own) && heard.iter().any(Heard::is_removed);
-        if never_comes || shard.group.was_removed() || is_silent && shard.group.ask_whether_removed().await {
+        let is_silent = health[index].probed().missing.is_none();
+        // The node was removed after an interrupted addition that never reached this shard.
+        let never_joins = !shard.group.has_known(own) && health.iter().any(ShardHealth::is_removed);
+        if never_joins || shard.group.was_removed() || is_silent && shard.group.ask_whether_removed().await {
             break;
         }
     }
-    heard[index].removed.store(true, Ordering::Relaxed);
-    // Members change shard by shard: until the last one this node votes, and its files are needed.
-    if heard.iter().all(Heard::is_removed) {
+    health[index].removed.store(true, Ordering::Relaxed);
+    // Membership changes shard by shard. The node votes, and its files are needed, until it has left the last one.
+    if health.iter().all(ShardHealth::is_removed) {
         tracing::warn!("this node was removed from the cluster: it can be stopped, and its files deleted");
     }
 }
 
-/// Tells what breaks a shard, or the log below it, and keeps in mind what must not be started with again. To be called before the shard
-/// answers its peers: the leader that finds out what is lost here may be gone by the time the other shards are open. All shards of a node
-/// share `condemned`.
-pub(crate) fn hear_failure(opening: &Opening<'_>, log: &Log, group: &Group, condemned: Arc<OnceCell<()>>) {
+/// Reports a fatal error of a shard or the WAL, and quarantines the data directory if the error is permanent. Call this before
+/// the shard responds to peers: the leader that detects lost entries may be gone by the time the other shards are open. All
+/// shards of a node share `quarantined`.
+pub(crate) fn watch_for_failure(opening: &Opening<'_>, log: &Log, group: &Group, quarantined: Arc<OnceCell<()>>) {
     let (log, mut shard) = (log.failed(), group.failed());
     let fatal = async move { shard.wait_for(Option::is_some).await.ok()?.clone() };
-    let (fs, dir, failed) = (Arc::clone(&opening.parts.fs), opening.dir.to_owned(), opening.begun.failed.clone());
-    let stop = opening.begun.stop.clone();
-    opening.begun.track(async move {
+    let (fs, dir, failed) = (Arc::clone(&opening.components.fs), opening.dir.to_owned(), opening.resources.failed.clone());
+    let stop = opening.resources.stop.clone();
+    opening.resources.track(async move {
         let failure = tokio::select! {
             biased;
             error = log => Failed::Log(error),
@@ -175,49 +180,49 @@ pub(crate) fn hear_failure(opening: &Opening<'_>, log: &Log, group: &Group, cond
         if let Failed::Shard(fatal) = &failure
             && fatal.is_lasting
         {
-            quarantine::condemn(&condemned, &*fs, &dir, &fatal.reason).await;
+            quarantine::write_marker(&quarantined, &*fs, &dir, &fatal.reason).await;
         }
-        failure.tell(&failed);
+        failure.report(&failed);
     });
 }
 
-/// What was seen of a shard.
+/// The previous sample of a shard.
 #[derive(Clone, Default)]
-struct Seen {
-    /// The newest one; none before the first look.
+struct LastSample {
+    /// The newest position. `None` before the first poll.
     position: Option<Position>,
-    /// And its term: one that has lost its lead and wins again is a change too.
+    /// Includes the term, so that re-election of the same node counts as a change.
     leader: Option<(NodeId, u64)>,
-    hung_since: Option<Instant>,
-    /// Of whom this node said how far they are behind.
+    stalled_since: Option<Instant>,
+    /// Followers that have a lag gauge.
     followers: BTreeSet<NodeId>,
 }
 
 impl Monitor {
     async fn run(self) {
-        // Apart, as what is measured of the tables waits for their disk: whoever asks meanwhile must not hear what was true before.
-        tokio::join!(self.keep_looking(), self.keep_up());
+        // Separate loops: state store statistics wait for the disk, and readiness must not go stale meanwhile.
+        tokio::join!(self.poll_loop(), self.store_check_loop());
     }
 
-    async fn keep_looking(&self) {
+    async fn poll_loop(&self) {
         let metrics: Vec<_> = self.core.shards.iter().map(|shard| self.core.metrics.shard(shard.id)).collect();
-        let mut seen = vec![Seen::default(); self.core.shards.len()];
+        let mut seen = vec![LastSample::default(); self.core.shards.len()];
         loop {
-            self.look(&metrics, &mut seen);
+            self.poll(&metrics, &mut seen);
             tokio::select! {
                 biased;
                 () = self.core.draining.cancelled(), if !self.is_draining_seen() => {}
-                () = self.news.notified() => {}
-                () = tokio::time::sleep(LOOK_INTERVAL) => {}
+                () = self.probe_changed.notified() => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
-    async fn keep_up(&self) {
+    async fn store_check_loop(&self) {
         let mut damages = 0;
         loop {
-            tokio::time::sleep(UPKEEP_INTERVAL).await;
-            self.upkeep(&mut damages).await;
+            tokio::time::sleep(STORE_CHECK_INTERVAL).await;
+            self.check_stores(&mut damages).await;
         }
     }
 
@@ -226,7 +231,7 @@ impl Monitor {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
-    fn look(&self, metrics: &[ShardMetrics], seen: &mut [Seen]) {
+    fn poll(&self, metrics: &[ShardMetrics], seen: &mut [LastSample]) {
         let mut reasons = Vec::new();
         if self.failed.borrow().is_some() {
             reasons.push(NotReady::Failed);
@@ -237,64 +242,65 @@ impl Monitor {
         let statuses = self.core.statuses();
         reasons.extend(self.not_serving(&statuses));
         reasons.extend(wrong_address(&statuses, &self.core.own));
-        if seen.iter().any(|seen| seen.hung_since.is_some_and(|since| since.elapsed() >= HUNG_READY_MAX)) {
+        if seen.iter().any(|seen| seen.stalled_since.is_some_and(|since| since.elapsed() >= DISK_STALL_GRACE)) {
             reasons.push(NotReady::DiskHangs);
         }
         if self.core.disk.borrow().refuses_writes() {
             reasons.push(NotReady::ReadOnly);
         }
         for (index, seen) in seen.iter_mut().enumerate() {
-            self.sample(&self.core.shards[index], &statuses[index], self.heard[index].probed(), &metrics[index], seen);
+            self.sample(&self.core.shards[index], &statuses[index], self.health[index].probed(), &metrics[index], seen);
         }
         self.core.metrics.in_flight_commands.set(self.core.admission.commands() as f64);
         self.core.metrics.in_flight_bytes.set(self.core.admission.bytes() as f64);
         self.readiness.send_if_modified(|known| {
             let changed = *known != reasons;
             if changed {
-                tracing::info!(reasons = ?reasons.iter().map(ToString::to_string).collect::<Vec<_>>(), "readiness has changed");
+                tracing::info!(reasons = ?reasons.iter().map(ToString::to_string).collect::<Vec<_>>(), "readiness changed");
                 *known = reasons;
             }
             changed
         });
     }
 
-    /// What keeps the node's shards from being served here.
+    /// The reasons why this node cannot serve its shards.
     fn not_serving(&self, statuses: &[GroupStatus]) -> Vec<NotReady> {
-        if self.heard.iter().all(Heard::is_removed) {
+        if self.health.iter().all(ShardHealth::is_removed) {
             return vec![NotReady::Removed];
         }
         let is_member = |status: &GroupStatus| status.members.get(self.core.identity.node_id).is_some();
-        let shards = || statuses.iter().zip(self.heard.iter());
-        if shards().any(|(status, heard)| !heard.is_removed() && !is_member(status)) {
+        let shards = || statuses.iter().zip(self.health.iter());
+        if shards().any(|(status, health)| !health.is_removed() && !is_member(status)) {
             return vec![NotReady::WaitingForCluster];
         }
         let lag_max = self.core.settings.raft.lag_entries_max;
-        let reason = |((status, heard), shard): ((&GroupStatus, &Heard), &Shard)| {
-            if heard.is_removed() {
+        let reason = |((status, health), shard): ((&GroupStatus, &ShardHealth), &Shard)| {
+            if health.is_removed() {
                 Some(NotReady::Leaving(shard.id))
             } else if shard.group.replicas_that_differ().contains(&self.core.identity.node_id) {
                 Some(NotReady::ReplicasDiffer(shard.id))
             } else {
-                heard.probed().not_ready(status, lag_max)
+                health.probed().not_ready(status, lag_max)
             }
         };
         shards().zip(&self.core.shards).filter_map(reason).collect()
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
-    fn sample(&self, shard: &Shard, status: &GroupStatus, probed: Probed, metrics: &ShardMetrics, seen: &mut Seen) {
+    fn sample(&self, shard: &Shard, status: &GroupStatus, probed: ProbeResult, metrics: &ShardMetrics, seen: &mut LastSample) {
         metrics.term.set(status.term as f64);
-        // One that is cut off hears of no successor, and takes itself for the leader all the while.
+        // A partitioned leader does not learn of its successor, and still considers itself leader.
         let leads = shard.group.is_leader();
-        metrics.is_leader.set(if leads && probed.lacks.is_some() { 1.0 } else { 0.0 });
+        metrics.is_leader.set(if leads && probed.missing.is_some() { 1.0 } else { 0.0 });
         metrics.committed.set(status.committed.unwrap_or(0) as f64);
         metrics.applied.set(status.applied.unwrap_or(0) as f64);
-        // Positions are dense. What was there at the start, or comes with a checkpoint, would look like a burst of writes.
+        // Positions are dense. Counts only as leader and after the first sample, or existing data and installed checkpoints would
+        // look like a burst of writes.
         let newest = shard.newest_position();
         if let Some(before) = seen.position.replace(newest).filter(|_| leads) {
             metrics.append_events.inc_by(newest.0.saturating_sub(before.0));
         }
-        seen.hung_since = shard.group.is_disk_hung().then(|| seen.hung_since.unwrap_or_else(Instant::now));
+        seen.stalled_since = shard.group.is_disk_hung().then(|| seen.stalled_since.unwrap_or_else(Instant::now));
         let leader = status.leader.as_ref().map(|leader| (leader.node_id, status.term));
         if leader.is_some() && leader != seen.leader {
             metrics.leader_changes.inc();
@@ -303,33 +309,34 @@ impl Monitor {
         for (node, follower) in &status.replication {
             self.core.metrics.replication_lag(shard.id, node.0, follower.lag_entries);
         }
-        // Of whom this node says nothing any more, as another one leads or it was removed, it must not go on saying what was.
+        // Resets stale gauges after a leader change or a follower's removal.
         for gone in seen.followers.iter().filter(|node| !status.replication.contains_key(node)) {
             self.core.metrics.replication_lag(shard.id, gone.0, 0);
         }
         seen.followers = status.replication.keys().copied().collect();
     }
 
-    async fn upkeep(&self, damages_counted: &mut u64) {
+    async fn check_stores(&self, corruptions_counted: &mut u64) {
         let (mut damages, mut journals_to_reclaim) = (0, 0);
-        for (shard, heard) in self.core.shards.iter().zip(self.heard.iter()) {
-            // Without a quorum nobody could make its tables good, and what can still be read of them may be all there is.
-            if heard.probed().lacks.is_some() {
-                shard.tables().look_after_merges().await;
+        for (shard, health) in self.core.shards.iter().zip(self.health.iter()) {
+            // Without a quorum the state store could not be repaired, and its readable part may be the only copy.
+            if health.probed().missing.is_some() {
+                shard.store().look_after_merges().await;
             }
-            let statistics = shard.tables().statistics().await;
+            let statistics = shard.store().statistics().await;
             shard.group.note_tables_bytes(statistics.disk_bytes);
             damages += statistics.damages + shard.group.replicas_that_differ().len() as u64;
             journals_to_reclaim += statistics.journals_to_reclaim;
         }
         self.core.metrics.journals_to_reclaim.set(journals_to_reclaim as f64);
-        // On top of what was found when the engine was opened.
-        self.core.metrics.corruption.inc_by(damages - *damages_counted);
-        *damages_counted = damages;
+        // Adds to the corruption found when the engine was opened.
+        self.core.metrics.corruption.inc_by(damages - *corruptions_counted);
+        *corruptions_counted = damages;
     }
 }
 
-/// The first address that is another one than the members know. Nobody looks for the only voter: its successor is sent what it needs.
+/// The first configured address that differs from the membership. A sole voter is exempt: no peer dials it, and it pushes the
+/// data to its successor.
 fn wrong_address(statuses: &[GroupStatus], own: &NodeInfo) -> Option<NotReady> {
     let has_others = |members: &&GroupMembers| members.voters.iter().any(|voter| voter.node_id != own.node_id);
     let known = statuses.iter().map(|status| &status.members).filter(has_others).find_map(|members| members.get(own.node_id))?;
@@ -365,17 +372,18 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_lacks_much_is_lagging_and_one_that_hears_of_no_leader_says_that() {
+    fn probe_reports_lagging_or_no_leader() {
         const MAX: u64 = 100;
-        let not_ready =
-            |status: &GroupStatus, lacks| Probed { lacks: Some(lacks), is_reached: true, is_level: true }.not_ready(status, MAX);
+        let not_ready = |status: &GroupStatus, missing| {
+            ProbeResult { missing: Some(missing), is_reached: true, is_caught_up: true }.not_ready(status, MAX)
+        };
         assert_eq!(not_ready(&follower(10, 10), 0), None);
         assert_eq!(not_ready(&follower(10, 10), MAX), None);
-        // It has applied all that it has, but the leader has much more.
+        // The replica has applied its whole log, but the leader is far ahead.
         let much = MAX + 1;
         assert_eq!(not_ready(&follower(10, 10), much), Some(NotReady::Lagging(ShardId(1), much)));
         assert_eq!(not_ready(&follower(10 + much, 10), 0), Some(NotReady::Lagging(ShardId(1), much)));
-        assert_eq!(Probed::default().not_ready(&follower(10, 10), MAX), Some(NotReady::NoLeader(ShardId(1))));
+        assert_eq!(ProbeResult::default().not_ready(&follower(10, 10), MAX), Some(NotReady::NoLeader(ShardId(1))));
         assert_eq!(not_ready(&GroupStatus { leader: None, ..follower(10, 10) }, 0), Some(NotReady::NoLeader(ShardId(1))));
     }
 }

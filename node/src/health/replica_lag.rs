@@ -1,36 +1,36 @@
-//! Whether a replica keeps level with its leader, by time. A count of entries does not tell: a few may be gigabytes, or need a checkpoint.
+//! Time-based replica lag check. An entry count is not enough: a few entries can hold gigabytes, or require a checkpoint.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What a leader had committed, and when it was asked.
+/// A leader's commit index, and when it was requested.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mark {
+pub(crate) struct CommitSample {
     pub index: u64,
-    pub asked: Instant,
+    pub requested_at: Instant,
 }
 
-/// See the module.
-pub(crate) struct Level {
+/// Tracks whether a replica is caught up.
+pub(crate) struct LagTracker {
     behind_max: Duration,
-    /// What leaders have said lately, the oldest first. Under load the replica may never be at the newest.
-    marks: VecDeque<Mark>,
+    /// Recent samples, oldest first. Under load the replica may never reach the newest.
+    samples: VecDeque<CommitSample>,
 }
 
-impl Level {
-    /// Of a replica that may be behind by so much.
+impl LagTracker {
+    /// Tolerates a lag of up to `behind_max`.
     pub fn within(behind_max: Duration) -> Self {
-        Self { behind_max, marks: VecDeque::new() }
+        Self { behind_max, samples: VecDeque::new() }
     }
 
-    /// Takes note of what the leader has said, if it has. Gives whether a replica that holds what is committed up to an index has all that was so
-    /// at some moment lately; after its start it has to catch up once.
-    pub fn look(&mut self, held: u64, newest: Option<Mark>) -> bool {
-        self.marks.extend(newest);
-        self.marks.retain(|mark| mark.asked.elapsed() < self.behind_max);
-        self.marks.front().is_some_and(|oldest| held >= oldest.index)
+    /// Records the newest sample, if any. Returns whether a replica with commit index `held` has everything that was committed at
+    /// some recent time. After startup it must catch up once.
+    pub fn poll(&mut self, held: u64, newest: Option<CommitSample>) -> bool {
+        self.samples.extend(newest);
+        self.samples.retain(|sample| sample.requested_at.elapsed() < self.behind_max);
+        self.samples.front().is_some_and(|oldest| held >= oldest.index)
     }
 }
 
@@ -39,11 +39,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_replica_that_is_always_a_little_behind_is_level_and_one_that_stands_still_is_not() {
-        let (mut level, mut seen) = (Level::within(Duration::from_secs(10)), Vec::new());
+    async fn slightly_lagging_replica_is_caught_up_and_a_stalled_one_is_not() {
+        let (mut lag_tracker, mut seen) = (LagTracker::within(Duration::from_secs(10)), Vec::new());
         for (held, index) in [(0, 10), (5, 20), (10, 30), (20, 40), (20, 41), (41, 41)] {
             tokio::time::advance(Duration::from_secs(4)).await;
-            seen.push(level.look(held, Some(Mark { index, asked: Instant::now() })));
+            seen.push(lag_tracker.poll(held, Some(CommitSample { index, requested_at: Instant::now() })));
         }
         assert_eq!(seen, [false, false, true, true, false, true]);
     }

@@ -1,9 +1,9 @@
-//! What a node has begun, and how that ends: the same for one that ran, for one whose start failed, and for one whose start was given up.
+//! Ordered shutdown of a node's tasks and resources, also after a failed or cancelled start.
 //!
 //! Invariants
-//! - Every step is bounded, whatever hangs.
-//! - No task of the node dies unnoticed: its panic stops the node.
-//! - The data directory stays locked until the log has ended, also where that is not waited for: the log holds it too.
+//! - Every step has a timeout.
+//! - A panic in any task of the node is fatal to the node.
+//! - The data directory stays locked until the WAL has closed, even if shutdown stops waiting for it: the WAL holds the lock too.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::{Arc, OnceLock};
@@ -22,41 +22,41 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::Failed;
 
-/// How long connections may take to end by themselves when everything is done.
+/// How long connections get to close on their own after everything else has stopped.
 const LINGER: Duration = Duration::from_millis(100);
-/// Each of the last steps has at least so long, also when the deadline has passed.
+/// Minimum time for each final step, even after the deadline.
 const STEP_MIN: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The tasks and resources that shutdown must stop.
 #[derive(Default)]
-pub(crate) struct Begun {
-    /// Ends what is not needed for the drain any more.
+pub(crate) struct Resources {
+    /// Stops the tasks once the drain no longer needs them.
     pub stop: CancellationToken,
-    /// Ends connections that did not end by themselves.
-    pub cut: CancellationToken,
+    /// Aborts connections that did not close on their own.
+    pub abort: CancellationToken,
     tasks: TaskTracker,
-    /// Why the node cannot go on.
+    /// The node's first fatal error.
     pub failed: watch::Sender<Option<Failed>>,
-    /// Held as long as the node may touch its files.
+    /// Held while the node may access its files.
     pub lock: OnceLock<Arc<dyn DirLock>>,
-    /// The log, as soon as some of its writer may run.
+    /// Set before the WAL writer starts.
     pub log: OnceLock<Log>,
     pub groups: OnceLock<Arc<Groups>>,
 }
 
-impl Begun {
-    /// Runs a task that ends by itself when the node stops.
+impl Resources {
+    /// Spawns a task that exits by itself when the node stops.
     pub(crate) fn track(&self, task: impl Future<Output = ()> + Send + 'static) {
         let failed = self.failed.clone();
         self.tasks.spawn(AssertUnwindSafe(task).catch_unwind().map(move |ended| {
             if let Err(panic) = ended {
-                Failed::Panicked.tell(&failed);
+                Failed::Panicked.report(&failed);
                 resume_unwind(panic);
             }
         }));
     }
 
-    /// Runs a task until the node stops.
+    /// Spawns a task that is cancelled when the node stops.
     pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.track(async move {
@@ -68,77 +68,77 @@ impl Begun {
         });
     }
 
-    /// Closes the groups, then the log, then the rest.
+    /// Closes the Raft groups, then the WAL, then the remaining tasks.
     pub(crate) async fn end(&self, deadline: Instant) {
-        self.end_groups(step(deadline)).await;
+        self.close_groups(step(deadline)).await;
         self.stop.cancel();
-        // The log ends last of what writes: until then everything that was accepted can be written.
-        self.end_log(step(deadline)).await;
+        // The WAL is the last writer to stop, so that everything accepted can still be written.
+        self.close_log(step(deadline)).await;
         self.tasks.close();
-        // Peers hold their streams open for ever, and so may clients.
+        // Peers keep their streams open indefinitely, and clients may too.
         if tokio::time::timeout(LINGER, self.tasks.wait()).await.is_err() {
-            self.cut.cancel();
+            self.abort.cancel();
         }
         if tokio::time::timeout_at(step(deadline), self.tasks.wait()).await.is_err() {
-            tracing::warn!("some tasks did not end in time");
+            tracing::warn!("timed out waiting for tasks to stop");
         }
     }
 
-    /// All at once: each that hangs would take its time from the others.
-    async fn end_groups(&self, end: Instant) {
+    /// Concurrently, so that a stuck group does not use up the others' time.
+    async fn close_groups(&self, end: Instant) {
         let Some(groups) = self.groups.get() else { return };
         let closing = groups.all().into_iter().map(|group| {
             groups.remove(group.shard());
             async move {
                 if tokio::time::timeout_at(end, group.shutdown()).await.is_err() {
-                    tracing::warn!(shard = %group.shard(), "the shard's core did not end in time");
+                    tracing::warn!(shard = %group.shard(), "timed out waiting for the Raft core to stop");
                 }
             }
         });
         futures::future::join_all(closing).await;
     }
 
-    async fn end_log(&self, end: Instant) {
+    async fn close_log(&self, end: Instant) {
         let Some(log) = self.log.get() else { return };
         match tokio::time::timeout_at(end, log.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => Failed::Log(error).tell(&self.failed),
-            Err(_) => tracing::warn!("the log did not end in time: its disk hangs"),
+            Ok(Err(error)) => Failed::Log(error).report(&self.failed),
+            Err(_) => tracing::warn!("timed out closing the WAL: the disk is stalled"),
         }
     }
 }
 
-/// How a start is undone that fails, or is given up: dropped before it is through. On the runtime, as nobody may be there to wait for it.
-pub(crate) struct Undo {
-    /// None: it is not needed, or under way.
-    ending: Option<BoxFuture<'static, ()>>,
+/// Rolls back a start that fails or is cancelled. The rollback is spawned on the runtime, because the caller may be gone.
+pub(crate) struct StartupGuard {
+    /// `None` once disarmed or started.
+    cleanup: Option<BoxFuture<'static, ()>>,
     runtime: Handle,
 }
 
-impl Undo {
-    /// Nothing of `ending` runs before it is needed.
-    pub(crate) fn new(ending: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self { ending: Some(ending.boxed()), runtime: Handle::current() }
+impl StartupGuard {
+    /// `cleanup` is not polled until it is needed.
+    pub(crate) fn new(cleanup: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self { cleanup: Some(cleanup.boxed()), runtime: Handle::current() }
     }
 
-    /// The start has succeeded.
+    /// Call after a successful start.
     pub(crate) fn forget(mut self) {
-        self.ending = None;
+        self.cleanup = None;
     }
 
-    /// The start has failed: returns when everything has ended.
+    /// Call after a failed start. Returns when the rollback is complete.
     pub(crate) async fn run(mut self) {
-        let Some(ending) = self.ending.take() else { return };
-        if let Err(error) = self.runtime.spawn(ending).await {
-            tracing::error!(%error, "end what was begun");
+        let Some(cleanup) = self.cleanup.take() else { return };
+        if let Err(error) = self.runtime.spawn(cleanup).await {
+            tracing::error!(%error, "cleanup after a failed start did not complete");
         }
     }
 }
 
-impl Drop for Undo {
+impl Drop for StartupGuard {
     fn drop(&mut self) {
-        if let Some(ending) = self.ending.take() {
-            self.runtime.spawn(ending);
+        if let Some(cleanup) = self.cleanup.take() {
+            self.runtime.spawn(cleanup);
         }
     }
 }

@@ -1,11 +1,10 @@
-//! What stands between a port and the server behind it: a bound on connections, a deadline for the first bytes, and an accept
-//! loop that survives errors.
+//! Connection acceptor: a connection limit, a handshake timeout, and an accept loop that survives errors.
 //!
 //! Invariants
-//! - Where every place is taken, the connection that has said nothing for longest makes room for a new one: whoever only connects holds no
-//!   place for long. Behind a secret nobody says anything who does not know it.
-//! - A connection that has greeted keeps its place until it ends, or has taken nothing for long: a server that gives up a frozen client
-//!   waits without end until its last words are written.
+//! - At the limit, a new connection evicts the oldest one that has not completed its handshake, so idle connects cannot hold
+//!   permits for long. With TLS, only a peer that knows the secret can complete it.
+//! - An established connection keeps its permit until it closes or a write stalls for too long. Without that timeout, a server
+//!   that drops a frozen client would wait indefinitely to write its last frames.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,80 +23,80 @@ use tonic::transport::server::Connected;
 
 use super::{Io, Listener};
 
-/// Pause after a failed accept: file descriptors may have run out, and spinning would not bring them back.
+/// Backoff after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Length of the words with which every HTTP/2 connection begins.
+/// Length of the HTTP/2 connection preface.
 const PREFACE_BYTES: usize = 24;
 
-/// How a port is guarded.
 #[derive(Clone, Debug)]
-pub(crate) struct GuardSettings {
-    /// Connections at the same time. One more takes the place of one that has not greeted; where all have, it is closed.
+pub(crate) struct AcceptorSettings {
+    /// Limit on open connections. A further one evicts a connection that is still in its handshake, or is closed if there is
+    /// none.
     pub connections_max: usize,
-    /// How long a connection may take to bring its first bytes.
+    /// Time limit for receiving the preface.
     pub handshake_deadline: Duration,
-    /// How long a connection may take nothing of what is written to it.
+    /// How long a write may make no progress.
     pub stall_max: Duration,
-    /// Cuts every connection, whatever is still going on in it: the last step of a stop.
-    pub cut: CancellationToken,
+    /// Aborts every connection: the last step of shutdown.
+    pub abort: CancellationToken,
 }
 
-/// A guarded port.
-pub(crate) struct Guard {
+/// A listener with connection limits.
+pub(crate) struct Acceptor {
     listener: Box<dyn Listener>,
-    settings: GuardSettings,
-    places: Arc<Semaphore>,
-    /// Oldest first. Of those that have greeted or ended nothing is left but an empty handle, until the next sweep.
-    silent: VecDeque<Weak<Silent>>,
-    crowds: LogThrottle,
-    failures: LogThrottle,
+    settings: AcceptorSettings,
+    permits: Arc<Semaphore>,
+    /// Connections in their handshake, oldest first. Entries of established or closed connections are pruned lazily.
+    pending: VecDeque<Weak<PendingConnection>>,
+    limit_log: LogThrottle,
+    error_log: LogThrottle,
 }
 
-/// A connection that has not greeted yet.
-struct Silent {
-    /// None once it has made room.
-    place: Mutex<Option<OwnedSemaphorePermit>>,
-    cut: CancellationToken,
+/// A connection that has not completed its handshake.
+struct PendingConnection {
+    /// `None` once evicted.
+    permit: Mutex<Option<OwnedSemaphorePermit>>,
+    abort: CancellationToken,
 }
 
-impl Silent {
-    /// Gives its place to another connection, unless it has just greeted, and ends.
-    fn make_room(&self) -> Option<OwnedSemaphorePermit> {
-        let place = self.take_place()?;
-        self.cut.cancel();
-        Some(place)
+impl PendingConnection {
+    /// Aborts the connection and returns its permit, unless it has just completed its handshake.
+    fn evict(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = self.take_permit()?;
+        self.abort.cancel();
+        Some(permit)
     }
 
-    fn take_place(&self) -> Option<OwnedSemaphorePermit> {
-        self.place.lock().expect("no one panics while holding it").take()
+    fn take_permit(&self) -> Option<OwnedSemaphorePermit> {
+        self.permit.lock().expect("lock is not poisoned").take()
     }
 }
 
-impl Guard {
-    pub(crate) fn new(listener: Box<dyn Listener>, settings: GuardSettings) -> Self {
-        let places = Arc::new(Semaphore::new(settings.connections_max));
+impl Acceptor {
+    pub(crate) fn new(listener: Box<dyn Listener>, settings: AcceptorSettings) -> Self {
+        let permits = Arc::new(Semaphore::new(settings.connections_max));
         Self {
             listener,
             settings,
-            places,
-            silent: VecDeque::new(),
-            crowds: LogThrottle::default(),
-            failures: LogThrottle::default(),
+            permits,
+            pending: VecDeque::new(),
+            limit_log: LogThrottle::default(),
+            error_log: LogThrottle::default(),
         }
     }
 
-    /// The next connection that has a place.
-    pub(crate) async fn accept(&mut self) -> Guarded {
+    /// Returns the next connection that gets a permit.
+    pub(crate) async fn accept(&mut self) -> Connection {
         loop {
             match self.listener.accept().await {
                 Ok(io) => {
-                    if let Some(place) = self.place() {
-                        return self.admit(io, place);
+                    if let Some(permit) = self.permit() {
+                        return self.admit(io, permit);
                     }
                 }
                 Err(error) => {
-                    if self.failures.is_due() {
-                        tracing::warn!(address = self.listener.address(), %error, "accept a connection");
+                    if self.error_log.is_due() {
+                        tracing::warn!(address = self.listener.address(), %error, "cannot accept a connection");
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
@@ -105,33 +104,33 @@ impl Guard {
         }
     }
 
-    /// A free place, or that of whoever has been silent for longest.
-    fn place(&mut self) -> Option<OwnedSemaphorePermit> {
-        if let Ok(place) = Arc::clone(&self.places).try_acquire_owned() {
-            return Some(place);
+    /// Takes a free permit, or evicts the oldest connection that is still in its handshake.
+    fn permit(&mut self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
+            return Some(permit);
         }
-        if self.crowds.is_due() {
+        if self.limit_log.is_due() {
             let (address, limit) = (self.listener.address(), self.settings.connections_max);
-            tracing::warn!(address, limit, "close a connection: there are too many");
+            tracing::warn!(address, limit, "connection limit reached; closing a connection");
         }
-        std::iter::from_fn(|| self.silent.pop_front()).find_map(|silent| silent.upgrade()?.make_room())
+        std::iter::from_fn(|| self.pending.pop_front()).find_map(|pending| pending.upgrade()?.evict())
     }
 
-    fn admit(&mut self, io: Io, place: OwnedSemaphorePermit) -> Guarded {
-        // Most have greeted soon: at most as many as there are places are silent.
-        if self.silent.len() >= 2 * self.settings.connections_max {
-            self.silent.retain(|silent| silent.strong_count() > 0);
+    fn admit(&mut self, io: Io, permit: OwnedSemaphorePermit) -> Connection {
+        // At most `connections_max` entries are live, so pruning at twice that is amortized.
+        if self.pending.len() >= 2 * self.settings.connections_max {
+            self.pending.retain(|pending| pending.strong_count() > 0);
         }
-        let silent = Arc::new(Silent { place: Mutex::new(Some(place)), cut: self.settings.cut.child_token() });
-        self.silent.push_back(Arc::downgrade(&silent));
-        Guarded::new(io, silent, &self.settings)
+        let pending = Arc::new(PendingConnection { permit: Mutex::new(Some(permit)), abort: self.settings.abort.child_token() });
+        self.pending.push_back(Arc::downgrade(&pending));
+        Connection::new(io, pending, &self.settings)
     }
 
-    /// All connections, for a gRPC server.
-    pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Guarded>> {
-        futures::stream::unfold(self, |mut guard| async move {
-            let io = guard.accept().await;
-            Some((Ok(io), guard))
+    /// The accepted connections as a stream, for a gRPC server.
+    pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Connection>> {
+        futures::stream::unfold(self, |mut acceptor| async move {
+            let io = acceptor.accept().await;
+            Some((Ok(io), acceptor))
         })
     }
 
@@ -140,80 +139,82 @@ impl Guard {
     }
 }
 
-/// A connection that has a place, and must say something soon.
-pub(crate) struct Guarded {
+/// An accepted connection, with handshake and write timeouts.
+pub(crate) struct Connection {
     io: Io,
-    /// None until it has greeted.
-    _place: Option<OwnedSemaphorePermit>,
+    /// `None` until the handshake completes.
+    _permit: Option<OwnedSemaphorePermit>,
     handshake: Option<Handshake>,
-    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    abort: Pin<Box<WaitForCancellationFutureOwned>>,
     stall_max: Duration,
-    /// While a write waits: when it has waited for too long.
+    /// The timeout of a pending write.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 struct Handshake {
     bytes_missing: usize,
     deadline: Pin<Box<Sleep>>,
-    silent: Arc<Silent>,
+    pending: Arc<PendingConnection>,
 }
 
-impl Guarded {
-    fn new(io: Io, silent: Arc<Silent>, settings: &GuardSettings) -> Self {
+impl Connection {
+    fn new(io: Io, pending: Arc<PendingConnection>, settings: &AcceptorSettings) -> Self {
         let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + settings.handshake_deadline));
-        let cut = Box::pin(silent.cut.clone().cancelled_owned());
-        let handshake = Some(Handshake { bytes_missing: PREFACE_BYTES, deadline, silent });
-        Self { io, _place: None, handshake, cut, stall_max: settings.stall_max, stalled: None }
+        let abort = Box::pin(pending.abort.clone().cancelled_owned());
+        let handshake = Some(Handshake { bytes_missing: PREFACE_BYTES, deadline, pending });
+        Self { io, _permit: None, handshake, abort, stall_max: settings.stall_max, stalled: None }
     }
 
-    /// The same as [`Self::unless_over`] for a write, which does not wait for ever either.
+    /// Like [`Self::unless_aborted`], and also times out a stalled write.
     fn unless_stalled<T>(&mut self, poll: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         if poll.is_ready() {
             self.stalled = None;
         } else if self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.stall_max))).as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the connection takes nothing")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading")));
         }
-        self.unless_over(poll, cx)
+        self.unless_aborted(poll, cx)
     }
 
-    /// What has not happened yet never does in a connection that is over.
-    fn unless_over<T>(&mut self, poll: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
-        if poll.is_pending() { self.poll_over(cx).map(Err) } else { poll }
+    /// Fails a pending operation if the connection was aborted or its handshake timed out.
+    fn unless_aborted<T>(&mut self, poll: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+        if poll.is_pending() { self.poll_aborted(cx).map(Err) } else { poll }
     }
 
-    /// Why a connection that waits is over.
-    fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
-        if self.cut.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was cut"));
+    fn poll_aborted(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        if self.abort.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was aborted by the server"));
         }
         let Some(handshake) = &mut self.handshake else { return Poll::Pending };
-        let late = || io::Error::new(io::ErrorKind::TimedOut, "the connection said nothing in time");
+        let late = || io::Error::new(io::ErrorKind::TimedOut, "handshake timed out");
         handshake.deadline.as_mut().poll(cx).map(|()| late())
     }
 }
 
-impl Connected for Guarded {
+impl Connected for Connection {
     type ConnectInfo = ();
 
     fn connect_info(&self) -> Self::ConnectInfo {}
 }
 
-impl AsyncRead for Guarded {
+impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let before = buf.filled().len();
         let read = Pin::new(&mut this.io).poll_read(cx, buf);
         if read.is_pending() {
-            return this.unless_over(read, cx);
+            return this.unless_aborted(read, cx);
         }
         if let Some(handshake) = &mut this.handshake {
             let bytes = buf.filled().len() - before;
             handshake.bytes_missing = handshake.bytes_missing.saturating_sub(bytes);
             if handshake.bytes_missing == 0 {
-                let Some(place) = handshake.silent.take_place() else {
-                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the connection has made room")));
+                let Some(permit) = handshake.pending.take_permit() else {
+                    return Poll::Ready(Err(io::Error::new(
+                        io::ErrorKind::ConnectionAborted,
+                        "the connection was evicted by a newer one",
+                    )));
                 };
-                this._place = Some(place);
+                this._permit = Some(permit);
                 this.handshake = None;
             }
         }
@@ -221,7 +222,7 @@ impl AsyncRead for Guarded {
     }
 }
 
-impl AsyncWrite for Guarded {
+impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(cx, bytes);
         self.unless_stalled(written, cx)
@@ -256,119 +257,120 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::network::{DuplexNetwork, Network, Secured};
+    use crate::network::{DuplexNetwork, Network, TlsNetwork};
 
     const STALL_MAX: Duration = Duration::from_secs(30);
 
-    async fn guarded(connections_max: usize, deadline_ms: u64) -> (DuplexNetwork, Guard) {
+    async fn new_acceptor(connections_max: usize, deadline_ms: u64) -> (DuplexNetwork, Acceptor) {
         let network = DuplexNetwork::new();
-        let guard = guarded_on(&network, connections_max, deadline_ms).await;
-        (network, guard)
+        let acceptor = acceptor_on(&network, connections_max, deadline_ms).await;
+        (network, acceptor)
     }
 
-    async fn guarded_on(network: &dyn Network, connections_max: usize, deadline_ms: u64) -> Guard {
+    async fn acceptor_on(network: &dyn Network, connections_max: usize, deadline_ms: u64) -> Acceptor {
         let listener = network.listen("a:1").await.expect("listens");
         let handshake_deadline = Duration::from_millis(deadline_ms);
-        let settings = GuardSettings { connections_max, handshake_deadline, stall_max: STALL_MAX, cut: CancellationToken::new() };
-        Guard::new(listener, settings)
+        let settings =
+            AcceptorSettings { connections_max, handshake_deadline, stall_max: STALL_MAX, abort: CancellationToken::new() };
+        Acceptor::new(listener, settings)
     }
 
-    /// Both ends of a connection that has said its first words.
-    async fn greeted(network: &DuplexNetwork, guard: &mut Guard) -> (Io, Guarded) {
+    /// Both ends of a connection that has sent its preface.
+    async fn established(network: &DuplexNetwork, acceptor: &mut Acceptor) -> (Io, Connection) {
         let mut near = network.connect("a:1").await.expect("connects");
-        let mut far = guard.accept().await;
+        let mut far = acceptor.accept().await;
         near.write_all(&[7; PREFACE_BYTES]).await.expect("writes");
         far.read_exact(&mut [0; PREFACE_BYTES]).await.expect("reads");
         (near, far)
     }
 
-    /// A server that speaks first waits in a write for the greeting of whoever called.
+    /// A server that writes first waits for the TLS handshake inside that write.
     #[tokio::test(start_paused = true)]
-    async fn a_caller_that_never_greets_is_let_go_also_by_a_server_that_speaks_first() {
+    async fn handshake_timeout_applies_when_the_server_writes_first() {
         let network = DuplexNetwork::new();
-        let secured = Secured::new(Arc::new(network.clone()), "known to the nodes alone", "");
-        let mut guard = guarded_on(&secured, 2, 100).await;
-        let _silent = network.connect("a:1").await.expect("connects");
-        let error = guard.accept().await.write_all(b"welcome").await.expect_err("it says nothing");
+        let tls = TlsNetwork::new(Arc::new(network.clone()), "known to the nodes alone", "");
+        let mut acceptor = acceptor_on(&tls, 2, 100).await;
+        let _idle = network.connect("a:1").await.expect("connects");
+        let error = acceptor.accept().await.write_all(b"welcome").await.expect_err("the client sends nothing");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        let _silent = network.connect("a:1").await.expect("connects");
-        let (mut held, cut) = (guard.accept().await, guard.settings.cut.clone());
-        let (written, ()) = tokio::join!(held.write_all(b"welcome"), async { cut.cancel() });
+        let _idle = network.connect("a:1").await.expect("connects");
+        let (mut held, abort) = (acceptor.accept().await, acceptor.settings.abort.clone());
+        let (written, ()) = tokio::join!(held.write_all(b"welcome"), async { abort.cancel() });
         assert_eq!(written.expect_err("is cut").kind(), io::ErrorKind::ConnectionAborted);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_says_nothing_is_closed() {
-        let (network, mut guard) = guarded(1, 100).await;
+    async fn connection_without_a_preface_times_out() {
+        let (network, mut acceptor) = new_acceptor(1, 100).await;
         let _near = network.connect("a:1").await.expect("connects");
-        let mut far = guard.accept().await;
+        let mut far = acceptor.accept().await;
         let error = far.read_u8().await.expect_err("times out");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn after_its_first_words_a_connection_may_be_silent() {
-        let (network, mut guard) = guarded(1, 100).await;
-        let (_near, mut far) = greeted(&network, &mut guard).await;
+    async fn established_connection_may_stay_idle() {
+        let (network, mut acceptor) = new_acceptor(1, 100).await;
+        let (_near, mut far) = established(&network, &mut acceptor).await;
         let silence = tokio::time::timeout(Duration::from_secs(60), far.read_u8()).await;
         assert!(silence.is_err(), "it is still open");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_is_kept_while_it_takes_a_little_and_given_up_when_it_takes_nothing() {
-        let (network, mut guard) = guarded(1, 100).await;
-        let (mut near, mut far) = greeted(&network, &mut guard).await;
-        let (begun, much) = (Instant::now(), vec![0; 64 << 20]);
-        let takes_thrice = async {
+    async fn slow_reader_is_kept_and_stalled_reader_times_out() {
+        let (network, mut acceptor) = new_acceptor(1, 100).await;
+        let (mut near, mut far) = established(&network, &mut acceptor).await;
+        let (started, much) = (Instant::now(), vec![0; 64 << 20]);
+        let reads_three_times = async {
             for _ in 0..3 {
                 tokio::time::sleep(STALL_MAX * 2 / 3).await;
                 near.read_exact(&mut [0; 1024]).await.expect("reads");
             }
         };
-        let (written, ()) = tokio::join!(tokio::time::timeout(10 * STALL_MAX, far.write_all(&much)), takes_thrice);
-        assert_eq!(written.expect("it ends").expect_err("it is given up").kind(), io::ErrorKind::TimedOut);
-        assert_eq!(begun.elapsed(), 3 * STALL_MAX);
+        let (written, ()) = tokio::join!(tokio::time::timeout(10 * STALL_MAX, far.write_all(&much)), reads_three_times);
+        assert_eq!(written.expect("it ends").expect_err("the write times out").kind(), io::ErrorKind::TimedOut);
+        assert_eq!(started.elapsed(), 3 * STALL_MAX);
     }
 
     #[tokio::test]
-    async fn a_cut_ends_a_connection_that_waits() {
-        let (network, mut guard) = guarded(1, 10_000).await;
+    async fn abort_fails_a_pending_read() {
+        let (network, mut acceptor) = new_acceptor(1, 10_000).await;
         let _near = network.connect("a:1").await.expect("connects");
-        let mut far = guard.accept().await;
-        let cut = guard.settings.cut.clone();
-        let (read, ()) = tokio::join!(far.read_u8(), async { cut.cancel() });
+        let mut far = acceptor.accept().await;
+        let abort = acceptor.settings.abort.clone();
+        let (read, ()) = tokio::join!(far.read_u8(), async { abort.cancel() });
         assert_eq!(read.expect_err("is cut").kind(), io::ErrorKind::ConnectionAborted);
     }
 
     #[tokio::test]
-    async fn one_connection_too_many_is_closed_and_a_place_is_given_again() {
-        let (network, mut guard) = guarded(1, 10_000).await;
-        let first = greeted(&network, &mut guard).await;
+    async fn connection_over_the_limit_is_closed_until_a_permit_is_free() {
+        let (network, mut acceptor) = new_acceptor(1, 10_000).await;
+        let first = established(&network, &mut acceptor).await;
         let mut second = network.connect("a:1").await.expect("connects");
         let mut byte = [0; 1];
         tokio::select! {
-            _ = guard.accept() => panic!("there is no place"),
+            _ = acceptor.accept() => panic!("no permit is free"),
             read = second.read(&mut byte) => assert_eq!(read.expect("is closed"), 0),
         }
         drop(first);
         let _third = network.connect("a:1").await.expect("connects");
-        guard.accept().await;
+        acceptor.accept().await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_has_been_silent_for_longest_makes_room_and_whoever_has_greeted_does_not() {
-        let (network, mut guard) = guarded(2, 10_000).await;
-        let (mut near, mut served) = greeted(&network, &mut guard).await;
-        let mut silent = Vec::new();
+    async fn oldest_pending_connection_is_evicted_and_established_ones_are_kept() {
+        let (network, mut acceptor) = new_acceptor(2, 10_000).await;
+        let (mut near, mut served) = established(&network, &mut acceptor).await;
+        let mut pending = Vec::new();
         for _ in 0..10 {
-            silent.push((network.connect("a:1").await.expect("connects"), guard.accept().await));
+            pending.push((network.connect("a:1").await.expect("connects"), acceptor.accept().await));
         }
-        let (_, newest) = silent.last_mut().expect("there are ten");
-        assert!(tokio::time::timeout(Duration::from_secs(1), newest.read_u8()).await.is_err(), "it may greet yet");
-        for (_, older) in &mut silent[..9] {
-            assert_eq!(older.read_u8().await.expect_err("it made room").kind(), io::ErrorKind::ConnectionAborted);
+        let (_, newest) = pending.last_mut().expect("there are ten");
+        assert!(tokio::time::timeout(Duration::from_secs(1), newest.read_u8()).await.is_err(), "its handshake is still pending");
+        for (_, older) in &mut pending[..9] {
+            assert_eq!(older.read_u8().await.expect_err("it was evicted").kind(), io::ErrorKind::ConnectionAborted);
         }
         near.write_all(&[8]).await.expect("writes");
-        assert_eq!(served.read_u8().await.expect("it is served on"), 8);
+        assert_eq!(served.read_u8().await.expect("it is still served"), 8);
     }
 }

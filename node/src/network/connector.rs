@@ -1,4 +1,4 @@
-//! gRPC channels over the network part.
+//! gRPC channels to peers over a [`Network`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,16 +9,16 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::network::Network;
 
-/// A connection to another node is made within this time.
+/// Connect timeout for peers.
 pub(crate) const CONNECT_MAX: Duration = Duration::from_millis(1_000);
-/// Bytes that may be on their way in one stream, and in one connection.
+/// HTTP/2 flow-control windows per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// A silent connection is asked whether it is still there after this time, and must answer in this time.
+/// HTTP/2 keepalive: the idle time before a ping, and the timeout for its response.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The peers' connector over the node's network. Its channels connect at their first call, and again after a failure.
+/// Creates peer channels. They connect lazily and reconnect after a failure.
 pub(crate) struct NetworkConnector(pub Arc<dyn Network>);
 
 impl cairn_raft::PeerConnector for NetworkConnector {

@@ -1,4 +1,4 @@
-//! A network inside one process: no port is opened. For embedded nodes and for tests.
+//! In-process transport for embedded nodes and tests. Opens no port.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,14 +9,13 @@ use tokio::sync::mpsc;
 
 use super::{Io, Listener, Network};
 
-/// Bytes in flight in one direction of one connection.
+/// Buffer size per direction of a connection.
 const PIPE_BYTES: usize = 256 * 1024;
-/// Connections that wait to be accepted at one address.
 const BACKLOG: usize = 128;
 
 type Listeners = Arc<Mutex<BTreeMap<String, mpsc::Sender<Io>>>>;
 
-/// Addresses are names in a table of this process; clones share the table.
+/// An in-process network. Addresses are keys in a table that clones share.
 #[derive(Clone, Debug, Default)]
 pub struct DuplexNetwork {
     listeners: Listeners,
@@ -31,7 +30,7 @@ impl DuplexNetwork {
 }
 
 fn locked(listeners: &Listeners) -> MutexGuard<'_, BTreeMap<String, mpsc::Sender<Io>>> {
-    listeners.lock().expect("nothing panics while it holds this lock")
+    listeners.lock().expect("lock is not poisoned")
 }
 
 #[async_trait]
@@ -39,7 +38,7 @@ impl Network for DuplexNetwork {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         let mut listeners = locked(&self.listeners);
         if listeners.get(address).is_some_and(|listener| !listener.is_closed()) {
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("{address} is taken")));
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("{address} is already in use")));
         }
         let (sender, accepted) = mpsc::channel(BACKLOG);
         listeners.insert(address.to_owned(), sender);
@@ -47,7 +46,7 @@ impl Network for DuplexNetwork {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
-        let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("nobody listens at {address}"));
+        let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("no listener at {address}"));
         let listener = locked(&self.listeners).get(address).cloned().ok_or_else(refused)?;
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         listener.send(Box::new(far)).await.map_err(|_| refused())?;
@@ -69,7 +68,7 @@ impl Listener for DuplexListener {
     async fn accept(&mut self) -> io::Result<Io> {
         match self.accepted.recv().await {
             Some(io) => Ok(io),
-            // A later listener at the same address has replaced this one; there is nothing more to come.
+            // A newer listener has replaced this one, so no more connections arrive.
             None => std::future::pending().await,
         }
     }
@@ -82,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_written_at_one_end_is_read_at_the_other() {
+    async fn bytes_written_at_one_end_are_read_at_the_other() {
         let network = DuplexNetwork::new();
         let mut listener = network.listen("a:1").await.expect("listens");
         let mut near = network.connect("a:1").await.expect("connects");
@@ -94,13 +93,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_is_taken_until_its_listener_is_gone() {
+    async fn address_is_in_use_until_its_listener_is_dropped() {
         let network = DuplexNetwork::new();
         let listener = network.listen("a:1").await.expect("listens");
         let taken = network.listen("a:1").await.err().expect("is taken");
         assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
         drop(listener);
-        let refused = network.connect("a:1").await.map(drop).expect_err("nobody is there");
+        let refused = network.connect("a:1").await.map(drop).expect_err("no listener");
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         network.listen("a:1").await.expect("listens again");
     }

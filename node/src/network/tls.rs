@@ -1,12 +1,12 @@
-//! Nodes that know each other by a secret: TLS 1.3 below every connection between them.
+//! Mutual TLS 1.3 between nodes, authenticated by a shared secret.
 //!
-//! The secret stands for a pair of keys, the same on every node; each side of a connection proves that it has the private one. The public one
-//! travels as it is (RFC 7250): there is no certificate authority to set up, and nothing that runs out.
+//! Every node derives the same Ed25519 key pair from the secret, and both sides of a connection prove that they hold the private
+//! key. Raw public keys (RFC 7250) avoid a certificate authority and expiry.
 //!
 //! Invariants
-//! - Nothing that a stranger sends reaches what is behind the port, and nothing but the public key is said to who only claims to be a node.
-//!   With that a guess at the secret can be tried at home: it must be random.
-//! - While a secret is changed, keys of both are believed.
+//! - No data from an unauthenticated peer reaches the server, and such a peer learns only the public key. That key allows offline
+//!   guessing, so the secret must be random.
+//! - During secret rotation, the keys of both secrets are accepted.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -32,38 +32,38 @@ use tokio_rustls::{Accept, TlsAcceptor, TlsConnector};
 
 use super::{Io, Listener, Network};
 
-/// A key is derived slowly, so that a weak secret is not guessed as fast as it can be tried: some 50 ms once a start.
+/// PBKDF2 iterations, to slow down guessing of a weak secret. They take about 50 ms, once per start.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(100_000).expect("not zero");
 const SALT: &[u8] = b"cairn peers, version 1";
-/// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
+/// The PKCS #8 prefix of a 32-byte Ed25519 private key (RFC 8410, section 7).
 const KEY_HEADER: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-/// Who is called is known by its key: its name says nothing.
+/// Placeholder server name. Peers are authenticated by key.
 const NAME: &str = "cairn";
 
-/// A network on which only those who know the secret are heard.
-pub(crate) struct Secured {
+/// Wraps a network in mutual TLS.
+pub(crate) struct TlsNetwork {
     inner: Arc<dyn Network>,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    /// Lines about callers, and about those who are called: neither hides the other.
-    refused: Arc<LogThrottle>,
-    refusing: LogThrottle,
+    /// Separate throttles for inbound and outbound failures, so that neither hides the other.
+    inbound_log: Arc<LogThrottle>,
+    outbound_log: LogThrottle,
 }
 
-impl Secured {
-    /// Proves itself with `secret`, and believes those that have it or, if that is not empty, `accepted`.
+impl TlsNetwork {
+    /// Authenticates with `secret`. Accepts peers that use `secret` or, if it is not empty, `accepted`.
     pub(crate) fn new(inner: Arc<dyn Network>, secret: &str, accepted: &str) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let own = Arc::new(key_of(secret));
+        let own = Arc::new(derive_key(secret));
         let mut known = vec![own.cert[0].clone()];
         if !accepted.is_empty() {
-            known.push(key_of(accepted).cert[0].clone());
+            known.push(derive_key(accepted).cert[0].clone());
         }
         let known = Arc::new(KnownKeys { keys: known, provider: Arc::clone(&provider) });
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
         let server = server.expect("the provider has TLS 1.3").with_client_cert_verifier(Arc::clone(&known) as _);
         let mut server = server.with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
-        // Connections last: nobody comes back with a ticket.
+        // Connections are long-lived, so session resumption is not needed.
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let client = client.expect("the provider has TLS 1.3").dangerous().with_custom_certificate_verifier(known);
@@ -73,43 +73,43 @@ impl Secured {
             inner,
             acceptor: TlsAcceptor::from(Arc::new(server)),
             connector: TlsConnector::from(Arc::new(client)),
-            refused: Arc::default(),
-            refusing: LogThrottle::default(),
+            inbound_log: Arc::default(),
+            outbound_log: LogThrottle::default(),
         }
     }
 }
 
-/// The keys that a secret stands for.
-fn key_of(secret: &str) -> CertifiedKey {
+/// Derives the key pair from a secret.
+fn derive_key(secret: &str) -> CertifiedKey {
     let mut key = [0; KEY_HEADER.len() + 32];
     let (header, seed) = key.split_at_mut(KEY_HEADER.len());
     header.copy_from_slice(&KEY_HEADER);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, SALT, secret.as_bytes(), seed);
     let key = rustls::crypto::ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&key[..])).expect("32 bytes are a key");
-    let public = key.public_key().expect("such a key has one");
+    let public = key.public_key().expect("an Ed25519 key has a public key");
     CertifiedKey::new(vec![CertificateDer::from(public.as_ref().to_vec())], key)
 }
 
 #[async_trait]
-impl Network for Secured {
+impl Network for TlsNetwork {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         let inner = self.inner.listen(address).await?;
-        Ok(Box::new(SecuredListener { inner, acceptor: self.acceptor.clone(), refused: Arc::clone(&self.refused) }))
+        Ok(Box::new(TlsListener { inner, acceptor: self.acceptor.clone(), inbound_log: Arc::clone(&self.inbound_log) }))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
         let io = self.inner.connect(address).await?;
-        let name = ServerName::try_from(NAME).expect("it is a name");
+        let name = ServerName::try_from(NAME).expect("valid server name");
         match self.connector.connect(name, io).await {
-            Ok(secured) => Ok(Box::new(secured)),
-            // Else the connection broke.
+            Ok(tls) => Ok(Box::new(tls)),
+            // Other error kinds are connection failures.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                if self.refusing.is_due() {
-                    tracing::warn!(peer = address, %error, "a peer has another secret than this node, or none");
+                if self.outbound_log.is_due() {
+                    tracing::warn!(peer = address, %error, "TLS handshake with a peer failed: it has a different cluster secret, or none");
                 }
                 Err(io::Error::new(
                     error.kind(),
-                    format!("who answers has another secret, or none; is it a client port? ({error})"),
+                    format!("the peer has a different cluster secret, or none; is the address a client port? ({error})"),
                 ))
             }
             Err(error) => Err(error),
@@ -117,41 +117,41 @@ impl Network for Secured {
     }
 }
 
-struct SecuredListener {
+struct TlsListener {
     inner: Box<dyn Listener>,
     acceptor: TlsAcceptor,
-    refused: Arc<LogThrottle>,
+    inbound_log: Arc<LogThrottle>,
 }
 
 #[async_trait]
-impl Listener for SecuredListener {
+impl Listener for TlsListener {
     fn address(&self) -> String {
         self.inner.address()
     }
 
     async fn accept(&mut self) -> io::Result<Io> {
         let io = self.inner.accept().await?;
-        Ok(Box::new(Accepted::Greeting { greeting: self.acceptor.accept(io), refused: Arc::clone(&self.refused) }))
+        Ok(Box::new(Accepted::Handshaking { handshake: self.acceptor.accept(io), inbound_log: Arc::clone(&self.inbound_log) }))
     }
 }
 
-/// A connection that was accepted. Its greeting goes on while it is read from and written to: nobody else has to wait for it.
+/// An accepted connection. Reads and writes drive its TLS handshake, so the accept loop does not wait for it.
 enum Accepted {
-    Greeting { greeting: Accept<Io>, refused: Arc<LogThrottle> },
+    Handshaking { handshake: Accept<Io>, inbound_log: Arc<LogThrottle> },
     Open(TlsStream<Io>),
     Refused,
 }
 
 impl Accepted {
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut TlsStream<Io>>>> {
-        if let Self::Greeting { greeting, refused } = self {
-            let greeted = ready!(Pin::new(greeting).poll(cx));
-            let greeted = greeted.inspect_err(|error| {
-                if error.kind() == io::ErrorKind::InvalidData && refused.is_due() {
-                    tracing::warn!(%error, "refused a connection to the peer port: another secret than this node's, or none");
+        if let Self::Handshaking { handshake, inbound_log } = self {
+            let result = ready!(Pin::new(handshake).poll(cx));
+            let result = result.inspect_err(|error| {
+                if error.kind() == io::ErrorKind::InvalidData && inbound_log.is_due() {
+                    tracing::warn!(%error, "rejected a connection to the peer port: it has a different cluster secret, or none");
                 }
             });
-            match greeted {
+            match result {
                 Ok(stream) => *self = Self::Open(stream),
                 Err(error) => {
                     *self = Self::Refused;
@@ -161,7 +161,7 @@ impl Accepted {
         }
         match self {
             Self::Open(stream) => Poll::Ready(Ok(Pin::new(stream))),
-            Self::Greeting { .. } | Self::Refused => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+            Self::Handshaking { .. } | Self::Refused => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
 }
@@ -198,7 +198,7 @@ impl AsyncWrite for Accepted {
     }
 }
 
-/// The public keys of those who know the secret.
+/// The accepted public keys.
 #[derive(Debug)]
 struct KnownKeys {
     keys: Vec<CertificateDer<'static>>,
@@ -208,11 +208,11 @@ struct KnownKeys {
 impl KnownKeys {
     fn check(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
         let is_known = self.keys.iter().any(|known| known == key);
-        if is_known { Ok(()) } else { Err(Error::General("it has another secret".to_owned())) }
+        if is_known { Ok(()) } else { Err(Error::General("the peer's key is from a different secret".to_owned())) }
     }
 }
 
-/// What both traits below ask in the same words: how a signature is checked, over which keys.
+/// The signature methods shared by both verifier traits.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(
@@ -221,7 +221,7 @@ macro_rules! signatures {
             _: &CertificateDer<'_>,
             _: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            Err(Error::General("TLS 1.2 is not spoken here".to_owned()))
+            Err(Error::General("TLS 1.2 is not supported".to_owned()))
         }
 
         fn verify_tls13_signature(
@@ -287,11 +287,11 @@ mod tests {
     const OLD: &str = "the secret until today";
     const NEW: &str = "the secret from today on";
 
-    /// Whether a word comes through from one who connects to one who listens, and another one back.
-    async fn understand(caller: (&str, &str), called: (&str, &str)) -> bool {
+    /// Whether one byte and its response get through between a client and a server with these secrets.
+    async fn can_exchange(caller: (&str, &str), called: (&str, &str)) -> bool {
         let inner = DuplexNetwork::new();
-        let secured = |(own, accepted): (&str, &str)| Secured::new(Arc::new(inner.clone()), own, accepted);
-        let mut listener = secured(called).listen("a:1").await.expect("listens");
+        let tls = |(own, accepted): (&str, &str)| TlsNetwork::new(Arc::new(inner.clone()), own, accepted);
+        let mut listener = tls(called).listen("a:1").await.expect("listens");
         let answer = async {
             let mut io = listener.accept().await?;
             let word = io.read_u8().await?;
@@ -299,7 +299,7 @@ mod tests {
             io.flush().await
         };
         let ask = async {
-            let mut io = secured(caller).connect("a:1").await?;
+            let mut io = tls(caller).connect("a:1").await?;
             io.write_u8(7).await?;
             io.flush().await?;
             io.read_u8().await
@@ -309,40 +309,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_those_who_have_the_same_secret_understand_each_other() {
-        assert!(understand((NEW, ""), (NEW, "")).await);
-        assert!(!understand((OLD, ""), (NEW, "")).await);
-        assert!(!understand((NEW, ""), (OLD, "")).await);
+    async fn handshake_succeeds_only_with_the_same_secret() {
+        assert!(can_exchange((NEW, ""), (NEW, "")).await);
+        assert!(!can_exchange((OLD, ""), (NEW, "")).await);
+        assert!(!can_exchange((NEW, ""), (OLD, "")).await);
     }
 
     #[tokio::test]
-    async fn a_cluster_changes_its_secret_one_node_at_a_time() {
+    async fn secret_can_be_rotated_one_node_at_a_time() {
         let steps = [(OLD, ""), (OLD, NEW), (NEW, OLD), (NEW, "")];
-        for neighbours in steps.windows(2) {
-            let [before, after] = neighbours else { unreachable!("windows of two") };
-            assert!(understand(*before, *after).await && understand(*after, *before).await, "{before:?} and {after:?}");
+        for pair in steps.windows(2) {
+            let [before, after] = pair else { unreachable!("windows of two") };
+            assert!(can_exchange(*before, *after).await && can_exchange(*after, *before).await, "{before:?} and {after:?}");
         }
     }
 
     #[tokio::test]
-    async fn who_speaks_without_a_secret_hears_nothing_but_a_refusal() {
+    async fn plaintext_client_receives_at_most_a_tls_alert() {
         let inner = DuplexNetwork::new();
-        let mut listener = Secured::new(Arc::new(inner.clone()), NEW, "").listen("a:1").await.expect("listens");
-        let mut stranger = inner.connect("a:1").await.expect("connects");
+        let mut listener = TlsNetwork::new(Arc::new(inner.clone()), NEW, "").listen("a:1").await.expect("listens");
+        let mut plaintext = inner.connect("a:1").await.expect("connects");
         let mut accepted = listener.accept().await.expect("accepts");
-        stranger.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("writes");
-        accepted.read_u8().await.expect_err("nothing of it comes through");
+        plaintext.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("writes");
+        accepted.read_u8().await.expect_err("no plaintext reaches the server");
         drop(accepted);
-        let mut heard = Vec::new();
-        stranger.read_to_end(&mut heard).await.expect("it is closed");
+        let mut received = Vec::new();
+        plaintext.read_to_end(&mut received).await.expect("it is closed");
         // At most an alert, which is record type 21.
-        assert!(heard.first().is_none_or(|kind| *kind == 21) && heard.len() < 10, "{heard:?}");
+        assert!(received.first().is_none_or(|kind| *kind == 21) && received.len() < 10, "{received:?}");
     }
 
-    /// Nodes of two versions must know each other: the key that a secret stands for is the same for ever.
+    /// Nodes of different versions must authenticate each other, so key derivation must never change.
     #[test]
-    fn the_key_of_a_secret_never_changes() {
-        let key = key_of(NEW).cert[0].clone();
+    fn key_derivation_is_stable() {
+        let key = derive_key(NEW).cert[0].clone();
         let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "302a300506032b6570032100d0b291d6ed9ea606748164316fe3c7bf2d88ccb331886fd150c80b063160588b");
     }

@@ -1,4 +1,4 @@
-//! Proposals against a target that answers when the test says so.
+//! Proposer tests against a target whose replies the test controls.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,7 @@ struct HeldTarget {
     pending: Mutex<VecDeque<Pending>>,
     proposed: tokio::sync::Notify,
     term: AtomicU64,
-    intakes: PendingProposals,
+    pending_proposals: PendingProposals,
 }
 
 impl Target for HeldTarget {
@@ -41,7 +41,7 @@ impl Target for HeldTarget {
         if term == self.term.load(Ordering::Relaxed) { Ok(()) } else { Err(Failure::not_leader(None)) }
     }
 
-    /// As many as its name ends with.
+    /// The number at the end of the id.
     fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
         persistence_id.as_str().rsplit_once('-')?.1.parse().ok()
     }
@@ -58,7 +58,7 @@ impl HeldTarget {
     }
 
     fn take_in(&self) -> PendingProposal {
-        self.intakes.take_in(self.term.load(Ordering::Relaxed))
+        self.pending_proposals.take_in(self.term.load(Ordering::Relaxed))
     }
 
     fn waiting(&self) -> usize {
@@ -66,23 +66,23 @@ impl HeldTarget {
     }
 }
 
-struct World {
+struct Fixture {
     target: Arc<HeldTarget>,
     proposer: Proposer,
     admission: Arc<Admission>,
-    answers: mpsc::UnboundedReceiver<Answers>,
-    answers_sender: mpsc::UnboundedSender<Answers>,
+    responses: mpsc::UnboundedReceiver<Responses>,
+    responses_sender: mpsc::UnboundedSender<Responses>,
     running: tokio::task::JoinHandle<()>,
 }
 
-fn world(in_flight_max: usize) -> World {
+fn fixture(in_flight_max: usize) -> Fixture {
     let target = Arc::new(HeldTarget::default());
     let settings = ProposerSettings { in_flight_max, deadline: Duration::from_secs(10) };
     let metrics = Metrics::new(1).shard(cairn_machine::ShardId(0));
     let (proposer, task) = Proposer::start(target.clone(), Arc::new(FixedClock), metrics, settings, CancellationToken::new());
     let running = tokio::spawn(task);
-    let (answers_sender, answers) = mpsc::unbounded_channel();
-    World { target, proposer, admission: Admission::new(100_000, usize::MAX / 2), answers, answers_sender, running }
+    let (responses_sender, responses) = mpsc::unbounded_channel();
+    Fixture { target, proposer, admission: Admission::new(100_000, usize::MAX / 2), responses, responses_sender, running }
 }
 
 fn claim(number: u64) -> Command {
@@ -90,7 +90,7 @@ fn claim(number: u64) -> Command {
     Command::Claim(Claim { persistence_id, writer: WriterId::new("w").expect("valid"), epoch_read: WriterEpoch(0) })
 }
 
-impl World {
+impl Fixture {
     fn submit(&self, numbers: std::ops::Range<u64>, bytes: usize) {
         self.submit_sized(numbers.map(|number| (number, bytes)));
     }
@@ -107,16 +107,16 @@ impl World {
     fn submit_items(&self, items: impl Iterator<Item = Item>) {
         let items: VecDeque<_> = items.collect();
         let bytes = items.iter().map(|item| item.bytes).sum();
-        let admitted = self.admission.admit(items.len(), bytes).expect("there is room");
+        let admitted = self.admission.admit(items.len(), bytes).expect("is admitted");
         self.proposer.submit(Submission::of_stream(
             items,
-            Taken { admitted, intake: self.target.take_in() },
-            self.answers_sender.clone(),
+            CommandPermits { admitted, pending_proposal: self.target.take_in() },
+            self.responses_sender.clone(),
         ));
     }
 }
 
-/// A reply by which a command is known again.
+/// A reply that identifies its command.
 fn reply_to(command: &Command) -> Reply {
     let Command::Claim(claim) = command else { panic!("only claims are sent") };
     let number = claim.persistence_id.as_str().trim_start_matches("journal-").parse().expect("a number");
@@ -128,38 +128,38 @@ fn replies(batch: &Batch) -> Vec<Reply> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn everything_that_waits_goes_into_the_next_batch_and_each_gets_its_own_reply() {
-    let mut world = world(1);
-    world.submit(0..1, 10);
-    let (first, answer_first) = world.target.next().await;
+async fn waiting_commands_share_the_next_batch_and_get_their_own_replies() {
+    let mut fixture = fixture(1);
+    fixture.submit(0..1, 10);
+    let (first, reply_first) = fixture.target.next().await;
     assert_eq!((first.commands.len(), first.moment), (1, Timestamp(7)));
     for number in 1..=20 {
-        world.submit(number * 10..number * 10 + 3, 10);
+        fixture.submit(number * 10..number * 10 + 3, 10);
     }
-    answer_first.send(Ok(replies(&first))).expect("is awaited");
-    let (second, answer_second) = world.target.next().await;
+    reply_first.send(Ok(replies(&first))).expect("is awaited");
+    let (second, reply_second) = fixture.target.next().await;
     assert_eq!(second.commands.len(), 60, "all that waited");
-    answer_second.send(Ok(replies(&second))).expect("is awaited");
+    reply_second.send(Ok(replies(&second))).expect("is awaited");
     for _ in 0..21 {
-        let answers = world.answers.recv().await.expect("is answered");
-        let replies = answers.outcome.expect("was applied");
-        assert_eq!(replies.len(), answers.tickets.len());
-        for (ticket, reply) in answers.tickets.iter().zip(replies) {
+        let responses = fixture.responses.recv().await.expect("has a response");
+        let replies = responses.outcome.expect("was applied");
+        assert_eq!(replies.len(), responses.tickets.len());
+        for (ticket, reply) in responses.tickets.iter().zip(replies) {
             assert_eq!(reply, reply_to(&claim(ticket.request_id)));
         }
     }
-    assert_eq!(world.admission.commands(), 0);
+    assert_eq!(fixture.admission.commands(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn batches_are_bounded_by_commands_and_bytes_and_keep_their_order() {
-    let world = world(64);
-    world.submit(0..2500, 10);
-    world.submit(2500..2510, BATCH_BYTES_TARGET / 4);
+    let fixture = fixture(64);
+    fixture.submit(0..2500, 10);
+    fixture.submit(2500..2510, BATCH_BYTES_TARGET / 4);
     let mut sizes = Vec::new();
     let mut seen = Vec::new();
     while seen.len() < 2510 {
-        let (batch, _) = world.target.next().await;
+        let (batch, _) = fixture.target.next().await;
         sizes.push(batch.commands.len());
         seen.extend(batch.commands);
     }
@@ -168,26 +168,26 @@ async fn batches_are_bounded_by_commands_and_bytes_and_keep_their_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neither_small_commands_nor_large_ones_wait_for_all_of_the_other_also_where_they_come_together() {
+async fn small_and_large_commands_do_not_starve_each_other() {
     const LARGE: usize = 4 * BATCH_BYTES_TARGET;
-    let mut world = world(1);
-    world.submit(0..1, 10);
-    let (first, answer_first) = world.target.next().await;
-    // Some that are small stand behind a large one in their journal, and some beside those.
-    world.submit_sized([(1, LARGE), (2, LARGE), (3, LARGE), (1, 10), (2, 10), (4, 10)]);
-    world.submit_sized([(3, 10), (5, 10)]);
-    answer_first.send(Ok(replies(&first))).expect("is awaited");
+    let mut fixture = fixture(1);
+    fixture.submit(0..1, 10);
+    let (first, reply_first) = fixture.target.next().await;
+    // Some small commands follow a large one in the same journal, and others are independent.
+    fixture.submit_sized([(1, LARGE), (2, LARGE), (3, LARGE), (1, 10), (2, 10), (4, 10)]);
+    fixture.submit_sized([(3, 10), (5, 10)]);
+    reply_first.send(Ok(replies(&first))).expect("is awaited");
     for (expected, comes_next) in [(vec![1, 1, 4, 5], 6), (vec![2, 2, 6], 7), (vec![3, 3, 7], 8), (vec![8], 9)] {
-        let (batch, answer) = world.target.next().await;
+        let (batch, answer) = fixture.target.next().await;
         assert_eq!(batch.commands, expected.into_iter().map(claim).collect::<Vec<_>>());
-        // There is always something small.
-        world.submit(comes_next..comes_next + 1, 10);
+        // Keeps small commands arriving.
+        fixture.submit(comes_next..comes_next + 1, 10);
         answer.send(Ok(replies(&batch))).expect("is awaited");
     }
     let mut answered = Vec::new();
     while answered.len() < 12 {
-        let answers = world.answers.recv().await.expect("is answered");
-        for (ticket, reply) in answers.tickets.iter().zip(answers.outcome.expect("was applied")) {
+        let responses = fixture.responses.recv().await.expect("has a response");
+        for (ticket, reply) in responses.tickets.iter().zip(responses.outcome.expect("was applied")) {
             assert_eq!(reply, reply_to(&claim(ticket.request_id)));
             answered.push(ticket.request_id);
         }
@@ -196,43 +196,43 @@ async fn neither_small_commands_nor_large_ones_wait_for_all_of_the_other_also_wh
 }
 
 #[tokio::test(start_paused = true)]
-async fn deletions_fill_a_batch_by_the_snapshots_that_they_may_take_and_writes_pass_the_large_ones() {
+async fn snapshot_deletions_are_weighed_by_count_and_writes_overtake_large_ones() {
     let narrow = Criteria { sequence_number_max: SequenceNumber(9), ..Criteria::LATEST };
     for (snapshots, criteria, expected) in
         [("3", Criteria::LATEST, 101), ("1000", Criteria::LATEST, 3), ("1000", narrow, 101), ("unknown", Criteria::LATEST, 31)]
     {
-        let world = world(1);
-        world.submit_items((0..100).map(|number| {
+        let fixture = fixture(1);
+        fixture.submit_items((0..100).map(|number| {
             let persistence_id = PersistenceId::new(format!("{number}-{snapshots}")).expect("valid");
             let delete = DeleteSnapshots { persistence_id, criteria, saves_read: None, writer: WriterId::default(), epoch: None };
             Item { ticket: Ticket::of_one_outcome(number), bytes: 10, command: Command::DeleteSnapshots(delete) }
         }));
-        world.submit(100..101, 10);
-        assert_eq!(world.target.next().await.0.commands.len(), expected, "of {snapshots} snapshots each, within {criteria:?}");
+        fixture.submit(100..101, 10);
+        assert_eq!(fixture.target.next().await.0.commands.len(), expected, "of {snapshots} snapshots each, within {criteria:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_more_batches_are_in_flight_than_allowed() {
-    let world = world(2);
+async fn batches_in_flight_are_limited() {
+    let fixture = fixture(2);
     for number in 0..5 {
-        world.submit(number..number + 1, BATCH_BYTES_TARGET);
+        fixture.submit(number..number + 1, BATCH_BYTES_TARGET);
     }
-    let held = (world.target.next().await, world.target.next().await);
+    let held = (fixture.target.next().await, fixture.target.next().await);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(world.target.waiting(), 0, "the third waits");
+    assert_eq!(fixture.target.waiting(), 0, "the third waits");
     drop(held);
-    world.target.next().await;
+    fixture.target.next().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proposal_without_a_reply_is_unknown_and_what_was_never_proposed_is_not() {
-    let mut world = world(1);
-    world.submit(0..1, 10);
-    let held = world.target.next().await;
-    world.submit(1..2, 10);
-    let second = world.answers.recv().await.expect("is answered");
-    let first = world.answers.recv().await.expect("is answered");
+async fn only_a_proposed_command_has_an_unknown_outcome() {
+    let mut fixture = fixture(1);
+    fixture.submit(0..1, 10);
+    let held = fixture.target.next().await;
+    fixture.submit(1..2, 10);
+    let second = fixture.responses.recv().await.expect("has a response");
+    let first = fixture.responses.recv().await.expect("has a response");
     assert_eq!(first.tickets, [Ticket::of_one_outcome(0)]);
     assert_eq!(first.outcome.expect_err("has no reply").reason(), Reason::Unknown);
     assert_eq!(second.tickets, [Ticket::of_one_outcome(1)]);
@@ -241,110 +241,112 @@ async fn a_proposal_without_a_reply_is_unknown_and_what_was_never_proposed_is_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_waits_behind_a_slow_batch_is_refused_before_a_client_gives_its_try_up() {
-    let mut world = world(1);
-    world.submit(0..1, 10);
-    let _held = world.target.next().await;
+async fn command_behind_a_slow_batch_is_rejected_before_the_client_times_out() {
+    let mut fixture = fixture(1);
+    fixture.submit(0..1, 10);
+    let _held = fixture.target.next().await;
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     let submitted = Instant::now();
-    world.submit(1..2, 10);
-    let refused = world.answers.recv().await.expect("is answered");
+    fixture.submit(1..2, 10);
+    let refused = fixture.responses.recv().await.expect("has a response");
     assert_eq!(refused.tickets, [Ticket::of_one_outcome(1)]);
     assert_eq!(refused.outcome.expect_err("was not proposed").reason(), Reason::Overloaded);
     assert!((WAITING_MAX..Duration::from_millis(2_500)).contains(&submitted.elapsed()), "{:?}", submitted.elapsed());
-    assert_eq!(world.admission.commands(), 1);
+    assert_eq!(fixture.admission.commands(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proposal_that_was_answered_as_unknown_is_settled_only_by_its_reply() {
-    let mut world = world(1);
-    world.submit(0..1, 10);
-    let (batch, answer) = world.target.next().await;
-    let unknown = world.answers.recv().await.expect("is answered");
+async fn timed_out_proposal_stays_pending_until_its_reply() {
+    let mut fixture = fixture(1);
+    fixture.submit(0..1, 10);
+    let (batch, answer) = fixture.target.next().await;
+    let unknown = fixture.responses.recv().await.expect("has a response");
     assert_eq!(unknown.outcome.expect_err("has no reply").reason(), Reason::Unknown);
-    let is_settled = async || tokio::time::timeout(Duration::from_secs(1), world.target.intakes.settled()).await.is_ok();
+    let is_settled =
+        async || tokio::time::timeout(Duration::from_secs(1), fixture.target.pending_proposals.settled()).await.is_ok();
     assert!(!is_settled().await);
     answer.send(Ok(replies(&batch))).expect("is awaited");
     assert!(is_settled().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_waits_since_an_earlier_term_is_refused_though_the_node_leads_again() {
-    let mut world = world(1);
-    world.submit(0..1, 10);
-    let held = world.target.next().await;
-    world.submit(1..2, 10);
-    world.target.term.store(2, Ordering::Relaxed);
-    world.submit(2..3, 10);
+async fn command_of_an_earlier_term_is_rejected_after_reelection() {
+    let mut fixture = fixture(1);
+    fixture.submit(0..1, 10);
+    let held = fixture.target.next().await;
+    fixture.submit(1..2, 10);
+    fixture.target.term.store(2, Ordering::Relaxed);
+    fixture.submit(2..3, 10);
     drop(held);
-    assert_eq!(world.target.next().await.0.commands, [claim(2)]);
+    assert_eq!(fixture.target.next().await.0.commands, [claim(2)]);
     for expected in [Reason::Unknown, Reason::NoLeader] {
-        let answers = world.answers.recv().await.expect("is answered");
-        assert_eq!(answers.outcome.expect_err("is not applied").reason(), expected);
+        let responses = fixture.responses.recv().await.expect("has a response");
+        assert_eq!(responses.outcome.expect_err("is not applied").reason(), expected);
     }
 }
 
-/// Its thread stood still between taking it in and handing it over.
+/// As if its thread was paused between admission and submission.
 #[tokio::test(start_paused = true)]
-async fn what_is_of_an_earlier_term_does_not_go_with_a_batch_that_it_comes_behind() {
-    let mut world = world(2);
+async fn command_of_an_earlier_term_does_not_join_a_newer_batch() {
+    let mut fixture = fixture(2);
     for (number, term) in [(0, 2), (1, 0)] {
-        world.target.term.store(term, Ordering::Relaxed);
-        world.submit(number..number + 1, 10);
+        fixture.target.term.store(term, Ordering::Relaxed);
+        fixture.submit(number..number + 1, 10);
     }
-    world.target.term.store(2, Ordering::Relaxed);
-    let held = world.target.next().await;
+    fixture.target.term.store(2, Ordering::Relaxed);
+    let held = fixture.target.next().await;
     assert_eq!(held.0.commands, [claim(0)]);
-    let answers = world.answers.recv().await.expect("is answered");
-    assert_eq!(answers.outcome.expect_err("is not applied").reason(), Reason::NoLeader);
+    let responses = fixture.responses.recv().await.expect("has a response");
+    assert_eq!(responses.outcome.expect_err("is not applied").reason(), Reason::NoLeader);
 }
 
-/// As a log does whose disk hangs: it holds all that it was handed.
+/// Like a WAL on a stalled disk, which retains every batch that it receives.
 #[tokio::test(start_paused = true)]
-async fn a_target_that_never_answers_is_handed_no_more_batches_than_may_be_in_flight() {
-    let mut world = world(2);
+async fn stalled_target_receives_no_more_than_the_in_flight_limit() {
+    let mut fixture = fixture(2);
     let mut reasons = Vec::new();
     for number in 0..10 {
-        world.submit(number..number + 1, 10);
-        let answers = world.answers.recv().await.expect("is answered");
-        reasons.push(answers.outcome.expect_err("nothing is applied").reason());
+        fixture.submit(number..number + 1, 10);
+        let responses = fixture.responses.recv().await.expect("has a response");
+        reasons.push(responses.outcome.expect_err("nothing is applied").reason());
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
-    assert_eq!(world.target.waiting(), 2);
+    assert_eq!(fixture.target.waiting(), 2);
     assert_eq!(reasons[..2], [Reason::Unknown; 2]);
     assert!(reasons[2..].iter().all(|reason| reason.is_not_applied()), "{reasons:?}");
 
-    let (batch, answer) = world.target.next().await;
-    answer.send(Ok(replies(&batch))).expect("it keeps its place until then");
+    let (batch, answer) = fixture.target.next().await;
+    answer.send(Ok(replies(&batch))).expect("the batch keeps its slot until then");
     tokio::task::yield_now().await;
-    world.submit(10..11, 10);
-    let held = (world.target.next().await, world.target.next().await);
-    assert_eq!(held.1.0.commands, [claim(10)], "it goes on");
+    fixture.submit(10..11, 10);
+    let held = (fixture.target.next().await, fixture.target.next().await);
+    assert_eq!(held.1.0.commands, [claim(10)], "proposing resumes");
 
-    drop(world.proposer);
-    let ended = tokio::time::timeout(Duration::from_secs(11), world.running).await;
+    drop(fixture.proposer);
+    let ended = tokio::time::timeout(Duration::from_secs(11), fixture.running).await;
     ended.expect("it does not wait for the target").expect("no panic");
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_that_are_overdue_do_not_pile_up_where_many_may_be_in_flight() {
-    let mut world = world(1024);
+async fn timed_out_batches_do_not_accumulate_under_a_high_in_flight_limit() {
+    let mut fixture = fixture(1024);
     for number in 0..10 {
-        world.submit(number..number + 1, 10);
-        world.answers.recv().await.expect("is answered");
+        fixture.submit(number..number + 1, 10);
+        fixture.responses.recv().await.expect("has a response");
     }
-    assert_eq!(world.target.waiting(), OVERDUE_MAX);
+    assert_eq!(fixture.target.waiting(), OVERDUE_MAX);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_whose_caller_is_gone_is_still_proposed() {
-    let world = world(1);
-    let admitted = world.admission.admit(1, 10).expect("there is room");
-    let (submission, answer) = Submission::of_one(claim(1), 10, Taken { admitted, intake: world.target.take_in() });
-    world.proposer.submit(submission);
+async fn command_is_proposed_after_its_caller_is_dropped() {
+    let fixture = fixture(1);
+    let admitted = fixture.admission.admit(1, 10).expect("is admitted");
+    let (submission, answer) =
+        Submission::of_one(claim(1), 10, CommandPermits { admitted, pending_proposal: fixture.target.take_in() });
+    fixture.proposer.submit(submission);
     drop(answer);
-    let (batch, reply) = world.target.next().await;
+    let (batch, reply) = fixture.target.next().await;
     reply.send(Ok(replies(&batch))).expect("is awaited");
-    world.submit(2..3, 10);
-    assert_eq!(world.target.next().await.0.commands, [claim(2)], "it goes on");
+    fixture.submit(2..3, 10);
+    assert_eq!(fixture.target.next().await.0.commands, [claim(2)], "proposing continues");
 }

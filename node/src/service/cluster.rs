@@ -1,4 +1,4 @@
-//! The cluster service: what this node knows of the cluster, and changes of its members.
+//! The cluster service: status and membership changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,9 @@ use cairn_machine::NodeId;
 use cairn_raft::GroupStatus;
 use tonic::{Request, Response, Status};
 
-use super::{answered, membership};
+use super::{membership, respond};
 use crate::shards::{Core, Shard};
 
-/// The cluster service of one node.
 #[derive(Clone)]
 pub(crate) struct ClusterService {
     pub core: Arc<Core>,
@@ -30,38 +29,39 @@ impl ClusterService {
 #[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        answered(&self.core, "Cluster/Status", Ok(status(&self.core)))
+        respond(&self.core, "Cluster/Status", Ok(status(&self.core)))
     }
 
     async fn add(&self, request: Request<v1::AddRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
         let outcome = self.changes.add(request.into_inner().peer_address).await;
-        answered(&self.core, "Cluster/Add", outcome)
+        respond(&self.core, "Cluster/Add", outcome)
     }
 
     async fn remove(&self, request: Request<v1::RemoveRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
         let outcome = self.changes.remove(NodeId(request.into_inner().node_id)).await;
-        answered(&self.core, "Cluster/Remove", outcome)
+        respond(&self.core, "Cluster/Remove", outcome)
     }
 
     async fn replace(&self, request: Request<v1::ReplaceRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
         let request = request.into_inner();
         let outcome = self.changes.replace(NodeId(request.node_id), request.peer_address).await;
-        answered(&self.core, "Cluster/Replace", outcome)
+        respond(&self.core, "Cluster/Replace", outcome)
     }
 
     async fn transfer_leader(&self, request: Request<v1::TransferLeaderRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
         let request = request.into_inner();
         let to = (request.node_id != 0).then_some(NodeId(request.node_id));
         let outcome = self.changes.transfer_leader(request.shard, to).await;
-        answered(&self.core, "Cluster/TransferLeader", outcome)
+        respond(&self.core, "Cluster/TransferLeader", outcome)
     }
 }
 
-/// What this node knows, without asking others.
+/// This node's local view of the cluster.
 fn status(core: &Core) -> v1::StatusResponse {
     let statuses = core.statuses();
     let mut nodes = nodes(&statuses);
-    // Clients go where this says. The only voter may have got another port than in its first life, and serves on while its successor fills.
+    // Clients connect to this address. A sole voter may have a different port than at bootstrap, and keeps serving while its
+    // successor catches up.
     let votes_alone = |status: &GroupStatus| matches!(&status.members.voters[..], [only] if only.node_id == core.own.node_id);
     if statuses.iter().any(votes_alone)
         && let Some(own) = nodes.iter_mut().find(|node| node.node_id == core.own.node_id.0)
@@ -130,7 +130,8 @@ fn shard_state(shard: &Shard, status: GroupStatus) -> v1::Shard {
     }
 }
 
-/// Whether a node with these reasons is not where its members know it, and does not follow a leader either.
+/// Whether the node's address differs from the membership and it is not replicating from a leader, as with a copied data
+/// directory.
 fn may_be_a_copy(reasons: &[NotReady]) -> bool {
     use NotReady::{Lagging, NoLeader, Removed, Unreached, WaitingForCluster, WrongAddress};
     reasons.iter().any(|reason| matches!(reason, WrongAddress { .. }))

@@ -1,14 +1,14 @@
-//! Following a journal, or a shard: what is there, and then what is to come.
+//! Subscriptions (`Follow`, `FollowShard`): stream the stored events of a journal or shard, then tail new ones.
 //!
 //! Invariants
-//! - A follow begins behind all that was acknowledged before it was asked for: it shows nothing that was deleted by then.
-//! - Events come in order, each once, none left out but deleted ones and those that were not asked for. So do beginnings of journals, of
-//!   which none is ever left out.
-//! - A message that ends within an atomic write says where that goes on, so that a client can tell if a deletion has taken the rest.
-//! - A follower hears how far it has come, also where there was nothing to show: as soon as it has caught up, and then at intervals. Only
-//!   from a replica that hears of what is committed: one that was removed, or is cut off, would stand still for ever and look as if nothing
-//!   happened; it sends its followers elsewhere.
-//! - When the node stops, the stream ends cleanly: the follower goes on elsewhere from where it was.
+//! - A subscription starts after a read barrier, so it sends nothing whose deletion was acknowledged before the request.
+//! - Events arrive in order and exactly once. Only deleted and filtered events are skipped. The same holds for the first
+//!   positions of journals (`Beginning`), which are never skipped.
+//! - A message that ends inside an atomic write gives the position where the write continues, so that a client can detect that
+//!   the rest was deleted.
+//! - A subscriber gets a progress message as soon as it has caught up, and then periodically. Only a replica that still receives
+//!   commits sends one. A removed or partitioned replica would look idle indefinitely, so it fails its subscriptions instead.
+//! - At shutdown the stream ends cleanly, and the subscriber resumes on another node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,32 +26,32 @@ use super::stream::{End, ResponseStream, Sink, produce};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
-/// Most events in one message of a shard, and where it ends by its bytes. Larger than a replay's: each page looks at the heads of its journals
-/// anew, and at rows of the shard or of a tag that it may have no room for.
+/// Event and byte limits of a shard page. They are larger than a replay's, because each page looks up its journals' heads again
+/// and may read shard or tag rows that do not fit.
 const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
 const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
-/// What the next pages come to together, in bytes, if each that nobody has taken yet is as large. A follower that stands still has a few in
-/// memory, and they may be from when there were fewer: 8,192 such come to less than 2 GiB, unless single events are larger than their pages.
+/// Divided by the number of unread pages to size the next page. A stalled subscriber holds a few pages, possibly from when there
+/// were fewer. 8,192 such subscribers hold less than 2 GiB, unless single events exceed their page size.
 const PAGES_BYTES_TARGET: usize = 128 * 1024 * 1024;
-/// A follower of a shard that found nothing it asked for looks again after so long at the earliest. Else each of a thousand that follow what
-/// seldom happens would look at every commit.
-const VAIN_LOOK_PAUSE: Duration = Duration::from_millis(20);
-/// The same after it was shown something: else each entry of a busy shard would be a message to each follower.
-const LOOK_PAUSE: Duration = Duration::from_millis(1);
-/// How often a follower hears how far it has come while nothing happens.
+/// Pause after a shard poll that matched nothing. Otherwise a thousand subscribers of rare events would each poll at every
+/// commit.
+const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(20);
+/// Pause after a poll that sent events. Otherwise every entry of a busy shard would be one message per subscriber.
+const POLL_PAUSE: Duration = Duration::from_millis(1);
+/// Interval between progress messages while idle.
 const PROGRESS_INTERVAL: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL;
 
-/// Opens the following of a journal.
+/// Opens a journal subscription.
 pub(crate) async fn open(
     core: &Arc<Core>,
     follow: Follow,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::FollowResponse>, Failure> {
     let shard = core.shard_of(&follow.persistence_id).clone();
-    let place = core.follow_place(&shard)?;
+    let permit = core.follow_permit(&shard)?;
     shard.barrier(deadline).await?;
     let shared = Arc::clone(core);
-    Ok(produce(core, place, |sink| async move {
+    Ok(produce(core, permit, |sink| async move {
         let stopping = shared.stopping.clone();
         tokio::select! {
             biased;
@@ -62,10 +62,10 @@ pub(crate) async fn open(
 }
 
 async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::FollowResponse>) -> Result<(), End> {
-    let failed = |error| rpc_error::of_tables(&error);
-    let mut subscription = shard.tables().subscribe(&follow.persistence_id).await.map_err(failed)?;
+    let failed = |error| rpc_error::from_store_error(&error);
+    let mut subscription = shard.store().subscribe(&follow.persistence_id).await.map_err(failed)?;
     let mut followed_to = SequenceNumber(follow.from.0 - 1);
-    let mut due = Due::AtOnce;
+    let mut due = Due::Now;
     loop {
         let reached = journal_pages(core, shard, &follow.persistence_id, followed_to, sink).await?;
         if reached > followed_to {
@@ -75,8 +75,8 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
         tokio::select! {
             biased;
             is_open = subscription.wait_above(followed_to) => if !is_open { return Ok(()) },
-            in_touch = still_in_touch(shard, due) => {
-                in_touch?;
+            contact = confirm_leader_contact(shard, due) => {
+                contact?;
                 sink.send(v1::FollowResponse { followed_to: followed_to.to_wire(), ..Default::default() }).await?;
                 due = Due::next(core);
             }
@@ -84,16 +84,17 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
     }
 }
 
-/// When a follower must hear how far it is, whether there is something to show or not.
+/// When a subscriber is owed a progress message.
 #[derive(Clone, Copy)]
 enum Due {
-    /// It has not heard yet that it has caught up: whoever lost a connection shall know that all is well again. The opening has shown that the replica is in touch.
-    AtOnce,
+    /// It has not yet been notified that it is caught up, which tells a reconnecting client that the stream works. The opening
+    /// barrier has already shown that the replica is in contact with the leader.
+    Now,
     At(Instant),
 }
 
 impl Due {
-    /// For one that is told something now.
+    /// The next due time after a message sent now.
     fn next(core: &Core) -> Self {
         Self::At(next_progress(core.started, Instant::now()))
     }
@@ -103,36 +104,35 @@ impl Due {
     }
 }
 
-/// Waits until it is time to tell a follower how far it is, and until this replica has shown that it still hears of what is committed.
-async fn still_in_touch(shard: &Shard, due: Due) -> Result<(), Failure> {
+/// Waits until progress is due, then confirms that this replica still receives commits.
+async fn confirm_leader_contact(shard: &Shard, due: Due) -> Result<(), Failure> {
     let Due::At(due) = due else { return Ok(()) };
     tokio::time::sleep_until(due).await;
-    let applied = shard.tables().applied();
+    let applied = shard.store().applied();
     match shard.group.read_barrier(PROGRESS_INTERVAL).await {
         Ok(_) => Ok(()),
-        // Far behind, but on its way.
-        Err(_) if shard.tables().applied() > applied => Ok(()),
-        Err(error @ ReadError::Unsound { .. }) => Err(rpc_error::of_read(error)),
+        // Far behind, but making progress.
+        Err(_) if shard.store().applied() > applied => Ok(()),
+        Err(error @ ReadError::Unsound { .. }) => Err(rpc_error::from_read_error(error)),
         Err(error) => {
-            let reason = format!("this node is cut off from the shard's leader: {}", rpc_error::of_read(error).message);
+            let reason = format!("this node cannot reach the shard's leader: {}", rpc_error::from_read_error(error).message);
             Err(Failure::new(Reason::Unavailable, reason))
         }
     }
 }
 
-/// When followers that are told something now hear next how far they are. All of a node at the same moments, so that one question to a
-/// shard's leader serves all of the shard.
+/// The next progress time. It is aligned across the node, so that one read index serves all subscribers of a shard.
 fn next_progress(started: Instant, now: Instant) -> Instant {
-    let begun = now.duration_since(started).as_millis() / PROGRESS_INTERVAL.as_millis() + 1;
-    started + PROGRESS_INTERVAL * u32::try_from(begun).expect("a node does not run for centuries")
+    let periods = now.duration_since(started).as_millis() / PROGRESS_INTERVAL.as_millis() + 1;
+    started + PROGRESS_INTERVAL * u32::try_from(periods).expect("a node does not run for centuries")
 }
 
-/// Where the next page of a follower ends by its bytes: earlier where many pages are not taken.
+/// The byte limit of the next page, which shrinks as unread pages accumulate.
 fn page_bytes(target: usize, unread: usize) -> usize {
     target.min(PAGES_BYTES_TARGET / unread)
 }
 
-/// Sends what is there above a number, and gives how far that was.
+/// Sends the stored events after `followed_to`, and returns the sequence number reached.
 async fn journal_pages(
     core: &Core,
     shard: &Shard,
@@ -141,20 +141,20 @@ async fn journal_pages(
     sink: &Sink<v1::FollowResponse>,
 ) -> Result<SequenceNumber, End> {
     loop {
-        core.turns.follows.wait().await;
+        core.read_budgets.follows.wait().await;
         let read = PageRead {
             from: SequenceNumber(followed_to.0 + 1),
             to: SequenceNumber::MAX,
             events_max: PAGE_EVENTS_MAX,
             bytes_max: page_bytes(PAGE_BYTES_TARGET, sink.unread()),
             include_deleted: false,
-            // Each page is of a state of its own: a deletion that overtakes a follower is passed over, and not an error.
+            // Each page reads the current state, so events deleted ahead of the subscriber are skipped without an error.
             captured: None,
         };
-        let page = shard.tables().read_events(persistence_id, read).await.map_err(|error| rpc_error::of_tables(&error))?;
+        let page = shard.store().read_events(persistence_id, read).await.map_err(|error| rpc_error::from_store_error(&error))?;
         let reached = match page.next {
             Some(next) => SequenceNumber(next.0 - 1),
-            // A follower that starts above the highest number waits for its number, not for lower ones.
+            // A subscriber that starts above the highest sequence number must not move back.
             None => page.watermarks.highest.max(followed_to),
         };
         if !page.events.is_empty() || reached > followed_to {
@@ -164,7 +164,7 @@ async fn journal_pages(
             let write_goes_on_at = cut_behind.map(|last| Position(last.position.0 + 1).to_wire());
             let events = page.events.into_iter().map(Into::into).collect();
             let message = v1::FollowResponse { events, followed_to: followed_to.to_wire(), write_goes_on_at };
-            core.turns.follows.count(&message, message.events.len());
+            core.read_budgets.follows.count(&message, message.events.len());
             sink.send(message).await?;
         }
         if page.next.is_none() {
@@ -173,20 +173,20 @@ async fn journal_pages(
     }
 }
 
-/// Opens the following of a shard.
+/// Opens a shard subscription.
 pub(crate) async fn open_shard(
     core: &Arc<Core>,
     follow: FollowShard,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::FollowShardResponse>, Failure> {
     let shard = core.shard(follow.shard)?.clone();
-    let place = core.follow_place(&shard)?;
+    let permit = core.follow_permit(&shard)?;
     shard.barrier(deadline).await?;
     let end = follow.end(shard.newest_position())?;
     let shared = Arc::clone(core);
-    Ok(produce(core, place, |sink| async move {
+    Ok(produce(core, permit, |sink| async move {
         let stopping = shared.stopping.clone();
-        let due = Due::AtOnce;
+        let due = Due::Now;
         let mut cursor = Cursor { core: &shared, shard: &shard, follow: &follow, end, followed_to: follow.after, due };
         tokio::select! {
             biased;
@@ -196,15 +196,15 @@ pub(crate) async fn open_shard(
     }))
 }
 
-/// What a follower of a shard is shown: events or beginnings, as it has asked.
-type Shown = v1::FollowShardResponse;
+/// A page of events or of first positions, as requested.
+type ShardPage = v1::FollowShardResponse;
 
-/// Where a follower of a shard is.
+/// The position of a shard subscription.
 struct Cursor<'a> {
     core: &'a Core,
     shard: &'a Shard,
     follow: &'a FollowShard,
-    /// The last position to show, inclusive; none = there is no end.
+    /// The last position to send, inclusive. `None` tails indefinitely.
     end: Option<Position>,
     followed_to: Position,
     due: Due,
@@ -212,81 +212,81 @@ struct Cursor<'a> {
 
 impl Cursor<'_> {
     async fn run(&mut self, sink: &Sink<v1::FollowShardResponse>) -> Result<(), End> {
-        let mut newest = self.shard.tables().newest_position();
+        let mut newest = self.shard.store().newest_position();
         loop {
             self.pages(sink).await?;
             if let Some(end) = self.end {
-                // The shard had come so far when this began.
+                // The shard had reached `end` when the subscription opened.
                 if self.followed_to < end {
-                    return Err(rpc_error::of_tables(&StoreError::Replaced).into());
+                    return Err(rpc_error::from_store_error(&StoreError::Replaced).into());
                 }
-                return sink.send(v1::FollowShardResponse { end: true, ..self.response(Shown::default()) }).await;
+                return sink.send(v1::FollowShardResponse { end: true, ..self.response(ShardPage::default()) }).await;
             }
             let followed_to = self.followed_to;
             let moved = async { newest.wait_for(|newest| *newest > followed_to).await.is_ok() };
             tokio::select! {
                 biased;
                 is_open = moved => if !is_open { return Ok(()) },
-                in_touch = still_in_touch(self.shard, self.due) => {
-                    in_touch?;
-                    sink.send(self.response(Shown::default())).await?;
+                contact = confirm_leader_contact(self.shard, self.due) => {
+                    contact?;
+                    sink.send(self.response(ShardPage::default())).await?;
                     self.due = Due::next(self.core);
                 }
             }
         }
     }
 
-    /// Sends what is there behind the cursor, and moves it. Where much happens of which nothing is asked for, this is all that the follower
-    /// hears: a position that moves shows that the replica is in touch.
+    /// Sends everything after the cursor and advances it. If a busy shard has no matching events, progress is sent from here: an
+    /// advancing position proves that the replica receives commits.
     async fn pages(&mut self, sink: &Sink<v1::FollowShardResponse>) -> Result<(), End> {
         loop {
             let target = self.end.unwrap_or_else(|| self.shard.newest_position());
             if self.followed_to >= target {
                 return Ok(());
             }
-            self.core.turns.follows.wait().await;
-            let (shown, next, is_at_end) = self.page(page_bytes(SHARD_PAGE_BYTES_TARGET, sink.unread())).await?;
-            let is_vain = shown.events.is_empty() && shown.beginnings.is_empty();
+            self.core.read_budgets.follows.wait().await;
+            let (content, next, is_at_end) = self.page(page_bytes(SHARD_PAGE_BYTES_TARGET, sink.unread())).await?;
+            let is_empty_page = content.events.is_empty() && content.beginnings.is_empty();
             let reached = Position(next.0.saturating_sub(1));
-            // Those that are not shown may have been looked at all the same.
+            // Charges for filtered events too, because they may have been scanned.
             let passed = reached.0.saturating_sub(self.followed_to.0).min(SHARD_PAGE_EVENTS_MAX as u64);
-            self.core.turns.follows.count(&shown, passed as usize);
+            self.core.read_budgets.follows.count(&content, passed as usize);
             self.followed_to = self.end.map_or(reached, |end| reached.min(end)).max(self.followed_to);
-            self.core.metrics.replayed_events.inc_by(shown.events.len() as u64);
-            if !is_vain || self.due.is_now() {
-                sink.send(self.response(shown)).await?;
-                if is_at_end || !matches!(self.due, Due::AtOnce) {
+            self.core.metrics.replayed_events.inc_by(content.events.len() as u64);
+            if !is_empty_page || self.due.is_now() {
+                sink.send(self.response(content)).await?;
+                if is_at_end || !matches!(self.due, Due::Now) {
                     self.due = Due::next(self.core);
                 }
             }
             if is_at_end {
                 if self.end.is_none() {
-                    tokio::time::sleep(if is_vain { VAIN_LOOK_PAUSE } else { LOOK_PAUSE }).await;
+                    tokio::time::sleep(if is_empty_page { EMPTY_POLL_PAUSE } else { POLL_PAUSE }).await;
                 }
                 return Ok(());
             }
         }
     }
 
-    /// What is behind the cursor, where the next page begins, and whether there is none yet.
-    async fn page(&self, bytes_max: usize) -> Result<(Shown, Position, bool), Failure> {
-        let failed = |error| rpc_error::of_tables(&error);
-        let (tables, from) = (self.shard.tables(), Position(self.followed_to.0 + 1));
+    /// Returns the page after the cursor, the next position, and whether the end was reached.
+    async fn page(&self, bytes_max: usize) -> Result<(ShardPage, Position, bool), Failure> {
+        let failed = |error| rpc_error::from_store_error(&error);
+        let (store, from) = (self.shard.store(), Position(self.followed_to.0 + 1));
         let to = self.end.unwrap_or(PositionsRead::ALL.to);
         if self.follow.beginnings {
-            let page = tables.read_beginnings(from, SHARD_PAGE_EVENTS_MAX, bytes_max).await.map_err(failed)?;
+            let page = store.read_beginnings(from, SHARD_PAGE_EVENTS_MAX, bytes_max).await.map_err(failed)?;
             let beginnings = page.beginnings.into_iter().filter(|beginning| beginning.position <= to).map(Into::into).collect();
-            return Ok((Shown { beginnings, ..Shown::default() }, page.next, page.is_at_end));
+            return Ok((ShardPage { beginnings, ..ShardPage::default() }, page.next, page.is_at_end));
         }
         let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
         let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, include_deleted: false, slices };
-        let page = tables.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?;
+        let page = store.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?;
         let write_goes_on_at = page.is_cut.then(|| page.next.to_wire());
-        Ok((Shown { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end))
+        Ok((ShardPage { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end))
     }
 
-    fn response(&self, shown: Shown) -> v1::FollowShardResponse {
-        v1::FollowShardResponse { followed_to: self.followed_to.to_wire(), state_to: self.end.map(Position::to_wire), ..shown }
+    fn response(&self, content: ShardPage) -> v1::FollowShardResponse {
+        v1::FollowShardResponse { followed_to: self.followed_to.to_wire(), state_to: self.end.map(Position::to_wire), ..content }
     }
 }
 
@@ -297,21 +297,21 @@ mod tests {
     use super::*;
     use crate::Node;
 
-    /// As where a checkpoint brings a shorter history under a follower.
+    /// As when a checkpoint with a shorter history is installed during a subscription.
     #[tokio::test]
-    async fn a_follow_whose_shard_ends_before_where_it_did_is_not_whole() {
+    async fn bounded_subscription_fails_if_the_shard_became_shorter() {
         let node = Node::embedded(None).await.expect("starts");
         for beginnings in [false, true] {
             let (core, shard) = (Arc::clone(node.core()), node.core().shards[0].clone());
             let follow = FollowShard { shard: shard.id, after: Position(0), tag: None, slices: None, current: true, beginnings };
-            let place = core.follow_place(&shard).expect("is free");
-            let mut answers = produce(node.core(), place, |sink| async move {
+            let permit = core.follow_permit(&shard).expect("is free");
+            let mut responses = produce(node.core(), permit, |sink| async move {
                 let (end, followed_to, due) = (Some(Position(1)), follow.after, Due::next(&core));
                 Cursor { core: &core, shard: &shard, follow: &follow, end, followed_to, due }.run(&sink).await
             });
             let failed = loop {
-                match answers.next().await.expect("it fails") {
-                    Ok(answer) => assert!(!answer.end, "it passes for whole"),
+                match responses.next().await.expect("it fails") {
+                    Ok(response) => assert!(!response.end, "must not be reported as complete"),
                     Err(status) => break Failure::from_status(&status).expect("is ours"),
                 }
             };
@@ -321,14 +321,14 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_followers_that_come_to_stand_still_one_after_the_other_have_a_bound_together() {
-        // Two that are ready and one that waits for its turn, each.
+    fn unread_pages_of_stalled_subscribers_are_bounded_in_total() {
+        // Each subscriber has two buffered pages and one waiting to be sent.
         let bytes: usize = (1..=3 * 8_192).map(|unread| page_bytes(SHARD_PAGE_BYTES_TARGET, unread)).sum();
         assert!(bytes < 6 * PAGES_BYTES_TARGET, "{bytes} bytes");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn all_followers_hear_at_the_same_moments_and_none_later_than_the_interval() {
+    async fn progress_times_are_aligned_and_within_the_interval() {
         let started = Instant::now();
         for (since_millis, periods) in [(0, 1), (1, 1), (4_999, 1), (5_000, 2), (12_345, 3)] {
             let next = next_progress(started, started + Duration::from_millis(since_millis));

@@ -1,12 +1,15 @@
-//! Short reads: a replay or a recovery that is asked for in a pipeline, and answered there as a whole.
+//! Inline reads: small replays and recoveries that are requested on a pipeline and returned in one response.
 //!
-//! A call of its own costs more than a hundred events do, and those that come in one message share a barrier or an entry (decision 40).
+//! A separate RPC costs more than reading a hundred events, and inline reads in the same message share one read barrier or log
+//! entry.
 //!
 //! Invariants
-//! - An answer is all messages of the call, made by the code that makes those, or it is declined: one replay is of one state.
-//! - It fails only where the call would not have opened. Whatever else goes wrong declines it: a failure would say that nothing was claimed.
-//! - Nobody can take one back, so none waits long for the tables, and a claim is tried once: else one that was given up could fence the
-//!   incarnation that has come in its place.
+//! - A response holds all the messages of the equivalent RPC, built by the same code, or the read is declined. A replay always
+//!   reads one consistent state.
+//! - A read fails only where the RPC would have failed to open. Any other error declines it, because a failure would imply that
+//!   nothing was claimed.
+//! - An inline read cannot be cancelled, so state store waits are short and a claim is attempted only once. Otherwise an
+//!   abandoned claim could fence the writer that replaced it.
 
 use std::time::Duration;
 
@@ -20,16 +23,17 @@ use super::stream::{End, Outlet};
 use super::{recover, replay};
 use crate::shards::{Awaits, Core, Shard};
 
-/// How long the tables are waited for, before the quorum is asked and again after it. Beside such a wait a call costs nothing.
-const TABLES_WAIT_MAX: Duration = Duration::from_millis(250);
+/// Timeout for the state store, applied before and again after contacting the quorum. Compared with such a wait, a separate RPC
+/// is cheap.
+const STORE_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// What is asked for.
-pub(super) enum ShortRead {
+/// An inline read request.
+pub(super) enum InlineRead {
     Replay(Replay),
     Recover(Recover),
 }
 
-impl ShortRead {
+impl InlineRead {
     pub(super) fn persistence_id(&self) -> &PersistenceId {
         match self {
             Self::Replay(replay) => &replay.persistence_id,
@@ -47,7 +51,7 @@ impl ShortRead {
 
     pub(super) async fn answer(self, core: &Core, shard: &Shard, deadline: Instant) -> Result<ShortAnswer, Failure> {
         let mut answer = ShortAnswer::default();
-        let Ok(Some(head)) = timeout(TABLES_WAIT_MAX, self.head_if_short(shard)).await else { return Ok(answer.declined()) };
+        let Ok(Some(head)) = timeout(STORE_WAIT_MAX, self.head_if_small(shard)).await else { return Ok(answer.declined()) };
         let claimed = match &self {
             Self::Recover(recover @ Recover { writer: Some(writer), .. }) => {
                 core.may_propose(shard)?;
@@ -65,13 +69,13 @@ impl ShortRead {
                 Self::Recover(recover) => recover::send(core, shard, recover, claimed, &mut answer).await,
             }
         };
-        let is_whole = matches!(timeout(TABLES_WAIT_MAX, sending).await, Ok(Ok(())));
-        Ok(if is_whole { answer } else { answer.declined() })
+        let is_complete = matches!(timeout(STORE_WAIT_MAX, sending).await, Ok(Ok(())));
+        Ok(if is_complete { answer } else { answer.declined() })
     }
 
-    /// The journal's head, if this replica has the number that is asked for and the answer is worth a try. The replica may be behind: then
-    /// the guess is worse, and no answer is.
-    async fn head_if_short(&self, shard: &Shard) -> Option<Head> {
+    /// The journal's head, if this replica has the requested sequence number and the response is likely to fit. A stale replica
+    /// only makes this estimate worse, never the response.
+    async fn head_if_small(&self, shard: &Shard) -> Option<Head> {
         let head = match self {
             Self::Replay(Replay { persistence_id, freshness: Freshness::AtLeast(number), .. }) => {
                 shard.head_at_least(persistence_id, *number).await.ok()??
@@ -85,7 +89,7 @@ impl ShortRead {
             }
             Self::Recover(recover) => {
                 let snapshot = match recover.criteria.filter(|_| head.snapshots > 0) {
-                    Some(criteria) => shard.tables().latest_snapshot(&recover.persistence_id, criteria).await.ok()?,
+                    Some(criteria) => shard.store().latest_snapshot(&recover.persistence_id, criteria).await.ok()?,
                     None => None,
                 };
                 let (covered_to, bytes) = snapshot.map(|record| (record.sequence_number, record.bytes_total)).unwrap_or_default();

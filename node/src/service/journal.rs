@@ -1,4 +1,4 @@
-//! The journal service: which call goes where.
+//! The journal service: dispatches each RPC.
 
 use std::sync::Arc;
 
@@ -12,17 +12,16 @@ use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::stream::ResponseStream;
-use super::{answered, command, deadline, follow, pipeline, recover, replay};
+use super::{command, deadline, follow, pipeline, recover, replay, respond};
 use crate::rpc_error::{self, unexpected};
 use crate::shards::{Core, Shard};
 
-/// A page of a listing ends with the journal with which it reaches so many bytes: it stays within the 4 MiB that gRPC takes by default.
+/// A listing page ends once it reaches this size, to stay within gRPC's default limit of 4 MiB.
 const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 4;
 
-/// For a page of a listing each shard is asked for twice its share and so many journals more: names that follow each other may lie in one.
+/// Each shard is asked for twice its share of a page plus this many journals, because consecutive ids may be in one shard.
 const SHARD_JOURNALS_SPARE: usize = 32;
 
-/// The journal service of one node.
 #[derive(Clone)]
 pub(crate) struct JournalService {
     pub core: Arc<Core>,
@@ -37,7 +36,7 @@ impl Journal for JournalService {
     type FollowShardStream = ResponseStream<v1::FollowShardResponse>;
 
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> Result<Response<Self::PipelineStream>, Status> {
-        answered(&self.core, "Journal/Pipeline", Ok(pipeline::open(&self.core, request.into_inner())))
+        respond(&self.core, "Journal/Pipeline", Ok(pipeline::open(&self.core, request.into_inner())))
     }
 
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteResponse>, Status> {
@@ -62,14 +61,14 @@ impl Journal for JournalService {
             let read = ReadHighest::try_from(request.into_inner())?;
             let shard = self.core.shard_of(&read.persistence_id);
             if let Freshness::AtLeast(number) = read.freshness {
-                let place = self.core.waiting_read_place(&self.core.waiting_reads, shard)?;
-                self.core.wait_for_number(place, &read.persistence_id, number, deadline).await?;
+                let permit = self.core.waiting_read_permit(&self.core.waiting_reads, shard)?;
+                self.core.wait_for_number(permit, &read.persistence_id, number, deadline).await?;
             } else {
                 shard.freshen((&read).into(), deadline).await?;
             }
             shard.highest(&read).await
         };
-        answered(&self.core, "Journal/Highest", outcome.await)
+        respond(&self.core, "Journal/Highest", outcome.await)
     }
 
     async fn replay(&self, request: Request<v1::ReplayRequest>) -> Result<Response<Self::ReplayStream>, Status> {
@@ -78,7 +77,7 @@ impl Journal for JournalService {
             Ok(read) => replay::open(&self.core, read, deadline).await,
             Err(invalid) => Err(invalid.into()),
         };
-        answered(&self.core, "Journal/Replay", outcome)
+        respond(&self.core, "Journal/Replay", outcome)
     }
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<Self::RecoverStream>, Status> {
@@ -87,19 +86,19 @@ impl Journal for JournalService {
             Ok(read) => recover::open(&self.core, read, deadline).await,
             Err(invalid) => Err(invalid.into()),
         };
-        answered(&self.core, "Journal/Recover", outcome)
+        respond(&self.core, "Journal/Recover", outcome)
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { follow::open(&self.core, request.into_inner().try_into()?, deadline).await };
-        answered(&self.core, "Journal/Follow", outcome.await)
+        respond(&self.core, "Journal/Follow", outcome.await)
     }
 
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { follow::open_shard(&self.core, request.into_inner().try_into()?, deadline).await };
-        answered(&self.core, "Journal/FollowShard", outcome.await)
+        respond(&self.core, "Journal/FollowShard", outcome.await)
     }
 
     async fn delete_to(&self, request: Request<v1::DeleteToRequest>) -> Result<Response<v1::DeleteToResponse>, Status> {
@@ -113,30 +112,30 @@ impl Journal for JournalService {
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { list(&self.core, request.into_inner().try_into()?, deadline).await };
-        answered(&self.core, "Journal/List", outcome.await)
+        respond(&self.core, "Journal/List", outcome.await)
     }
 }
 
-/// One page over all shards, in bytewise order: each shard gives a page, and the first of them all are taken.
+/// Lists one page across all shards in bytewise order, by merging a page from each shard.
 async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result<v1::ListResponse, Failure> {
-    let _place = core.listing_place()?;
+    let _permit = core.list_request_permit()?;
     if list.freshness == Freshness::Local {
-        // What a node has that was added to some shards alone may be all that is left.
+        // A node that was added to only some shards may hold the only surviving data.
         core.shards.iter().map(Shard::check_is_replica).reduce(Result::or).transpose()?;
     } else {
         try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
     }
     let after = (!list.after.is_empty()).then(|| PersistenceId::new(list.after)).transpose()?;
-    let _turn = core.turns.of_listing(deadline).await?;
+    let _listing = core.read_budgets.listing_permit(deadline).await?;
     let limit = list.limit as usize;
     let shard_limit = limit.min(2 * limit / core.shards.len() + SHARD_JOURNALS_SPARE);
     let mut journals = Vec::new();
-    // A shard's page may end early: what lies behind its end in other shards must wait for the next page.
+    // If a shard's page ends early, later ids from other shards must wait for the next page.
     let mut complete_to: Option<PersistenceId> = None;
     let mut more = false;
     for shard in &core.shards {
-        let page = shard.tables().list_journals(&list.prefix, after.as_ref(), shard_limit).await;
-        let page = page.map_err(|error| rpc_error::of_tables(&error))?;
+        let page = shard.store().list_journals(&list.prefix, after.as_ref(), shard_limit).await;
+        let page = page.map_err(|error| rpc_error::from_store_error(&error))?;
         if page.has_more {
             more = true;
             let last = page.journals.last().map(|journal| journal.persistence_id.clone());
@@ -151,7 +150,7 @@ async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result
     Ok(v1::ListResponse { more: more || page.more, ..page })
 }
 
-/// The first journals: as many as are asked for, and as fit a message.
+/// The first `limit` journals, or as many as fit in a message.
 fn page(journals: Vec<Listing>, limit: usize) -> v1::ListResponse {
     let mut page = v1::ListResponse::default();
     let mut bytes = 0;
@@ -175,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_journals_as_may_be_asked_for_with_names_as_long_as_may_be_come_in_pages_that_fit_a_message() {
+    fn largest_listing_is_split_into_pages_that_fit_a_message() {
         let name = |number| PersistenceId::new(format!("{number:0>PERSISTENCE_ID_BYTES_MAX$}")).expect("valid");
         let limit = LIST_LIMIT_MAX as usize;
         let mut left: Vec<_> = (0..limit).map(|number| Listing::new(name(number), &Head::default(), ShardId(0))).collect();

@@ -1,18 +1,20 @@
-//! The pipeline: many requests in flight over one stream, for many journals.
+//! The request pipeline: multiplexes requests for many journals on one bidirectional stream.
 //!
-//! Requests of one message for one shard travel to its proposer as a group; reads of one message for one shard share a barrier;
-//! answers that are ready at the same time leave in one message.
+//! Commands of one message for the same shard go to its proposer together, and such reads share a read barrier. Responses that
+//! are ready together are sent in one message.
 //!
 //! Invariants
-//! - Commands for one shard are submitted in the order in which they came.
-//! - Each request is answered once; no more than `pipeline_requests_max` wait for their answer and one message more, then no
-//!   more is read. A write counts by its atomic writes, as its answer has an outcome for each. A message with too many requests ends
-//!   the stream, once everything before it is answered.
-//! - Where all pipelines of the node together have too many open, each may have one message's worth and one message more.
-//! - A [short read](super::inline_read) holds a place until its answer is taken, and is declined where none is free: who takes no answers makes
-//!   others call, and nobody wait.
-//! - A read that may wait for a number counts as a request from when it has its answer: the write that brings that number may stand behind it.
-//!   Until then it holds a place of the stream's, which has `pipeline_requests_max`, and one of the node's; it is refused where none is free.
+//! - Commands for one shard are submitted in arrival order.
+//! - Each request gets one response. Reading pauses while `pipeline_requests_max` requests, plus at most one message, are
+//!   outstanding. A write counts once per atomic write, because its response has an outcome for each. A message with too many
+//!   requests ends the stream after all earlier ones have their responses.
+//! - If the node's pipelines together have too many outstanding requests, each is limited to one message's worth, plus one
+//!   message.
+//! - An [inline read](super::inline_read) holds a permit until its response is consumed, and is declined if none is free. A
+//!   client that stops reading makes others fall back to RPCs, but never blocks them.
+//! - A read that waits for a sequence number counts as outstanding only once it has its response, because the write that it waits
+//!   for may be behind it on the stream. Until then it holds one of the stream's `pipeline_requests_max` permits and one of the
+//!   node's, and is rejected if either is unavailable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,43 +30,44 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use super::inline_read::ShortRead;
-use super::stream::{Place, Places, ResponseStream};
-use crate::proposer::{Answers, Item, Submission, Ticket};
-use crate::rpc_error::{of_unread, unexpected};
+use super::inline_read::InlineRead;
+use super::stream::{Permit, PermitPool, ResponseStream};
+use crate::proposer::{Item, Responses, Submission, Ticket};
+use crate::rpc_error::{from_decode_status, unexpected};
 use crate::shards::{Awaits, Core, Shard};
 
-/// Most responses in one message.
+/// Limit on responses per message.
 const RESPONSES_MAX: usize = 1024;
-/// Most outcomes of atomic writes in one message: each may carry a text.
+/// Limit on atomic write outcomes per message. Each may carry an error text.
 const OUTCOMES_MAX: usize = 4096;
-/// Most bytes of short answers in one message.
-const SHORT_BYTES_MAX: usize = 2 * cairn_api::SHORT_ANSWER_BYTES_MAX;
-/// Short reads of one message and shard that are answered together. So their callers ask again together, and share a barrier again.
-const SHORT_READS_TOGETHER_MAX: usize = 16;
+/// Limit on bytes of inline read responses per message.
+const INLINE_BYTES_MAX: usize = 2 * cairn_api::SHORT_ANSWER_BYTES_MAX;
+/// Inline reads of one message and shard are returned in groups of this size, so that their callers send the next reads together
+/// and share a barrier again.
+const INLINE_READ_GROUP_MAX: usize = 16;
 
-/// All pipelines together may have so many times as many outcomes open as the node admits commands: the rest are reads, and answers on their
-/// way.
-const CROWDED_FACTOR: usize = 2;
+/// The limit on outstanding outcomes of all pipelines, as a multiple of the node's command limit. The excess is for reads and
+/// unsent responses.
+const NODE_WINDOW_FACTOR: usize = 2;
 
 type Kind = pipeline_request::request::Kind;
 type ResponseKind = pipeline_response::response::Kind;
 
 /// Opens a pipeline.
 pub(super) fn open(core: &Arc<Core>, requests: Streaming<v1::PipelineRequest>) -> ResponseStream<v1::PipelineResponse> {
-    let (answers, answered) = mpsc::unbounded_channel();
+    let (responses, from_proposers) = mpsc::unbounded_channel();
     let (reads, read) = mpsc::unbounded_channel();
     let window = Arc::new(Window::within(&core.pipelined));
     let (end, ended) = oneshot::channel();
-    let waiting_reads = Places::new(core.settings.limits.pipeline_requests_max);
-    let inbound = Inbound { core: Arc::clone(core), requests, answers, reads, window: Arc::clone(&window), waiting_reads };
+    let waiting_reads = PermitPool::new(core.settings.limits.pipeline_requests_max);
+    let inbound = Inbound { core: Arc::clone(core), requests, responses, reads, window: Arc::clone(&window), waiting_reads };
     tokio::spawn(async move {
-        // Whoever asked may be gone.
+        // The client may be gone.
         if let Err(failure) = inbound.run().await {
             let _ = end.send(failure);
         }
     });
-    let outbound = Outbound { answered, read, window, ready: VecDeque::new() };
+    let outbound = Outbound { from_proposers, read, window, ready: VecDeque::new() };
     let responses = futures::stream::unfold(outbound, |mut outbound| async move {
         let response = outbound.next().await?;
         Some((Ok(response), outbound))
@@ -73,15 +76,15 @@ pub(super) fn open(core: &Arc<Core>, requests: Streaming<v1::PipelineRequest>) -
     Box::pin(responses.chain(end))
 }
 
-/// What all pipelines of a node have open.
+/// Outstanding outcomes of all pipelines on a node.
 #[derive(Default)]
 pub(crate) struct Pipelined {
-    /// Outcomes that were not taken yet.
+    /// Outcomes that the clients have not consumed yet.
     outcomes: AtomicUsize,
     shrunk: Notify,
 }
 
-/// Outcomes that were asked for on one stream and not taken yet, whether they are there or not.
+/// The flow-control window of one stream: outcomes that were requested and not yet consumed, whether ready or not.
 struct Window {
     outcomes: AtomicUsize,
     of_node: Arc<Pipelined>,
@@ -97,8 +100,8 @@ impl Window {
         loop {
             let mut shrunk = std::pin::pin!(self.of_node.shrunk.notified());
             shrunk.as_mut().enable();
-            let is_crowded = self.of_node.outcomes.load(Ordering::Relaxed) >= of_node_max;
-            let outcomes_max = if is_crowded { outcomes_max.min(PIPELINE_MESSAGE_REQUESTS_MAX) } else { outcomes_max };
+            let is_node_full = self.of_node.outcomes.load(Ordering::Relaxed) >= of_node_max;
+            let outcomes_max = if is_node_full { outcomes_max.min(PIPELINE_MESSAGE_REQUESTS_MAX) } else { outcomes_max };
             if self.outcomes.load(Ordering::Relaxed) < outcomes_max {
                 return;
             }
@@ -124,74 +127,74 @@ impl Drop for Window {
     }
 }
 
-/// Answers to reads, and to requests that were refused before they reached a shard.
-type Ready = Vec<Answer>;
+/// Responses to reads, and to requests rejected before they reached a shard.
+type Ready = Vec<ReadyResponse>;
 
-/// An answer until it is taken.
-struct Answer {
+/// A response that has not been sent yet.
+struct ReadyResponse {
     ticket: Ticket,
     kind: ResponseKind,
-    /// Of a short read.
-    _place: Option<Place>,
+    /// Held by an inline read.
+    _permit: Option<Permit>,
 }
 
-impl Answer {
+impl ReadyResponse {
     fn new(ticket: Ticket, kind: ResponseKind) -> Self {
-        Self { ticket, kind, _place: None }
+        Self { ticket, kind, _permit: None }
     }
 }
 
-/// The half that reads requests.
+/// The half of a pipeline that reads requests.
 struct Inbound {
     core: Arc<Core>,
     requests: Streaming<v1::PipelineRequest>,
-    answers: mpsc::UnboundedSender<Answers>,
+    responses: mpsc::UnboundedSender<Responses>,
     reads: mpsc::UnboundedSender<Ready>,
     window: Arc<Window>,
-    waiting_reads: Places,
+    waiting_reads: PermitPool,
 }
 
-/// Each with the id of its request, and its place.
-type ShortReads = Vec<(u64, ShortRead, Place)>;
+/// Each with its request id and permit.
+type InlineReads = Vec<(u64, InlineRead, Permit)>;
 
-/// A read that may wait for a number.
+/// A read that may wait for a sequence number.
 struct WaitingRead {
     request_id: u64,
     read: ReadHighest,
     number: u64,
-    place_of_stream: Place,
-    place_of_node: Place,
+    stream_permit: Permit,
+    node_permit: Permit,
 }
 
-/// What one message holds, sorted by shard.
+/// The requests of one message, grouped by shard.
 #[derive(Default)]
 struct Sorted {
     commands: BTreeMap<ShardId, VecDeque<Item>>,
     reads: BTreeMap<(ShardId, Awaits), Vec<(u64, ReadHighest)>>,
     waiting_reads: Vec<WaitingRead>,
-    short_reads: BTreeMap<(ShardId, Awaits), ShortReads>,
-    refused: Ready,
+    short_reads: BTreeMap<(ShardId, Awaits), InlineReads>,
+    rejected: Ready,
 }
 
 impl Sorted {
-    /// How many outcomes the answers may hold together.
+    /// The most outcomes that the responses can hold in total.
     fn outcomes(&self) -> usize {
         let of_commands: usize = self.commands.values().flatten().map(|item| item.ticket.outcomes).sum();
         let of_reads: usize = self.reads.values().map(Vec::len).chain(self.short_reads.values().map(Vec::len)).sum();
-        of_commands + of_reads + self.refused.len()
+        of_commands + of_reads + self.rejected.len()
     }
 }
 
 impl Inbound {
-    /// Reads until the stream ends; an error ends it from this side.
+    /// Reads until the stream ends. An error ends the stream from the server side.
     async fn run(mut self) -> Result<(), Failure> {
         let limits = &self.core.settings.limits;
         let (requests_max, of_node_max) =
-            (limits.pipeline_requests_max, limits.in_flight_commands_max.saturating_mul(CROWDED_FACTOR));
+            (limits.pipeline_requests_max, limits.in_flight_commands_max.saturating_mul(NODE_WINDOW_FACTOR));
         loop {
             let message = tokio::select! {
                 biased;
-                () = self.answers.closed() => return Ok(()),
+                () = self.responses.closed() => return Ok(()),
                 () = self.core.stopping.cancelled() => return Ok(()),
                 message = async {
                     self.window.wait_below(requests_max, of_node_max).await;
@@ -201,8 +204,8 @@ impl Inbound {
             let message = match message {
                 Ok(Some(message)) => message,
                 Ok(None) => return Ok(()),
-                // A broken stream needs no words: its other half is broken too.
-                Err(status) => return of_unread(&status).map_or(Ok(()), Err),
+                // A broken stream cannot carry an error.
+                Err(status) => return from_decode_status(&status).map_or(Ok(()), Err),
             };
             let found = message.requests.len();
             if found > PIPELINE_MESSAGE_REQUESTS_MAX {
@@ -211,7 +214,7 @@ impl Inbound {
             }
             let sorted = self.sort(message);
             self.window.grow(sorted.outcomes());
-            self.hand_over(sorted);
+            self.dispatch(sorted);
         }
     }
 
@@ -220,7 +223,7 @@ impl Inbound {
         for request in message.requests {
             let request_id = request.request_id;
             if let Err(failure) = self.sort_one(request_id, request.kind, &mut sorted) {
-                sorted.refused.push(Answer::new(Ticket::of_one_outcome(request_id), ResponseKind::Failure(failure)));
+                sorted.rejected.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), ResponseKind::Failure(failure)));
             }
         }
         sorted
@@ -237,20 +240,20 @@ impl Inbound {
                 let read = ReadHighest::try_from(highest)?;
                 let shard = self.core.shard_of(&read.persistence_id);
                 if let Freshness::AtLeast(number) = read.freshness {
-                    let place_of_stream = self.core.waiting_read_place(&self.waiting_reads, shard)?;
-                    let place_of_node = self.core.waiting_read_place(&self.core.waiting_reads, shard)?;
-                    sorted.waiting_reads.push(WaitingRead { request_id, read, number, place_of_stream, place_of_node });
+                    let stream_permit = self.core.waiting_read_permit(&self.waiting_reads, shard)?;
+                    let node_permit = self.core.waiting_read_permit(&self.core.waiting_reads, shard)?;
+                    sorted.waiting_reads.push(WaitingRead { request_id, read, number, stream_permit, node_permit });
                 } else {
                     sorted.reads.entry((shard.id, (&read).into())).or_default().push((request_id, read));
                 }
                 return Ok(());
             }
             Some(Kind::Replay(replay)) => {
-                self.sort_short(request_id, ShortRead::Replay(replay.try_into()?), sorted);
+                self.sort_inline(request_id, InlineRead::Replay(replay.try_into()?), sorted);
                 return Ok(());
             }
             Some(Kind::Recover(recover)) => {
-                self.sort_short(request_id, ShortRead::Recover((*recover).try_into()?), sorted);
+                self.sort_inline(request_id, InlineRead::Recover((*recover).try_into()?), sorted);
                 return Ok(());
             }
             None => return Err(Failure::new(Reason::Invalid, "kind: missing or unknown to this node")),
@@ -265,21 +268,21 @@ impl Inbound {
         Ok(())
     }
 
-    fn sort_short(&self, request_id: u64, read: ShortRead, sorted: &mut Sorted) {
+    fn sort_inline(&self, request_id: u64, read: InlineRead, sorted: &mut Sorted) {
         self.core.metrics.short_reads.inc();
-        let Some(place) = self.core.short_reads.take() else {
+        let Some(permit) = self.core.short_reads.take() else {
             self.core.metrics.short_reads_declined.inc();
             let declined = ResponseKind::Short(v1::ShortAnswer::default());
-            return sorted.refused.push(Answer::new(Ticket::of_one_outcome(request_id), declined));
+            return sorted.rejected.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), declined));
         };
         let shard = self.core.shard_of(read.persistence_id()).id;
-        sorted.short_reads.entry((shard, read.awaits())).or_default().push((request_id, read, place));
+        sorted.short_reads.entry((shard, read.awaits())).or_default().push((request_id, read, permit));
     }
 
-    fn hand_over(&self, sorted: Sorted) {
-        if !sorted.refused.is_empty() {
-            // Whoever asked may be gone.
-            let _ = self.reads.send(sorted.refused);
+    fn dispatch(&self, sorted: Sorted) {
+        if !sorted.rejected.is_empty() {
+            // The client may be gone.
+            let _ = self.reads.send(sorted.rejected);
         }
         for (shard, items) in sorted.commands {
             self.submit(&self.core.shards[usize::from(shard.0)], items);
@@ -293,61 +296,61 @@ impl Inbound {
         for ((shard, _), reads) in sorted.short_reads {
             let mut reads = reads.into_iter();
             while reads.len() > 0 {
-                self.read_short(shard, reads.by_ref().take(SHORT_READS_TOGETHER_MAX).collect());
+                self.read_inline(shard, reads.by_ref().take(INLINE_READ_GROUP_MAX).collect());
             }
         }
     }
 
-    fn read_short(&self, shard: ShardId, reads: ShortReads) {
+    fn read_inline(&self, shard: ShardId, reads: InlineReads) {
         let core = Arc::clone(&self.core);
-        self.answer_beside(async move {
+        self.spawn_reads(async move {
             let (core, shard) = (&*core, &core.shards[usize::from(shard.0)]);
             let deadline = Instant::now() + core.settings.request_deadline();
-            let answering = reads.into_iter().map(|(request_id, read, place)| async move {
+            let reading_all = reads.into_iter().map(|(request_id, read, permit)| async move {
                 let kind = read.answer(core, shard, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
                 if matches!(&kind, ResponseKind::Short(short) if short.is_declined()) {
                     core.metrics.short_reads_declined.inc();
                 }
-                Answer { ticket: Ticket::of_one_outcome(request_id), kind, _place: Some(place) }
+                ReadyResponse { ticket: Ticket::of_one_outcome(request_id), kind, _permit: Some(permit) }
             });
-            join_all(answering).await
+            join_all(reading_all).await
         });
     }
 
     fn read(&self, shard: ShardId, awaits: Awaits, reads: Vec<(u64, ReadHighest)>) {
         let core = Arc::clone(&self.core);
-        self.answer_beside(async move {
+        self.spawn_reads(async move {
             let shard = &core.shards[usize::from(shard.0)];
             let fresh = shard.freshen(awaits, Instant::now() + core.settings.request_deadline()).await;
             let mut ready = Vec::with_capacity(reads.len());
             for (request_id, read) in reads {
-                ready.push(Answer::new(Ticket::of_one_outcome(request_id), highest(shard, &read, &fresh).await));
+                ready.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), highest(shard, &read, &fresh).await));
             }
             ready
         });
     }
 
-    /// It ends with the node: the stream stays open until all is answered, and what is sent meanwhile is not read.
-    fn read_waiting(&self, WaitingRead { request_id, read, number, place_of_stream, place_of_node }: WaitingRead) {
+    /// The wait ends at shutdown. Otherwise it would keep the stream open while no more requests are read.
+    fn read_waiting(&self, WaitingRead { request_id, read, number, stream_permit, node_permit }: WaitingRead) {
         let (core, window) = (Arc::clone(&self.core), Arc::clone(&self.window));
-        self.answer_beside(async move {
+        self.spawn_reads(async move {
             let deadline = Instant::now() + core.settings.request_deadline();
-            let fresh = core.wait_for_number(place_of_node, &read.persistence_id, number, deadline).await;
+            let fresh = core.wait_for_number(node_permit, &read.persistence_id, number, deadline).await;
             let kind = highest(core.shard_of(&read.persistence_id), &read, &fresh).await;
-            drop(place_of_stream);
+            drop(stream_permit);
             window.grow(1);
-            vec![Answer::new(Ticket::of_one_outcome(request_id), kind)]
+            vec![ReadyResponse::new(Ticket::of_one_outcome(request_id), kind)]
         });
     }
 
-    /// Reads in a task of their own, which ends with the stream: from then on nothing counts what it holds.
-    fn answer_beside(&self, reading: impl Future<Output = Ready> + Send + 'static) {
-        let answers = self.reads.clone();
+    /// Runs reads in a task that ends with the stream, after which nothing would account for its memory.
+    fn spawn_reads(&self, reading: impl Future<Output = Ready> + Send + 'static) {
+        let responses = self.reads.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                () = answers.closed() => {}
-                ready = reading => drop(answers.send(ready)),
+                () = responses.closed() => {}
+                ready = reading => drop(responses.send(ready)),
             }
         });
     }
@@ -355,26 +358,26 @@ impl Inbound {
     fn submit(&self, shard: &Shard, mut items: VecDeque<Item>) {
         let gate = match self.core.gate(shard) {
             Ok(gate) => gate,
-            Err(failure) => return self.refuse(&items, failure),
+            Err(failure) => return self.reject(&items, failure),
         };
-        items.retain(|item| gate.let_in(&item.command).map_err(|failure| self.refuse([item], failure)).is_ok());
+        items.retain(|item| gate.check_command(&item.command).map_err(|failure| self.reject([item], failure)).is_ok());
         if items.is_empty() {
             return;
         }
         match self.core.admit(shard, items.len(), items.iter().map(|item| item.bytes).sum()) {
-            Ok(taken) => shard.proposer.submit(Submission::of_stream(items, taken, self.answers.clone())),
-            Err(failure) => self.refuse(&items, failure),
+            Ok(permits) => shard.proposer.submit(Submission::of_stream(items, permits, self.responses.clone())),
+            Err(failure) => self.reject(&items, failure),
         }
     }
 
-    fn refuse<'a>(&self, items: impl IntoIterator<Item = &'a Item>, failure: Failure) {
+    fn reject<'a>(&self, items: impl IntoIterator<Item = &'a Item>, failure: Failure) {
         let tickets = items.into_iter().map(|item| item.ticket).collect();
-        // Whoever asked may be gone.
-        let _ = self.answers.send(Answers { tickets, outcome: Err(failure) });
+        // The client may be gone.
+        let _ = self.responses.send(Responses { tickets, outcome: Err(failure) });
     }
 }
 
-/// The answer to a read, once it is known whether the replica is fresh enough for it.
+/// The response to a read, given the result of its freshness check.
 async fn highest(shard: &Shard, read: &ReadHighest, fresh: &Result<(), Failure>) -> ResponseKind {
     match fresh {
         Ok(()) => shard.highest(read).await.map_or_else(ResponseKind::Failure, ResponseKind::Highest),
@@ -382,36 +385,36 @@ async fn highest(shard: &Shard, read: &ReadHighest, fresh: &Result<(), Failure>)
     }
 }
 
-/// The half that writes answers: it is asked whenever the connection has room.
+/// The half of a pipeline that writes responses. It is polled whenever the connection can take more.
 struct Outbound {
-    answered: mpsc::UnboundedReceiver<Answers>,
+    from_proposers: mpsc::UnboundedReceiver<Responses>,
     read: mpsc::UnboundedReceiver<Ready>,
     window: Arc<Window>,
-    ready: VecDeque<Answer>,
+    ready: VecDeque<ReadyResponse>,
 }
 
 impl Outbound {
-    /// The next message: everything that is ready, within bounds. None when the stream has ended and everything is answered.
+    /// The next message, with as many ready responses as fit. `None` once the stream has ended and all responses are sent.
     async fn next(&mut self) -> Option<v1::PipelineResponse> {
         if self.ready.is_empty() && !self.wait().await {
             return None;
         }
         loop {
-            // From both each time, so that neither waits for the other to run dry.
-            let answered = self.answered.try_recv().map(|answers| spread(answers, &mut self.ready));
+            // Polls both queues each time, so that neither starves.
+            let from_proposers = self.from_proposers.try_recv().map(|responses| split_responses(responses, &mut self.ready));
             let read = self.read.try_recv().map(|ready| self.ready.extend(ready));
-            if (answered.is_err() && read.is_err()) || self.ready.len() >= RESPONSES_MAX {
+            if (from_proposers.is_err() && read.is_err()) || self.ready.len() >= RESPONSES_MAX {
                 return Some(self.take());
             }
         }
     }
 
-    /// Waits for answers; false if there will be none any more.
+    /// Waits for responses. Returns false if no more can arrive.
     async fn wait(&mut self) -> bool {
         tokio::select! {
             biased;
-            Some(answers) = self.answered.recv() => {
-                spread(answers, &mut self.ready);
+            Some(responses) = self.from_proposers.recv() => {
+                split_responses(responses, &mut self.ready);
                 true
             }
             Some(ready) = self.read.recv() => {
@@ -423,12 +426,12 @@ impl Outbound {
     }
 
     fn take(&mut self) -> v1::PipelineResponse {
-        let (mut count, mut outcomes, mut short_bytes) = (0, 0, 0);
-        for Answer { ticket, kind, .. } in self.ready.iter().take(RESPONSES_MAX) {
+        let (mut count, mut outcomes, mut inline_bytes) = (0, 0, 0);
+        for ReadyResponse { ticket, kind, .. } in self.ready.iter().take(RESPONSES_MAX) {
             if let ResponseKind::Short(short) = kind {
-                short_bytes += short.bytes();
+                inline_bytes += short.bytes();
             }
-            if count > 0 && (outcomes + ticket.outcomes > OUTCOMES_MAX || short_bytes > SHORT_BYTES_MAX) {
+            if count > 0 && (outcomes + ticket.outcomes > OUTCOMES_MAX || inline_bytes > INLINE_BYTES_MAX) {
                 break;
             }
             count += 1;
@@ -436,22 +439,27 @@ impl Outbound {
         }
         let responses = self.ready.drain(..count);
         let responses = responses
-            .map(|Answer { ticket, kind, .. }| pipeline_response::Response { request_id: ticket.request_id, kind: Some(kind) })
+            .map(|ReadyResponse { ticket, kind, .. }| pipeline_response::Response {
+                request_id: ticket.request_id,
+                kind: Some(kind),
+            })
             .collect();
         self.window.shrink(outcomes);
         v1::PipelineResponse { responses }
     }
 }
 
-/// Answers of a proposer, each for its request.
-fn spread(answers: Answers, ready: &mut VecDeque<Answer>) {
-    match answers.outcome {
+/// Splits a proposer's responses by request.
+fn split_responses(responses: Responses, ready: &mut VecDeque<ReadyResponse>) {
+    match responses.outcome {
         Ok(replies) => {
             let kinds = replies.into_iter().map(|reply| kind_of(reply).unwrap_or_else(ResponseKind::Failure));
-            ready.extend(answers.tickets.into_iter().zip(kinds).map(|(ticket, kind)| Answer::new(ticket, kind)));
+            ready.extend(responses.tickets.into_iter().zip(kinds).map(|(ticket, kind)| ReadyResponse::new(ticket, kind)));
         }
         Err(failure) => {
-            ready.extend(answers.tickets.into_iter().map(|ticket| Answer::new(ticket, ResponseKind::Failure(failure.clone()))));
+            ready.extend(
+                responses.tickets.into_iter().map(|ticket| ReadyResponse::new(ticket, ResponseKind::Failure(failure.clone()))),
+            );
         }
     }
 }
@@ -474,18 +482,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_message_holds_so_many_answers_and_outcomes_and_one_answer_whatever_it_holds() {
+    async fn message_limits_responses_and_outcomes_but_holds_at_least_one() {
         let lengths = async |outcomes: Vec<usize>| {
-            let (answered, read) = (mpsc::unbounded_channel().1, mpsc::unbounded_channel().1);
+            let (from_proposers, read) = (mpsc::unbounded_channel().1, mpsc::unbounded_channel().1);
             let window = Arc::new(Window::within(&Arc::default()));
             window.grow(outcomes.iter().sum());
-            let answer = |outcomes| Answer::new(Ticket { request_id: 0, outcomes }, ResponseKind::Write(Default::default()));
-            let mut outbound = Outbound { answered, read, window, ready: outcomes.into_iter().map(answer).collect() };
+            let answer =
+                |outcomes| ReadyResponse::new(Ticket { request_id: 0, outcomes }, ResponseKind::Write(Default::default()));
+            let mut outbound = Outbound { from_proposers, read, window, ready: outcomes.into_iter().map(answer).collect() };
             let mut lengths = Vec::new();
             while let Some(message) = outbound.next().await {
                 lengths.push(message.responses.len());
             }
-            assert!(outbound.window.wait_below(1, 1).now_or_never().is_some(), "what is answered takes no room");
+            assert!(outbound.window.wait_below(1, 1).now_or_never().is_some(), "sent responses leave the window");
             lengths
         };
         assert_eq!(lengths(vec![1; RESPONSES_MAX + 1]).await, [RESPONSES_MAX, 1]);
@@ -493,22 +502,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_crowded_node_reads_on_where_answers_are_taken_and_not_where_they_are_hoarded() {
+    async fn overloaded_node_pauses_only_pipelines_that_do_not_consume_responses() {
         const MESSAGE: usize = PIPELINE_MESSAGE_REQUESTS_MAX;
         let of_node = Arc::new(Pipelined::default());
-        let [hoards, works] = [(); 2].map(|()| Window::within(&of_node));
+        let [stalled, active] = [(); 2].map(|()| Window::within(&of_node));
         let may_read = |window: &Window| window.wait_below(8 * MESSAGE, 4 * MESSAGE).now_or_never().is_some();
-        hoards.grow(4 * MESSAGE);
-        assert!(!may_read(&hoards) && may_read(&works));
-        works.grow(MESSAGE - 1);
-        assert!(may_read(&works));
-        works.grow(1);
-        assert!(!may_read(&works));
-        let waiting = async { tokio::join!(works.wait_below(8 * MESSAGE, 4 * MESSAGE), async { drop(hoards) }) };
+        stalled.grow(4 * MESSAGE);
+        assert!(!may_read(&stalled) && may_read(&active));
+        active.grow(MESSAGE - 1);
+        assert!(may_read(&active));
+        active.grow(1);
+        assert!(!may_read(&active));
+        let waiting = async { tokio::join!(active.wait_below(8 * MESSAGE, 4 * MESSAGE), async { drop(stalled) }) };
         tokio::time::timeout(std::time::Duration::from_secs(5), waiting)
             .await
-            .expect("it is woken when what was hoarded is gone");
-        works.grow(7 * MESSAGE);
-        assert!(!may_read(&works), "alone it has its own bound");
+            .expect("it is woken when the stalled pipeline closes");
+        active.grow(7 * MESSAGE);
+        assert!(!may_read(&active), "the per-stream limit still applies");
     }
 }

@@ -1,6 +1,7 @@
-//! Recovery: everything an actor needs at start in one call: claim, newest snapshot, the events after it, highest number.
+//! Actor recovery in one RPC: the claim, the newest snapshot, the events after it and the highest sequence number.
 //!
-//! Invariant: snapshot and events are of one state, however long the snapshot travels and whatever is deleted meanwhile.
+//! Invariant: the snapshot and the events come from one consistent state, however long the snapshot takes to send and whatever is
+//! deleted meanwhile.
 
 use std::sync::Arc;
 
@@ -17,29 +18,29 @@ use super::stream::{End, Outlet, ResponseStream, produce};
 use crate::rpc_error::{self, RETRY_SOON, unexpected};
 use crate::shards::{Core, Shard};
 
-/// How often a claim is tried when others claim at the same time.
-const CLAIM_TRIES_MAX: usize = 5;
+/// Attempts for a claim that races with others.
+const CLAIM_ATTEMPTS_MAX: usize = 5;
 
 type Kind = recover_response::Kind;
 
-/// Opens a recovery: when this returns, the journal is claimed and the replica is fresh.
+/// Opens a recovery. On return, any claim has been granted and the replica is up to date.
 pub(super) async fn open(
     core: &Arc<Core>,
     recover: cairn_api::Recover,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::RecoverResponse>, Failure> {
     let shard = core.shard_of(&recover.persistence_id).clone();
-    let place = core.replay_place(&shard)?;
-    // What the claim saw is applied at the leader when it is answered; a read without one must ask.
+    let permit = core.replay_permit(&shard)?;
+    // A claim's reply implies that all earlier entries are applied on this leader. Without a claim, a read barrier is needed.
     let claimed = match &recover.writer {
         Some(writer) => Some(claim(core, &shard, &recover, writer, deadline).await?),
         None => shard.barrier(deadline).await.map(|()| None)?,
     };
     let shared = Arc::clone(core);
-    Ok(produce(core, place, |mut sink| async move { send(&shared, &shard, recover, claimed, &mut sink).await }))
+    Ok(produce(core, permit, |mut sink| async move { send(&shared, &shard, recover, claimed, &mut sink).await }))
 }
 
-/// Sends all messages of a recovery, at a replica that is fresh.
+/// Sends all messages of a recovery. The replica must be up to date.
 pub(super) async fn send(
     core: &Core,
     shard: &Shard,
@@ -50,7 +51,7 @@ pub(super) async fn send(
     if let Some(claimed) = claimed {
         outlet.put(response(Kind::Claimed(claimed))).await?;
     }
-    let Beginning { snapshot, state } = beginning(shard, &recover).await?;
+    let StartingPoint { snapshot, state } = starting_point(shard, &recover).await?;
     let from = from(snapshot.as_ref());
     if let Some(record) = snapshot {
         send_snapshot(shard, &recover.persistence_id, record, outlet).await?;
@@ -60,7 +61,7 @@ pub(super) async fn send(
     replay::events(core, shard, range, outlet, |events| response(Kind::Events(events))).await
 }
 
-/// Claims the journal for a writer. The same writer, asking again, gets its first answer, or hears that it was superseded since.
+/// Claims the journal for a writer. A retry by the same writer gets the original response, or learns that it was superseded.
 async fn claim(
     core: &Core,
     shard: &Shard,
@@ -69,14 +70,15 @@ async fn claim(
     deadline: Instant,
 ) -> Result<v1::ClaimResponse, Failure> {
     core.may_propose(shard)?;
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        tries += 1;
-        // An old head only costs another try: the rules compare its epoch, and what they saw is applied here when they have answered.
+        attempts += 1;
+        // A stale head only costs a retry: the state machine checks its epoch, and its reply implies that the newer head is
+        // applied here.
         let head = shard.head(&recover.persistence_id).await?;
         match claim_once(core, recover, writer, &head, deadline).await? {
-            Err(refusal) if is_overtaken(&refusal) && tries < CLAIM_TRIES_MAX => {}
-            // It may be granted yet, and so may an earlier call that is late: a refusal would say that it never will.
+            Err(refusal) if is_overtaken(&refusal) && attempts < CLAIM_ATTEMPTS_MAX => {}
+            // Retryable, because this claim or a delayed earlier one may still be granted. A refusal would rule that out.
             Err(refusal) if is_overtaken(&refusal) && recover.former_epoch.is_none() => {
                 return Err(Failure::overloaded("claims of this journal", RETRY_SOON));
             }
@@ -85,7 +87,7 @@ async fn claim(
     }
 }
 
-/// Claims the journal from whoever has it in `head`, and from nobody who came later.
+/// Claims the journal from the owner in `head`, but not from any later owner.
 pub(super) async fn claim_once(
     core: &Core,
     recover: &cairn_api::Recover,
@@ -101,34 +103,34 @@ pub(super) async fn claim_once(
     }
 }
 
-/// Whether other claims came between the read and this one: it is the older one now, or older than all that are remembered.
+/// Whether other claims were applied since the head was read, so that its epoch is outdated or no longer remembered.
 pub(super) fn is_overtaken(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::EpochMoved { .. } | Refusal::Forgotten)
 }
 
-/// Where a recovery begins.
-struct Beginning {
+/// The starting point of a recovery.
+struct StartingPoint {
     snapshot: Option<SnapshotRecord>,
-    /// What the events behind the snapshot are of.
+    /// The state from which the events after the snapshot are read.
     state: Watermarks,
 }
 
-/// The newest snapshot that matches, and a state that still has the events behind it.
-async fn beginning(shard: &Shard, recover: &cairn_api::Recover) -> Result<Beginning, Failure> {
+/// The newest matching snapshot, and a state that still has the events after it.
+async fn starting_point(shard: &Shard, recover: &cairn_api::Recover) -> Result<StartingPoint, Failure> {
     let persistence_id = &recover.persistence_id;
     let newest = || async {
         let Some(criteria) = recover.criteria else { return Ok(None) };
-        shard.tables().latest_snapshot(persistence_id, criteria).await.map_err(|error| rpc_error::of_tables(&error))
+        shard.store().latest_snapshot(persistence_id, criteria).await.map_err(|error| rpc_error::from_store_error(&error))
     };
-    look_until_they_fit(newest, || async { Ok(Watermarks::from(&shard.head(persistence_id).await?)) }).await
+    read_consistent_pair(newest, || async { Ok(Watermarks::from(&shard.head(persistence_id).await?)) }).await
 }
 
-/// Snapshot and state are read one after the other. A snapshot that was superseded in between, by a newer one with a deletion up to that, is
-/// not taken.
-async fn look_until_they_fit<Newest, State>(
+/// Reads the snapshot and then the state. Retries if a newer snapshot was saved, and events up to it were deleted, between the
+/// two reads.
+async fn read_consistent_pair<Newest, State>(
     mut newest: impl FnMut() -> Newest,
     mut state: impl FnMut() -> State,
-) -> Result<Beginning, Failure>
+) -> Result<StartingPoint, Failure>
 where
     Newest: Future<Output = Result<Option<SnapshotRecord>, Failure>>,
     State: Future<Output = Result<Watermarks, Failure>>,
@@ -137,17 +139,17 @@ where
     loop {
         let state = state().await?;
         if state.deleted_to < from(snapshot.as_ref()) {
-            return Ok(Beginning { snapshot, state });
+            return Ok(StartingPoint { snapshot, state });
         }
         let newer = newest().await?;
         if from(newer.as_ref()) == from(snapshot.as_ref()) {
-            return Ok(Beginning { snapshot, state });
+            return Ok(StartingPoint { snapshot, state });
         }
         snapshot = newer;
     }
 }
 
-/// The number from which events are replayed.
+/// The first sequence number to replay.
 fn from(snapshot: Option<&SnapshotRecord>) -> SequenceNumber {
     SequenceNumber(snapshot.map_or(0, |record| record.sequence_number.0) + 1)
 }
@@ -190,18 +192,18 @@ mod tests {
         }
     }
 
-    /// The snapshot that is taken and the deletion that goes with it, where the looks find these, one after the other.
+    /// The chosen snapshot and delete watermark, given the results of successive reads.
     async fn begins_with(snapshots: &[u64], deletions: &[u64]) -> (u64, u64) {
         let mut snapshots = snapshots.iter().map(|number| Some(snapshot(*number)));
         let mut states = deletions.iter().map(|to| Watermarks { deleted_to: SequenceNumber(*to), ..Watermarks::default() });
-        let newest = || ready(Ok(snapshots.next().expect("it looks no more often")));
-        let found = look_until_they_fit(newest, || ready(Ok(states.next().expect("it looks no more often")))).await;
-        let Beginning { snapshot, state } = found.expect("no look fails");
+        let newest = || ready(Ok(snapshots.next().expect("no further read")));
+        let found = read_consistent_pair(newest, || ready(Ok(states.next().expect("no further read")))).await;
+        let StartingPoint { snapshot, state } = found.expect("no read fails");
         (snapshot.expect("there is one").sequence_number.0, state.deleted_to.0)
     }
 
     #[tokio::test]
-    async fn a_snapshot_behind_which_events_were_deleted_meanwhile_gives_way_to_a_newer_one_if_there_is_any() {
+    async fn newer_snapshot_is_used_if_events_were_deleted_concurrently() {
         assert_eq!(begins_with(&[10], &[10]).await, (10, 10));
         assert_eq!(begins_with(&[10, 20, 30], &[11, 30, 30]).await, (30, 30));
         assert_eq!(begins_with(&[10, 10], &[11]).await, (10, 11));

@@ -1,8 +1,8 @@
-//! Replay: the events of one journal in order, then its true highest number.
+//! Replay: streams the events of one journal in order, then its highest sequence number.
 //!
-//! The state is captured once, at the first page or before; the pages after it go by that, so that one replay never mixes two states. No
-//! view is held: a slow reader costs nothing. So a replica that differs, and is mended by a checkpoint between two pages, is found out only
-//! where the journal has become shorter.
+//! The journal's watermarks are captured once, no later than the first page, and later pages use them, so a replay never mixes
+//! two states. No engine snapshot is held, so a slow reader costs nothing. As a result, if a checkpoint repairs a diverged
+//! replica between two pages, that is detected only if the journal became shorter.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use super::stream::{End, Outlet, ResponseStream, produce};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
-/// Most events in one message of a journal, replayed or followed, and where it ends by its bytes: what is read, encoded and sent stays in
-/// the processor's cache, and in memory that the allocator keeps. Pages of 512 KiB were replayed at little more than half the rate.
-/// A whole write of up to so many bytes may be the one that ends it.
+/// Event and byte limits of a journal page, for replays and subscriptions. They keep a page in the CPU cache and in memory that
+/// the allocator retains: 512 KiB pages replayed at little more than half the rate. A page may end with a raw write of up to the
+/// byte limit.
 pub(super) const PAGE_EVENTS_MAX: usize = 512;
 pub(super) const PAGE_BYTES_TARGET: usize = 128 * 1024;
 
@@ -30,7 +30,7 @@ pub(super) struct Range {
     pub max: u64,
     pub include_deleted: bool,
     pub whole_writes: bool,
-    /// The state that the events are of; none: that of the first page.
+    /// The state to read from. `None` captures it at the first page.
     pub state: Option<Watermarks>,
 }
 
@@ -41,19 +41,19 @@ impl From<cairn_api::Replay> for Range {
     }
 }
 
-/// Opens a replay: when this returns, the replica is as fresh as was asked for.
+/// Opens a replay. On return, the replica has the requested freshness.
 pub(crate) async fn open(
     core: &Arc<Core>,
     replay: cairn_api::Replay,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::ReplayResponse>, Failure> {
     let shard = core.shard_of(&replay.persistence_id).clone();
-    let place = core.fresh_replay_place(&replay.persistence_id, replay.freshness, deadline).await?;
+    let permit = core.fresh_replay_permit(&replay.persistence_id, replay.freshness, deadline).await?;
     let shared = Arc::clone(core);
-    Ok(produce(core, place, |mut sink| async move { events(&shared, &shard, replay.into(), &mut sink, |events| events).await }))
+    Ok(produce(core, permit, |mut sink| async move { events(&shared, &shard, replay.into(), &mut sink, |events| events).await }))
 }
 
-/// Sends the events of a range page by page, the first one with the state that they are of, the last one with the end.
+/// Sends a range page by page. The first page carries the captured state, and the last one the end marker.
 pub(super) async fn events<T>(
     core: &Core,
     shard: &Shard,
@@ -67,7 +67,7 @@ pub(super) async fn events<T>(
     let mut is_first = true;
     let expecting = if range.whole_writes { v1::EncodedEvents::expecting_whole_writes } else { v1::EncodedEvents::expecting };
     loop {
-        core.turns.replays.wait().await;
+        core.read_budgets.replays.wait().await;
         let read = PageRead {
             from,
             to: range.to,
@@ -76,8 +76,8 @@ pub(super) async fn events<T>(
             include_deleted: range.include_deleted,
             captured,
         };
-        let page = shard.tables().read_events_into(&range.persistence_id, read, expecting).await;
-        let page = page.map_err(|error| rpc_error::of_tables(&error))?;
+        let page = shard.store().read_events_into(&range.persistence_id, read, expecting).await;
+        let page = page.map_err(|error| rpc_error::from_store_error(&error))?;
         let watermarks = page.watermarks;
         captured = Some(watermarks);
         let count = page.events.len() as u64;
@@ -90,7 +90,7 @@ pub(super) async fn events<T>(
         };
         let message =
             v1::ReplayResponse { events: page.events, end: next.is_none().then_some(state), state: is_first.then_some(state) };
-        core.turns.replays.count(&message, message.events.len());
+        core.read_budgets.replays.count(&message, message.events.len());
         outlet.put(wrap(message)).await?;
         core.metrics.replayed_events.inc_by(count);
         is_first = false;

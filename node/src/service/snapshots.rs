@@ -12,14 +12,13 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::stream::{End, Outlet, ResponseStream, produce};
-use super::{answered, command, deadline};
+use super::{command, deadline, respond};
 use crate::rpc_error::{self, unexpected};
 use crate::shards::{Core, Shard};
 
-/// Snapshots that are read at once for a list: some megabytes, if each has as much metadata as it may.
+/// Snapshots read per page of a listing: a few MiB if all have the maximum metadata.
 const PAGE_SNAPSHOTS: usize = 100;
 
-/// The snapshot service of one node.
 #[derive(Clone)]
 pub(crate) struct SnapshotsService {
     pub core: Arc<Core>,
@@ -57,13 +56,13 @@ impl Snapshots for SnapshotsService {
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { load(&self.core, request.into_inner().try_into()?, deadline).await };
-        answered(&self.core, "Snapshots/Load", outcome.await)
+        respond(&self.core, "Snapshots/Load", outcome.await)
     }
 
     async fn list(&self, request: Request<v1::ListSnapshotsRequest>) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { list(&self.core, request.into_inner().try_into()?, deadline).await };
-        answered(&self.core, "Snapshots/List", outcome.await)
+        respond(&self.core, "Snapshots/List", outcome.await)
     }
 
     async fn delete(&self, request: Request<v1::DeleteSnapshotRequest>) -> Result<Response<v1::DeleteSnapshotsResponse>, Status> {
@@ -87,10 +86,10 @@ fn deleted(reply: Reply) -> Result<v1::DeleteSnapshotsResponse, Failure> {
 
 async fn load(core: &Core, load: LoadSnapshot, deadline: Instant) -> Result<ResponseStream<v1::LoadResponse>, Failure> {
     let shard = core.shard_of(&load.persistence_id).clone();
-    let place = core.fresh_replay_place(&load.persistence_id, load.freshness, deadline).await?;
-    let snapshot = shard.tables().latest_snapshot(&load.persistence_id, load.criteria).await;
-    let snapshot = snapshot.map_err(|error| rpc_error::of_tables(&error))?;
-    Ok(produce(core, place, |mut sink| async move {
+    let permit = core.fresh_replay_permit(&load.persistence_id, load.freshness, deadline).await?;
+    let snapshot = shard.store().latest_snapshot(&load.persistence_id, load.criteria).await;
+    let snapshot = snapshot.map_err(|error| rpc_error::from_store_error(&error))?;
+    Ok(produce(core, permit, |mut sink| async move {
         let Some(record) = snapshot else { return Ok(()) };
         let info = SnapshotInfo::new(load.persistence_id, record.clone());
         sink.send(response(load_response::Kind::Snapshot(info.into()))).await?;
@@ -110,7 +109,8 @@ pub(super) async fn send_bytes<T>(
     wrap: impl Fn(Bytes) -> T,
 ) -> Result<(), End> {
     for index in 0..record.chunks {
-        let bytes = shard.tables().read_snapshot_chunk(record, index).await.map_err(|error| rpc_error::of_tables(&error))?;
+        let bytes =
+            shard.store().read_snapshot_chunk(record, index).await.map_err(|error| rpc_error::from_store_error(&error))?;
         outlet.put(wrap(bytes)).await?;
     }
     Ok(())
@@ -118,13 +118,13 @@ pub(super) async fn send_bytes<T>(
 
 async fn list(core: &Core, list: ListSnapshots, deadline: Instant) -> Result<v1::ListSnapshotsResponse, Failure> {
     let shard = core.shard_of(&list.persistence_id);
-    let _place = core.fresh_replay_place(&list.persistence_id, list.freshness, deadline).await?;
-    let _turn = core.turns.of_listing(deadline).await?;
+    let _permit = core.fresh_replay_permit(&list.persistence_id, list.freshness, deadline).await?;
+    let _listing = core.read_budgets.listing_permit(deadline).await?;
     let mut listed = SnapshotList::default();
     let mut from = Some(list.criteria.sequence_number_min);
     while let Some(start) = from {
-        let page = shard.tables().list_snapshots(&list.persistence_id, list.criteria, start, PAGE_SNAPSHOTS).await;
-        let page = page.map_err(|error| rpc_error::of_tables(&error))?;
+        let page = shard.store().list_snapshots(&list.persistence_id, list.criteria, start, PAGE_SNAPSHOTS).await;
+        let page = page.map_err(|error| rpc_error::from_store_error(&error))?;
         for record in page.snapshots {
             if !listed.push(&list, record)? {
                 return Ok(listed.into_response());

@@ -1,31 +1,31 @@
-//! A text that only the nodes of a cluster know.
+//! The cluster secret, redacted in all output.
 
 use std::fmt;
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A secret, or none. It shows itself to nobody: printed or serialised it says only whether it is there.
+/// A secret, possibly empty. Printing or serializing it shows only whether it is set.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// What stands where a secret is listed; too short to be taken for one.
+/// Printed in place of a secret. It is too short to pass validation as one.
 const HIDDEN: &str = "(hidden)";
 
 impl Secret {
-    /// The text itself; empty if there is none.
+    /// The secret itself, or an empty string if it is not set.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// Whether there is none.
+    /// Whether the secret is not set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn shown(&self) -> &'static str {
+    fn redacted(&self) -> &'static str {
         if self.is_empty() { "" } else { HIDDEN }
     }
 }
@@ -38,22 +38,22 @@ impl From<&str> for Secret {
 
 impl<'de> Deserialize<'de> for Secret {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_string(OnlyText)
+        deserializer.deserialize_string(StringVisitor)
     }
 }
 
-/// Takes a text. What is none is refused without being named, as it would be elsewhere: it may be the secret, without its quotes.
-struct OnlyText;
+/// Accepts only a string. Unlike serde's default error, this one omits the value, which may be an unquoted secret.
+struct StringVisitor;
 
-fn no_text<E: Error>() -> E {
-    E::custom("must be a text in quotes")
+fn not_a_string<E: Error>() -> E {
+    E::custom("must be a quoted string")
 }
 
-impl Visitor<'_> for OnlyText {
+impl Visitor<'_> for StringVisitor {
     type Value = Secret;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text")
+        f.write_str("a string")
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Secret, E> {
@@ -61,30 +61,30 @@ impl Visitor<'_> for OnlyText {
     }
 
     fn visit_bool<E: Error>(self, _: bool) -> Result<Secret, E> {
-        Err(no_text())
+        Err(not_a_string())
     }
 
     fn visit_i64<E: Error>(self, _: i64) -> Result<Secret, E> {
-        Err(no_text())
+        Err(not_a_string())
     }
 
     fn visit_u64<E: Error>(self, _: u64) -> Result<Secret, E> {
-        Err(no_text())
+        Err(not_a_string())
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<Secret, E> {
-        Err(no_text())
+        Err(not_a_string())
     }
 }
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.shown())
+        f.write_str(self.redacted())
     }
 }
 
 impl Serialize for Secret {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.shown())
+        serializer.serialize_str(self.redacted())
     }
 }

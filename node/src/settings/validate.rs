@@ -1,4 +1,4 @@
-//! What types cannot check: each finding names its key, and all are found at once.
+//! Settings validation. Reports all problems together, each with its key.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,17 +12,17 @@ use super::Settings;
 
 /// A shorter secret can be guessed.
 const SECRET_CHARACTERS_MIN: usize = 16;
-/// Half as much again as a compaction leaves free.
+/// 1.5 times the space that a compaction leaves free.
 const RESERVE_BYTES_MIN: u64 = 96 * 1024 * 1024;
 
-/// One thing that is wrong with the settings.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The key, as in the file: `limits.replays_max`.
+    /// The key as written in the file, such as `limits.replays_max`.
     pub key: String,
-    /// The other key, if two do not go together: perhaps only that one was set.
+    /// The other key if two settings conflict. It may be the only one that the user set.
     pub beside: Option<&'static str>,
-    /// What is wrong with it, with the value found.
+    /// What is wrong, including the value found.
     pub reason: String,
 }
 
@@ -33,7 +33,7 @@ impl fmt::Display for Problem {
 }
 
 impl Settings {
-    /// Everything that is wrong with these settings; empty = they can be started with.
+    /// Returns all problems with these settings. Empty if they are valid.
     #[must_use]
     pub fn validate(&self) -> Vec<Problem> {
         let mut problems = Problems::default();
@@ -45,8 +45,8 @@ impl Settings {
         problems.0
     }
 
-    /// What is wrong with them on a real disk: what is written after the last write was refused must fit into the reserve, and deletions must
-    /// find the room to give space back. Who keeps no reserve is not asked.
+    /// Checks the disk reserve of a node on a real disk. It must hold what is still written after writes are rejected, and leave
+    /// deletions enough space to compact. A reserve of 0 is not checked.
     #[must_use]
     pub fn validate_reserve(&self) -> Vec<Problem> {
         let mut problems = Problems::default();
@@ -54,70 +54,75 @@ impl Settings {
         if reserve == 0 {
             return problems.0;
         }
-        let mark = ("disk.read_only_below_bytes", reserve);
-        problems.unless(
+        let threshold = ("disk.read_only_below_bytes", reserve);
+        problems.require(
             reserve >= RESERVE_BYTES_MIN,
-            mark.0,
+            threshold.0,
             format_args!("must be 0, or at least {RESERVE_BYTES_MIN}, not {reserve}"),
         );
         let (segment, memtable) = (u64::from(self.storage.segment_bytes), self.storage.memtable_bytes as u64);
-        problems.together(reserve >= 2 * segment, mark, "at least twice", ("storage.segment_bytes", segment));
+        problems.require_relation(reserve >= 2 * segment, threshold, "at least twice", ("storage.segment_bytes", segment));
         let shards = self.cluster.shards;
         let holds_all = reserve >= memtable.saturating_mul(shards.into());
-        problems.together(holds_all, mark, &format!("at least {shards} (shards) times"), ("storage.memtable_bytes", memtable));
+        problems.require_relation(
+            holds_all,
+            threshold,
+            &format!("at least {shards} (shards) times"),
+            ("storage.memtable_bytes", memtable),
+        );
         problems.0
     }
 
     fn validate_cluster(&self, problems: &mut Problems) {
         let cluster = &self.cluster;
-        problems.unless(!cluster.id.is_nil(), "cluster.id", "must be set: choose a UUID once and give it to every node");
-        problems.unless(
+        problems.require(!cluster.id.is_nil(), "cluster.id", "must be set: choose a UUID once and give it to every node");
+        problems.require(
             cluster.shards.is_power_of_two() && cluster.shards <= SHARDS_MAX,
             "cluster.shards",
             format_args!("must be a power of two from 1 to {SHARDS_MAX}, not {}", cluster.shards),
         );
-        problems.unless(self.node.id != 0, "node.id", "must be at least 1");
+        problems.require(self.node.id != 0, "node.id", "must be at least 1");
         for (key, secret) in [("cluster.secret", &cluster.secret), ("cluster.secret_accepted", &cluster.secret_accepted)] {
             let long_enough = secret.is_empty() || secret.reveal().chars().count() >= SECRET_CHARACTERS_MIN;
-            problems.unless(long_enough, key, format_args!("must have at least {SECRET_CHARACTERS_MIN} characters"));
+            problems.require(long_enough, key, format_args!("must have at least {SECRET_CHARACTERS_MIN} characters"));
         }
-        problems.unless(
+        problems.require(
             cluster.secret_accepted.is_empty() || !cluster.secret.is_empty(),
             "cluster.secret_accepted",
-            "is believed beside cluster.secret, which is not set",
+            "requires cluster.secret to be set",
         );
         if cluster.join {
-            problems.unless(cluster.founders.is_empty(), "cluster.founders", "must be empty for a node that joins");
+            problems.require(cluster.founders.is_empty(), "cluster.founders", "must be empty for a node that joins");
             return;
         }
-        problems.unless(
+        problems.require(
             !cluster.founders.is_empty(),
             "cluster.founders",
-            "must name the nodes that form the cluster, or set cluster.join",
+            "must list the initial members, unless cluster.join is set",
         );
         let mut ids = BTreeSet::new();
         for (index, founder) in cluster.founders.iter().enumerate() {
             let key = |name: &str| format!("cluster.founders[{index}].{name}");
-            problems.unless(founder.node_id != 0, &key("node_id"), "must be at least 1");
-            problems.unless(ids.insert(founder.node_id), &key("node_id"), format_args!("{} is there twice", founder.node_id));
+            problems.require(founder.node_id != 0, &key("node_id"), "must be at least 1");
+            problems.require(ids.insert(founder.node_id), &key("node_id"), format_args!("{} is used twice", founder.node_id));
             problems.address(&key("peer_address"), &founder.peer_address);
             problems.address(&key("client_address"), &founder.client_address);
             let (own, first) = (&founder.peer_address, &cluster.founders[0].peer_address);
-            let reason = format_args!("{own} and {first}: one is on loopback, where nodes on other machines find themselves");
-            problems.unless(is_loopback(own) == is_loopback(first), &key("peer_address"), reason);
+            let reason = format_args!("only one of {own} and {first} is on loopback, which nodes on other machines cannot reach");
+            problems.require(is_loopback(own) == is_loopback(first), &key("peer_address"), reason);
         }
         let addresses = cluster.founders.iter().enumerate().flat_map(|(index, founder)| {
             let both = [("peer_address", &founder.peer_address), ("client_address", &founder.client_address)];
-            // Where nodes say by themselves how clients reach them, the founders' may be a placeholder.
+            // If `advertise.client` is set, the client addresses in the list may be placeholders.
             let in_use = if self.advertise.client.is_some() { 1 } else { 2 };
             both.into_iter().take(in_use).map(move |(name, address)| (format!("cluster.founders[{index}].{name}"), address))
         });
         problems.distinct(addresses);
         if !cluster.founders.is_empty() {
-            problems.unless(
+            problems.require(
                 ids.contains(&self.node.id),
                 "node.id",
-                format_args!("{} is not among cluster.founders; a later node sets cluster.join", self.node.id),
+                format_args!("{} is not among cluster.founders; set cluster.join on a node that joins later", self.node.id),
             );
         }
     }
@@ -139,40 +144,42 @@ impl Settings {
             }
         }
         for (key, reached) in [("client", self.client_address()), ("peer", self.peer_address())] {
-            problems.unless(
+            problems.require(
                 !is_unspecified(reached),
                 &format!("advertise.{key}"),
-                format_args!("must say where others reach this node: {reached} is every address of a machine, and none"),
+                format_args!("must be set to an address that others can reach: {reached} is a wildcard address"),
             );
         }
-        // Whoever says it here means it, as where the ports of several nodes are published on one machine.
+        // An explicit loopback address is allowed, for example when several nodes publish their ports on one machine.
         let (client, peer) = (self.client_address(), self.peer_address());
-        problems.unless(
+        problems.require(
             self.advertise.client.is_some() || !is_loopback(client) || is_loopback(peer),
             "advertise.client",
-            format_args!("must say where clients reach this node: {client} is this machine alone, and its peers are told {peer}"),
+            format_args!(
+                "must be set to an address that clients can reach: {client} is on loopback, but the peer address is {peer}"
+            ),
         );
-        problems.unless(
+        problems.require(
             self.advertise.client.is_some() || is_loopback(client) || !is_loopback(&self.listen.client),
             "listen.client",
             format_args!(
-                "{} is this machine alone, and clients are told {client}; behind a proxy set advertise.client",
+                "{} is on loopback, but the advertised client address is {client}; behind a proxy, set advertise.client",
                 self.listen.client
             ),
         );
-        // An only founder has nobody to be reached by.
-        problems.unless(
+        // A sole initial member has no peers.
+        problems.require(
             self.advertise.peer.is_some()
                 || is_loopback(peer)
                 || !is_loopback(&self.listen.peer)
                 || self.cluster.founders.len() < 2,
             "listen.peer",
             format_args!(
-                "{} is this machine alone, and the other founders are told {peer}; behind a proxy set advertise.peer",
+                "{} is on loopback, but the other initial members connect to {peer}; behind a proxy, set advertise.peer",
                 self.listen.peer
             ),
         );
-        problems.unless(
+        problems.require(
             self.insecure || !self.cluster.secret.is_empty() || is_loopback(&self.listen.peer),
             "listen.peer",
             format_args!(
@@ -193,8 +200,8 @@ impl Settings {
             ("limits.proposals_in_flight_max", limits.proposals_in_flight_max),
             ("storage.heads_cached_max", self.storage.heads_cached_max),
         ] {
-            problems.unless(value >= 1, key, "must be at least 1");
-            problems.unless(value <= Semaphore::MAX_PERMITS, key, format_args!("must be at most {}", Semaphore::MAX_PERMITS));
+            problems.require(value >= 1, key, "must be at least 1");
+            problems.require(value <= Semaphore::MAX_PERMITS, key, format_args!("must be at most {}", Semaphore::MAX_PERMITS));
         }
         problems.at_least("raft.log_entries_max", self.raft.log_entries_max as u64, 100_000);
         problems.at_least("storage.mass_deletion_events_min", self.storage.mass_deletion_events_min, 1);
@@ -222,15 +229,15 @@ impl Settings {
             ("raft.election_timeout_ms_min", raft.election_timeout_ms_min),
             ("raft.election_timeout_ms_max", raft.election_timeout_ms_max),
         ] {
-            problems.unless(value <= RAFT_MS_MAX, key, format_args!("must be at most {RAFT_MS_MAX}, not {value}"));
+            problems.require(value <= RAFT_MS_MAX, key, format_args!("must be at most {RAFT_MS_MAX}, not {value}"));
         }
-        problems.together(
+        problems.require_relation(
             raft.election_timeout_ms_min.saturating_mul(4) > raft.heartbeat_interval_ms.saturating_mul(5),
             ("raft.election_timeout_ms_min", raft.election_timeout_ms_min),
             "more than 1.25 times",
             ("raft.heartbeat_interval_ms", raft.heartbeat_interval_ms),
         );
-        problems.together(
+        problems.require_relation(
             raft.election_timeout_ms_max > raft.election_timeout_ms_min,
             ("raft.election_timeout_ms_max", raft.election_timeout_ms_max),
             "above",
@@ -239,17 +246,17 @@ impl Settings {
     }
 
     fn validate_storage(&self, problems: &mut Problems) {
-        // As from a variable that was not set: it would be whichever directory the process is started in.
-        problems.unless(self.data_dir.as_ref().is_none_or(|dir| !dir.as_os_str().is_empty()), "data_dir", "must not be empty");
+        // An unset variable could produce this, and it would resolve to the working directory.
+        problems.require(self.data_dir.as_ref().is_none_or(|dir| !dir.as_os_str().is_empty()), "data_dir", "must not be empty");
         let segment_bytes = self.storage.segment_bytes;
         problems.at_least("storage.segment_bytes", u64::from(segment_bytes), 8 * 1024 * 1024);
-        problems.unless(
+        problems.require(
             segment_bytes.is_multiple_of(SEGMENT_ALIGNMENT) && segment_bytes <= SEGMENT_BYTES_MAX,
             "storage.segment_bytes",
             format_args!("must be a multiple of {SEGMENT_ALIGNMENT} and at most {SEGMENT_BYTES_MAX}, not {segment_bytes}"),
         );
         problems.at_least("storage.memtable_bytes", self.storage.memtable_bytes as u64, 64 * 1024);
-        problems.together(
+        problems.require_relation(
             self.disk.writable_above_bytes >= self.disk.read_only_below_bytes,
             ("disk.writable_above_bytes", self.disk.writable_above_bytes),
             "at least",
@@ -258,21 +265,21 @@ impl Settings {
     }
 }
 
-/// Longest time that consensus may be told to wait, in milliseconds: an hour.
+/// Upper bound on Raft intervals and timeouts: one hour.
 const RAFT_MS_MAX: u64 = 3_600_000;
 
 #[derive(Default)]
 struct Problems(Vec<Problem>);
 
 impl Problems {
-    fn unless(&mut self, holds: bool, key: &str, reason: impl fmt::Display) {
+    fn require(&mut self, holds: bool, key: &str, reason: impl fmt::Display) {
         if !holds {
             self.0.push(Problem { key: key.to_owned(), beside: None, reason: reason.to_string() });
         }
     }
 
-    /// Two values of which the first must be `how` the second: each with its key.
-    fn together(&mut self, hold: bool, (key, value): (&str, u64), how: &str, (beside, other): (&'static str, u64)) {
+    /// Checks a relation between two settings, which `how` describes.
+    fn require_relation(&mut self, hold: bool, (key, value): (&str, u64), how: &str, (beside, other): (&'static str, u64)) {
         if !hold {
             let reason = format!("{value} must be {how} {beside}, which is {other}");
             self.0.push(Problem { key: key.to_owned(), beside: Some(beside), reason });
@@ -280,24 +287,24 @@ impl Problems {
     }
 
     fn at_least(&mut self, key: &str, value: u64, least: u64) {
-        self.unless(value >= least, key, format_args!("must be at least {least}, not {value}"));
+        self.require(value >= least, key, format_args!("must be at least {least}, not {value}"));
     }
 
     fn address(&mut self, key: &str, address: &str) {
-        // As those read it who call it: members keep their addresses for life.
-        self.unless(cairn_api::is_address(address), key, format_args!("{address:?} is not host:port"));
+        // Uses the same parser as callers, because a member's address cannot be corrected later.
+        self.require(cairn_api::is_address(address), key, format_args!("{address:?} is not host:port"));
     }
 
-    /// No address may be one of those before it. Port 0 is another one each time.
+    /// Rejects duplicate addresses. Port 0 is exempt.
     fn distinct<'a>(&mut self, addresses: impl IntoIterator<Item = (impl AsRef<str>, &'a String)>) {
         let mut seen = BTreeSet::new();
         for (key, address) in addresses.into_iter().filter(|(_, address)| !address.is_empty() && !address.ends_with(":0")) {
-            self.unless(seen.insert(address), key.as_ref(), format_args!("{address} is there twice"));
+            self.require(seen.insert(address), key.as_ref(), format_args!("{address} is used twice"));
         }
     }
 }
 
-/// Whether an address is one to listen at, and not one to call: 0.0.0.0 or [::].
+/// Whether an address is a wildcard (`0.0.0.0` or `[::]`), which cannot be connected to.
 fn is_unspecified(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
 }
@@ -332,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn good_settings_have_no_problem() {
+    fn valid_settings_have_no_problems() {
         assert_eq!(good().validate(), vec![]);
     }
 
@@ -370,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_holds_two_segments_all_memtables_and_the_room_of_a_compaction_unless_there_is_none() {
+    fn nonzero_reserve_must_fit_two_segments_all_memtables_and_a_compaction() {
         const MIB: u32 = 1024 * 1024;
         let besides = |change: fn(&mut Settings)| {
             let mut settings = good();
@@ -386,10 +393,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_listens_everywhere_must_say_where_it_is_reached() {
+    fn wildcard_listen_address_requires_an_advertised_address() {
         let mut settings = good();
         settings.listen.client = "0.0.0.0:7101".into();
-        assert_eq!(settings.validate(), vec![], "the founders know it");
+        assert_eq!(settings.validate(), vec![], "taken from cluster.founders");
         assert_eq!(settings.client_address(), "127.0.0.1:7101");
         settings.cluster = ClusterSettings { id: settings.cluster.id, join: true, ..ClusterSettings::default() };
         let problems = settings.validate();
@@ -399,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_peers_reach_from_elsewhere_does_not_advertise_loopback_to_clients_unasked() {
+    fn loopback_client_address_must_be_explicit_if_the_peer_address_is_remote() {
         let mut joining = good();
         joining.cluster = ClusterSettings {
             id: joining.cluster.id,
@@ -413,15 +420,15 @@ mod tests {
         for mut settings in [joining, founder] {
             let problems = settings.validate();
             assert!(matches!(&problems[..], [problem] if problem.key == "advertise.client"), "{problems:?}");
-            for said in ["db-4.example:7101", "localhost:7101"] {
-                settings.advertise.client = Some(said.into());
-                assert_eq!(settings.validate(), vec![], "{said}");
+            for advertised in ["db-4.example:7101", "localhost:7101"] {
+                settings.advertise.client = Some(advertised.into());
+                assert_eq!(settings.validate(), vec![], "{advertised}");
             }
         }
     }
 
     #[test]
-    fn a_founder_whom_others_look_for_elsewhere_does_not_listen_for_them_on_loopback_unasked() {
+    fn loopback_peer_listener_requires_advertise_peer_if_other_members_are_remote() {
         let founder = |node_id| FounderSettings {
             node_id,
             peer_address: format!("db-{node_id}:7201"),
@@ -429,7 +436,7 @@ mod tests {
         };
         let mut settings = good();
         (settings.listen.client, settings.cluster.founders) = ("0.0.0.0:7101".into(), vec![founder(1)]);
-        assert_eq!(settings.validate(), vec![], "it is alone");
+        assert_eq!(settings.validate(), vec![], "a sole member has no peers");
         settings.cluster.founders.extend([founder(2), founder(3)]);
         let problems = settings.validate();
         assert!(matches!(&problems[..], [problem] if problem.key == "listen.peer"), "{problems:?}");
@@ -438,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absurd_time_is_named_and_does_not_overflow() {
+    fn huge_timeouts_are_reported_without_overflow() {
         check(|s| s.raft.heartbeat_interval_ms = u64::MAX, "raft.heartbeat_interval_ms");
         check(|s| s.raft.heartbeat_interval_ms = u64::MAX, "raft.election_timeout_ms_min");
         check(|s| s.raft.election_timeout_ms_min = u64::MAX, "raft.election_timeout_ms_min");
@@ -447,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_port_that_others_reach_needs_a_secret_or_the_word_insecure() {
+    fn non_loopback_peer_port_requires_a_secret_or_insecure() {
         for address in ["0.0.0.0:7201", "10.1.2.3:7201", "[::]:7201", "db-1.example:7201"] {
             check(|s| s.listen.peer = address.into(), "listen.peer");
             let mut settings = good();

@@ -1,4 +1,4 @@
-//! The operators' port: `/livez`, `/readyz` with its reasons, and `/metrics`.
+//! The HTTP port: `/livez`, `/readyz` with its reasons, and `/metrics`.
 
 use std::time::Duration;
 
@@ -14,19 +14,19 @@ use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::watch;
 
-use crate::network::Guard;
+use crate::network::Acceptor;
 use crate::telemetry::metrics::Metrics;
 
 #[derive(Clone)]
-struct Operators {
+struct HttpState {
     metrics: Metrics,
     readiness: watch::Receiver<Vec<NotReady>>,
 }
 
-/// Serves the operators' port until `stop` is ready, and then what was asked before. A connection that has not sent the headers of a
-/// request within `headers_deadline` is closed: it holds one of a bounded number of places.
+/// Serves the HTTP port until `stop` resolves, then finishes the requests in progress. A connection that sends no request headers
+/// within `headers_deadline` is closed, because connections are limited.
 pub(crate) async fn serve(
-    mut guard: Guard,
+    mut acceptor: Acceptor,
     metrics: Metrics,
     readiness: watch::Receiver<Vec<NotReady>>,
     headers_deadline: Duration,
@@ -36,7 +36,7 @@ pub(crate) async fn serve(
         .route("/livez", get(live))
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics_text))
-        .with_state(Operators { metrics, readiness });
+        .with_state(HttpState { metrics, readiness });
     let routes = TowerToHyperService::new(routes);
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(headers_deadline);
@@ -46,12 +46,12 @@ pub(crate) async fn serve(
         let connection = tokio::select! {
             biased;
             () = &mut stop => break,
-            connection = guard.accept() => TokioIo::new(connection),
+            connection = acceptor.accept() => TokioIo::new(connection),
         };
         let serving = connections.watch(http.serve_connection(connection, routes.clone()));
         tokio::spawn(async move {
             if let Err(error) = serving.await {
-                tracing::debug!(%error, "a connection of the operators' port ended badly");
+                tracing::debug!(%error, "HTTP connection failed");
             }
         });
     }
@@ -62,8 +62,8 @@ async fn live() -> &'static str {
     "ok\n"
 }
 
-async fn ready(State(operators): State<Operators>) -> impl IntoResponse {
-    let reasons = operators.readiness.borrow().clone();
+async fn ready(State(state): State<HttpState>) -> impl IntoResponse {
+    let reasons = state.readiness.borrow().clone();
     if reasons.is_empty() {
         return (StatusCode::OK, "ok\n".to_owned());
     }
@@ -71,6 +71,6 @@ async fn ready(State(operators): State<Operators>) -> impl IntoResponse {
     (StatusCode::SERVICE_UNAVAILABLE, lines)
 }
 
-async fn metrics_text(State(operators): State<Operators>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], operators.metrics.render())
+async fn metrics_text(State(state): State<HttpState>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], state.metrics.render())
 }

@@ -1,20 +1,20 @@
-//! Every metric that a node has, with its name, in one place.
+//! Prometheus metrics: all of a node's metrics are defined here.
 //!
-//! A node has a registry of its own, so that several nodes of one process stay apart; nothing is registered globally. Base units;
-//! never a persistence id as a label.
+//! Each node has its own registry, so that several nodes can share a process. Metrics use base units, and never have a
+//! persistence id as a label.
 
 use cairn_machine::ShardId;
 use prometheus::core::Collector;
 use prometheus::{Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts, Registry, TextEncoder};
 use tokio::time::Instant;
 
-/// Bounds of the buckets of durations, in seconds.
+/// Histogram buckets for durations, in seconds.
 const DURATION_BUCKETS: [f64; 16] =
     [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0];
-/// Bounds of the buckets of commands in one entry.
+/// Histogram buckets for commands per entry.
 const COMMANDS_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
 
-/// The metrics of one node. A clone counts into the same.
+/// The metrics of one node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     registry: Registry,
@@ -30,10 +30,10 @@ pub(crate) struct Metrics {
     pub sync_duration: Histogram,
     pub sync_bytes: IntCounter,
     pub recovery_duration: Gauge,
-    /// Set when it is asked for, also while the node opens.
+    /// Updated on each scrape, also during startup.
     uptime: Gauge,
     started: Instant,
-    /// Without labels: so it is not served before it is known, where 0 would raise an alarm.
+    /// A vector without labels, so that it is absent until the first poll. A value of 0 would trigger alerts.
     disk_free: GaugeVec,
     pub read_only: Gauge,
     pub journals_to_reclaim: Gauge,
@@ -59,54 +59,52 @@ pub(crate) struct ShardMetrics {
 }
 
 impl Metrics {
-    /// Of a node with so many shards.
     pub(crate) fn new(shards: u16) -> Self {
         let registry = Registry::new();
-        let node = Maker { registry: &registry, shard: None };
+        let node = Registrar { registry: &registry, shard: None };
         let overloaded = node.counter(
             "cairn_overloaded_total",
-            "Commands that were refused because too much was in flight, or their shard did not take them in time.",
+            "Commands rejected because too many were in flight or their shard did not accept them in time.",
         );
-        let of_shard = |shard| ShardMetrics::new(&Maker { shard: Some(ShardId(shard)), ..node }, overloaded.clone());
-        let lag = Opts::new("cairn_replication_lag_entries", "Entries that a follower is behind, where this node leads.");
-        let requests = Opts::new(
-            "cairn_grpc_requests_total",
-            "Calls of the public API by method and outcome; a stream counts when it is opened.",
-        );
+        let of_shard = |shard| ShardMetrics::new(&Registrar { shard: Some(ShardId(shard)), ..node }, overloaded.clone());
+        let lag =
+            Opts::new("cairn_replication_lag_entries", "Entries that a follower is behind. Reported by the shard's leader.");
+        let requests =
+            Opts::new("cairn_grpc_requests_total", "Client RPCs by method and status code. A stream counts once, when it opens.");
         Self {
             shards: (0..shards).map(of_shard).collect(),
             replication_lag: node.register(GaugeVec::new(lag, &["shard", "node"])),
             requests: node.register(IntCounterVec::new(requests, &["method", "code"])),
             overloaded,
-            replayed_events: node.counter("cairn_replayed_events_total", "Events that were sent to readers."),
+            replayed_events: node.counter("cairn_replayed_events_total", "Events sent to readers."),
             short_reads: node.counter(
                 "cairn_short_reads_total",
-                "Replays and recoveries that were asked for within a pipeline; they are no calls.",
+                "Inline reads: replays and recoveries requested on a pipeline. They do not count as RPCs.",
             ),
             short_reads_declined: node.counter(
                 "cairn_short_reads_declined_total",
-                "Short reads that were left to a call: long ones, or for lack of a place or of time.",
+                "Inline reads that fell back to an RPC because they were too large, had no permit, or timed out.",
             ),
-            in_flight_commands: node.gauge("cairn_in_flight_commands", "Commands that wait for their answer."),
-            in_flight_bytes: node.gauge("cairn_in_flight_bytes", "Bytes of commands that wait for their answer."),
-            sync_duration: node.histogram("cairn_sync_duration_seconds", "One sync of the log.", &DURATION_BUCKETS),
-            sync_bytes: node.counter("cairn_sync_bytes_total", "Bytes that were written to the log."),
-            recovery_duration: node.gauge(
-                "cairn_recovery_duration_seconds",
-                "How long the node took from its start until it had opened log and tables.",
-            ),
-            uptime: node.gauge("cairn_uptime_seconds", "Since the node was started."),
+            in_flight_commands: node.gauge("cairn_in_flight_commands", "Commands awaiting a response."),
+            in_flight_bytes: node.gauge("cairn_in_flight_bytes", "Total size of the commands awaiting a response."),
+            sync_duration: node.histogram("cairn_sync_duration_seconds", "Latency of a WAL fsync.", &DURATION_BUCKETS),
+            sync_bytes: node.counter("cairn_sync_bytes_total", "Bytes written to the WAL."),
+            recovery_duration: node
+                .gauge("cairn_recovery_duration_seconds", "Time that the last start took to open the WAL and the state store."),
+            uptime: node.gauge("cairn_uptime_seconds", "Time since the node started."),
             started: Instant::now(),
-            disk_free: node.register(GaugeVec::new(Opts::new("cairn_disk_free_bytes", "Free bytes where the data is."), &[])),
+            disk_free: node
+                .register(GaugeVec::new(Opts::new("cairn_disk_free_bytes", "Free space for the data directory."), &[])),
             read_only: node.gauge(
                 "cairn_read_only",
-                "1 while the node takes no writes as its disk is nearly full, or too many of a shard's that it leads.",
+                "1 while the node rejects writes because its disk, or too many disks of a shard that it leads, are nearly \
+                 full.",
             ),
             journals_to_reclaim: node
-                .gauge("cairn_journals_to_reclaim", "Journals that wait for their removed rows to be taken out."),
+                .gauge("cairn_journals_to_reclaim", "Journals whose permanently deleted events await garbage collection."),
             corruption: node
-                .counter("cairn_corruption_detected_total", "Damage that was found in stored data, and replicas that differ."),
-            scrubs: node.counter("cairn_scrubs_total", "Passes that have compared all files of the tables with their checksums."),
+                .counter("cairn_corruption_detected_total", "Corruptions detected in stored data, plus diverged replicas."),
+            scrubs: node.counter("cairn_scrubs_total", "Completed checksum passes over all files of the state store."),
             registry,
         }
     }
@@ -116,52 +114,57 @@ impl Metrics {
         self.shards[usize::from(shard.0)].clone()
     }
 
-    /// How far a follower is behind, as its shard's leader sees it.
+    /// Records a follower's lag as seen by the leader.
     pub(crate) fn replication_lag(&self, shard: ShardId, node_id: u64, entries: u64) {
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         self.replication_lag.with_label_values(&[shard.to_string(), node_id.to_string()]).set(entries as f64);
     }
 
-    /// How much room the disk has.
+    /// Records the free disk space.
     pub(crate) fn disk_free(&self, bytes: u64) {
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         self.disk_free.with_label_values::<&str>(&[]).set(bytes as f64);
     }
 
-    /// Counts one call of the public API by method and outcome. Both are from fixed sets.
+    /// Counts a client RPC. Both labels come from fixed sets.
     pub(crate) fn request(&self, method: &'static str, code: tonic::Code) {
         self.requests.with_label_values(&[method, &format!("{code:?}")]).inc();
     }
 
-    /// All metrics as Prometheus reads them.
+    /// Renders all metrics in the Prometheus text format.
     pub(crate) fn render(&self) -> String {
         self.uptime.set(self.started.elapsed().as_secs_f64());
-        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("whatever is gathered has a name and a value")
+        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("every gathered metric has a name and a value")
     }
 }
 
 impl ShardMetrics {
-    fn new(shard: &Maker<'_>, overloaded: IntCounter) -> Self {
+    fn new(shard: &Registrar<'_>, overloaded: IntCounter) -> Self {
         Self {
             append_duration: shard.histogram(
                 "cairn_append_duration_seconds",
-                "From the arrival of commands at their proposer to their answer; once for those of a message that share an entry.",
+                "Time from the arrival of commands at the proposer to their response. Commands of one message that share \
+                 an entry count once.",
                 &DURATION_BUCKETS,
             ),
-            append_events: shard.counter("cairn_append_events_total", "Events that were stored while this node led the shard."),
+            append_events: shard.counter("cairn_append_events_total", "Events stored while this node was the shard's leader."),
             append_failed: shard.counter(
                 "cairn_append_failed_total",
-                "Commands that were proposed and ended without a reply: most of them may be stored all the same.",
+                "Proposed commands that ended without a reply. Most of them may still be stored.",
             ),
             append_conflicts: shard
-                .counter("cairn_append_conflicts_total", "Atomic writes that were refused because their numbers were taken."),
+                .counter("cairn_append_conflicts_total", "Atomic writes rejected because their sequence numbers were taken."),
             overloaded,
             fenced_writes: shard
-                .counter("cairn_fenced_writes_total", "Atomic writes that were refused because a newer writer has the journal."),
-            batch_commands: shard.histogram("cairn_batch_commands", "Commands gathered into one Raft entry.", &COMMANDS_BUCKETS),
-            term: shard.gauge("cairn_raft_term", "The shard's term."),
-            is_leader: shard.gauge("cairn_raft_is_leader", "1 where this node leads the shard, and a quorum answers it."),
-            committed: shard.gauge("cairn_raft_committed_index", "The shard's committed index as this node knows it."),
+                .counter("cairn_fenced_writes_total", "Atomic writes rejected because a newer writer has claimed the journal."),
+            batch_commands: shard.histogram(
+                "cairn_batch_commands",
+                "Commands per Raft entry (group commit size).",
+                &COMMANDS_BUCKETS,
+            ),
+            term: shard.gauge("cairn_raft_term", "The shard's current Raft term."),
+            is_leader: shard.gauge("cairn_raft_is_leader", "1 if this node leads the shard and a quorum responds to it."),
+            committed: shard.gauge("cairn_raft_committed_index", "The shard's commit index on this node."),
             applied: shard.gauge("cairn_raft_applied_index", "The shard's applied index on this node."),
             leader_changes: shard
                 .counter("cairn_raft_leader_changes_total", "Changes of the shard's leader that this node has seen."),
@@ -169,13 +172,13 @@ impl ShardMetrics {
     }
 }
 
-/// Makes and registers the metrics of a node, or of one of its shards.
-struct Maker<'a> {
+/// Creates and registers the metrics of a node or of one shard.
+struct Registrar<'a> {
     registry: &'a Registry,
     shard: Option<ShardId>,
 }
 
-impl Maker<'_> {
+impl Registrar<'_> {
     fn counter(&self, name: &str, help: &str) -> IntCounter {
         self.register(IntCounter::with_opts(self.options(name, help)))
     }
@@ -194,7 +197,7 @@ impl Maker<'_> {
 
     fn register<M: Collector + Clone + 'static>(&self, made: prometheus::Result<M>) -> M {
         let metric = made.expect("names and buckets are legal");
-        self.registry.register(Box::new(metric.clone())).expect("each is made once");
+        self.registry.register(Box::new(metric.clone())).expect("each metric is registered once");
         metric
     }
 }
@@ -206,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_for_operators_names_every_metric_and_no_other() {
+    fn monitoring_page_lists_exactly_the_served_metrics() {
         let metrics = Metrics::new(1);
         metrics.replication_lag(ShardId(0), 2, 0);
         metrics.disk_free(0);
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_count_apart_and_so_do_two_nodes_of_one_process() {
+    fn metrics_are_separate_per_shard_and_per_node() {
         let (first, second) = (Metrics::new(2), Metrics::new(2));
         first.shard(ShardId(1)).append_events.inc_by(3);
         assert!(first.render().contains("cairn_append_events_total{shard=\"0\"} 0\ncairn_append_events_total{shard=\"1\"} 3\n"));

@@ -1,22 +1,22 @@
-//! What the process uses up, for the cluster's status and for benchmarks: a part, since it travels in answers, and a simulated world
-//! has many nodes in one process.
+//! Process resource usage, for the cluster status and benchmarks. It is injectable because it appears in responses, and the
+//! simulation runs many nodes in one process.
 
 /// CPU time and memory of the whole process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// CPU time of all threads since the process started, in microseconds.
     pub cpu_micros: u64,
-    /// Memory that is resident, in bytes; 0 where the system does not tell.
+    /// Resident memory in bytes, or 0 if the OS does not report it.
     pub memory_bytes: u64,
 }
 
-/// Tells what the process has used so far.
+/// A source of process resource usage.
 pub trait Process: Send + Sync + 'static {
-    /// So far.
+    /// The usage so far.
     fn usage(&self) -> Usage;
 }
 
-/// The process that this code runs in.
+/// The current process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OwnProcess;
 
@@ -28,7 +28,7 @@ impl Process for OwnProcess {
     }
 }
 
-/// Linux tells in its process file system, in kilobytes: `VmRSS:     12345 kB`.
+/// Parses the Linux procfs line `VmRSS:     12345 kB`.
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_rises_with_work_and_memory_is_told() {
+    fn cpu_time_increases_and_memory_is_reported() {
         let before = OwnProcess.usage();
         let mut sum = 0u64;
         while OwnProcess.usage().cpu_micros < before.cpu_micros + 1_000 {

@@ -1,4 +1,4 @@
-//! Nodes that are not where others would look for them: who is taken in, and where clients are sent.
+//! Misconfigured and changed addresses: which nodes may join, and where clients are directed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use crate::common::{
     self, Cluster, Disk, client_address, client_of, eventually, founder_settings, joining_settings, payloads, peer_address,
 };
 
-/// The members would know it by that address for good.
+/// The membership would store that address permanently.
 #[tokio::test]
-async fn a_node_that_is_not_where_it_advertises_is_not_taken_in() {
+async fn node_unreachable_at_its_advertised_address_is_not_added() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     let mut settings = joining_settings(2, 1);
     settings.advertise.peer = Some("nobody:2".to_owned());
@@ -21,14 +21,14 @@ async fn a_node_that_is_not_where_it_advertises_is_not_taken_in() {
     cluster.start(2).await;
     let mut admin = cluster.admin(1);
     let added = tokio::time::timeout(common::WAIT_MAX, admin.add(v1::AddRequest { peer_address: peer_address(2) })).await;
-    let refused = added.expect("in time").expect_err("it is nowhere");
+    let refused = added.expect("in time").expect_err("the address is unreachable");
     assert!(refused.message().contains("nobody:2"), "{refused}");
     assert_eq!(cluster.status(1).await.nodes.len(), 1);
 }
 
-/// It would look for the member on its own machine.
+/// The joining node would dial its own machine.
 #[tokio::test]
-async fn a_node_elsewhere_does_not_join_a_member_on_loopback_and_may_take_its_place() {
+async fn remote_node_cannot_join_a_loopback_member_but_can_replace_it() {
     let mut cluster = Cluster::of_nobody();
     let mut settings = founder_settings(1, 1, 1);
     settings.listen.peer = "127.0.0.1:7201".to_owned();
@@ -41,14 +41,14 @@ async fn a_node_elsewhere_does_not_join_a_member_on_loopback_and_may_take_its_pl
     let mut admin = cluster.admin(1);
     let refused = admin.add(v1::AddRequest { peer_address: peer_address(2) }).await.expect_err("it does not reach node 1");
     assert!(refused.message().contains("127.0.0.1:7201"), "{refused}");
-    // Who is replaced may not hear how it ended.
+    // The replaced node may never see the result.
     tokio::spawn(async move { admin.replace(v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) }).await });
     eventually("node 2 leads", async || (cluster.node(2).leads().len() == 1).then_some(())).await;
 }
 
-/// They would look for it on their own machines.
+/// The members would dial their own machines.
 #[tokio::test]
-async fn a_node_on_loopback_does_not_join_members_elsewhere() {
+async fn loopback_node_cannot_join_remote_members() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     let mut settings = joining_settings(2, 1);
     let peer_address = "127.0.0.1:7202".to_owned();
@@ -60,18 +60,18 @@ async fn a_node_on_loopback_does_not_join_members_elsewhere() {
 }
 
 #[tokio::test]
-async fn the_replacement_of_an_only_member_that_broke_off_between_two_shards_goes_on() {
-    check_replacement_goes_on(1).await;
+async fn interrupted_replacement_of_a_sole_member_resumes() {
+    check_replacement_resumes(1).await;
 }
 
-/// One entry swaps one of two voters, and a follower that leaves by it is not sent that entry.
+/// A single entry swaps one of two voters, and the departing follower never receives it.
 #[tokio::test]
-async fn the_replacement_of_one_of_two_members_that_broke_off_between_two_shards_goes_on_at_that_member() {
-    check_replacement_goes_on(2).await;
+async fn interrupted_replacement_of_one_of_two_members_resumes_at_that_member() {
+    check_replacement_resumes(2).await;
 }
 
-/// The first of so many founders is asked to replace itself, and killed when it has left two shards.
-async fn check_replacement_goes_on(founders: u64) {
+/// Asks the first initial member to replace itself, and kills it after it has left two shards.
+async fn check_replacement_resumes(founders: u64) {
     const MANY: u16 = 16;
     let (mut cluster, new) = (Cluster::of_founders(founders, MANY).await, founders + 1);
     cluster.enlist(joining_settings(new, MANY), Disk::memory());
@@ -89,20 +89,20 @@ async fn check_replacement_goes_on(founders: u64) {
     tokio::time::timeout(common::WAIT_MAX, has_left_one).await.expect("it begins");
     cluster.kill(1);
     cluster.start(1).await;
-    eventually("it is through", async || cluster.admin(1).replace(request()).await.ok()).await;
+    eventually("the replacement completes", async || cluster.admin(1).replace(request()).await.ok()).await;
     let led_by_the_others = || (2..=new).map(|id| cluster.node(id).leads().len()).sum::<usize>();
     eventually("the others lead all", async || (led_by_the_others() == usize::from(MANY)).then_some(())).await;
-    let has_place = || {
+    let has_replaced = || {
         cluster
             .node(new)
             .status()
             .iter()
             .all(|shard| shard.members.is_voter(NodeId(new)) && shard.members.get(NodeId(1)).is_none())
     };
-    eventually("the new one has its place", async || has_place().then_some(())).await;
+    eventually("the new node has replaced node 1", async || has_replaced().then_some(())).await;
 }
 
-/// A cluster of one that advertises another address since its second start, and node 2, which waits to join it.
+/// A single-node cluster that was restarted with a different advertised address, and node 2 waiting to join.
 async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.stop(1).await;
@@ -114,9 +114,9 @@ async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
     cluster
 }
 
-/// It would look for the member where it was.
+/// The joining node would dial the old address.
 #[tokio::test]
-async fn nobody_joins_an_only_member_that_has_moved() {
+async fn node_cannot_join_a_sole_member_that_moved() {
     let cluster = moved(|advertise| advertise.peer = Some("elsewhere:1".to_owned())).await;
     let refused =
         cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await.expect_err("it does not reach node 1");
@@ -124,30 +124,31 @@ async fn nobody_joins_an_only_member_that_has_moved() {
 }
 
 #[tokio::test]
-async fn an_only_member_that_has_moved_sends_clients_to_where_it_is_while_its_successor_fills() {
+async fn moved_sole_member_advertises_its_new_address_while_its_successor_catches_up() {
     let cluster = moved(|advertise| advertise.client = Some("elsewhere:1".to_owned())).await;
     cluster.hold_syncs(&[2]);
     let mut admin = cluster.admin(1);
     tokio::spawn(async move { admin.replace(v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) }).await });
-    let nodes = eventually("it follows", async || Some(cluster.status(1).await.nodes).filter(|nodes| nodes.len() == 2)).await;
+    let nodes =
+        eventually("node 2 is a learner", async || Some(cluster.status(1).await.nodes).filter(|nodes| nodes.len() == 2)).await;
     assert_eq!(nodes[0].client_address, "elsewhere:1");
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(!cluster.node(1).not_ready().iter().any(|reason| reason.contains("elsewhere:1")), "probes keep it, too");
+    assert!(!cluster.node(1).not_ready().iter().any(|reason| reason.contains("elsewhere:1")), "the node stays ready for probes");
     cluster.hold_syncs(&[]);
 }
 
-/// Whoever asks the others for it is sent there. As long as it is alone there is nobody to ask.
+/// Other members direct clients to the old address. A sole member has no such peers.
 #[tokio::test]
-async fn a_member_that_others_know_by_another_address_than_its_settings_name_says_so() {
+async fn member_reports_an_address_that_differs_from_the_membership() {
     let cluster = moved(|advertise| advertise.client = Some("elsewhere:1".to_owned())).await;
     cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await.expect("is added");
     let names_both = |reason: &String| reason.contains("elsewhere:1") && reason.contains(&client_address(1));
-    eventually("it says so", async || cluster.node(1).not_ready().iter().any(names_both).then_some(())).await;
+    eventually("it reports both addresses", async || cluster.node(1).not_ready().iter().any(names_both).then_some(())).await;
 }
 
-/// As a backup that is tried out on another machine: who means it must not end up at the cluster that it was made of.
+/// As when a backup is tested on another machine: its clients must not reach the original cluster.
 #[tokio::test]
-async fn a_copy_of_a_member_that_runs_elsewhere_sends_no_client_to_the_original() {
+async fn copy_of_a_member_does_not_redirect_clients_to_the_original() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"one").await;
     cluster.kill(3);
@@ -156,33 +157,33 @@ async fn a_copy_of_a_member_that_runs_elsewhere_sends_no_client_to_the_original(
     (settings.listen.peer, settings.advertise.peer) = (peer_address(9), Some(peer_address(9)));
     cluster.start(3).await;
     let status = async || cluster.admin(9).status(v1::StatusRequest::default()).await.ok().map(tonic::Response::into_inner);
-    eventually("it tells", async || status().await.filter(|status| status.may_be_a_copy)).await;
+    eventually("it reports that it may be a copy", async || status().await.filter(|status| status.may_be_a_copy)).await;
     let network = cluster.network.clone();
     let connector = move |address: String| {
         let network = network.clone();
         async move { network.connect(&address).await }
     };
     let client = cairn_client::Cairn::builder().endpoints([client_address(9)]).connector(connector);
-    let refused = client.deadline(Duration::from_secs(1)).connect().await.expect_err("it is not believed");
+    let refused = client.deadline(Duration::from_secs(1)).connect().await.expect_err("the client rejects the copy");
     assert!(refused.to_string().contains("may be a copy"), "{refused}");
 
     cluster.admin(1).remove(v1::RemoveRequest { node_id: 3 }).await.expect("the others are a quorum");
     let is_removed = |status: &v1::StatusResponse| status.not_ready.iter().any(|reason| reason == "removed");
-    let removed = eventually("it finds out", async || status().await.filter(is_removed)).await;
-    assert!(removed.may_be_a_copy, "nor when the original was removed since: {:?}", removed.not_ready);
+    let removed = eventually("it detects the removal", async || status().await.filter(is_removed)).await;
+    assert!(removed.may_be_a_copy, "still a copy after the original was removed: {:?}", removed.not_ready);
 }
 
-/// The only member is known by the ports of its first life.
+/// The membership keeps the ports of the first start.
 #[tokio::test]
-async fn a_cluster_of_one_is_served_at_whatever_ports_it_gets_at_each_start() {
+async fn single_node_cluster_works_with_new_ports_at_each_start() {
     let mut settings = founder_settings(1, 1, 1);
     let any_port = || "127.0.0.1:0".to_owned();
     (settings.listen.client, settings.listen.peer, settings.listen.http) = (any_port(), any_port(), String::new());
     settings.cluster.founders = vec![FounderSettings { node_id: 1, peer_address: any_port(), client_address: any_port() }];
-    let parts = Components { network: Arc::new(TcpNetwork), ..Components::memory().expect("randomness") };
+    let components = Components { network: Arc::new(TcpNetwork), ..Components::memory().expect("randomness") };
     for number in 1..=2 {
-        let node = Node::start(settings.clone(), parts.clone()).await.expect("starts");
-        tokio::time::timeout(common::WAIT_MAX, node.ready()).await.expect("nobody looks for it elsewhere");
+        let node = Node::start(settings.clone(), components.clone()).await.expect("starts");
+        tokio::time::timeout(common::WAIT_MAX, node.ready()).await.expect("a sole member may move");
         let cairn = client_of(&node).await;
         let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
         writer.append("opened again").await.expect("is stored");

@@ -1,4 +1,5 @@
-//! Bad input at the client port and at the peer port: a clear error or a closed connection, no panic, no growth, and everybody else is served.
+//! Invalid input on the client and peer ports must cause a clear error or a closed connection, without panics, memory growth, or
+//! effects on other clients.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
 use crate::common::{self, Cluster, Disk, event, founder_settings, reason, replay_request, strong, write_request};
-use crate::stranger::{
-    GRPC, PORTS, Port, VOTE, WRITE, call, connect, frame, header_block, honest, http2, is_cut_off, message, post, preface,
+use crate::raw_http2::{
+    GRPC, PORTS, Port, VOTE, WRITE, call, connect, frame, header_block, http2, is_cut_off, message, post, preface, well_framed,
 };
 
 /// Reads until the node closes the connection.
@@ -26,7 +27,7 @@ async fn node() -> Cluster {
 
 async fn node_with(change: impl FnOnce(&mut cairn_node::Settings)) -> Cluster {
     let mut settings = founder_settings(1, 1, 1);
-    // Without one, what strangers send gets further at the peer port.
+    // Without a secret, invalid input gets past TLS on the peer port.
     settings.cluster.secret = cairn_node::Secret::default();
     settings.insecure = true;
     change(&mut settings);
@@ -37,7 +38,7 @@ async fn node_with(change: impl FnOnce(&mut cairn_node::Settings)) -> Cluster {
     cluster
 }
 
-/// The node still serves somebody else, and has not failed.
+/// Asserts that the node has not failed and still serves another client.
 async fn assert_serves(cluster: &Cluster, number: i64) {
     assert_eq!(cluster.write("witness", number, b"x").await.highest, number);
     let failed = tokio::time::timeout(Duration::from_millis(1), cluster.node(1).failed()).await;
@@ -45,7 +46,7 @@ async fn assert_serves(cluster: &Cluster, number: i64) {
 }
 
 #[tokio::test]
-async fn numbers_out_of_range_are_named() {
+async fn out_of_range_numbers_are_rejected() {
     let cluster = node().await;
     for number in [0, -1, i64::MIN] {
         let mut write = write_request("account-1", 1, b"x");
@@ -73,7 +74,7 @@ async fn numbers_out_of_range_are_named() {
     assert_eq!(reason(journal.delete_to(delete.clone()).await), Reason::Invalid);
     let everything = journal.delete_to(v1::DeleteToRequest { to: i64::MAX, ..delete }).await.expect("is clamped").into_inner();
     assert_eq!((everything.deleted_to, everything.highest), (0, 0));
-    // The greatest number is a number: nothing can follow it.
+    // The maximum sequence number is valid, although nothing can follow it.
     let mut last = write_request("account-2", 1, b"x");
     last.after = None;
     last.atomic_writes[0].events[0].sequence_number = i64::MAX;
@@ -82,12 +83,12 @@ async fn numbers_out_of_range_are_named() {
     assert_eq!((events.len(), end.highest), (1, i64::MAX));
     let behind = v1::FollowRequest { persistence_id: "account-2".into(), from: i64::MAX };
     let mut stream = journal.follow(behind).await.expect("opens").into_inner();
-    assert_eq!(stream.message().await.expect("goes on").expect("the event").followed_to, i64::MAX);
+    assert_eq!(stream.message().await.expect("the stream continues").expect("the event").followed_to, i64::MAX);
     assert_serves(&cluster, 1).await;
 }
 
 #[tokio::test]
-async fn names_are_held_to_their_limits_and_otherwise_taken_as_they_are() {
+async fn persistence_ids_are_checked_against_limits_but_not_normalized() {
     let cluster = node().await;
     for (name, expected) in [
         (String::new(), Reason::Invalid),
@@ -106,7 +107,7 @@ async fn names_are_held_to_their_limits_and_otherwise_taken_as_they_are() {
 }
 
 #[tokio::test]
-async fn a_peer_address_that_is_none_is_invalid_and_not_unavailable() {
+async fn malformed_peer_address_is_invalid_rather_than_unavailable() {
     let cluster = node().await;
     for peer_address in ["x", "127.0.0.1:99999"] {
         let added = cluster.admin(1).add(v1::AddRequest { peer_address: peer_address.to_owned() }).await;
@@ -115,7 +116,7 @@ async fn a_peer_address_that_is_none_is_invalid_and_not_unavailable() {
 }
 
 #[tokio::test]
-async fn empty_and_giant_writes_are_answered() {
+async fn empty_and_oversized_writes_get_a_response() {
     let cluster = node().await;
     let none = v1::WriteRequest { atomic_writes: vec![v1::AtomicWrite::default()], ..write_request("account-1", 1, b"") };
     assert_eq!(reason(cluster.journal(1).write(none).await), Reason::Invalid, "an atomic write without events");
@@ -130,24 +131,24 @@ async fn empty_and_giant_writes_are_answered() {
     assert_eq!(reason(cluster.journal(1).write(over_all.clone()).await), Reason::TooLarge, "as a message");
     let kind = Some(v1::pipeline_request::request::Kind::Write(over_all.into()));
     let message = v1::PipelineRequest { requests: vec![v1::pipeline_request::Request { request_id: 1, kind }] };
-    let mut answers = cluster.journal(1).pipeline(futures::stream::iter([message])).await.expect("opens").into_inner();
-    assert_eq!(reason(answers.message().await), Reason::TooLarge, "in a pipeline");
+    let mut responses = cluster.journal(1).pipeline(futures::stream::iter([message])).await.expect("opens").into_inner();
+    assert_eq!(reason(responses.message().await), Reason::TooLarge, "in a pipeline");
     assert_serves(&cluster, 1).await;
 }
 
 #[tokio::test]
-async fn messages_that_are_no_messages_are_refused_with_a_status() {
+async fn malformed_messages_are_rejected_with_a_status() {
     let cluster = node().await;
     let invalid_utf8 = [0x0a, 2, 0xff, 0xfe];
     let cut_field = [0x0a, 200];
     for (what, body) in [
-        ("a name that is not UTF-8", honest(&invalid_utf8)),
-        ("a field that is longer than its message", honest(&cut_field)),
+        ("a name that is not UTF-8", well_framed(&invalid_utf8)),
+        ("a field that is longer than its message", well_framed(&cut_field)),
         ("a length of 4 GiB", message(u32::MAX, b"x")),
         ("a length above the limit", message(9 * 1024 * 1024, b"x")),
         ("a message that ends early", message(100, b"only ten b")),
         ("a prefix that ends early", vec![0, 0]),
-        ("a compressed message that was not agreed upon", [vec![1], honest(b"x")[1..].to_vec()].concat()),
+        ("a compressed message without negotiated compression", [vec![1], well_framed(b"x")[1..].to_vec()].concat()),
         ("nothing at all", vec![]),
     ] {
         for port in PORTS {
@@ -163,47 +164,47 @@ async fn messages_that_are_no_messages_are_refused_with_a_status() {
 }
 
 #[tokio::test]
-async fn unknown_methods_and_content_types_are_refused() {
+async fn unknown_methods_and_content_types_are_rejected() {
     let cluster = node().await;
     let unimplemented = Some("12".to_owned());
     for port in PORTS {
-        // Also what the other port knows.
+        // Includes a method of the other port.
         let others = if port == Port::Client { VOTE } else { WRITE };
         for path in ["/cairn.v1.Journal/Nothing", "/cairn.peer.v1.Peer/Nothing", "/nobody.Knows/This", others] {
-            let answer = call(&cluster, port, post(path, GRPC), vec![honest(b"").into()]).await;
-            assert_eq!(answer, (200, unimplemented.clone()), "{port:?} {path}");
+            let response = call(&cluster, port, post(path, GRPC), vec![well_framed(b"").into()]).await;
+            assert_eq!(response, (200, unimplemented.clone()), "{port:?} {path}");
         }
-        let (http, grpc) = call(&cluster, port, post(port.method(), "text/html"), vec![honest(b"").into()]).await;
+        let (http, grpc) = call(&cluster, port, post(port.method(), "text/html"), vec![well_framed(b"").into()]).await;
         assert!(http != 200 || grpc.is_some_and(|status| status != "0"), "{port:?}");
     }
     assert_serves(&cluster, 1).await;
 }
 
 #[tokio::test]
-async fn a_million_unknown_fields_are_passed_over() {
+async fn million_unknown_fields_are_skipped() {
     let cluster = node().await;
-    // Field 1000, a varint, again and again.
+    // Repeats field 1000, a varint.
     let fields = [0xc0, 0x3e, 0x01].repeat(1_000_000);
-    let (http, grpc) = call(&cluster, Port::Client, post(WRITE, GRPC), vec![honest(&fields).into()]).await;
+    let (http, grpc) = call(&cluster, Port::Client, post(WRITE, GRPC), vec![well_framed(&fields).into()]).await;
     assert_eq!((http, grpc.as_deref()), (200, Some("3")), "an invalid argument: the persistence id is missing");
-    let (http, grpc) = call(&cluster, Port::Peer, post(VOTE, GRPC), vec![honest(&fields).into()]).await;
-    assert_eq!((http, grpc.as_deref()), (200, Some("7")), "permission denied: it does not say who it is");
+    let (http, grpc) = call(&cluster, Port::Peer, post(VOTE, GRPC), vec![well_framed(&fields).into()]).await;
+    assert_eq!((http, grpc.as_deref()), (200, Some("7")), "permission denied: the sender is not identified");
     assert_serves(&cluster, 1).await;
 }
 
 #[tokio::test]
-async fn a_request_in_frames_of_one_byte_is_a_request() {
+async fn request_split_into_one_byte_frames_is_accepted() {
     use prost::Message;
     let cluster = node().await;
-    let body = honest(&write_request("account-1", 1, b"x").encode_to_vec());
+    let body = well_framed(&write_request("account-1", 1, b"x").encode_to_vec());
     let bytes: Vec<_> = body.into_iter().map(|byte| Bytes::copy_from_slice(&[byte])).collect();
     assert_eq!(call(&cluster, Port::Client, post(WRITE, GRPC), bytes.clone()).await, (200, Some("0".into())));
-    assert_eq!(call(&cluster, Port::Peer, post(VOTE, GRPC), bytes).await.0, 200, "refused, but as a request");
+    assert_eq!(call(&cluster, Port::Peer, post(VOTE, GRPC), bytes).await.0, 200, "rejected, but parsed as a request");
     assert_eq!(cluster.payloads(1, "account-1").await, [b"x"]);
 }
 
 #[tokio::test]
-async fn headers_above_the_limit_are_refused() {
+async fn oversized_headers_are_rejected() {
     let cluster = node().await;
     for port in PORTS {
         let mut request = post(port.method(), GRPC);
@@ -219,32 +220,32 @@ async fn headers_above_the_limit_are_refused() {
 }
 
 #[tokio::test]
-async fn a_flood_of_resets_closes_the_connection() {
+async fn reset_flood_closes_the_connection() {
     let cluster = node().await;
     for port in PORTS {
-        assert!(is_cut_off(&cluster, port, preface(), 50_000, |index| given_up_call(port, index)).await, "{port:?}");
+        assert!(is_cut_off(&cluster, port, preface(), 50_000, |index| cancelled_call(port, index)).await, "{port:?}");
     }
     assert_serves(&cluster, 1).await;
 }
 
-/// The frames of a call that is begun, and reset.
-fn given_up_call(port: Port, index: u32) -> Vec<u8> {
+/// The frames of an RPC that is opened and reset.
+fn cancelled_call(port: Port, index: u32) -> Vec<u8> {
     let stream = index * 2 + 1;
     [frame(1, 4, stream, &header_block(port.method())), frame(3, 0, stream, &8u32.to_be_bytes())].concat()
 }
 
 #[tokio::test]
-async fn calls_that_were_given_up_while_the_node_stood_still_do_not_close_the_connection() {
+async fn rpcs_cancelled_during_a_node_pause_do_not_close_the_connection() {
     const CALLS: u32 = 200;
     const LAST: u32 = 2 * CALLS + 1;
     let cluster = node().await;
     for port in PORTS {
         let mut io = connect(&cluster, port).await;
-        let given_up = (0..CALLS).flat_map(|index| given_up_call(port, index)).collect();
-        io.write_all(&[preface(), given_up, frame(1, 5, LAST, &header_block(port.method()))].concat()).await.expect("is sent");
+        let cancelled = (0..CALLS).flat_map(|index| cancelled_call(port, index)).collect();
+        io.write_all(&[preface(), cancelled, frame(1, 5, LAST, &header_block(port.method()))].concat()).await.expect("is sent");
         let mut head = [0; 9];
         while head[5..] != LAST.to_be_bytes() {
-            io.read_exact(&mut head).await.expect("the last call is answered");
+            io.read_exact(&mut head).await.expect("the last RPC gets a response");
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
             io.read_exact(&mut vec![0; length as usize]).await.expect("a whole frame");
         }
@@ -252,7 +253,7 @@ async fn calls_that_were_given_up_while_the_node_stood_still_do_not_close_the_co
 }
 
 #[tokio::test]
-async fn headers_that_never_end_close_the_connection() {
+async fn endless_headers_close_the_connection() {
     let cluster = node().await;
     // 256 MiB of continuation.
     let filler = [&[0, 1, b'x', 127, 0][..], &[b'y'; 127]].concat();
@@ -265,7 +266,7 @@ async fn headers_that_never_end_close_the_connection() {
 }
 
 #[tokio::test]
-async fn a_frame_that_breaks_off_does_not_hold_its_connection_for_ever() {
+async fn truncated_frame_times_out() {
     let cluster = node_with(|settings| {
         settings.limits.keepalive_interval_ms = 300;
         settings.limits.keepalive_timeout_ms = 300;
@@ -283,7 +284,7 @@ async fn a_frame_that_breaks_off_does_not_hold_its_connection_for_ever() {
 }
 
 #[tokio::test]
-async fn what_is_not_http2_is_closed() {
+async fn non_http2_connection_is_closed() {
     let cluster = node().await;
     for garbage in
         [&b"GET / HTTP/1.1\r\nHost: node\r\n\r\n"[..], &[0xff; 4096], b"PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n\0\0\0\0\0\0\0\0\0"]
@@ -298,7 +299,7 @@ async fn what_is_not_http2_is_closed() {
 }
 
 #[tokio::test]
-async fn idle_connections_are_bounded_and_closed_after_their_time() {
+async fn idle_connections_are_limited_and_time_out() {
     let cluster = node_with(|settings| {
         settings.limits.connections_max = 32;
         settings.limits.handshake_deadline_ms = 300;
@@ -316,19 +317,19 @@ async fn idle_connections_are_bounded_and_closed_after_their_time() {
     assert_serves(&cluster, 1).await;
 }
 
-/// Its window has no room for a byte of any answer.
-async fn client_that_takes_nothing(cluster: &Cluster) -> (h2::client::SendRequest<Bytes>, JoinHandle<Result<(), h2::Error>>) {
+/// A client with a receive window of 0.
+async fn stalled_client(cluster: &Cluster) -> (h2::client::SendRequest<Bytes>, JoinHandle<Result<(), h2::Error>>) {
     let (client, connection) = h2::client::Builder::new()
         .initial_window_size(0)
         .handshake::<_, Bytes>(connect(cluster, Port::Client).await)
         .await
-        .expect("shakes hands");
+        .expect("handshake succeeds");
     let connection = tokio::spawn(connection);
     (client.ready().await.expect("is ready"), connection)
 }
 
 #[tokio::test]
-async fn a_reader_that_takes_nothing_loses_its_place_and_disturbs_nobody() {
+async fn stalled_reader_loses_its_permit_without_blocking_others() {
     use prost::Message;
     let cluster = node_with(|settings| {
         settings.limits.replays_max = 1;
@@ -339,15 +340,15 @@ async fn a_reader_that_takes_nothing_loses_its_place_and_disturbs_nobody() {
         let write = write_request("large", number, &vec![number as u8; 1024 * 1024]);
         cluster.journal(1).write(write).await.expect("is stored");
     }
-    let (mut client, connection) = client_that_takes_nothing(&cluster).await;
+    let (mut client, connection) = stalled_client(&cluster).await;
     let (response, mut stream) = client.send_request(post("/cairn.v1.Journal/Replay", GRPC), false).expect("is sent");
-    stream.send_data(honest(&replay_request("large", strong()).encode_to_vec()).into(), true).expect("is sent");
-    let response = response.await.expect("an answer without data");
+    stream.send_data(well_framed(&replay_request("large", strong()).encode_to_vec()).into(), true).expect("is sent");
+    let response = response.await.expect("response headers arrive");
     assert_eq!(reason(cluster.journal(1).replay(replay_request("large", strong())).await), Reason::Overloaded, "one at a time");
     let list = v1::ListRequest { limit: 1, ..v1::ListRequest::default() };
-    assert_eq!(reason(cluster.journal(1).list(list).await), Reason::Overloaded, "a listing reads as much");
+    assert_eq!(reason(cluster.journal(1).list(list).await), Reason::Overloaded, "a listing needs a replay permit too");
     assert_serves(&cluster, 1).await;
-    common::eventually("the place is free again", async || {
+    common::eventually("the permit is released", async || {
         cluster.journal(1).replay(replay_request("large", strong())).await.ok().map(|_| ())
     })
     .await;
@@ -356,14 +357,14 @@ async fn a_reader_that_takes_nothing_loses_its_place_and_disturbs_nobody() {
 }
 
 #[tokio::test]
-async fn a_pipeline_whose_answers_nobody_takes_is_read_no_further_than_they_are_few() {
+async fn pipeline_is_not_read_while_its_responses_are_unconsumed() {
     use prost::Message;
     use v1::pipeline_request::{Request, request::Kind};
     const ATOMIC_WRITES: usize = 1_000;
     const WRITES: u64 = 10;
-    // The answer to one write is within it, the answers to two are not.
+    // The window fits the response to one write, but not to two.
     let cluster = node_with(|settings| settings.limits.pipeline_requests_max = ATOMIC_WRITES + 1).await;
-    let (mut client, connection) = client_that_takes_nothing(&cluster).await;
+    let (mut client, connection) = stalled_client(&cluster).await;
     let (response, mut stream) = client.send_request(post("/cairn.v1.Journal/Pipeline", GRPC), false).expect("is sent");
     for number in 1..=WRITES {
         let atomic_writes = (1..=ATOMIC_WRITES as i64).map(|number| v1::AtomicWrite { events: vec![event(number, b"")] });
@@ -371,7 +372,7 @@ async fn a_pipeline_whose_answers_nobody_takes_is_read_no_further_than_they_are_
             v1::WriteRequest { atomic_writes: atomic_writes.collect(), ..write_request(&format!("journal-{number}"), 1, b"") };
         let message =
             v1::PipelineRequest { requests: vec![Request { request_id: number, kind: Some(Kind::Write(write.into())) }] };
-        stream.send_data(honest(&message.encode_to_vec()).into(), false).expect("is sent");
+        stream.send_data(well_framed(&message.encode_to_vec()).into(), false).expect("is sent");
     }
     let highest = async |persistence_id: &str| {
         let request =
@@ -379,8 +380,8 @@ async fn a_pipeline_whose_answers_nobody_takes_is_read_no_further_than_they_are_
         cluster.journal(1).highest(request).await.expect("is read").into_inner().highest
     };
     common::eventually("the second is stored", async || (highest("journal-2").await > 0).then_some(())).await;
-    // A few more are read for what the connection takes in advance. The last one has been there as long: whoever read on would have
-    // stored it before all of these.
+    // A few more are read because the connection buffers responses. If the node kept reading, it would have stored the last write
+    // before these.
     for number in 1..=100 {
         cluster.write("witness", number, b"x").await;
     }
@@ -390,7 +391,7 @@ async fn a_pipeline_whose_answers_nobody_takes_is_read_no_further_than_they_are_
 }
 
 #[tokio::test]
-async fn more_than_the_node_admits_is_refused_and_what_was_admitted_is_answered() {
+async fn overload_rejects_the_excess_and_completes_admitted_writes() {
     let cluster = node_with(|settings| {
         settings.limits.in_flight_bytes_max = 8 * 1024 * 1024;
         settings.limits.in_flight_commands_max = 64;

@@ -1,4 +1,5 @@
-//! A cluster of one inside a program, on files and in memory: the real client cannot tell the difference, and no port is opened.
+//! Embedded nodes, on files and in memory, used through the real client without opening a port. Also covers lost and corrupt
+//! files.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use cairn_storage::{FjallEngine, FjallSettings};
 use crate::common::{self, Cluster, Disk, client_of, founder_settings, get, http, payloads, strong};
 
 #[tokio::test]
-async fn a_program_embeds_a_node_in_memory() {
+async fn embedded_node_works_in_memory() {
     let node = Node::embedded(None).await.expect("starts");
     let cairn = client_of(&node).await;
     let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
@@ -23,14 +24,14 @@ async fn a_program_embeds_a_node_in_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_needs_nobody_is_ready_without_a_wait() {
-    let begun = tokio::time::Instant::now();
+async fn single_node_is_ready_without_delay() {
+    let start_time = tokio::time::Instant::now();
     let _node = Node::embedded(None).await.expect("starts");
-    assert!(begun.elapsed().as_millis() < 100, "{:?}", begun.elapsed());
+    assert!(start_time.elapsed().as_millis() < 100, "{:?}", start_time.elapsed());
 }
 
 #[tokio::test]
-async fn two_embedded_nodes_of_one_program_do_not_meet() {
+async fn embedded_nodes_in_one_process_are_isolated() {
     let (first, second) = (Node::embedded(None).await.expect("starts"), Node::embedded(None).await.expect("starts"));
     let (cairn_first, cairn_second) = (client_of(&first).await, client_of(&second).await);
     let mut writer = cairn_first.journal("account-1").expect("a name").claim().await.expect("is claimed");
@@ -39,13 +40,13 @@ async fn two_embedded_nodes_of_one_program_do_not_meet() {
 }
 
 #[tokio::test]
-async fn an_embedded_node_on_files_comes_back_with_its_data_and_holds_its_folder_alone() {
+async fn embedded_node_keeps_its_data_and_locks_its_directory() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = Some(folder.path().join("data"));
     for start in 0..3u8 {
         let node = Node::embedded(dir.clone()).await.expect("starts");
-        let second = Node::start(Settings::embedded(dir.clone()), Components::files().expect("parts")).await;
-        assert!(matches!(second, Err(StartError::Directory { .. })), "the folder is held");
+        let second = Node::start(Settings::embedded(dir.clone()), Components::files().expect("components")).await;
+        assert!(matches!(second, Err(StartError::Directory { .. })), "the directory is locked");
         let cairn = client_of(&node).await;
         assert_eq!(payloads(&cairn, "account-1").await, (0..start).map(|start| vec![start]).collect::<Vec<_>>());
         let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
@@ -56,12 +57,12 @@ async fn an_embedded_node_on_files_comes_back_with_its_data_and_holds_its_folder
 }
 
 #[tokio::test]
-async fn an_embedded_node_waits_for_what_the_one_before_it_still_does_to_the_tables() {
+async fn embedded_node_waits_for_its_predecessor_to_release_the_store() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path().join("data");
     Node::embedded(Some(dir.clone())).await.expect("starts").shutdown().await;
     let open = || FjallEngine::open(&dir.join("tables"), FjallSettings::default()).ok();
-    let compacting = common::eventually("the tables are free", async || open()).await;
+    let compacting = common::eventually("the state store is released", async || open()).await;
     let ends = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(compacting);
@@ -71,18 +72,18 @@ async fn an_embedded_node_waits_for_what_the_one_before_it_still_does_to_the_tab
 }
 
 #[tokio::test]
-async fn a_node_that_has_stopped_and_is_not_dropped_is_named_as_who_may_hold_its_folder() {
+async fn lock_error_mentions_a_stopped_node_that_was_not_dropped() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = Some(folder.path().join("data"));
     let stopped = Node::embedded(dir.clone()).await.expect("starts");
     stopped.shutdown().await;
-    let refused = Node::embedded(dir).await.err().expect("the folder is held");
+    let refused = Node::embedded(dir).await.err().expect("the directory is locked");
     assert!(refused.to_string().contains("a node of this process that is not dropped yet"), "{refused}");
     drop(stopped);
 }
 
 #[tokio::test]
-async fn a_directory_that_lost_its_log_or_its_identity_is_not_taken_for_a_new_one() {
+async fn directory_without_its_wal_or_identity_is_not_treated_as_new() {
     type Loss = fn(&Path) -> std::io::Result<()>;
     let losses: [(&str, Loss); 3] = [
         ("the log", |dir| std::fs::remove_dir_all(dir.join("log"))),
@@ -101,7 +102,7 @@ async fn a_directory_that_lost_its_log_or_its_identity_is_not_taken_for_a_new_on
         node.shutdown().await;
         drop(node);
         lose(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
-        let refused = Node::start(Settings::embedded(Some(dir)), Components::files().expect("parts")).await;
+        let refused = Node::start(Settings::embedded(Some(dir)), Components::files().expect("components")).await;
         let Err(refusal) = refused else { panic!("it starts without {what}") };
         assert!(refusal.is_damage(), "{what}: {refusal}");
         assert_eq!(matches!(refusal, StartError::Identity(_)), what == "the identity", "{what}: {refusal}");
@@ -109,7 +110,7 @@ async fn a_directory_that_lost_its_log_or_its_identity_is_not_taken_for_a_new_on
 }
 
 #[tokio::test]
-async fn three_nodes_on_files_lose_nothing_when_all_are_killed_at_once_twice() {
+async fn no_data_is_lost_when_all_nodes_are_killed_twice() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut cluster = Cluster::of_founders_on(3, 2, |id| Disk::Files { dir: folder.path().join(format!("node-{id}")) }).await;
     for round in 0..2 {
@@ -130,21 +131,21 @@ async fn three_nodes_on_files_lose_nothing_when_all_are_killed_at_once_twice() {
     }
 }
 
-/// Events of a journal that are more than the tables' memory and the log keep.
+/// More events than the memtable and the log retain.
 const EVENTS: i64 = 700;
 
-/// A node whose tables and log keep little in memory.
-fn enlist_frugal(cluster: &mut Cluster, mut settings: Settings, dir: PathBuf) {
+/// Registers a node with a small memtable and short log retention.
+fn enlist_with_small_buffers(cluster: &mut Cluster, mut settings: Settings, dir: PathBuf) {
     settings.raft.log_keep_entries = 10;
     settings.storage.memtable_bytes = 64 * 1024;
     cluster.enlist(settings, Disk::Files { dir });
 }
 
-/// Founders on files whose logs hold not all that was written any more.
+/// Initial members on files, whose logs have been partly purged.
 async fn with_purged_logs(founders: u64, dir: impl Fn(u64) -> PathBuf) -> Cluster {
     let mut cluster = Cluster::of_nobody();
     for id in 1..=founders {
-        enlist_frugal(&mut cluster, founder_settings(id, founders, 1), dir(id));
+        enlist_with_small_buffers(&mut cluster, founder_settings(id, founders, 1), dir(id));
         cluster.start(id).await;
     }
     cluster.all_ready().await;
@@ -152,7 +153,7 @@ async fn with_purged_logs(founders: u64, dir: impl Fn(u64) -> PathBuf) -> Cluste
     cluster
 }
 
-/// What those events hold.
+/// The payloads of those events.
 fn written() -> Vec<Vec<u8>> {
     (1..=EVENTS).map(|number| number.to_be_bytes().repeat(100)).collect()
 }
@@ -160,7 +161,7 @@ fn written() -> Vec<Vec<u8>> {
 async fn write_until_purged(cluster: &Cluster) {
     let cairn = client_of_all(cluster).await;
     let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
-    // Two in an entry: a purge is worth its sync only for some hundred entries.
+    // Two events per entry, because a purge happens only after several hundred entries.
     for two in written().chunks(2) {
         writer.append_all(two.to_vec()).await.expect("is stored");
     }
@@ -173,24 +174,24 @@ async fn write_until_purged(cluster: &Cluster) {
     }
 }
 
-/// The node has all events itself.
+/// Asserts that the node has all events locally.
 async fn assert_complete(cluster: &Cluster, id: u64) {
     let (events, end) = cluster.replay(id, "account-1", strong()).await;
     let payloads: Vec<_> = events.iter().map(common::payload).collect();
     assert_eq!((payloads, end.highest), (written(), EVENTS), "node {id}");
 }
 
-/// Cuts the file that says which files of a table belong together.
-fn cut_pointer(tables: &Path) {
+/// Truncates a keyspace's manifest pointer.
+fn truncate_manifest_pointer(tables: &Path) {
     std::fs::File::create(tables.join("keyspaces/0/current")).expect("is cut");
 }
 
-/// Cuts every sorted run of every table in half.
-fn cut_runs(tables: &Path) {
+/// Truncates every SST to half its size.
+fn truncate_ssts(tables: &Path) {
     let folders = std::fs::read_dir(tables.join("keyspaces")).expect("a folder").map(|entry| entry.expect("an entry").path());
     let runs = folders.flat_map(|folder| std::fs::read_dir(folder.join("tables")).into_iter().flatten());
     let runs: Vec<_> = runs.map(|entry| entry.expect("an entry").path()).collect();
-    assert!(!runs.is_empty(), "there are runs");
+    assert!(!runs.is_empty(), "there are SSTs");
     for run in runs {
         let file = std::fs::OpenOptions::new().write(true).open(&run).expect("opens");
         file.set_len(file.metadata().expect("is measured").len() / 2).expect("is cut");
@@ -198,29 +199,29 @@ fn cut_runs(tables: &Path) {
 }
 
 #[tokio::test]
-async fn a_node_whose_tables_are_lost_or_damaged_gets_them_from_a_peer() {
+async fn lost_or_corrupt_store_is_fetched_from_a_peer() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let mut cluster = with_purged_logs(3, dir).await;
     let victim = cluster.follower(0).await;
     type Loss = fn(&Path);
     let losses: [(Loss, usize); 3] =
-        [(|tables| std::fs::remove_dir_all(tables).expect("are lost"), 0), (cut_pointer, 1), (cut_runs, 2)];
-    for (lose, aside) in losses {
+        [(|tables| std::fs::remove_dir_all(tables).expect("are lost"), 0), (truncate_manifest_pointer, 1), (truncate_ssts, 2)];
+    for (lose, quarantined) in losses {
         cluster.kill(victim);
         lose(&dir(victim).join("tables"));
         cluster.start(victim).await;
         cluster.all_ready().await;
         assert_complete(&cluster, victim).await;
         let exists = |number: usize| dir(victim).join(format!("tables.damaged-{number}")).exists();
-        assert!((1..=aside).all(exists) && !exists(aside + 1), "{aside} are aside");
-        let counted = format!("cairn_corruption_detected_total {}", usize::from(aside > 0));
+        assert!((1..=quarantined).all(exists) && !exists(quarantined + 1), "{quarantined} are quarantined");
+        let counted = format!("cairn_corruption_detected_total {}", usize::from(quarantined > 0));
         let metrics = http(&cluster, victim, &get("/metrics")).await;
         assert!(metrics.lines().any(|line| line == counted), "{counted} is missing in:\n{metrics}");
     }
 }
 
-/// Three nodes with purged logs, and the follower among them that is down.
+/// Three nodes with purged logs, and the id of a follower that was killed.
 async fn with_a_follower_killed(dir: impl Fn(u64) -> PathBuf) -> (Cluster, u64) {
     let mut cluster = with_purged_logs(3, dir).await;
     let victim = cluster.follower(0).await;
@@ -229,7 +230,7 @@ async fn with_a_follower_killed(dir: impl Fn(u64) -> PathBuf) -> (Cluster, u64) 
 }
 
 #[tokio::test]
-async fn damage_that_nobody_reads_is_counted_while_the_node_goes_on_and_mended_as_the_guide_says() {
+async fn scrub_counts_unread_corruption_and_the_documented_repair_works() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let (mut cluster, victim) = with_a_follower_killed(dir).await;
@@ -255,19 +256,19 @@ async fn damage_that_nobody_reads_is_counted_while_the_node_goes_on_and_mended_a
 }
 
 #[tokio::test]
-async fn lost_tables_come_back_from_a_peer_on_a_disk_that_is_nearly_full() {
+async fn lost_store_is_fetched_onto_a_nearly_full_disk() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let (mut cluster, victim) = with_a_follower_killed(dir).await;
     std::fs::remove_dir_all(dir(victim).join("tables")).expect("are lost");
-    let mark = cluster.members[&victim].settings.disk.read_only_below_bytes;
-    cluster.members[&victim].room.store(mark * 3 / 4, Ordering::Relaxed);
+    let threshold = cluster.members[&victim].settings.disk.read_only_below_bytes;
+    cluster.members[&victim].free_space.store(threshold * 3 / 4, Ordering::Relaxed);
     cluster.start(victim).await;
-    common::eventually("it takes no writes", async || cluster.status(victim).await.read_only.then_some(())).await;
+    common::eventually("it is read-only", async || cluster.status(victim).await.read_only.then_some(())).await;
     assert_complete(&cluster, victim).await;
 }
 
-/// Flips a bit in the middle of every file of events.
+/// Flips a bit in the middle of every blob file.
 fn flip_in_the_middle(tables: &Path) {
     let folders = std::fs::read_dir(tables.join("keyspaces")).expect("a folder").map(|entry| entry.expect("an entry").path());
     let files = folders.flat_map(|folder| std::fs::read_dir(folder.join("blobs")).into_iter().flatten());
@@ -281,9 +282,10 @@ fn flip_in_the_middle(tables: &Path) {
     }
 }
 
-/// Nobody looks at every byte at a start: it is found when somebody comes by. Then the node stops, and the next start looks.
+/// Startup does not verify every byte, so a read finds the corruption. The node then stops, and the next start verifies all
+/// files.
 #[tokio::test]
-async fn a_node_whose_tables_are_damaged_in_the_middle_stops_when_that_is_read_and_gets_them_from_a_peer() {
+async fn corruption_found_by_a_read_stops_the_node_and_is_repaired_from_a_peer() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let (mut cluster, victim) = with_a_follower_killed(dir).await;
@@ -294,12 +296,12 @@ async fn a_node_whose_tables_are_damaged_in_the_middle_stops_when_that_is_read_a
     let refused = loop {
         match replay.message().await {
             Ok(Some(_)) => {}
-            Ok(None) => panic!("it ended as if whole"),
+            Ok(None) => panic!("the replay ended without an error"),
             Err(refused) => break refused,
         }
     };
     let failed = tokio::time::timeout(Duration::from_secs(10), cluster.node(victim).failed()).await;
-    failed.unwrap_or_else(|_| panic!("it goes on after: {refused}"));
+    failed.unwrap_or_else(|_| panic!("the node kept running after: {refused}"));
     cluster.kill(victim);
     cluster.start(victim).await;
     cluster.all_ready().await;
@@ -308,7 +310,7 @@ async fn a_node_whose_tables_are_damaged_in_the_middle_stops_when_that_is_read_a
 }
 
 #[tokio::test]
-async fn a_founder_that_listens_elsewhere_is_known_as_the_founders_have_it() {
+async fn initial_member_advertises_its_entry_in_the_founders_list() {
     let mut cluster = Cluster::of_nobody();
     let mut settings = founder_settings(1, 1, 1);
     settings.cluster.founders[0].client_address = "outside:1".to_owned();
@@ -322,15 +324,15 @@ async fn a_founder_that_listens_elsewhere_is_known_as_the_founders_have_it() {
 }
 
 #[tokio::test]
-async fn a_cluster_of_one_whose_tables_are_damaged_says_that_they_are_lost_and_keeps_what_there_is() {
+async fn single_node_with_a_corrupt_store_reports_the_loss_and_keeps_the_files() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = folder.path().join("node-1");
     let mut cluster = with_purged_logs(1, |_| dir.clone()).await;
     cluster.kill(1);
     let runs = |tables: &str| std::fs::read_dir(dir.join(tables).join("keyspaces/1/tables")).expect("a folder").count();
     let before = runs("tables");
-    cut_pointer(&dir.join("tables"));
-    // However often it is tried: nothing is taken for a shard that is merely empty, and nothing more goes aside.
+    truncate_manifest_pointer(&dir.join("tables"));
+    // Repeated starts neither treat the shard as empty nor quarantine anything more.
     for _ in 0..2 {
         let refused = cluster.try_start(1).await.expect_err("does not start");
         let StartError::Shard(cairn_raft::StartError::TablesLost { applied: None, purged, .. }) = &refused else {
@@ -343,21 +345,21 @@ async fn a_cluster_of_one_whose_tables_are_damaged_says_that_they_are_lost_and_k
 }
 
 #[tokio::test]
-async fn a_program_that_embeds_a_node_has_its_settings_checked_too() {
+async fn embedded_settings_are_validated() {
     let mut settings = Settings::embedded(None);
     settings.cluster.shards = 3;
     let started = Node::start(settings, Components::memory().expect("randomness")).await;
     assert!(matches!(started, Err(StartError::Settings { .. })), "{:?}", started.err());
 }
 
-/// It has no founders in its settings: it remembers who its peers were.
+/// It has no initial members in its settings, so it relies on its peer hints.
 #[tokio::test]
-async fn a_node_that_joined_and_lost_its_tables_gets_them_from_a_peer_too() {
+async fn joined_node_fetches_a_lost_store_from_a_peer() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let mut cluster = Cluster::of_nobody();
     for (id, settings) in [(1, founder_settings(1, 1, 1)), (2, common::joining_settings(2, 1))] {
-        enlist_frugal(&mut cluster, settings, dir(id));
+        enlist_with_small_buffers(&mut cluster, settings, dir(id));
         cluster.start(id).await;
     }
     let add = cairn_api::v1::AddRequest { peer_address: common::peer_address(2) };
@@ -371,7 +373,7 @@ async fn a_node_that_joined_and_lost_its_tables_gets_them_from_a_peer_too() {
 }
 
 #[tokio::test]
-async fn a_damaged_log_is_named_and_the_node_does_not_start() {
+async fn corrupt_wal_is_reported_and_prevents_startup() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut cluster = Cluster::of_nobody();
     cluster.enlist(founder_settings(1, 1, 1), Disk::Files { dir: folder.path().join("node-1") });
@@ -392,14 +394,14 @@ async fn a_damaged_log_is_named_and_the_node_does_not_start() {
     assert!(error.to_string().contains("damaged"), "{error}");
 }
 
-/// The client library, on the network of a cluster.
+/// A client that knows all running nodes.
 async fn client_of_all(cluster: &Cluster) -> Cairn {
     let builder = Cairn::builder().endpoints(cluster.running().into_iter().map(common::client_address));
     builder.connector(cluster.node(1).connector()).connect().await.expect("connects")
 }
 
 #[tokio::test]
-async fn the_client_goes_on_when_the_leader_is_killed() {
+async fn client_continues_after_the_leader_is_killed() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     let cairn = client_of_all(&cluster).await;
     let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
@@ -413,9 +415,9 @@ async fn the_client_goes_on_when_the_leader_is_killed() {
     assert_eq!(payloads(&cairn, "account-1").await, (0..100u8).map(|number| vec![number]).collect::<Vec<_>>());
 }
 
-/// A rolling restart: each leader hands over first, and whoever writes meanwhile sees no error and no long wait.
+/// Each leader transfers leadership first, so writers see no errors and no long waits.
 #[tokio::test]
-async fn a_client_sees_no_error_while_every_node_is_stopped_and_started_in_turn() {
+async fn rolling_restart_causes_no_client_errors() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     let cairn = client_of_all(&cluster).await;
     let restarted = std::cell::Cell::new(false);
@@ -427,9 +429,9 @@ async fn a_client_sees_no_error_while_every_node_is_stopped_and_started_in_turn(
         let (mut number, mut longest) = (0u64, Duration::ZERO);
         while !restarted.get() {
             for writer in &mut writers {
-                let begun = tokio::time::Instant::now();
+                let start_time = tokio::time::Instant::now();
                 writer.append(number.to_be_bytes().to_vec()).await.expect("is stored");
-                longest = longest.max(begun.elapsed());
+                longest = longest.max(start_time.elapsed());
             }
             number += 1;
         }
@@ -444,7 +446,7 @@ async fn a_client_sees_no_error_while_every_node_is_stopped_and_started_in_turn(
         restarted.set(true);
     };
     let ((number, longest), ()) = tokio::join!(writes, restarts);
-    // For a debug build beside other tests.
+    // Allows for a debug build that runs alongside other tests.
     assert!(longest < Duration::from_secs(2), "an append took {longest:?}");
     for journal in 0..8 {
         let expected: Vec<_> = (0..number).map(|number| number.to_be_bytes().to_vec()).collect();

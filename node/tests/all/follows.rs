@@ -1,4 +1,4 @@
-//! Following journals and shards.
+//! Subscriptions to journals and shards.
 
 use std::io;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::common::{
-    self, Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, is_passing, payload,
+    self, Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, is_transient, payload,
     reason, replay_request, strong, timed, write_request,
 };
 
-/// The next message of a shard that has events, as one may come before that only tells how far it is.
+/// The next shard message with events, skipping progress messages.
 async fn next_events(stream: &mut Streaming<v1::FollowShardResponse>) -> Result<v1::FollowShardResponse, Status> {
     loop {
-        let message = stream.message().await?.expect("is not over");
+        let message = stream.message().await?.expect("has not ended");
         if !message.events.is_empty() {
             return Ok(message);
         }
@@ -30,7 +30,7 @@ async fn next_events(stream: &mut Streaming<v1::FollowShardResponse>) -> Result<
 }
 
 #[tokio::test]
-async fn a_follower_of_a_journal_gets_what_is_there_and_then_what_comes() {
+async fn journal_subscription_sends_stored_and_then_new_events() {
     let cluster = Cluster::of_founders(3, 1).await;
     for number in 1..=3 {
         cluster.write("account-1", number, &[number as u8]).await;
@@ -43,7 +43,7 @@ async fn a_follower_of_a_journal_gets_what_is_there_and_then_what_comes() {
     for number in 4..=20 {
         cluster.write("account-1", number, &[number as u8]).await;
         while followed_to < number {
-            let message = stream.message().await.expect("goes on").expect("is not over");
+            let message = stream.message().await.expect("continues").expect("has not ended");
             seen.extend(message.events.iter().map(payload));
             followed_to = message.followed_to;
         }
@@ -52,7 +52,7 @@ async fn a_follower_of_a_journal_gets_what_is_there_and_then_what_comes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_a_shard_hears_at_once_that_it_has_caught_up_behind_many_pages_with_nothing_for_it() {
+async fn shard_subscription_reports_catching_up_immediately_after_filtered_pages() {
     let node = Node::start(founder_settings(1, 1, 1), Components::memory().expect("randomness")).await.expect("starts");
     node.ready().await;
     let cairn = client_of(&node).await;
@@ -62,12 +62,12 @@ async fn a_follower_of_a_shard_hears_at_once_that_it_has_caught_up_behind_many_p
     }
     let other = (writer.journal().slice().number() + 1) % 1024;
     let mut follow = cairn.follow_shard(ShardId(0), Position(0)).slices(other, other).start();
-    tokio::time::timeout(Duration::from_millis(500), follow.next()).await.expect_err("nothing is for it");
+    tokio::time::timeout(Duration::from_millis(500), follow.next()).await.expect_err("no event matches");
     assert_eq!(follow.followed_to(), Position(20_000));
 }
 
 #[tokio::test]
-async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_tag_and_slice() {
+async fn shard_subscription_is_in_commit_order_and_filters_by_tag_and_slice() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     let leader = cluster.leader(0).await;
     for number in 1..=10 {
@@ -83,9 +83,9 @@ async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_t
         let mut stream = cluster.journal(leader).follow_shard(request).await.expect("opens").into_inner();
         let mut positions = Vec::new();
         let mut followed_to = 0;
-        while let Some(message) = stream.message().await.expect("goes on") {
+        while let Some(message) = stream.message().await.expect("continues") {
             assert!(message.followed_to >= followed_to);
-            assert_eq!(message.state_to, Some(20), "who goes on elsewhere knows where to end");
+            assert_eq!(message.state_to, Some(20), "a client that resumes elsewhere knows where to end");
             followed_to = message.followed_to;
             positions.extend(message.decoded_events().map(|event| event.expect("an event").1.position.0));
         }
@@ -103,7 +103,7 @@ async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_t
     let live = v1::FollowShardRequest { after: 20, ..Default::default() };
     let mut stream = cluster.journal(leader).follow_shard(live).await.expect("opens").into_inner();
     cluster.write("c", 1, b"c").await;
-    let message = next_events(&mut stream).await.expect("goes on");
+    let message = next_events(&mut stream).await.expect("continues");
     let (persistence_id, _) = message.decoded_events().next().expect("there is one").expect("an event");
     assert_eq!((persistence_id.as_str(), message.followed_to), ("c", 21));
     let unknown = v1::FollowShardRequest { shard: 7, ..Default::default() };
@@ -111,7 +111,7 @@ async fn a_follower_of_a_shard_gets_every_event_in_commit_order_and_filters_by_t
 }
 
 #[tokio::test]
-async fn a_follower_of_beginnings_gets_each_journal_once_in_order_and_hears_nothing_of_what_old_ones_get() {
+async fn first_position_subscription_sends_each_journal_once_in_order() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     for (name, number) in [("b", 1), ("b", 2), ("a", 1)] {
         cluster.write(name, number, b"x").await;
@@ -125,7 +125,7 @@ async fn a_follower_of_beginnings_gets_each_journal_once_in_order_and_hears_noth
         let request = v1::FollowShardRequest { after, current: true, ..follow.clone() };
         let mut stream = cluster.journal(leader).follow_shard(request).await.expect("opens").into_inner();
         let mut beginnings = Vec::new();
-        while let Some(message) = stream.message().await.expect("goes on") {
+        while let Some(message) = stream.message().await.expect("continues") {
             assert!(message.events.is_empty() && message.state_to == Some(3), "{message:?}");
             beginnings.extend(message.beginnings);
         }
@@ -143,18 +143,18 @@ async fn a_follower_of_beginnings_gets_each_journal_once_in_order_and_hears_noth
     cluster.write("c", 1, b"x").await;
     let mut messages = 0;
     let beginnings = loop {
-        let message = stream.message().await.expect("goes on").expect("is not over");
+        let message = stream.message().await.expect("continues").expect("has not ended");
         messages += 1;
         if !message.beginnings.is_empty() {
             break message.beginnings;
         }
     };
     assert_eq!(beginnings, [begins("c", 203)]);
-    assert!(messages < 20, "all but the last say how far it is, every few seconds: {messages}");
+    assert!(messages < 20, "all but the last are periodic progress messages: {messages}");
 }
 
 #[tokio::test]
-async fn a_replica_behind_a_cursor_waits_for_it() {
+async fn lagging_replica_catches_up_to_the_cursor() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let behind = cluster.follower(0).await;
@@ -163,20 +163,20 @@ async fn a_replica_behind_a_cursor_waits_for_it() {
         cluster.write("account-1", number, b"x").await;
     }
     cluster.start(behind).await;
-    // One that waits while the events come, however often its deadline comes before them.
-    let mut stream = eventually("it has come to the cursor", async || {
+    // Retries, because the deadline may expire before the replica has the events.
+    let mut stream = eventually("it has reached the cursor", async || {
         let request = v1::FollowShardRequest { after: 3, ..v1::FollowShardRequest::default() };
         let opened = cluster.journal(behind).follow_shard(timed(request)).await;
-        opened.inspect_err(|status| assert!(is_passing(status), "{status}")).ok()
+        opened.inspect_err(|status| assert!(is_transient(status), "{status}")).ok()
     })
     .await
     .into_inner();
-    let first = next_events(&mut stream).await.expect("goes on");
+    let first = next_events(&mut stream).await.expect("continues");
     assert_eq!((first.events.len(), first.followed_to), (1, 4));
 }
 
 #[tokio::test]
-async fn a_follow_from_a_position_that_was_never_given_out_is_invalid() {
+async fn subscription_from_a_future_position_is_invalid() {
     let cluster = Cluster::of_founders(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
     for current in [true, false] {
@@ -187,10 +187,10 @@ async fn a_follow_from_a_position_that_was_never_given_out_is_invalid() {
 }
 
 #[tokio::test]
-async fn a_follower_passes_over_events_that_are_removed_while_it_catches_up() {
+async fn subscription_skips_events_removed_while_it_catches_up() {
     const EVENTS: i64 = 700;
     let cluster = Cluster::of_founders(1, 1).await;
-    // More than a connection takes before the follower reads it.
+    // More than the connection buffers before the subscriber reads.
     for first in (1..=EVENTS).step_by(100) {
         let events = (first..first + 100).map(|number| event(number, &[7; 16 * 1024])).collect();
         let atomic_writes = vec![v1::AtomicWrite { events }];
@@ -199,7 +199,7 @@ async fn a_follower_passes_over_events_that_are_removed_while_it_catches_up() {
     }
     let request = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let mut stream = cluster.journal(1).follow(request).await.expect("opens").into_inner();
-    stream.message().await.expect("goes on").expect("the first events");
+    stream.message().await.expect("continues").expect("the first events");
     let delete = v1::DeleteToRequest {
         persistence_id: "account-1".into(),
         to: 690,
@@ -210,15 +210,15 @@ async fn a_follower_passes_over_events_that_are_removed_while_it_catches_up() {
     cluster.journal(1).delete_to(delete).await.expect("is removed");
     let (mut last, mut count) = (0, 0);
     while last < EVENTS {
-        let message = stream.message().await.expect("a deletion ends no follow").expect("is not over");
+        let message = stream.message().await.expect("a deletion does not end a subscription").expect("has not ended");
         count += message.events.len();
         last = message.followed_to;
     }
-    assert!(count < 690, "the deletion did not overtake the follower: {count}");
+    assert!(count < 690, "the deletion did not overtake the subscriber: {count}");
 }
 
 #[tokio::test]
-async fn a_follower_at_a_node_that_was_removed_and_still_runs_goes_on_elsewhere() {
+async fn subscription_on_a_removed_node_resumes_elsewhere() {
     let cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let leader = cluster.leader(0).await;
@@ -226,70 +226,70 @@ async fn a_follower_at_a_node_that_was_removed_and_still_runs_goes_on_elsewhere(
     let cairn = client_of(cluster.node(asked)).await;
     let mut journal = cairn.journal("account-1").expect("a name").follow(1);
     let mut shard = cairn.follow_shard(ShardId(0), Position(0)).start();
-    journal.next().await.expect("goes on").expect("the first event");
-    shard.next().await.expect("goes on").expect("the first event");
+    journal.next().await.expect("continues").expect("the first event");
+    shard.next().await.expect("continues").expect("the first event");
     cluster.admin(asked).remove(v1::RemoveRequest { node_id: leader }).await.expect("is removed");
     cluster.write("account-1", 2, b"y").await;
     let second = async { tokio::join!(journal.next(), shard.next()) };
-    let (of_journal, of_shard) = tokio::time::timeout(WAIT_MAX, second).await.expect("they do not stand still");
-    assert_eq!(of_journal.expect("goes on").expect("is not over").event.sequence_number.0, 2);
-    assert_eq!(of_shard.expect("goes on").expect("is not over").stored.position, Position(2));
+    let (of_journal, of_shard) = tokio::time::timeout(WAIT_MAX, second).await.expect("they make progress");
+    assert_eq!(of_journal.expect("continues").expect("has not ended").event.sequence_number.0, 2);
+    assert_eq!(of_shard.expect("continues").expect("has not ended").stored.position, Position(2));
 }
 
 #[tokio::test]
-async fn a_follower_outlasts_a_quorum_that_is_lost_for_a_while() {
+async fn subscription_survives_a_temporary_quorum_loss() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let leader = cluster.leader(0).await;
     let mut follow = client_of(cluster.node(leader)).await.journal("account-1").expect("a name").follow(1);
-    follow.next().await.expect("goes on").expect("the first event");
+    follow.next().await.expect("continues").expect("the first event");
     let request = v1::FollowRequest { persistence_id: "account-1".into(), from: 2 };
     let mut stream = cluster.journal(leader).follow(request).await.expect("opens").into_inner();
-    assert_eq!(stream.message().await.expect("goes on").expect("how far it is").followed_to, 1);
+    assert_eq!(stream.message().await.expect("continues").expect("how far it is").followed_to, 1);
     let others = [1, 2, 3].into_iter().filter(|id| *id != leader);
     others.clone().for_each(|id| cluster.kill(id));
     let following = tokio::spawn(async move { follow.next().await });
-    assert_eq!(reason(stream.message().await), Reason::Unavailable, "who is left cannot know what comes");
+    assert_eq!(reason(stream.message().await), Reason::Unavailable, "the remaining node cannot know about new events");
     let again = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let (mut of_journal, mut of_shard) = (cluster.journal(leader), cluster.journal(leader));
     let opened = tokio::join!(of_journal.follow(timed(again)), of_shard.follow_shard(timed(v1::FollowShardRequest::default())));
     for refused in [opened.0.map(drop), opened.1.map(drop)] {
-        assert!(refused.is_err_and(|status| is_passing(&status)), "nor what others have deleted meanwhile");
+        assert!(refused.is_err_and(|status| is_transient(&status)), "nor about deletions by the others");
     }
     for id in others {
         cluster.start(id).await;
     }
     cluster.write("account-1", 2, b"y").await;
-    let second = following.await.expect("does not panic").expect("goes on").expect("is not over");
+    let second = following.await.expect("does not panic").expect("continues").expect("has not ended");
     assert_eq!(second.event.sequence_number.0, 2);
 }
 
 #[tokio::test]
-async fn follows_end_cleanly_when_their_node_stops() {
+async fn subscriptions_end_cleanly_at_shutdown() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
     let request = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let mut stream = cluster.journal(follower).follow(request).await.expect("opens").into_inner();
-    stream.message().await.expect("goes on").expect("the first event");
+    stream.message().await.expect("continues").expect("the first event");
     cluster.stop(follower).await;
     assert!(stream.message().await.expect("ends cleanly").is_none());
 }
 
-/// A client whose connection broke counts the outage until the next message: that must not wait for its time.
+/// A reconnecting client counts the outage until the next message, so that must not wait for the progress interval.
 #[tokio::test(start_paused = true)]
-async fn whoever_follows_what_is_quiet_hears_at_once_that_all_is_well() {
-    let (_node, mut journal) = common::node_here().await;
+async fn idle_subscription_gets_a_progress_message_immediately() {
+    let (_node, mut journal) = common::single_node().await;
     let follow = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let mut of_journal = journal.follow(follow).await.expect("opens").into_inner();
     let mut of_shard = journal.follow_shard(v1::FollowShardRequest::default()).await.expect("opens").into_inner();
     let both = async { tokio::join!(of_journal.message(), of_shard.message()) };
-    let (of_journal, of_shard) = tokio::time::timeout(Duration::from_secs(1), both).await.expect("at once");
-    assert_eq!(of_journal.expect("goes on").expect("is not over").followed_to, 0);
-    assert_eq!(of_shard.expect("goes on").expect("is not over").followed_to, 0);
+    let (of_journal, of_shard) = tokio::time::timeout(Duration::from_secs(1), both).await.expect("immediately");
+    assert_eq!(of_journal.expect("continues").expect("has not ended").followed_to, 0);
+    assert_eq!(of_shard.expect("continues").expect("has not ended").followed_to, 0);
 }
 
-/// Counts the looks at the tables that take a thread.
+/// Counts state store calls that run on a blocking thread.
 #[derive(Default)]
 struct Counted(AtomicU64);
 
@@ -302,31 +302,32 @@ impl Blocking for Counted {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_what_seldom_happens_does_not_look_at_every_commit_and_hears_soon_of_what_it_asked_for() {
+async fn sparse_subscription_does_not_poll_every_commit_but_delivers_promptly() {
     const COMMITS: i64 = 200;
-    let (network, looks) = (DuplexNetwork::new(), Arc::new(Counted::default()));
-    let parts =
-        Components { network: Arc::new(network.clone()), blocking: looks.clone(), ..Components::memory().expect("randomness") };
-    let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
+    let (network, polls) = (DuplexNetwork::new(), Arc::new(Counted::default()));
+    let components =
+        Components { network: Arc::new(network.clone()), blocking: polls.clone(), ..Components::memory().expect("randomness") };
+    let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     let mut journal = JournalClient::new(channel(&network, &client_address(1)));
     let slice = Some(u32::from(Slice::of(&PersistenceId::new("rare").expect("valid")).number()));
     let request = v1::FollowShardRequest { slice_min: slice, slice_max: slice, ..v1::FollowShardRequest::default() };
     let mut stream = journal.follow_shard(request).await.expect("opens").into_inner();
-    stream.message().await.expect("goes on").expect("how far it is");
-    let before = looks.0.load(Ordering::Relaxed);
+    stream.message().await.expect("continues").expect("how far it is");
+    let before = polls.0.load(Ordering::Relaxed);
     for number in 1..=COMMITS {
         journal.write(write_request("account-1", number, b"x")).await.expect("is stored");
     }
-    let looks = looks.0.load(Ordering::Relaxed) - before;
-    assert!(looks < COMMITS as u64 / 2, "{looks} looks beside {COMMITS} commits");
+    let polls = polls.0.load(Ordering::Relaxed) - before;
+    assert!(polls < COMMITS as u64 / 2, "{polls} polls for {COMMITS} commits");
     journal.write(write_request("rare", 1, b"x")).await.expect("is stored");
-    let heard = tokio::time::timeout(Duration::from_millis(50), next_events(&mut stream)).await.expect("soon").expect("goes on");
-    assert_eq!(heard.followed_to, COMMITS + 1);
+    let received =
+        tokio::time::timeout(Duration::from_millis(50), next_events(&mut stream)).await.expect("soon").expect("continues");
+    assert_eq!(received.followed_to, COMMITS + 1);
 }
 
 #[tokio::test]
-async fn whoever_catches_up_gets_large_pages_beside_many_that_wait_for_something_to_happen() {
+async fn catching_up_subscriber_gets_large_pages_among_many_idle_ones() {
     const EVENTS: i64 = 32;
     let cluster = Cluster::of_founders(1, 1).await;
     for number in 1..=EVENTS {
@@ -336,29 +337,29 @@ async fn whoever_catches_up_gets_large_pages_beside_many_that_wait_for_something
     let waiting = (0..1_024).map(async |number| {
         let follow = v1::FollowRequest { persistence_id: format!("journal-{number}"), from: 1 };
         let mut stream = journal.clone().follow(follow).await.expect("opens").into_inner();
-        stream.message().await.expect("goes on").expect("how far it is");
+        stream.message().await.expect("continues").expect("how far it is");
         stream
     });
     let _waiting = futures::future::join_all(waiting).await;
     let all = v1::FollowShardRequest { current: true, ..v1::FollowShardRequest::default() };
     let mut stream = journal.clone().follow_shard(all).await.expect("opens").into_inner();
     let mut pages = Vec::new();
-    while let Some(message) = stream.message().await.expect("goes on") {
+    while let Some(message) = stream.message().await.expect("continues") {
         pages.push(message.events.len());
     }
     assert!(pages.len() <= 8, "events of 64 KiB in each page: {pages:?}");
 }
 
-/// Events of a MiB in `account-1`: together more than a connection takes before anybody reads.
+/// The number of 1 MiB events in `account-1`: more than a connection buffers.
 const LARGE_EVENTS: i64 = 16;
 
-/// A node with these, and a place for one follow; each client of it has a connection of its own.
+/// A node with those events and a limit of one subscription. Each client has its own connection.
 async fn node_with_one_follow() -> (Node, impl Fn() -> JournalClient<Channel>) {
     let network = DuplexNetwork::new();
-    let parts = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
+    let components = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
     let mut settings = founder_settings(1, 1, 1);
     settings.limits.follows_max = 1;
-    let node = Node::start(settings, parts).await.expect("starts");
+    let node = Node::start(settings, components).await.expect("starts");
     node.ready().await;
     let journal = move || JournalClient::new(channel(&network, &client_address(1)));
     for number in 1..=LARGE_EVENTS {
@@ -368,7 +369,7 @@ async fn node_with_one_follow() -> (Node, impl Fn() -> JournalClient<Channel>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_that_nobody_takes_does_not_give_way_where_a_follow_finds_no_place() {
+async fn stalled_replay_is_not_evicted_for_a_subscription() {
     let (_node, journal) = node_with_one_follow().await;
     let mut unread = journal().replay(replay_request("account-1", strong())).await.expect("opens").into_inner();
     let follow = v1::FollowRequest { persistence_id: "account-2".into(), from: 1 };
@@ -378,21 +379,21 @@ async fn a_replay_that_nobody_takes_does_not_give_way_where_a_follow_finds_no_pl
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let mut events = 0;
-    while let Some(message) = unread.message().await.expect("goes on") {
+    while let Some(message) = unread.message().await.expect("continues") {
         events += message.events.len();
     }
     assert_eq!(events, LARGE_EVENTS as usize);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_takes_nothing_gives_way_where_another_finds_no_place() {
+async fn stalled_subscriber_is_evicted_for_another_subscription() {
     let (_node, journal) = node_with_one_follow().await;
     let follow = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let mut unread = journal().follow(follow.clone()).await.expect("opens").into_inner();
-    let (begun, other) = (tokio::time::Instant::now(), journal());
+    let (start_time, other) = (tokio::time::Instant::now(), journal());
     assert_eq!(reason(other.clone().follow(follow.clone()).await), Reason::Overloaded);
-    eventually("the place is free", async || other.clone().follow(follow.clone()).await.ok()).await;
-    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+    eventually("the permit is released", async || other.clone().follow(follow.clone()).await.ok()).await;
+    assert!(start_time.elapsed() < Duration::from_secs(15), "{:?}", start_time.elapsed());
     let mut followed_to = 0;
     let ended = loop {
         match unread.message().await {
@@ -400,14 +401,14 @@ async fn a_follower_that_takes_nothing_gives_way_where_another_finds_no_place() 
             ended => break ended,
         }
     };
-    assert_eq!(reason(ended), Reason::Overloaded, "it may come again");
+    assert_eq!(reason(ended), Reason::Overloaded, "it may retry");
     assert!((1..LARGE_EVENTS).contains(&followed_to), "{followed_to}");
 }
 
-/// How long bytes travel between nodes, at least.
-const WAY: Duration = Duration::from_millis(20);
+/// Minimum one-way latency between nodes.
+const LATENCY: Duration = Duration::from_millis(20);
 
-/// A network on which nodes are far from each other, and clients near.
+/// A network with latency between nodes, and none for clients.
 struct Distant(DuplexNetwork);
 
 #[async_trait::async_trait]
@@ -425,7 +426,7 @@ impl Network for Distant {
     }
 }
 
-/// Fails at the end, so that the other direction ends too.
+/// Returns an error at EOF, so that the other direction ends too.
 async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut bytes = vec![0; 64 * 1024];
     loop {
@@ -433,20 +434,21 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        tokio::time::sleep(WAY).await;
+        tokio::time::sleep(LATENCY).await;
         to.write_all(&bytes[..count]).await?;
     }
 }
 
-/// Events come faster than a follower's question to its leader is answered, for a minute, and none of them is asked for.
+/// For a minute, events that do not match arrive faster than the replica's read index round trip.
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_what_seldom_happens_hears_how_far_it_is_while_much_else_happens() {
+async fn sparse_subscription_gets_progress_on_a_busy_shard() {
     let network = DuplexNetwork::new();
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let seed = [id as u8; 32];
-        let parts = Components { network: Arc::new(Distant(network.clone())), seed, ..Components::memory().expect("randomness") };
-        nodes.push(Node::start(founder_settings(id, 3, 1), parts).await.expect("starts"));
+        let components =
+            Components { network: Arc::new(Distant(network.clone())), seed, ..Components::memory().expect("randomness") };
+        nodes.push(Node::start(founder_settings(id, 3, 1), components).await.expect("starts"));
     }
     for node in &nodes {
         node.ready().await;
@@ -462,10 +464,10 @@ async fn a_follower_of_what_seldom_happens_hears_how_far_it_is_while_much_else_h
     let following = async {
         let request = v1::FollowShardRequest { tag: "rare".into(), ..v1::FollowShardRequest::default() };
         let mut stream = journal(leader % 3 + 1).follow_shard(request).await.expect("opens").into_inner();
-        let (begun, mut followed_to) = (tokio::time::Instant::now(), 0);
-        while begun.elapsed() < Duration::from_secs(60) {
+        let (start_time, mut followed_to) = (tokio::time::Instant::now(), 0);
+        while start_time.elapsed() < Duration::from_secs(60) {
             let message = tokio::time::timeout(Duration::from_secs(10), stream.message()).await;
-            let message = message.expect("it comes every ten seconds at least").expect("goes on").expect("is not over");
+            let message = message.expect("it comes every ten seconds at least").expect("continues").expect("has not ended");
             assert!(message.events.is_empty() && message.followed_to >= followed_to, "{message:?} behind {followed_to}");
             followed_to = message.followed_to;
         }
@@ -473,12 +475,12 @@ async fn a_follower_of_what_seldom_happens_hears_how_far_it_is_while_much_else_h
     };
     tokio::select! {
         () = following => {}
-        ((), (), ()) = async { tokio::join!(writing("a"), writing("b"), writing("c")) } => unreachable!("it goes on for ever"),
+        ((), (), ()) = async { tokio::join!(writing("a"), writing("b"), writing("c")) } => unreachable!("the writers never stop"),
     }
 }
 
 #[tokio::test]
-async fn a_message_that_ends_within_an_atomic_write_says_where_that_goes_on() {
+async fn message_cut_inside_an_atomic_write_gives_its_continuation() {
     let cluster = Cluster::of_calm_founders(1, 1).await;
     cluster.write("other", 1, b"so that positions are not numbers").await;
     let mut write = write_request("long", 1, b"");
@@ -487,14 +489,14 @@ async fn a_message_that_ends_within_an_atomic_write_says_where_that_goes_on() {
 
     let request = v1::FollowRequest { persistence_id: "long".into(), from: 1_501 };
     let mut stream = cluster.journal(1).follow(request).await.expect("opens").into_inner();
-    for told in [(2_012, Some(2_014)), (2_500, None)] {
-        let message = stream.message().await.expect("goes on").expect("is not over");
-        assert_eq!((message.followed_to, message.write_goes_on_at), told);
+    for expected in [(2_012, Some(2_014)), (2_500, None)] {
+        let message = stream.message().await.expect("continues").expect("has not ended");
+        assert_eq!((message.followed_to, message.write_goes_on_at), expected);
     }
     let mut stream = cluster.journal(1).follow_shard(v1::FollowShardRequest::default()).await.expect("opens").into_inner();
     let mut followed_to = 0;
     while followed_to < 2_501 {
-        let message = next_events(&mut stream).await.expect("goes on");
+        let message = next_events(&mut stream).await.expect("continues");
         assert!(followed_to > 0 || message.followed_to < 2_501, "it takes more than one message");
         followed_to = message.followed_to;
         assert_eq!(message.write_goes_on_at, (followed_to < 2_501).then_some(followed_to + 1));
@@ -502,12 +504,12 @@ async fn a_message_that_ends_within_an_atomic_write_says_where_that_goes_on() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_removed_says_so_to_who_lists_there() {
+async fn listing_on_a_removed_node_reports_the_removal() {
     let cluster = Cluster::of_founders(3, 1).await;
     let (leader, gone) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
     cluster.write("account-1", 1, b"x").await;
     let request = v1::ListRequest { limit: 10, freshness: Some(strong()), ..v1::ListRequest::default() };
-    let refused = cluster.journal(gone).list(request).await.expect_err("it has not heard of the write");
+    let refused = cluster.journal(gone).list(request).await.expect_err("it has not received the write");
     assert!(refused.message().contains("was removed"), "{refused}");
 }

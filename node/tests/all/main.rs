@@ -1,27 +1,27 @@
-//! The tests of whole nodes, in one program: each further one would compile and link consensus, tables and gRPC anew. Those beside this
-//! folder need a process to themselves.
+//! Whole-node tests in a single binary, because each binary compiles and links Raft, storage and gRPC again. The tests next to
+//! this directory need their own process.
 
 #[path = "../common/mod.rs"]
 mod common;
-#[path = "../common/stranger.rs"]
-mod stranger;
+#[path = "../common/raw_http2.rs"]
+mod raw_http2;
 
 mod addresses;
 mod bad_input;
+mod divergence;
 mod embedding;
-mod ending;
 mod follows;
-mod hello;
-mod looking_in;
+mod inline_reads;
+mod interrupted_changes;
+mod introspection;
 mod membership;
 mod operating;
 mod other_cluster;
 mod pipeline;
+mod probes;
 mod serving;
-mod short_reads;
+mod shutdown;
 mod slow_links;
 mod streams;
 mod stress;
-mod unfinished_changes;
-mod unsound;
 mod waiting_reads;

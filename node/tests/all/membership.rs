@@ -1,4 +1,4 @@
-//! Changing the members of a cluster, and who is refused.
+//! Membership changes, and the nodes that are rejected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,19 +43,19 @@ async fn wait_for_voters(cluster: &Cluster, expected: &[u64]) {
     }
 }
 
-/// Waits until a node follows every shard, and gives the status that says so.
+/// Waits until a node is a learner of every shard, and returns that status.
 pub async fn wait_for_learner(cluster: &Cluster, asked: u64, id: u64) -> v1::StatusResponse {
-    eventually("it follows every shard", async || {
+    eventually("it is a learner of every shard", async || {
         let status = cluster.status(asked).await;
         status.shard_states.iter().all(|shard| shard.learners.contains(&id)).then_some(status)
     })
     .await
 }
 
-/// What a change is answered once it is not put off any more.
-pub async fn at_last(ask: impl AsyncFn() -> Result<Response<v1::ChangeResponse>, Status>) -> Result<Vec<String>, Status> {
-    eventually("the change is answered", async || match ask().await {
-        Err(status) if common::is_passing(&status) => None,
+/// Retries a change while it fails transiently, and returns the final result.
+pub async fn until_final(ask: impl AsyncFn() -> Result<Response<v1::ChangeResponse>, Status>) -> Result<Vec<String>, Status> {
+    eventually("the change has a final result", async || match ask().await {
+        Err(status) if common::is_transient(&status) => None,
         outcome => Some(outcome.map(|done| done.into_inner().steps)),
     })
     .await
@@ -75,14 +75,14 @@ async fn assert_events_on(cluster: &Cluster, id: u64) {
 }
 
 #[tokio::test]
-async fn a_waiting_node_is_added_and_serves_and_asking_again_changes_nothing() {
+async fn joining_node_is_added_idempotently_and_serves() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     with_events(&cluster).await;
     cluster.enlist(joining_settings(4, 2), Disk::memory());
     cluster.start(4).await;
     eventually("it waits", async || (cluster.node(4).not_ready() == ["waiting_for_cluster"]).then_some(())).await;
     for _ in 0..2 {
-        // Any node may be asked, whoever leads.
+        // Any node can coordinate the change.
         let asked = cluster.follower(0).await;
         let asked = if asked == 4 { 1 } else { asked };
         let done = cluster.admin(asked).add(add(4)).await.expect("is added").into_inner();
@@ -96,17 +96,17 @@ async fn a_waiting_node_is_added_and_serves_and_asking_again_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_waiting_node_that_is_asked_for_a_change_says_so_and_waits_for_no_leader() {
+async fn joining_node_rejects_changes_without_waiting_for_a_leader() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(joining_settings(2, 1), Disk::memory());
     cluster.start(2).await;
     let refused = cluster.admin(2).add(add(2)).await.expect_err("it knows no members");
-    assert_eq!(refused.message(), "node 2 is no member of shard 0 yet");
+    assert_eq!(refused.message(), "node 2 is not a member of shard 0 yet");
     assert_eq!(reason::<()>(Err(refused)), Reason::Unavailable);
 }
 
 #[tokio::test]
-async fn a_waiting_node_does_not_say_that_a_journal_is_empty_or_that_there_is_none() {
+async fn joining_node_does_not_report_journals_as_empty_or_absent() {
     let mut cluster = Cluster::of_founders(1, 2).await;
     cluster.write("a", 1, b"one").await;
     cluster.enlist(joining_settings(4, 2), Disk::memory());
@@ -125,14 +125,14 @@ async fn a_waiting_node_does_not_say_that_a_journal_is_empty_or_that_there_is_no
 }
 
 #[tokio::test]
-async fn a_node_is_removed_also_when_it_leads_and_the_rest_goes_on() {
+async fn leader_can_be_removed_and_the_cluster_continues() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     with_events(&cluster).await;
     let leader = cluster.leader(0).await;
     let asked = cluster.follower(0).await;
     let request = v1::RemoveRequest { node_id: leader };
     cluster.admin(asked).remove(request).await.expect("is removed");
-    // It runs on and hears nothing new: nobody must be sent there.
+    // It keeps running without receiving entries, so it must not be ready.
     let mut ready_at = tokio::time::Instant::now();
     eventually("it is not ready, and stays so", async || {
         if cluster.node(leader).not_ready().is_empty() {
@@ -141,7 +141,7 @@ async fn a_node_is_removed_also_when_it_leads_and_the_rest_goes_on() {
         (ready_at.elapsed() > Duration::from_secs(3)).then_some(())
     })
     .await;
-    eventually("it finds out why", async || (cluster.node(leader).not_ready() == ["removed"]).then_some(())).await;
+    eventually("it detects its removal", async || (cluster.node(leader).not_ready() == ["removed"]).then_some(())).await;
     let rest: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
     wait_for_voters(&cluster, &rest).await;
     cluster.kill(leader);
@@ -152,7 +152,7 @@ async fn a_node_is_removed_also_when_it_leads_and_the_rest_goes_on() {
 }
 
 #[tokio::test]
-async fn a_lost_node_is_replaced_under_a_new_identity_while_it_is_gone() {
+async fn lost_node_is_replaced_under_a_new_identity() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     with_events(&cluster).await;
     let lost = cluster.follower(0).await;
@@ -161,7 +161,7 @@ async fn a_lost_node_is_replaced_under_a_new_identity_while_it_is_gone() {
     cluster.start(4).await;
     let asked = [1, 2, 3].into_iter().find(|id| *id != lost).expect("there is one");
     let request = v1::ReplaceRequest { node_id: lost, peer_address: peer_address(4) };
-    at_last(async || cluster.admin(asked).replace(request.clone()).await).await.expect("the lost node is replaced");
+    until_final(async || cluster.admin(asked).replace(request.clone()).await).await.expect("the lost node is replaced");
     let mut expected: Vec<u64> = [1, 2, 3, 4].into_iter().filter(|id| *id != lost).collect();
     expected.sort_unstable();
     wait_for_voters(&cluster, &expected).await;
@@ -170,9 +170,9 @@ async fn a_lost_node_is_replaced_under_a_new_identity_while_it_is_gone() {
     assert_eq!(cluster.write("account-1", 21, b"on").await.highest, 21);
 }
 
-/// As on a machine that has got a new disk.
+/// As on a machine with a new disk.
 #[tokio::test]
-async fn a_lost_node_is_replaced_at_its_own_addresses() {
+async fn lost_node_is_replaced_at_the_same_addresses() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     with_events(&cluster).await;
     cluster.kill(3);
@@ -181,7 +181,7 @@ async fn a_lost_node_is_replaced_at_its_own_addresses() {
     cluster.enlist(settings, Disk::memory());
     cluster.start(4).await;
     let request = v1::ReplaceRequest { node_id: 3, peer_address: peer_address(3) };
-    at_last(async || cluster.admin(1).replace(request.clone()).await).await.expect("the lost node is replaced");
+    until_final(async || cluster.admin(1).replace(request.clone()).await).await.expect("the lost node is replaced");
     cluster.all_ready().await;
     assert_eq!(cluster.status(3).await.node_id, 4);
     eventually("it votes", async || voters(&cluster.status(3).await).iter().all(|voters| *voters == [1, 2, 4]).then_some(()))
@@ -189,7 +189,7 @@ async fn a_lost_node_is_replaced_at_its_own_addresses() {
     assert_events_on(&cluster, 3).await;
 }
 
-/// Starts a node that waits to be taken in, and catches up only when its disk syncs again.
+/// Starts a joining node that cannot catch up until its syncs are released.
 pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     let fs = MemoryFs::new();
     cluster.enlist(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), tables: MemoryDisk::new() });
@@ -198,9 +198,9 @@ pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     fs
 }
 
-/// Else the loss of that node, too, could take a shard its quorum.
+/// Otherwise losing the new node too could cost a shard its quorum.
 #[tokio::test]
-async fn nobody_gives_up_its_place_before_the_new_node_has_caught_up_in_every_shard() {
+async fn no_voter_is_replaced_until_the_new_node_has_caught_up_in_every_shard() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     with_events(&cluster).await;
     let lost = cluster.follower(0).await;
@@ -208,8 +208,9 @@ async fn nobody_gives_up_its_place_before_the_new_node_has_caught_up_in_every_sh
     let asked = cluster.running()[0];
     let fs = start_with_held_syncs(&mut cluster, 4).await;
     let request = v1::ReplaceRequest { node_id: lost, peer_address: peer_address(4) };
-    let replacing =
-        async { at_last(async || cluster.admin(asked).replace(request.clone()).await).await.expect("the lost node is replaced") };
+    let replacing = async {
+        until_final(async || cluster.admin(asked).replace(request.clone()).await).await.expect("the lost node is replaced")
+    };
     let watching = async {
         let status = wait_for_learner(&cluster, asked, 4).await;
         assert_eq!(voters(&status), [[1, 2, 3], [1, 2, 3]]);
@@ -222,7 +223,7 @@ async fn nobody_gives_up_its_place_before_the_new_node_has_caught_up_in_every_sh
 }
 
 #[tokio::test]
-async fn leadership_is_transferred_to_whom_is_asked_for() {
+async fn leadership_is_transferred_to_the_requested_node() {
     let mut cluster = Cluster::of_nobody();
     for id in 1..=3 {
         let mut settings = founder_settings(id, 3, 2);
@@ -233,50 +234,50 @@ async fn leadership_is_transferred_to_whom_is_asked_for() {
     cluster.all_ready().await;
     for target in [3, 1, 2] {
         let request = v1::TransferLeaderRequest { shard: Some(1), node_id: target };
-        at_last(async || cluster.admin(1).transfer_leader(request).await).await.expect("is transferred");
+        until_final(async || cluster.admin(1).transfer_leader(request).await).await.expect("is transferred");
         assert_eq!(cluster.leader(1).await, target);
     }
     let unknown = v1::TransferLeaderRequest { shard: Some(9), node_id: 1 };
     assert_eq!(reason(cluster.admin(1).transfer_leader(unknown).await), Reason::NotFound);
-    let stranger = v1::TransferLeaderRequest { shard: Some(0), node_id: 77 };
-    assert_eq!(reason(cluster.admin(1).transfer_leader(stranger).await), Reason::Unsafe);
+    let non_member = v1::TransferLeaderRequest { shard: Some(0), node_id: 77 };
+    assert_eq!(reason(cluster.admin(1).transfer_leader(non_member).await), Reason::Unsafe);
 }
 
 #[tokio::test]
-async fn a_silent_voter_holds_up_the_hand_over_of_all_shards_once() {
+async fn unresponsive_voter_delays_a_transfer_of_all_shards_only_once() {
     const SHARDS: u16 = 32;
     let mut cluster = Cluster::of_calm_founders(3, SHARDS).await;
     cluster.stop(3).await;
-    let _takes_calls_and_says_nothing = cluster.network.listen(&peer_address(3)).await.expect("the address is free");
+    let _unresponsive = cluster.network.listen(&peer_address(3)).await.expect("the address is free");
     cluster.all_ready().await;
-    let begun = tokio::time::Instant::now();
-    let done = cluster.admin(1).transfer_leader(v1::TransferLeaderRequest::default()).await.expect("they are handed over");
+    let start_time = tokio::time::Instant::now();
+    let done = cluster.admin(1).transfer_leader(v1::TransferLeaderRequest::default()).await.expect("they are transferred");
     assert_eq!(done.into_inner().steps.iter().filter(|step| step.contains("is led by")).count(), usize::from(SHARDS));
-    assert!(begun.elapsed().as_secs() < u64::from(SHARDS / 2), "{:?}, where a greeting has a second", begun.elapsed());
+    assert!(start_time.elapsed().as_secs() < u64::from(SHARDS / 2), "{:?}, with a probe timeout of 1 s", start_time.elapsed());
 }
 
 #[tokio::test]
-async fn a_follower_that_is_left_alone_keeps_nobody_for_long_who_asks_for_a_change_or_a_listing() {
+async fn isolated_follower_fails_changes_and_listings_early() {
     let cluster = Cluster::of_founders(3, 1).await;
     let left = cluster.follower(0).await;
-    assert_keeps_nobody_when_left_alone(cluster, left).await;
+    assert_isolated_node_fails_early(cluster, left).await;
 }
 
 #[tokio::test]
-async fn a_leader_that_is_left_alone_keeps_nobody_for_long_who_asks_for_a_change_or_a_listing() {
+async fn isolated_leader_fails_changes_and_listings_early() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     let left = cluster.leader(0).await;
-    assert_keeps_nobody_when_left_alone(cluster, left).await;
+    assert_isolated_node_fails_early(cluster, left).await;
 }
 
-/// It goes on knowing its last leader.
-async fn assert_keeps_nobody_when_left_alone(mut cluster: Cluster, left: u64) {
+/// The node still remembers its last leader.
+async fn assert_isolated_node_fails_early(mut cluster: Cluster, left: u64) {
     cluster.running().into_iter().filter(|id| *id != left).for_each(|id| cluster.kill(id));
     eventually("it has lost its leader", async || {
         cluster.node(left).not_ready().iter().any(|why| why.starts_with("no_leader")).then_some(())
     })
     .await;
-    let begun = tokio::time::Instant::now();
+    let start_time = tokio::time::Instant::now();
     let (mut admin, mut journal) = (cluster.admin(left), cluster.journal(left));
     let changes = async {
         let removed = admin.remove(v1::RemoveRequest { node_id: left }).await;
@@ -285,21 +286,21 @@ async fn assert_keeps_nobody_when_left_alone(mut cluster: Cluster, left: u64) {
     let (changes, listed) = tokio::join!(changes, journal.list(v1::ListRequest { limit: 1, ..Default::default() }));
     assert!(changes.into_iter().chain([reason(listed)]).all(|reason| reason.is_not_applied()), "{changes:?}");
     assert!(
-        begun.elapsed().as_millis() < u128::from(founder_settings(1, 3, 1).limits.request_deadline_ms),
+        start_time.elapsed().as_millis() < u128::from(founder_settings(1, 3, 1).limits.request_deadline_ms),
         "{:?}",
-        begun.elapsed()
+        start_time.elapsed()
     );
 }
 
 #[tokio::test]
-async fn nodes_that_do_not_fit_are_not_added() {
+async fn incompatible_nodes_are_not_added() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     // Another cluster's id.
     let mut foreign = joining_settings(4, 2);
     foreign.cluster.id = uuid::Uuid::from_u128(0xBAD);
     // Another number of shards.
     let shards = joining_settings(5, 4);
-    // A founder of its own cluster.
+    // An initial member of its own cluster.
     let mut founder = founder_settings(6, 3, 2);
     founder.cluster.founders.remove(0);
     founder.cluster.founders[0].node_id = 6;
@@ -307,24 +308,24 @@ async fn nodes_that_do_not_fit_are_not_added() {
     founder.cluster.founders[0].client_address = common::client_address(6);
     founder.cluster.founders[1].node_id = 7;
     founder.cluster.founders[1].peer_address = peer_address(7);
-    // Its file was copied from a member's.
+    // Its settings were copied from a member.
     let mut copied = joining_settings(9, 2);
     copied.advertise.client = Some(common::client_address(1));
     // Another timing.
-    let mut hasty = joining_settings(10, 2);
-    hasty.raft.heartbeat_interval_ms /= 2;
+    let mut fast_heartbeat = joining_settings(10, 2);
+    fast_heartbeat.raft.heartbeat_interval_ms /= 2;
     // A node id that is taken.
     let mut taken = joining_settings(2, 2);
     taken.listen.peer = peer_address(8);
     taken.listen.client = common::client_address(8);
     taken.listen.http = String::new();
-    for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken), (9, copied), (10, hasty)] {
+    for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken), (9, copied), (10, fast_heartbeat)] {
         let id = settings.node.id;
         if id == 2 {
-            // Beside the real one: under another key of the test's table.
-            let mut aside = Cluster { network: cluster.network.clone(), members: Default::default() };
-            aside.enlist(settings, Disk::memory());
-            aside.start(2).await;
+            // Runs alongside the real node 2, in a separate `Cluster`.
+            let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
+            separate.enlist(settings, Disk::memory());
+            separate.start(2).await;
             assert_eq!(reason(cluster.admin(1).add(add(at)).await), Reason::Unsafe, "node {at}");
             continue;
         }
@@ -332,7 +333,7 @@ async fn nodes_that_do_not_fit_are_not_added() {
         cluster.start(id).await;
         assert_eq!(reason(cluster.admin(1).add(add(at)).await), Reason::Unsafe, "node {at}");
     }
-    assert_eq!(reason(cluster.admin(1).add(add(99)).await), Reason::Unavailable, "nobody is there");
+    assert_eq!(reason(cluster.admin(1).add(add(99)).await), Reason::Unavailable, "no node listens there");
     let malformed = v1::AddRequest { peer_address: "not an address".into() };
     let refused = reason(cluster.admin(1).add(malformed).await);
     assert!(matches!(refused, Reason::Invalid | Reason::Unavailable), "{refused:?}");
@@ -340,7 +341,7 @@ async fn nodes_that_do_not_fit_are_not_added() {
 }
 
 #[tokio::test]
-async fn a_removed_node_does_not_say_that_the_leader_of_its_time_leads_already() {
+async fn removed_node_does_not_report_a_stale_leader() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     let (gone, leader) = (cluster.follower(0).await, cluster.leader(0).await);
     cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
@@ -349,7 +350,7 @@ async fn a_removed_node_does_not_say_that_the_leader_of_its_time_leads_already()
 }
 
 #[tokio::test]
-async fn a_hand_over_is_not_forwarded_to_a_leader_that_was_lost_a_moment_ago() {
+async fn transfer_is_not_forwarded_to_a_leader_that_just_died() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     let (lost, asked) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.kill(lost);
@@ -359,20 +360,20 @@ async fn a_hand_over_is_not_forwarded_to_a_leader_that_was_lost_a_moment_ago() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_removed_while_it_was_away_forwards_no_hand_over() {
+async fn node_removed_while_down_does_not_forward_transfers() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     let (leader, gone) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.stop(gone).await;
     cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
     cluster.start(gone).await;
-    eventually("it has found out", async || (cluster.node(gone).not_ready() == ["removed"]).then_some(())).await;
+    eventually("it detects its removal", async || (cluster.node(gone).not_ready() == ["removed"]).then_some(())).await;
     cluster.kill(leader);
     let refused = reason(cluster.admin(gone).transfer_leader(v1::TransferLeaderRequest::default()).await);
     assert!(refused.is_not_applied(), "{refused:?}");
 }
 
 #[tokio::test]
-async fn a_removed_node_id_is_never_used_again() {
+async fn removed_node_id_is_never_reused() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     with_events(&cluster).await;
     let gone = cluster.follower(0).await;
@@ -386,23 +387,23 @@ async fn a_removed_node_id_is_never_used_again() {
 }
 
 #[tokio::test]
-async fn the_last_voter_is_not_removed() {
+async fn last_voter_is_not_removed() {
     let cluster = Cluster::of_founders(1, 1).await;
     assert_eq!(reason(cluster.admin(1).remove(v1::RemoveRequest { node_id: 1 }).await), Reason::Unsafe);
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
 }
 
 #[tokio::test]
-async fn a_removal_that_would_stop_the_rest_is_refused() {
+async fn removal_that_would_lose_the_quorum_is_rejected() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     let leader = cluster.leader(0).await;
     let followers: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
     cluster.kill(followers[0]);
-    // Only one would be left alive among two voters, whoever goes.
+    // Either removal would leave one live node among two voters.
     for node_id in [followers[1], leader] {
         let request = v1::RemoveRequest { node_id };
         // The dead node may have led the other shard.
-        let refused = reason(at_last(async || cluster.admin(leader).remove(request).await).await);
+        let refused = reason(until_final(async || cluster.admin(leader).remove(request).await).await);
         assert_eq!(refused, Reason::Unsafe, "node {node_id}");
     }
     assert_eq!(voters(&cluster.status(leader).await), [[1, 2, 3], [1, 2, 3]]);
@@ -410,7 +411,7 @@ async fn a_removal_that_would_stop_the_rest_is_refused() {
 }
 
 #[tokio::test]
-async fn a_removal_that_cannot_be_made_moves_no_leader() {
+async fn rejected_removal_does_not_move_leadership() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     eventually("the preferred node leads", async || (cluster.leader(0).await == 1).then_some(())).await;
     cluster.write("account-1", 1, b"x").await;
@@ -421,8 +422,8 @@ async fn a_removal_that_cannot_be_made_moves_no_leader() {
 }
 
 #[tokio::test]
-async fn founders_form_one_cluster_in_any_order_of_starting_and_none_before_all_are_there() {
-    // Some rounds in which founders ask for each other.
+async fn bootstrap_waits_for_all_initial_members_in_any_start_order() {
+    // Long enough for several bootstrap probe rounds.
     const PAUSE: Duration = Duration::from_millis(300);
     for order in [[3, 1, 2], [2, 3, 1], [1, 3, 2]] {
         let mut cluster = Cluster::of_nobody();
@@ -444,15 +445,15 @@ async fn founders_form_one_cluster_in_any_order_of_starting_and_none_before_all_
 }
 
 #[tokio::test]
-async fn a_wiped_founder_does_not_form_a_second_cluster_and_its_old_self_is_refused() {
+async fn wiped_initial_member_fails_instead_of_bootstrapping_a_second_cluster() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     with_events(&cluster).await;
     let expected: Vec<_> = (1..=20u8).map(|number| vec![number]).collect();
-    // The lowest founder is the one that forms clusters.
+    // The initial member with the lowest id runs the bootstrap.
     cluster.kill(1);
     cluster.enlist(founder_settings(1, 3, 1), Disk::memory());
     cluster.start(1).await;
-    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it says why it cannot go on");
+    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it reports a fatal error");
     assert!(failed.to_string().contains("part of cluster"), "{failed}");
     assert!(cluster.node(1).status().iter().all(|shard| shard.last.is_none()), "nothing reached it");
     for id in [2, 3] {
@@ -461,7 +462,7 @@ async fn a_wiped_founder_does_not_form_a_second_cluster_and_its_old_self_is_refu
 }
 
 #[tokio::test]
-async fn a_founder_with_a_mistyped_secret_keeps_the_cluster_from_being_born_and_is_named() {
+async fn wrong_secret_prevents_bootstrap_and_the_peer_is_reported() {
     let mut cluster = Cluster::of_nobody();
     for (id, secret) in [(2, "known to two of the nodes"), (1, common::SECRET)] {
         let mut settings = founder_settings(id, 2, 1);
@@ -469,28 +470,28 @@ async fn a_founder_with_a_mistyped_secret_keeps_the_cluster_from_being_born_and_
         cluster.enlist(settings, Disk::memory());
         cluster.start(id).await;
     }
-    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it says why it cannot go on");
+    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it reports a fatal error");
     assert!(failed.to_string().contains(&peer_address(2)) && failed.to_string().contains("secret"), "{failed}");
 }
 
-/// Whoever is asked is no member for having an address: it must prove that it knows the secret, as whoever asks.
+/// Authentication is mutual: the contacted node must prove that it knows the secret too.
 #[tokio::test]
-async fn a_node_that_has_another_secret_or_none_is_not_taken_in() {
+async fn node_with_a_different_secret_or_none_is_not_added() {
     let mut cluster = Cluster::of_founders(1, 1).await;
-    for (id, secret) in [(2, "a guess of a stranger"), (3, "")] {
+    for (id, secret) in [(2, "a guess by an outsider"), (3, "")] {
         let mut settings = joining_settings(id, 1);
         settings.cluster.secret = secret.into();
         settings.insecure = true;
         cluster.enlist(settings, Disk::memory());
         cluster.start(id).await;
-        let refused = cluster.admin(1).add(add(id)).await.expect_err("it is a stranger");
+        let refused = cluster.admin(1).add(add(id)).await.expect_err("it is not authenticated");
         assert!(refused.message().contains("secret"), "{refused}");
     }
     cluster.write("account-1", 1, b"x").await;
 }
 
 #[tokio::test]
-async fn a_cluster_changes_its_secret_one_node_at_a_time_and_serves_meanwhile() {
+async fn secret_is_rotated_node_by_node_without_downtime() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     let (old, new) = (common::SECRET, "from today on another one");
     let mut number = 0;
@@ -508,29 +509,29 @@ async fn a_cluster_changes_its_secret_one_node_at_a_time_and_serves_meanwhile() 
 }
 
 #[tokio::test]
-async fn a_node_of_a_foreign_cluster_neither_joins_nor_disturbs() {
+async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     let mut foreign = founder_settings(4, 3, 1);
     foreign.cluster.id = uuid::Uuid::from_u128(0xBAD);
     foreign.cluster.founders[0] =
         cairn_node::FounderSettings { node_id: 4, peer_address: peer_address(4), client_address: common::client_address(4) };
-    // It takes the nodes 2 and 3 for its own.
+    // It lists nodes 2 and 3 as its own initial members.
     foreign.cluster.founders.sort_by_key(|founder| founder.node_id);
     foreign.cluster.founders.rotate_right(1);
     foreign.cluster.founders[0].node_id = 1;
     foreign.node.id = 1;
     cluster.members.remove(&4);
-    let mut aside = Cluster { network: cluster.network.clone(), members: Default::default() };
-    aside.enlist(foreign, Disk::memory());
-    aside.start(1).await;
-    let failed = tokio::time::timeout(common::WAIT_MAX, aside.node(1).failed()).await.expect("it says why");
+    let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
+    separate.enlist(foreign, Disk::memory());
+    separate.start(1).await;
+    let failed = tokio::time::timeout(common::WAIT_MAX, separate.node(1).failed()).await.expect("it says why");
     assert!(failed.to_string().contains("does not fit") || failed.to_string().contains("cluster"), "{failed}");
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
     let (events, _) = cluster.replay(2, "account-1", strong()).await;
     assert_eq!(events.len(), 1);
 }
 
-/// Decides everything a moment later than the others.
+/// Diverges by deciding every command 1 microsecond later.
 struct Late;
 
 impl StateMachine for Late {
@@ -540,7 +541,7 @@ impl StateMachine for Late {
 }
 
 #[tokio::test]
-async fn a_leader_names_the_member_that_it_has_found_to_differ_until_that_is_removed() {
+async fn leader_reports_a_diverged_member_until_it_is_removed() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     let (leader, differs) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.kill(differs);
@@ -548,17 +549,17 @@ async fn a_leader_names_the_member_that_it_has_found_to_differ_until_that_is_rem
     cluster.start(differs).await;
     cluster.write("account-1", 1, b"x").await;
     let names = async |nodes: &[u64]| (cluster.status(leader).await.shard_states[0].differing == nodes).then_some(());
-    eventually("it is named", async || names(&[differs]).await).await;
+    eventually("it is reported", async || names(&[differs]).await).await;
     eventually("it is removed", async || cluster.admin(leader).remove(v1::RemoveRequest { node_id: differs }).await.ok()).await;
-    eventually("it is named no more", async || names(&[]).await).await;
+    eventually("it is no longer reported", async || names(&[]).await).await;
 }
 
 #[tokio::test]
-async fn a_name_of_all_nodes_that_has_led_a_client_to_one_that_waits_to_join_is_looked_up_again() {
+async fn client_resolves_a_shared_name_again_after_reaching_a_joining_node() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(joining_settings(2, 1), Disk::memory());
     cluster.start(2).await;
     let (connect, next) = (cluster.node(1).connector(), AtomicU64::new(2));
     let connector = move |_: String| connect(common::client_address(next.swap(1, Ordering::Relaxed)));
-    Cairn::builder().endpoints(["all:1"]).connector(connector).connect().await.expect("the founder answers");
+    Cairn::builder().endpoints(["all:1"]).connector(connector).connect().await.expect("the member responds");
 }

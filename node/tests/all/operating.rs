@@ -1,4 +1,4 @@
-//! What operators see: health, metrics, and disks that fill up.
+//! What operators see: readiness, metrics and full disks.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,11 +10,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
 use crate::common::{self, Cluster, Disk, eventually, founder_settings, get, http, http_address, http_over, write_request};
-use crate::membership::{add, at_last};
+use crate::membership::{add, until_final};
 
-/// Free bytes of a disk that is nearly full, and of one that is not.
+/// Free bytes of a nearly full disk, and of one with plenty of space.
 pub const FULL: u64 = 1024;
-const ROOMY: u64 = 1 << 40;
+const PLENTY: u64 = 1 << 40;
 
 async fn cluster_of_three() -> Cluster {
     cluster_of_three_with(|_| {}).await
@@ -28,12 +28,12 @@ async fn cluster_of_three_with(change: impl Fn(&mut Settings)) -> Cluster {
     Cluster::of_founders_with(3, 1, |_| Disk::memory(), change).await
 }
 
-pub fn set_room(cluster: &Cluster, id: u64, bytes: u64) {
-    cluster.members[&id].room.store(bytes, Ordering::Relaxed);
+pub fn set_free_space(cluster: &Cluster, id: u64, bytes: u64) {
+    cluster.members[&id].free_space.store(bytes, Ordering::Relaxed);
 }
 
 #[tokio::test]
-async fn a_ready_node_says_so_and_one_without_a_leader_says_why_not() {
+async fn readyz_reports_ready_and_then_no_leader() {
     let mut cluster = cluster_of_three().await;
     assert!(http(&cluster, 1, &get("/livez")).await.starts_with("HTTP/1.1 200"));
     assert!(http(&cluster, 1, &get("/readyz")).await.starts_with("HTTP/1.1 200"));
@@ -49,8 +49,8 @@ async fn a_ready_node_says_so_and_one_without_a_leader_says_why_not() {
     assert!(http(&cluster, 1, &get("/nothing")).await.starts_with("HTTP/1.1 404"));
 }
 
-/// What stands behind a reason in `/readyz`, if the node listens and gives that reason.
-async fn reason_behind(network: &DuplexNetwork, id: u64, reason: &str) -> Option<String> {
+/// The rest of the `/readyz` line that starts with `reason`, if the node is listening and reports it.
+async fn readyz_suffix(network: &DuplexNetwork, id: u64, reason: &str) -> Option<String> {
     let answer = http_over(network.connect(&http_address(id)).await.ok()?, &get("/readyz")).await;
     let found = answer.lines().find_map(|line| line.strip_prefix(reason)).map(str::to_owned)?;
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
@@ -58,31 +58,31 @@ async fn reason_behind(network: &DuplexNetwork, id: u64, reason: &str) -> Option
 }
 
 #[tokio::test]
-async fn a_node_that_applies_its_log_again_says_how_far_it_is() {
+async fn recovering_node_reports_its_progress() {
     const JOURNALS: i64 = 50;
     let mut cluster = Cluster::of_founders(1, 1).await;
     for journal in 1..=JOURNALS {
         cluster.write(&format!("journal-{journal}"), 1, b"x").await;
     }
     cluster.kill(1);
-    // Each journal is looked up in the tables as its event is applied: the node goes on by as many as the test lets pass.
+    // Applying an event looks its journal up in the state store, so the permits control how far recovery gets.
     let allowed = Arc::clone(&cluster.members[&1].jobs_allowed);
     allowed.forget_permits(Semaphore::MAX_PERMITS);
-    set_room(&cluster, 1, ROOMY);
+    set_free_space(&cluster, 1, PLENTY);
     let network = cluster.network.clone();
     let watching = async {
-        eventually("it is in the middle", async || {
-            // One at a time: while a busy machine still opens the node, this asks often.
+        eventually("recovery is under way", async || {
+            // One permit at a time, because this polls many times while a busy machine opens the node.
             if allowed.available_permits() == 0 {
                 allowed.add_permits(1);
             }
-            let percent = reason_behind(&network, 1, "recovering ").await?;
-            let percent: u8 = percent.strip_suffix('%').expect("a part of a hundred").parse().expect("a number");
+            let percent = readyz_suffix(&network, 1, "recovering ").await?;
+            let percent: u8 = percent.strip_suffix('%').expect("a percentage").parse().expect("a number");
             (1..100).contains(&percent).then_some(())
         })
         .await;
         let metrics = http_over(network.connect(&http_address(1)).await.expect("it listens"), &get("/metrics")).await;
-        assert!(metrics.contains(&format!("cairn_disk_free_bytes {ROOMY}\n")), "the disk is looked at first");
+        assert!(metrics.contains(&format!("cairn_disk_free_bytes {PLENTY}\n")), "the disk is polled before recovery");
         allowed.add_permits(Semaphore::MAX_PERMITS / 2);
     };
     tokio::join!(cluster.start(1), watching);
@@ -96,7 +96,7 @@ async fn events_from_before_a_restart_do_not_count_as_new_writes() {
     cluster.write("account-1", 1, b"x").await;
     cluster.node(1).shutdown().await;
     let status = cluster.node(1).status().remove(0);
-    assert_eq!(status.flushed, status.applied, "a stop leaves the next start nothing to apply");
+    assert_eq!(status.flushed, status.applied, "shutdown leaves nothing to replay");
     cluster.kill(1);
     cluster.start(1).await;
     cluster.all_ready().await;
@@ -104,21 +104,21 @@ async fn events_from_before_a_restart_do_not_count_as_new_writes() {
 }
 
 #[tokio::test]
-async fn a_node_whose_disk_hangs_is_not_ready_until_it_goes_on() {
+async fn node_is_not_ready_while_its_disk_is_stalled() {
     let cluster = Cluster::of_founders(1, 1).await;
-    let Disk::Memory { fs, .. } = cluster.members[&1].disk.clone() else { unreachable!("as it was made") };
+    let Disk::Memory { fs, .. } = cluster.members[&1].disk.clone() else { unreachable!("the disk is in memory") };
     fs.hold_syncs(true);
     let watching = async {
-        eventually("it says so", async || reason_behind(&cluster.network, 1, "disk_hangs").await).await;
+        eventually("it reports the stall", async || readyz_suffix(&cluster.network, 1, "disk_hangs").await).await;
         fs.hold_syncs(false);
     };
     tokio::join!(cluster.write("account-1", 1, b"x"), watching);
     cluster.all_ready().await;
 }
 
-/// Whoever upgrades would stop the next one, and nothing would be committed until this one has them.
+/// Otherwise a rolling upgrade would stop the next node, and nothing could commit until this one caught up.
 #[tokio::test]
-async fn a_node_that_comes_back_is_not_ready_before_it_has_what_was_written_meanwhile_however_little_that_is() {
+async fn restarted_node_is_not_ready_until_it_has_caught_up_on_even_a_few_entries() {
     let mut cluster = cluster_of_three_with(|settings| {
         common::calm(settings);
         settings.raft.log_keep_entries = 0;
@@ -133,17 +133,18 @@ async fn a_node_that_comes_back_is_not_ready_before_it_has_what_was_written_mean
         number += 1;
         cluster.write("account-1", number, &[7; 16 * 1024]).await;
     }
-    // The checkpoint has to be read from the leader's tables.
+    // Blocks the checkpoint, which is read from the leader's state store.
     let held = cluster.members[&leader].jobs_allowed.forget_permits(Semaphore::MAX_PERMITS);
     cluster.start(away).await;
-    let entries = eventually("it says so", async || reason_behind(&cluster.network, away, "lagging (shard 0, ").await).await;
-    assert!(u64::try_from(number).expect("is positive") < 4_000, "{entries}: too few to count");
+    let entries =
+        eventually("it reports lagging", async || readyz_suffix(&cluster.network, away, "lagging (shard 0, ").await).await;
+    assert!(u64::try_from(number).expect("is positive") < 4_000, "{entries}: must stay below the entry limit");
     cluster.members[&leader].jobs_allowed.add_permits(held);
     cluster.all_ready().await;
 }
 
 #[tokio::test]
-async fn a_replica_that_is_far_behind_says_by_how_much() {
+async fn lagging_replica_reports_how_far_it_is_behind() {
     const LAG_MAX: u64 = 50;
     let cluster = cluster_of_three_with(|settings| {
         common::calm(settings);
@@ -153,12 +154,13 @@ async fn a_replica_that_is_far_behind_says_by_how_much() {
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let allowed = &cluster.members[&follower].jobs_allowed;
     let held = allowed.forget_permits(Semaphore::MAX_PERMITS);
-    // Each journal is looked up in the tables first, which this replica cannot do now.
+    // Applying needs a state store lookup per journal, which is blocked on this replica.
     for number in 1..=2 * LAG_MAX {
         let write = write_request(&format!("journal-{number}"), 1, b"x");
         cluster.journal(leader).write(write).await.expect("two of three are enough");
     }
-    let entries = eventually("it says so", async || reason_behind(&cluster.network, follower, "lagging (shard 0, ").await).await;
+    let entries =
+        eventually("it reports lagging", async || readyz_suffix(&cluster.network, follower, "lagging (shard 0, ").await).await;
     let entries: u64 = entries.strip_suffix(" entries)").expect("a number of entries").parse().expect("a number");
     assert!(entries > LAG_MAX, "{entries}");
     allowed.add_permits(held);
@@ -167,7 +169,7 @@ async fn a_replica_that_is_far_behind_says_by_how_much() {
 }
 
 #[tokio::test]
-async fn a_connection_that_never_ends_its_headers_is_closed_after_its_time() {
+async fn http_connection_with_unfinished_headers_times_out() {
     let mut cluster = Cluster::of_nobody();
     let mut settings = founder_settings(1, 1, 1);
     settings.limits.handshake_deadline_ms = 300;
@@ -188,7 +190,7 @@ async fn grpc_health_follows_readiness() {
     let mut cluster = cluster_of_three().await;
     let check = async |cluster: &Cluster| {
         let request = tonic_health::pb::HealthCheckRequest { service: String::new() };
-        HealthClient::new(cluster.channel(1)).check(request).await.expect("an answer").into_inner().status()
+        HealthClient::new(cluster.channel(1)).check(request).await.expect("a response").into_inner().status()
     };
     eventually("it serves", async || (check(&cluster).await == ServingStatus::Serving).then_some(())).await;
     for id in [2, 3] {
@@ -198,7 +200,7 @@ async fn grpc_health_follows_readiness() {
 }
 
 #[tokio::test]
-async fn metrics_carry_the_names_that_dashboards_use() {
+async fn metrics_have_the_names_that_dashboards_use() {
     let cluster = cluster_of_three_with(common::calm).await;
     for number in 1..=3 {
         cluster.write("account-1", number, b"x").await;
@@ -238,27 +240,28 @@ async fn metrics_carry_the_names_that_dashboards_use() {
 }
 
 #[tokio::test]
-async fn over_all_nodes_each_event_counts_once_and_a_leader_only_while_it_has_a_quorum() {
+async fn events_count_only_on_the_leader_and_is_leader_requires_a_quorum() {
     let mut cluster = cluster_of_three_with(common::calm).await;
     let leader = cluster.leader(0).await;
-    let says = async |cluster: &Cluster, node, name, value: u64| {
+    let reports = async |cluster: &Cluster, node, name, value: u64| {
         let line = format!("{name}{{shard=\"0\"}} {value}\n");
         http(cluster, node, &get("/metrics")).await.contains(&line).then_some(())
     };
     cluster.write("account-1", 1, b"x").await;
     let applied = cluster.node(leader).status()[0].applied.expect("it has applied the write");
-    eventually("the leader counts it", async || says(&cluster, leader, "cairn_append_events_total", 1).await).await;
+    eventually("the leader counts it", async || reports(&cluster, leader, "cairn_append_events_total", 1).await).await;
     for follower in [leader % 3 + 1, (leader + 1) % 3 + 1] {
-        eventually("it has looked since", async || says(&cluster, follower, "cairn_raft_applied_index", applied).await).await;
-        assert!(says(&cluster, follower, "cairn_append_events_total", 0).await.is_some());
-        assert!(says(&cluster, leader, "cairn_raft_is_leader", 1).await.is_some());
+        eventually("its metrics were updated", async || reports(&cluster, follower, "cairn_raft_applied_index", applied).await)
+            .await;
+        assert!(reports(&cluster, follower, "cairn_append_events_total", 0).await.is_some());
+        assert!(reports(&cluster, leader, "cairn_raft_is_leader", 1).await.is_some());
         cluster.kill(follower);
     }
-    eventually("it leads nobody", async || says(&cluster, leader, "cairn_raft_is_leader", 0).await).await;
+    eventually("it has no quorum", async || reports(&cluster, leader, "cairn_raft_is_leader", 0).await).await;
 }
 
 #[tokio::test]
-async fn who_leads_no_more_says_of_nobody_that_it_is_behind() {
+async fn former_leader_resets_its_lag_gauges() {
     let mut cluster = cluster_of_three().await;
     let old = cluster.leader(0).await;
     let (gone, new) = (old % 3 + 1, (old + 1) % 3 + 1);
@@ -267,44 +270,45 @@ async fn who_leads_no_more_says_of_nobody_that_it_is_behind() {
         cluster.write("account-1", number, b"x").await;
     }
     let lag = format!("cairn_replication_lag_entries{{node=\"{gone}\",shard=\"0\"}} ");
-    let says = async |value: fn(&str) -> bool| {
+    let reports = async |value: fn(&str) -> bool| {
         let text = http(&cluster, old, &get("/metrics")).await;
         text.lines().find_map(|line| line.strip_prefix(&lag)).is_some_and(value).then_some(())
     };
-    eventually("the leader says so", async || says(|lag| lag != "0").await).await;
+    eventually("the leader reports the lag", async || reports(|lag| lag != "0").await).await;
     let request = v1::TransferLeaderRequest { shard: Some(0), node_id: new };
-    cluster.admin(old).transfer_leader(request).await.expect("hands over");
-    eventually("it says so no more", async || says(|lag| lag == "0").await).await;
+    cluster.admin(old).transfer_leader(request).await.expect("transfers leadership");
+    eventually("the gauge is reset", async || reports(|lag| lag == "0").await).await;
 }
 
-/// Scripts look for the first word.
-fn says_read_only(not_ready: &[String]) -> bool {
+/// Scripts match the first word.
+fn reports_read_only(not_ready: &[String]) -> bool {
     not_ready.iter().any(|reason| reason.starts_with("read_only "))
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_fills_hands_over_and_writes_go_on() {
+async fn full_leader_transfers_leadership_and_writes_continue() {
     let cluster = cluster_of_three().await;
     let leader = cluster.leader(0).await;
-    set_room(&cluster, leader, FULL);
+    set_free_space(&cluster, leader, FULL);
     eventually("another node leads", async || {
         let now = cluster.leader(0).await;
         (now != leader).then_some(())
     })
     .await;
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
-    eventually("it says so", async || {
+    eventually("it reports read_only", async || {
         let status = cluster.status(leader).await;
-        (status.read_only && says_read_only(&status.not_ready)).then_some(())
+        (status.read_only && reports_read_only(&status.not_ready)).then_some(())
     })
     .await;
-    set_room(&cluster, leader, ROOMY);
+    set_free_space(&cluster, leader, PLENTY);
     eventually("it clears by itself", async || (!cluster.status(leader).await.read_only).then_some(())).await;
 }
 
-/// Writes behind event `number` until the cluster is read-only: writes pass until every node has looked. Gives the last number.
+/// Writes events after `number` until the cluster is read-only, which takes a disk poll on every node. Returns the last number
+/// written.
 async fn write_until_read_only(cluster: &Cluster, mut number: i64) -> i64 {
-    eventually("writes are refused", async || {
+    eventually("writes are rejected", async || {
         let leader = cluster.leader(0).await;
         match cluster.journal(leader).write(write_request("account-1", number + 1, b"x")).await {
             Ok(_) => {
@@ -322,13 +326,13 @@ async fn write_until_read_only(cluster: &Cluster, mut number: i64) -> i64 {
 }
 
 #[tokio::test]
-async fn without_a_quorum_of_roomy_nodes_writes_are_refused_and_deletions_and_reads_go_on() {
+async fn without_a_quorum_with_space_writes_fail_but_deletions_and_reads_work() {
     let cluster = cluster_of_three().await;
     for number in 1..=5 {
         cluster.write("account-1", number, b"x").await;
     }
     for id in [1, 2, 3] {
-        set_room(&cluster, id, FULL);
+        set_free_space(&cluster, id, FULL);
     }
     let number = write_until_read_only(&cluster, 5).await;
     assert_eq!(cluster.payloads(1, "account-1").await.len() as i64, number);
@@ -345,10 +349,10 @@ async fn without_a_quorum_of_roomy_nodes_writes_are_refused_and_deletions_and_re
     })
     .await;
     let withdraw = v1::WithdrawRequest { persistence_id: "account-1".into(), save_id: vec![1; 16].into() };
-    eventually("withdrawals work", async || cluster.snapshots(cluster.leader(0).await).withdraw(withdraw.clone()).await.ok())
+    eventually("upload aborts work", async || cluster.snapshots(cluster.leader(0).await).withdraw(withdraw.clone()).await.ok())
         .await;
     for id in [1, 2, 3] {
-        set_room(&cluster, id, ROOMY);
+        set_free_space(&cluster, id, PLENTY);
     }
     eventually("writes work again", async || {
         let leader = cluster.leader(0).await;
@@ -358,7 +362,7 @@ async fn without_a_quorum_of_roomy_nodes_writes_are_refused_and_deletions_and_re
 }
 
 #[tokio::test]
-async fn who_deletes_events_on_a_nearly_full_disk_gets_room_to_write_again() {
+async fn deleting_events_on_a_nearly_full_disk_makes_it_writable_again() {
     const MIB: u64 = 1024 * 1024;
     static EVENT: [u8; 64 * 1024] = [7; 64 * 1024];
     let folder = tempfile::tempdir().expect("a folder");
@@ -367,10 +371,10 @@ async fn who_deletes_events_on_a_nearly_full_disk_gets_room_to_write_again() {
     settings.storage.memtable_bytes = 2 << 20;
     settings.disk = DiskSettings { read_only_below_bytes: 100 * MIB, writable_above_bytes: 106 * MIB, check_interval_ms: 20 };
     cluster.enlist(settings, Disk::Files { dir: folder.path().to_owned() });
-    set_room(&cluster, 1, 130 * MIB);
+    set_free_space(&cluster, 1, 130 * MIB);
     cluster.start(1).await;
     cluster.all_ready().await;
-    // Both journals are in each of the tables' files: what stays has to be written anew before what goes is given back.
+    // Both journals are in every file, so the kept events must be rewritten before space is reclaimed.
     let mut number = 0;
     let refused = loop {
         number += 1;
@@ -390,13 +394,13 @@ async fn who_deletes_events_on_a_nearly_full_disk_gets_room_to_write_again() {
 }
 
 #[tokio::test]
-async fn a_nearly_full_node_that_comes_to_lead_takes_no_write_before_its_next_look() {
+async fn full_node_that_becomes_leader_rejects_writes_before_its_next_poll() {
     let mut cluster = cluster_of_three_with(|settings| settings.disk.check_interval_ms = 2_000).await;
     for id in [1, 2, 3] {
-        set_room(&cluster, id, FULL);
+        set_free_space(&cluster, id, FULL);
     }
     for id in [1, 2, 3] {
-        eventually("it has looked", async || cluster.status(id).await.read_only.then_some(())).await;
+        eventually("it has polled its disk", async || cluster.status(id).await.read_only.then_some(())).await;
     }
     let old = cluster.leader(0).await;
     cluster.kill(old);
@@ -404,59 +408,59 @@ async fn a_nearly_full_node_that_comes_to_lead_takes_no_write_before_its_next_lo
 }
 
 #[tokio::test]
-async fn a_roomy_node_that_comes_to_lead_beside_two_full_ones_takes_no_write_before_its_next_look() {
+async fn new_leader_with_two_full_followers_rejects_writes_before_its_next_poll() {
     let interval = Duration::from_millis(1_000);
     let cluster = cluster_of_three_with(|settings| settings.disk.check_interval_ms = interval.as_millis() as u64).await;
     for id in [1, 2, 3] {
-        set_room(&cluster, id, FULL);
+        set_free_space(&cluster, id, FULL);
     }
     for id in [1, 2, 3] {
-        eventually("it has looked", async || cluster.status(id).await.read_only.then_some(())).await;
+        eventually("it has polled its disk", async || cluster.status(id).await.read_only.then_some(())).await;
     }
-    // Until each has heard of the others.
+    // Waits until each node has probed the others.
     tokio::time::sleep(interval * 2).await;
-    let roomy = cluster.follower(0).await;
-    set_room(&cluster, roomy, ROOMY);
-    let handed_over = async {
-        eventually("it has looked again", async || (!cluster.status(roomy).await.read_only).then_some(())).await;
-        let to_it = v1::TransferLeaderRequest { shard: Some(0), node_id: roomy };
-        eventually("it is handed the shard", async || cluster.admin(roomy).transfer_leader(to_it).await.ok()).await;
+    let with_space = cluster.follower(0).await;
+    set_free_space(&cluster, with_space, PLENTY);
+    let transferred = async {
+        eventually("it has polled again", async || (!cluster.status(with_space).await.read_only).then_some(())).await;
+        let to_it = v1::TransferLeaderRequest { shard: Some(0), node_id: with_space };
+        eventually("it becomes leader", async || cluster.admin(with_space).transfer_leader(to_it).await.ok()).await;
     };
     let refused_all_along = eventually("it leads", async || {
         assert_eq!(write_until_read_only(&cluster, 0).await, 0);
-        (cluster.leader(0).await == roomy).then_some(())
+        (cluster.leader(0).await == with_space).then_some(())
     });
-    tokio::join!(handed_over, refused_all_along);
+    tokio::join!(transferred, refused_all_along);
     assert_eq!(write_until_read_only(&cluster, 0).await, 0);
 }
 
 #[tokio::test]
-async fn a_roomy_leader_with_two_full_followers_takes_no_writes_and_is_not_ready_until_it_does() {
+async fn leader_with_two_full_followers_is_read_only_and_not_ready() {
     let cluster = cluster_of_three().await;
     let leader = cluster.leader(0).await;
     for id in [1, 2, 3] {
         if id != leader {
-            set_room(&cluster, id, FULL);
+            set_free_space(&cluster, id, FULL);
         }
     }
     let number = write_until_read_only(&cluster, 0).await;
-    eventually("the leader says so", async || {
+    eventually("the leader reports read_only", async || {
         let leader = cluster.leader(0).await;
-        let is_told = says_read_only(&cluster.node(leader).not_ready());
-        (cluster.members[&leader].room.load(Ordering::Relaxed) != FULL && is_told).then_some(())
+        let is_reported = reports_read_only(&cluster.node(leader).not_ready());
+        (cluster.members[&leader].free_space.load(Ordering::Relaxed) != FULL && is_reported).then_some(())
     })
     .await;
     for id in [1, 2, 3] {
-        set_room(&cluster, id, ROOMY);
+        set_free_space(&cluster, id, PLENTY);
     }
     cluster.all_ready().await;
-    // Ready means that it takes writes.
+    // Ready implies writable.
     let leader = cluster.leader(0).await;
     cluster.journal(leader).write(write_request("account-1", number + 1, b"x")).await.expect("is taken");
 }
 
 #[tokio::test]
-async fn a_failed_sync_ends_the_node_and_the_others_go_on() {
+async fn failed_fsync_stops_the_node_and_the_others_continue() {
     let mut cluster = cluster_of_three().await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
@@ -465,8 +469,8 @@ async fn a_failed_sync_ends_the_node_and_the_others_go_on() {
     for number in 2..=5 {
         cluster.write("account-1", number, b"x").await;
     }
-    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(follower).failed()).await.expect("it says so");
-    tracing::info!(%failed, "as it should");
+    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(follower).failed()).await.expect("it reports a fatal error");
+    tracing::info!(%failed, "failed as expected");
     eventually("it is not ready", async || cluster.node(follower).not_ready().contains(&"failed".to_owned()).then_some(())).await;
     cluster.kill(follower);
     cluster.start(follower).await;
@@ -475,8 +479,8 @@ async fn a_failed_sync_ends_the_node_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn a_node_on_an_older_copy_of_its_files_fails_and_its_directory_is_refused_from_then_on() {
-    // Only the leader that heard it acknowledge more knows better.
+async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
+    // Only the leader that received its later acknowledgements can detect the rollback.
     let mut cluster = cluster_of_three_with(common::calm).await;
     cluster.write("account-1", 1, b"one").await;
     let old = cluster.follower(0).await;
@@ -486,7 +490,7 @@ async fn a_node_on_an_older_copy_of_its_files_fails_and_its_directory_is_refused
     for number in 2..=10 {
         cluster.write("account-1", number, b"more").await;
     }
-    cluster.until_known_to_have_all(old, 0).await;
+    cluster.wait_until_replicated(old, 0).await;
     cluster.kill(old);
     let Disk::Memory { fs, .. } = &mut cluster.members.get_mut(&old).expect("is enlisted").disk else { panic!("in memory") };
     *fs = copy;
@@ -494,13 +498,13 @@ async fn a_node_on_an_older_copy_of_its_files_fails_and_its_directory_is_refused
     let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(old).failed()).await.expect("in time");
     assert!(failed.to_string().contains("older copy"), "{failed}");
     cluster.kill(old);
-    let refused = cluster.try_start(old).await.expect_err("it is condemned");
+    let refused = cluster.try_start(old).await.expect_err("it is quarantined");
     assert!(matches!(refused, StartError::Condemned { .. }) && refused.to_string().contains("older copy"), "{refused}");
     cluster.write("account-1", 11, b"the others go on").await;
 }
 
 #[tokio::test]
-async fn a_disk_that_has_room_again_takes_writes_at_once_also_while_leadership_is_handed_over() {
+async fn read_only_clears_promptly_during_a_leadership_transfer() {
     let mut cluster = Cluster::of_nobody();
     for id in 1..=3 {
         let mut settings = founder_settings(id, 3, 8);
@@ -511,36 +515,40 @@ async fn a_disk_that_has_room_again_takes_writes_at_once_also_while_leadership_i
     cluster.all_ready().await;
     eventually("node 1 leads its share", async || (cluster.node(1).leads().len() > 1).then_some(())).await;
     let led = cluster.node(1).leads().len();
-    // Nobody takes over: a vote waits for the disk.
+    // No node can take over, because votes wait for the disk.
     for id in [2, 3] {
-        let Disk::Memory { fs, .. } = &cluster.members[&id].disk else { unreachable!("as it was made") };
+        let Disk::Memory { fs, .. } = &cluster.members[&id].disk else { unreachable!("the disk is in memory") };
         fs.hold_syncs(true);
     }
-    set_room(&cluster, 1, FULL);
+    set_free_space(&cluster, 1, FULL);
     eventually("it is read-only", async || cluster.status(1).await.read_only.then_some(())).await;
-    set_room(&cluster, 1, ROOMY);
-    let begun = tokio::time::Instant::now();
+    set_free_space(&cluster, 1, PLENTY);
+    let start_time = tokio::time::Instant::now();
     eventually("it is not any more", async || (!cluster.status(1).await.read_only).then_some(())).await;
-    assert!(begun.elapsed() < Duration::from_millis(1_500), "after {:?}, with {led} shards to hand over", begun.elapsed());
+    assert!(
+        start_time.elapsed() < Duration::from_millis(1_500),
+        "after {:?}, with {led} shards to transfer",
+        start_time.elapsed()
+    );
 }
 
 async fn fill_disk(cluster: &Cluster, id: u64) {
-    set_room(cluster, id, FULL);
-    eventually("it has looked", async || cluster.status(id).await.read_only.then_some(())).await;
+    set_free_space(cluster, id, FULL);
+    eventually("it has polled its disk", async || cluster.status(id).await.read_only.then_some(())).await;
 }
 
 #[tokio::test]
-async fn a_node_is_not_removed_where_too_few_of_the_rest_have_room() {
+async fn removal_is_rejected_if_too_few_remaining_nodes_have_space() {
     let cluster = cluster_of_three().await;
     fill_disk(&cluster, 2).await;
-    let remove = async |node_id| at_last(async || cluster.admin(2).remove(v1::RemoveRequest { node_id }).await).await;
-    let refused = remove(3).await.expect_err("one of two would have room");
+    let remove = async |node_id| until_final(async || cluster.admin(2).remove(v1::RemoveRequest { node_id }).await).await;
+    let refused = remove(3).await.expect_err("only one of two would have free space");
     assert!(refused.message().contains("the disk of node 2 is nearly full"), "{refused}");
-    remove(2).await.expect("the other two have room");
+    remove(2).await.expect("the other two have free space");
 }
 
 #[tokio::test]
-async fn a_new_node_without_room_gets_no_vote_that_writes_would_need() {
+async fn full_node_is_not_added_if_writes_would_need_its_vote() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(common::joining_settings(2, 1), Disk::memory());
     cluster.start(2).await;
@@ -557,18 +565,18 @@ async fn a_new_node_without_room_gets_no_vote_that_writes_would_need() {
 }
 
 #[tokio::test]
-async fn a_new_node_whose_disk_runs_full_while_it_catches_up_stays_without_a_vote() {
+async fn node_that_fills_up_while_catching_up_is_not_promoted() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(common::joining_settings(2, 1), Disk::memory());
     cluster.start(2).await;
     cluster.hold_syncs(&[2]);
     let mut admin = cluster.admin(1);
     let running_full = async {
-        eventually("it follows", async || (cluster.status(1).await.nodes.len() == 2).then_some(())).await;
+        eventually("it is a learner", async || (cluster.status(1).await.nodes.len() == 2).then_some(())).await;
         fill_disk(&cluster, 2).await;
         cluster.hold_syncs(&[]);
     };
     let (added, ()) = tokio::join!(admin.add(add(2)), running_full);
-    assert_eq!(common::reason(added), Reason::Unknown, "half done");
+    assert_eq!(common::reason(added), Reason::Unknown, "partially applied");
     assert_eq!(cluster.status(1).await.shard_states[0].voters, [1]);
 }

@@ -1,4 +1,4 @@
-//! A pipeline as any client may use it, for the tests beside this.
+//! A raw pipeline client for the other tests.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::common::Cluster;
 
 pub type Kind = pipeline_request::request::Kind;
-pub type Answer = pipeline_response::response::Kind;
+pub type ResponseKind = pipeline_response::response::Kind;
 
 pub fn request(request_id: u64, kind: Kind) -> pipeline_request::Request {
     pipeline_request::Request { request_id, kind: Some(kind) }
@@ -19,7 +19,7 @@ pub fn request(request_id: u64, kind: Kind) -> pipeline_request::Request {
 pub struct Pipeline {
     pub requests: mpsc::Sender<v1::PipelineRequest>,
     pub responses: tonic::Streaming<v1::PipelineResponse>,
-    pub ready: BTreeMap<u64, Option<Answer>>,
+    pub ready: BTreeMap<u64, Option<ResponseKind>>,
 }
 
 impl Pipeline {
@@ -33,15 +33,15 @@ impl Pipeline {
         self.requests.send(v1::PipelineRequest { requests }).await.expect("is open");
     }
 
-    pub async fn answer(&mut self, request_id: u64) -> Answer {
+    pub async fn response(&mut self, request_id: u64) -> ResponseKind {
         loop {
             if let Some(answer) = self.ready.remove(&request_id) {
-                return answer.expect("an answer has a kind");
+                return answer.expect("a response has a kind");
             }
-            let message = self.responses.message().await.expect("goes on").expect("is not over");
+            let message = self.responses.message().await.expect("continues").expect("has not ended");
             for response in message.responses {
                 let before = self.ready.insert(response.request_id, response.kind);
-                assert!(before.is_none(), "answered twice: {}", response.request_id);
+                assert!(before.is_none(), "two responses for request {}", response.request_id);
             }
         }
     }

@@ -9,12 +9,12 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use crate::common::{
-    self, Cluster, Disk, at_least, eventually, is_passing, local, payload, reason, stored, stored_event, strong, timed,
+    self, Cluster, Disk, at_least, eventually, is_transient, local, payload, reason, stored, stored_event, strong, timed,
     write_request,
 };
 
 #[tokio::test]
-async fn what_is_written_at_the_leader_is_replayed_by_every_node() {
+async fn writes_at_the_leader_are_replayed_by_every_node() {
     let cluster = Cluster::of_founders(3, 2).await;
     for number in 1..=5 {
         let response = cluster.write("account-1", number, format!("event {number}").as_bytes()).await;
@@ -33,18 +33,18 @@ async fn what_is_written_at_the_leader_is_replayed_by_every_node() {
 }
 
 #[tokio::test]
-async fn the_same_write_again_gets_its_first_answer_and_another_one_conflicts() {
+async fn retried_write_is_idempotent_and_a_different_one_conflicts() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     let first = cluster.write("account-1", 1, b"one").await;
     assert_eq!(cluster.write("account-1", 1, b"one").await, first);
     let leader = cluster.leader(0).await;
-    let other = cluster.journal(leader).write(write_request("account-1", 1, b"another")).await.expect("an answer").into_inner();
+    let other = cluster.journal(leader).write(write_request("account-1", 1, b"another")).await.expect("a response").into_inner();
     let Some(v1::write_outcome::Kind::Refused(failure)) = &other.outcomes[0].kind else { panic!("{other:?}") };
     assert_eq!((failure.reason(), failure.highest), (Reason::Conflict, 1));
 }
 
 #[tokio::test]
-async fn a_large_message_of_tagged_events_is_stored() {
+async fn large_message_of_tagged_events_is_stored() {
     let cluster = Cluster::of_founders(1, 1).await;
     let leader = cluster.leader(0).await;
     let tagged = |number, bytes| v1::Event { tags: vec!["green".to_owned()], ..common::event(number, &vec![7; bytes]) };
@@ -62,7 +62,7 @@ async fn a_large_message_of_tagged_events_is_stored() {
 }
 
 #[tokio::test]
-async fn a_snapshot_for_which_its_shard_has_no_place_is_refused_before_its_first_chunk_is_proposed() {
+async fn upload_over_the_limit_is_rejected_before_it_is_proposed() {
     let cluster = Cluster::of_founders(1, 1).await;
     let save_id = |id: usize| uuid::Uuid::from_u128(id as u128).as_bytes().to_vec().into();
     let upload = async |id: usize| {
@@ -71,23 +71,23 @@ async fn a_snapshot_for_which_its_shard_has_no_place_is_refused_before_its_first
         cluster.snapshots(1).upload(chunk).await
     };
     for id in 1..=UPLOADS_MAX {
-        upload(id).await.expect("has a place");
+        upload(id).await.expect("is within the limit");
     }
-    // Over every decision, that to refuse something too.
+    // The hash covers every decision, including refusals.
     let decided = || cluster.node(1).status()[0].state_hash;
     let before = decided();
-    let refused = upload(UPLOADS_MAX + 1).await.expect_err("there is no place");
+    let refused = upload(UPLOADS_MAX + 1).await.expect_err("the limit is reached");
     let failure = v1::Failure::from_status(&refused).expect("a failure");
     assert_eq!((failure.too_many(), failure.retry_after_millis), (v1::TooMany::Uploads, 1_000));
     assert_eq!(decided(), before);
-    upload(1).await.expect("it has its place");
+    upload(1).await.expect("this upload is already open");
     let withdraw = v1::WithdrawRequest { persistence_id: "account-1".into(), save_id: save_id(1) };
-    cluster.snapshots(1).withdraw(withdraw).await.expect("is withdrawn");
-    upload(UPLOADS_MAX + 1).await.expect("it has that place");
+    cluster.snapshots(1).withdraw(withdraw).await.expect("is aborted");
+    upload(UPLOADS_MAX + 1).await.expect("the aborted upload freed a slot");
 }
 
 #[tokio::test]
-async fn a_follower_names_the_leader() {
+async fn follower_redirects_to_the_leader() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let status = cluster.journal(follower).write(write_request("account-1", 1, b"one")).await.expect_err("is refused");
@@ -98,7 +98,7 @@ async fn a_follower_names_the_leader() {
 }
 
 #[tokio::test]
-async fn strong_reads_of_a_follower_see_every_acknowledged_write() {
+async fn strong_reads_on_a_follower_see_every_acknowledged_write() {
     let cluster = Cluster::of_founders(3, 1).await;
     let follower = cluster.follower(0).await;
     for number in 1..=50 {
@@ -111,7 +111,7 @@ async fn strong_reads_of_a_follower_see_every_acknowledged_write() {
 }
 
 #[tokio::test]
-async fn a_read_waits_for_the_number_that_its_caller_has_seen() {
+async fn at_least_read_waits_for_the_sequence_number() {
     let cluster = Cluster::of_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     for id in [1, 2, 3] {
@@ -121,17 +121,17 @@ async fn a_read_waits_for_the_number_that_its_caller_has_seen() {
     }
 }
 
-/// The node answers a twentieth of the time before its caller gives up: on the real clock a busy machine may take longer than that.
+/// Uses a paused clock: the node responds 5% before the caller's deadline, and a busy machine could miss that margin.
 #[tokio::test(start_paused = true)]
-async fn a_read_of_a_number_that_does_not_come_is_answered_before_its_caller_gives_up() {
-    let (_node, mut journal) = common::node_here().await;
+async fn at_least_read_fails_before_the_callers_deadline() {
+    let (_node, mut journal) = common::single_node().await;
     let request =
         v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)), acknowledged_only: false };
     assert_eq!(reason(journal.highest(timed(request)).await), Reason::Behind);
 }
 
 #[tokio::test]
-async fn a_journal_never_written_is_empty_and_its_highest_number_is_zero() {
+async fn unwritten_journal_is_empty_with_highest_zero() {
     let cluster = Cluster::of_founders(1, 1).await;
     let (events, end) = cluster.replay(1, "nobody", strong()).await;
     assert_eq!((events.len(), end.highest), (0, 0));
@@ -141,7 +141,7 @@ async fn a_journal_never_written_is_empty_and_its_highest_number_is_zero() {
 }
 
 #[tokio::test]
-async fn acknowledged_writes_survive_the_leader_and_go_on_within_three_seconds() {
+async fn failover_keeps_acknowledged_writes_and_takes_under_three_seconds() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     for number in 1..=20 {
         cluster.write("account-1", number, &number.to_be_bytes()).await;
@@ -151,19 +151,19 @@ async fn acknowledged_writes_survive_the_leader_and_go_on_within_three_seconds()
     let killed = tokio::time::Instant::now();
     cluster.write("account-1", 21, &21i64.to_be_bytes()).await;
     let gap = killed.elapsed();
-    // A debug build beside other tests on the same cores; a release build takes about half a second, which the demo measures.
-    assert!(gap < Duration::from_secs(3), "writes went on only after {gap:?}");
+    // Allows for a debug build that shares cores with other tests. A release build takes about 0.5 s, which the demo measures.
+    assert!(gap < Duration::from_secs(3), "writes resumed only after {gap:?}");
     let expected: Vec<_> = (1..=21i64).map(|number| number.to_be_bytes().to_vec()).collect();
     for id in cluster.running() {
         assert_eq!(cluster.payloads(id, "account-1").await, expected);
     }
     cluster.start(leader).await;
     cluster.all_ready().await;
-    assert_eq!(cluster.payloads(leader, "account-1").await, expected, "the one that came back");
+    assert_eq!(cluster.payloads(leader, "account-1").await, expected, "the restarted node");
 }
 
 #[tokio::test]
-async fn everything_survives_when_all_nodes_are_killed_at_once() {
+async fn data_survives_killing_all_nodes() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     for number in 1..=20 {
         cluster.write("account-1", number, &number.to_be_bytes()).await;
@@ -186,7 +186,7 @@ async fn everything_survives_when_all_nodes_are_killed_at_once() {
 }
 
 #[tokio::test]
-async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
+async fn stopping_leader_transfers_leadership_and_all_writes_succeed() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let leader = cluster.leader(0).await;
@@ -197,29 +197,29 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
         let mut longest = Duration::ZERO;
         while written.get() < last.get() {
             let number = written.get() + 1;
-            let begun = tokio::time::Instant::now();
+            let start_time = tokio::time::Instant::now();
             eventually("is acknowledged", async || {
                 for channel in &channel_of_others {
                     let mut client = v1::journal_client::JournalClient::new(channel.clone());
                     match client.write(timed(write_request("account-1", number, b"x"))).await {
                         Ok(_) => return Some(()),
-                        Err(status) if is_passing(&status) => {}
+                        Err(status) if is_transient(&status) => {}
                         Err(status) => panic!("{status}"),
                     }
                 }
                 None
             })
             .await;
-            longest = longest.max(begun.elapsed());
+            longest = longest.max(start_time.elapsed());
             written.set(number);
         }
         longest
     };
     let stop = async {
-        eventually("writes are on their way", async || (written.get() >= 50).then_some(())).await;
+        eventually("writes are in progress", async || (written.get() >= 50).then_some(())).await;
         cluster.stop(leader).await;
-        assert!(cluster.running().iter().any(|id| !cluster.node(*id).leads().is_empty()), "it has handed over");
-        // So the stop comes in the middle, however long it takes.
+        assert!(cluster.running().iter().any(|id| !cluster.node(*id).leads().is_empty()), "it has transferred leadership");
+        // Keeps writing after the shutdown, however long that took.
         last.set(written.get() + 50);
     };
     let (longest, ()) = tokio::join!(writer, stop);
@@ -230,13 +230,13 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails_for_good() {
 }
 
 #[tokio::test]
-async fn a_minority_answers_no_strong_read_and_takes_no_write() {
-    // The deadline is the node's, so that its answer races no timer of the caller.
-    let hasty = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 5_000;
-    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), hasty).await;
+async fn minority_serves_no_strong_reads_or_writes() {
+    // Uses the node's deadline, so that its response does not race a client timer.
+    let short_deadline = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 5_000;
+    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), short_deadline).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
-    // Who is alone later shows what it has applied, and it hears of a commit a little after the writer does.
+    // Makes sure the follower has applied the write. It learns of a commit slightly after the writer.
     assert_eq!(cluster.replay(follower, "account-1", strong()).await.0.len(), 1);
     for id in cluster.running() {
         if id != follower {
@@ -246,7 +246,7 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
     let read = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()), acknowledged_only: false };
     let (mut reader, mut writer) = (cluster.journal(follower), cluster.journal(follower));
     let both = async { tokio::join!(reader.highest(read), writer.write(write_request("account-1", 2, b"x"))) };
-    let (read, write) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("both are answered");
+    let (read, write) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("both get a response");
     let (read, write) = (reason(read), reason(write));
     assert!(matches!(read, Reason::NoLeader | Reason::NotLeader | Reason::Behind), "{read:?}");
     assert!(matches!(write, Reason::NoLeader | Reason::NotLeader | Reason::Unknown), "{write:?}");
@@ -255,9 +255,9 @@ async fn a_minority_answers_no_strong_read_and_takes_no_write() {
 }
 
 #[tokio::test]
-async fn a_minority_loads_no_snapshot_and_opens_no_follow() {
-    let hasty = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 1_000;
-    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), hasty).await;
+async fn minority_rejects_snapshot_loads_and_subscriptions() {
+    let short_deadline = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 1_000;
+    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), short_deadline).await;
     let alone = cluster.follower(0).await;
     (1..=3).filter(|id| *id != alone).for_each(|id| cluster.kill(id));
     let persistence_id = || "account-1".to_owned();
@@ -273,27 +273,26 @@ async fn a_minority_loads_no_snapshot_and_opens_no_follow() {
 }
 
 #[tokio::test]
-async fn a_command_that_is_in_the_log_at_its_deadline_is_unknown() {
+async fn command_in_the_log_at_its_deadline_has_an_unknown_outcome() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("account-1", 1, b"first").await;
     let leader = cluster.leader(0).await;
-    // Without the one that leaders are handed to, nothing is committed while the leader's disk hangs.
+    // Without the transfer target, nothing commits while the leader's disk is stalled.
     cluster.kill(if leader == 1 { 2 } else { 1 });
     let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
     fs.hold_syncs(true);
     assert_eq!(reason(cluster.journal(leader).write(timed(write_request("account-1", 2, b"late"))).await), Reason::Unknown);
     fs.hold_syncs(false);
-    eventually("it is stored all the same", async || (cluster.payloads(leader, "account-1").await.len() == 2).then_some(()))
-        .await;
+    eventually("it is stored anyway", async || (cluster.payloads(leader, "account-1").await.len() == 2).then_some(())).await;
 }
 
 #[tokio::test]
-async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_the_log_and_a_reader_need_not() {
+async fn highest_waits_for_a_cancelled_write_in_the_log_unless_acknowledged_only() {
     const MOMENT: Duration = Duration::from_millis(200);
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("account-1", 1, b"first").await;
     let leader = cluster.leader(0).await;
-    // Without the one that leaders are handed to: the other two confirm reads, and commit nothing while the leader's disk hangs.
+    // Without the transfer target, the other two can confirm reads but commit nothing while the leader's disk is stalled.
     let mut others = (1..=3).filter(|id| *id != leader);
     let (gone, follower) = (others.next().expect("three nodes"), others.next().expect("three nodes"));
     cluster.kill(gone);
@@ -303,10 +302,10 @@ async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_t
     fs.hold_syncs(true);
     let mut at_leader = cluster.journal(leader);
     let write = at_leader.write(write_request("account-1", 2, b"given up")).map(drop).boxed();
-    for given_up in [write, journal.save_snapshot(NewSnapshot::default()).map(drop).boxed()] {
+    for cancelled in [write, journal.save_snapshot(NewSnapshot::default()).map(drop).boxed()] {
         let before = last();
         tokio::select! {
-            () = given_up => panic!("it was answered"),
+            () = cancelled => panic!("it got a response"),
             () = eventually("it is in the log", async || (last() > before).then_some(())) => {}
         }
     }
@@ -323,9 +322,9 @@ async fn the_highest_number_at_any_node_waits_for_a_write_that_was_given_up_in_t
         reads.push(async move { journal.delete_to(to, Deletion::Logical).await.expect("is done").deleted_to.0 == 2 }.boxed());
     }
     reads.push(async { journal.delete_snapshots(Criteria::LATEST).await == Ok(1) }.boxed());
-    let mut stranger = journal.writer(WriterId::new("stranger").expect("a name"), None, SequenceNumber(1));
-    reads.push(async move { matches!(stranger.resume().await, Err(Error::Conflict { .. })) }.boxed());
+    let mut other_writer = journal.writer(WriterId::new("other").expect("a name"), None, SequenceNumber(1));
+    reads.push(async move { matches!(other_writer.resume().await, Err(Error::Conflict { .. })) }.boxed());
     assert!(tokio::time::timeout(MOMENT, reads.next()).await.is_err(), "they wait");
     fs.hold_syncs(false);
-    assert_eq!(reads.collect::<Vec<_>>().await, [true; 8], "each counts it, and so do deletions and a take-over");
+    assert_eq!(reads.collect::<Vec<_>>().await, [true; 8], "every read, deletion and takeover sees the write");
 }

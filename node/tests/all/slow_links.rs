@@ -1,4 +1,4 @@
-//! Clients to which answers come slowly.
+//! Clients on slow links.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::common::{self, Cluster};
 
-/// A client to which its connections bring no more bytes than there are permits.
-async fn client_with_room_for(bytes: &Arc<Semaphore>, cluster: &Cluster, deadline: Duration) -> cairn_client::Cairn {
+/// A client whose connections deliver one byte per semaphore permit.
+async fn throttled_client(bytes: &Arc<Semaphore>, cluster: &Cluster, deadline: Duration) -> cairn_client::Cairn {
     let (network, bytes) = (cluster.network.clone(), Arc::clone(bytes));
     let connector = move |address: String| {
         let (network, bytes) = (network.clone(), Arc::clone(&bytes));
@@ -37,7 +37,7 @@ async fn client_with_room_for(bytes: &Arc<Semaphore>, cluster: &Cluster, deadlin
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_replaced_while_it_is_loaded_gives_way_to_the_newer_one() {
+async fn load_restarts_with_the_newer_snapshot_if_it_is_replaced() {
     let cluster = Cluster::of_founders(1, 1).await;
     let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     let snapshot = |bytes: usize| cairn_client::NewSnapshot {
@@ -46,35 +46,35 @@ async fn a_snapshot_that_is_replaced_while_it_is_loaded_gives_way_to_the_newer_o
         ..Default::default()
     };
     journal.save_snapshot(snapshot(8 << 20)).await.expect("is saved");
-    // Enough for the first chunk, and not for half of them.
-    let room = Arc::new(Semaphore::new(1 << 20));
-    let (told, mut transfers) = watch::channel(cairn_client::Transfer::default());
-    let slow = client_with_room_for(&room, &cluster, Duration::from_secs(30))
+    // Enough for the first chunk, but less than half the snapshot.
+    let budget = Arc::new(Semaphore::new(1 << 20));
+    let (progress, mut transfers) = watch::channel(cairn_client::Transfer::default());
+    let slow = throttled_client(&budget, &cluster, Duration::from_secs(30))
         .await
         .journal("account-1")
         .expect("a name")
-        .with_transfers_told(told);
+        .with_transfers_told(progress);
     let loading = tokio::spawn(async move { slow.load_snapshot(Criteria::LATEST).await });
-    transfers.changed().await.expect("it has begun");
+    transfers.changed().await.expect("the transfer has started");
     journal.save_snapshot(snapshot(3)).await.expect("is saved");
-    room.add_permits(Semaphore::MAX_PERMITS / 2);
+    budget.add_permits(Semaphore::MAX_PERMITS / 2);
     let loaded = loading.await.expect("does not panic").expect("is loaded").expect("there is one");
     assert_eq!(loaded.bytes.len(), 3);
 }
 
 #[tokio::test]
-async fn an_event_that_takes_longer_than_a_node_may_be_silent_is_replayed() {
+async fn event_slower_than_the_idle_timeout_is_replayed() {
     const BYTES: usize = 1 << 20;
     let cluster = Cluster::of_founders(1, 1).await;
     let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     journal.claim().await.expect("is claimed").append(vec![1; BYTES]).await.expect("is stored");
-    // A node may be silent for half of the deadline, and the event takes all of it.
-    let (room, deadline) = (Arc::new(Semaphore::new(BYTES / 64)), Duration::from_secs(8));
-    let slow = client_with_room_for(&room, &cluster, deadline).await.journal("account-1").expect("a name");
+    // The idle timeout is half the deadline, and the event takes the whole deadline to arrive.
+    let (budget, deadline) = (Arc::new(Semaphore::new(BYTES / 64)), Duration::from_secs(8));
+    let slow = throttled_client(&budget, &cluster, deadline).await.journal("account-1").expect("a name");
     let _trickling = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
             tokio::time::sleep(deadline / 64).await;
-            room.add_permits(BYTES / 64);
+            budget.add_permits(BYTES / 64);
         }
     }));
     let events = slow.replay(..).start().collect_all().await.expect("is replayed");

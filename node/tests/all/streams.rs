@@ -8,11 +8,11 @@ use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, Writ
 use cairn_node::{Applying, CairnStateMachine, Components, Node, Settings, StateMachine};
 use cairn_storage::StoreError;
 
-use crate::common::{self, Cluster, at_least, eventually, node_here, reason, replay_request, stored, strong, write_request};
-use crate::pipeline::{Answer, Kind, Pipeline, request};
+use crate::common::{self, Cluster, at_least, eventually, reason, replay_request, single_node, stored, strong, write_request};
+use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
 
 #[tokio::test]
-async fn hundreds_in_flight_for_many_journals_are_stored_in_order_and_each_is_answered_once() {
+async fn pipelined_writes_to_many_journals_are_ordered_and_get_one_response_each() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     let leader = cluster.leader(0).await;
     let mut pipeline = Pipeline::open(&cluster, leader).await;
@@ -27,7 +27,7 @@ async fn hundreds_in_flight_for_many_journals_are_stored_in_order_and_each_is_an
     }
     for journal in 0..JOURNALS {
         for number in 1..=EVENTS {
-            let Answer::Write(write) = pipeline.answer(journal * EVENTS + number).await else { panic!("is stored") };
+            let ResponseKind::Write(write) = pipeline.response(journal * EVENTS + number).await else { panic!("is stored") };
             assert_eq!(stored(&write).previous, number as i64 - 1);
         }
     }
@@ -39,7 +39,7 @@ async fn hundreds_in_flight_for_many_journals_are_stored_in_order_and_each_is_an
 }
 
 #[tokio::test]
-async fn positions_are_dense_and_in_the_order_of_commits() {
+async fn positions_are_dense_and_in_commit_order() {
     let cluster = Cluster::of_founders(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     for number in 1..=200 {
@@ -51,14 +51,14 @@ async fn positions_are_dense_and_in_the_order_of_commits() {
     }
     let mut positions = Vec::new();
     for number in 1..=200 {
-        let Answer::Write(write) = pipeline.answer(number).await else { panic!("is stored") };
+        let ResponseKind::Write(write) = pipeline.response(number).await else { panic!("is stored") };
         positions.push(stored(&write).position);
     }
     assert_eq!(positions, (1..=200).collect::<Vec<i64>>());
 }
 
 #[tokio::test]
-async fn saves_and_deletions_keep_their_order_among_the_writes_of_a_pipeline() {
+async fn pipeline_orders_saves_and_deletions_with_writes() {
     let cluster = Cluster::of_founders(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     let persistence_id = || "a".to_owned();
@@ -74,17 +74,17 @@ async fn saves_and_deletions_keep_their_order_among_the_writes_of_a_pipeline() {
         Kind::Write(write_request("a", 2, b"y").into()),
     ];
     pipeline.send((1..).zip(kinds).map(|(id, kind)| request(id, kind)).collect()).await;
-    assert!(matches!(pipeline.answer(2).await, Answer::Failure(failure) if failure.reason() == Reason::Invalid));
-    assert!(matches!(pipeline.answer(3).await, Answer::Save(_)));
-    assert!(matches!(pipeline.answer(4).await, Answer::DeleteTo(deleted) if deleted.deleted_to == 1));
-    assert!(matches!(pipeline.answer(5).await, Answer::DeleteSnapshots(deleted) if deleted.deleted == 1));
-    assert!(matches!(pipeline.answer(6).await, Answer::Write(_)));
+    assert!(matches!(pipeline.response(2).await, ResponseKind::Failure(failure) if failure.reason() == Reason::Invalid));
+    assert!(matches!(pipeline.response(3).await, ResponseKind::Save(_)));
+    assert!(matches!(pipeline.response(4).await, ResponseKind::DeleteTo(deleted) if deleted.deleted_to == 1));
+    assert!(matches!(pipeline.response(5).await, ResponseKind::DeleteSnapshots(deleted) if deleted.deleted == 1));
+    assert!(matches!(pipeline.response(6).await, ResponseKind::Write(_)));
     assert_eq!(cluster.payloads(1, "a").await, [b"y"]);
 }
 
 #[tokio::test]
-async fn one_message_mixes_writes_claims_and_reads_and_what_is_wrong_is_answered_alone() {
-    // Of the first shard, whose leadership is not moved to balance them.
+async fn invalid_request_in_a_mixed_message_fails_alone() {
+    // In the first shard, whose leadership the balancer does not move.
     const JOURNAL: &str = "a";
     let cluster = Cluster::of_calm_founders(3, 2).await;
     cluster.write(JOURNAL, 1, b"x").await;
@@ -106,43 +106,43 @@ async fn one_message_mixes_writes_claims_and_reads_and_what_is_wrong_is_answered
             request(8, Kind::Write(v1::PipelinedWrite { atomic_writes: vec!["no message".into()], ..good.into() })),
         ])
         .await;
-    assert!(matches!(pipeline.answer(1).await, Answer::Write(_)));
+    assert!(matches!(pipeline.response(1).await, ResponseKind::Write(_)));
     for bad in [2, 3, 6, 8] {
-        let Answer::Failure(failure) = pipeline.answer(bad).await else { panic!("is refused") };
+        let ResponseKind::Failure(failure) = pipeline.response(bad).await else { panic!("is refused") };
         assert_eq!(failure.reason(), Reason::Invalid, "{failure:?}");
     }
-    let Answer::Highest(read) = pipeline.answer(4).await else { panic!("is read") };
+    let ResponseKind::Highest(read) = pipeline.response(4).await else { panic!("is read") };
     assert!(read.highest == 1 || read.highest == 2);
-    let Answer::Claim(claimed) = pipeline.answer(5).await else { panic!("is granted") };
+    let ResponseKind::Claim(claimed) = pipeline.response(5).await else { panic!("is granted") };
     assert_eq!((claimed.epoch, claimed.highest), (2, 2));
     // The old writer is fenced.
     pipeline.send(vec![request(7, Kind::Write(write_request(JOURNAL, 3, b"z").into()))]).await;
-    let Answer::Write(write) = pipeline.answer(7).await else { panic!("is answered") };
+    let ResponseKind::Write(write) = pipeline.response(7).await else { panic!("has a response") };
     let Some(v1::write_outcome::Kind::Refused(failure)) = &write.outcomes[0].kind else { panic!("{write:?}") };
     assert_eq!((failure.reason(), failure.epoch), (Reason::Fenced, 2));
 }
 
-/// The shard of a journal in a cluster of two.
+/// A journal's shard in a cluster with two shards.
 fn cluster_shard(persistence_id: &str) -> u16 {
     let persistence_id = cairn_machine::PersistenceId::new(persistence_id).expect("valid");
     cairn_machine::Slice::of(&persistence_id).shard(2).0
 }
 
 #[tokio::test]
-async fn who_handed_over_from_a_full_disk_names_the_new_leader_to_pipelined_writes_at_once() {
+async fn former_leader_with_a_full_disk_redirects_pipelined_writes_immediately() {
     let cluster = Cluster::of_founders(3, 1).await;
     let old = cluster.leader(0).await;
     let mut pipeline = Pipeline::open(&cluster, old).await;
-    cluster.members[&old].room.store(1024, Ordering::Relaxed);
+    cluster.members[&old].free_space.store(1024, Ordering::Relaxed);
     eventually("it knows that another node leads", async || {
         let leader = cluster.status(old).await.shard_states[0].leader;
         (leader != 0 && leader != old).then_some(())
     })
     .await;
-    // It looks at its disk again only in two seconds, and would answer by what it saw last.
-    let failure = eventually("its answers know what its status does, some turns of its tasks later", async || {
+    // Its next disk poll is 2 s away, and the stale disk state must not hide the redirect.
+    let failure = eventually("its responses agree with its status", async || {
         pipeline.send(vec![request(1, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
-        let Answer::Failure(failure) = pipeline.answer(1).await else { panic!("it does not lead") };
+        let ResponseKind::Failure(failure) = pipeline.response(1).await else { panic!("it does not lead") };
         (failure.reason() != Reason::NoLeader).then_some(failure)
     })
     .await;
@@ -151,19 +151,19 @@ async fn who_handed_over_from_a_full_disk_names_the_new_leader_to_pipelined_writ
 }
 
 #[tokio::test]
-async fn a_message_with_too_many_requests_ends_its_pipeline_when_what_came_before_is_answered() {
+async fn oversized_message_ends_the_pipeline_after_earlier_responses() {
     let cluster = Cluster::of_founders(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send(vec![request(7, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
     pipeline.send(vec![pipeline_request::Request::default(); cairn_api::PIPELINE_MESSAGE_REQUESTS_MAX + 1]).await;
-    assert!(matches!(pipeline.answer(7).await, Answer::Write(_)));
+    assert!(matches!(pipeline.response(7).await, ResponseKind::Write(_)));
     let ended = pipeline.responses.message().await;
     assert_eq!(reason(ended), Reason::TooLarge);
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_that_wait_end_with_their_pipeline() {
-    let (_node, mut journal) = node_here().await;
+async fn waiting_reads_end_with_their_pipeline() {
+    let (_node, mut journal) = single_node().await;
     let tasks = async || {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         tokio::runtime::Handle::current().metrics().num_alive_tasks()
@@ -178,19 +178,19 @@ async fn reads_that_wait_end_with_their_pipeline() {
 }
 
 #[tokio::test]
-async fn a_pipeline_ends_when_its_caller_has_asked_everything() {
+async fn pipeline_ends_after_the_client_closes_its_side() {
     let cluster = Cluster::of_founders(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send(vec![request(1, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
     let Pipeline { requests, mut responses, .. } = std::mem::replace(&mut pipeline, Pipeline::open(&cluster, 1).await);
     drop(requests);
-    let answer = responses.message().await.expect("goes on").expect("an answer");
+    let answer = responses.message().await.expect("continues").expect("a response");
     assert_eq!(answer.responses.len(), 1);
     assert!(responses.message().await.expect("ends cleanly").is_none());
 }
 
 #[tokio::test]
-async fn deleted_events_are_hidden_and_shown_to_who_asks_and_removed_ones_are_gone() {
+async fn deleted_events_are_hidden_unless_requested_and_removed_events_are_gone() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, &[number as u8]).await;
@@ -214,7 +214,7 @@ async fn deleted_events_are_hidden_and_shown_to_who_asks_and_removed_ones_are_go
     let numbers = async |request: v1::ReplayRequest| {
         let mut stream = cluster.journal(leader).replay(request).await.expect("opens").into_inner();
         let mut numbers = Vec::new();
-        while let Some(message) = stream.message().await.expect("goes on") {
+        while let Some(message) = stream.message().await.expect("continues") {
             let events = message.events.decode().expect("are legal").into_iter();
             numbers.extend(events.map(|event| (event.event.sequence_number.to_wire(), event.deleted)));
         }
@@ -223,7 +223,7 @@ async fn deleted_events_are_hidden_and_shown_to_who_asks_and_removed_ones_are_go
     assert_eq!(numbers(all.clone()).await, (1..=10).map(|number| (number, number <= 6)).collect::<Vec<_>>());
     cluster.journal(leader).delete_to(delete(3, true)).await.expect("is removed");
     assert_eq!(numbers(all.clone()).await, (4..=10).map(|number| (number, number <= 6)).collect::<Vec<_>>());
-    // Edges of a replay (contract 1.5): none asked for, none in range, from zero.
+    // Edge cases: `max` of 0, an empty range, and `from` of 0.
     assert_eq!(numbers(v1::ReplayRequest { max: 0, ..all.clone() }).await, vec![]);
     assert_eq!(numbers(v1::ReplayRequest { from: 9, to: 8, ..all.clone() }).await, vec![]);
     assert_eq!(numbers(v1::ReplayRequest { from: 0, max: 2, ..all.clone() }).await, vec![(4, true), (5, true)]);
@@ -256,7 +256,7 @@ fn latest() -> v1::SnapshotCriteria {
 }
 
 #[tokio::test]
-async fn a_large_snapshot_travels_in_chunks_and_recovery_offers_it_with_the_events_after_it() {
+async fn large_snapshot_is_chunked_and_recovered_with_later_events() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, &[number as u8]).await;
@@ -291,7 +291,7 @@ async fn a_large_snapshot_travels_in_chunks_and_recovery_offers_it_with_the_even
         let mut stream = cluster.snapshots(id).load(load).await.expect("opens").into_inner();
         let mut bytes = Vec::new();
         let mut info = None;
-        while let Some(message) = stream.message().await.expect("goes on") {
+        while let Some(message) = stream.message().await.expect("continues") {
             match message.kind.expect("a kind") {
                 v1::load_response::Kind::Snapshot(snapshot) => info = Some(snapshot),
                 v1::load_response::Kind::Data(data) => bytes.extend_from_slice(&data),
@@ -323,7 +323,7 @@ async fn a_large_snapshot_travels_in_chunks_and_recovery_offers_it_with_the_even
 }
 
 #[tokio::test]
-async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
+async fn bounded_recovery_ignores_later_snapshots() {
     let cluster = Cluster::of_founders(1, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, b"x").await;
@@ -339,7 +339,7 @@ async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
 }
 
 #[tokio::test]
-async fn snapshots_with_much_metadata_are_all_listed_in_pages_and_refused_to_who_asks_for_one_message() {
+async fn large_snapshot_listing_is_paged_or_rejected_as_too_large() {
     const SNAPSHOTS: u64 = 150;
     let cluster = Cluster::of_founders(1, 1).await;
     let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
@@ -352,7 +352,7 @@ async fn snapshots_with_much_metadata_are_all_listed_in_pages_and_refused_to_who
     let listed = journal.snapshots(Criteria::LATEST).await.expect("are listed");
     let numbers: Vec<u64> = listed.iter().map(|info| info.sequence_number.0).collect();
     assert_eq!(numbers, (1..=SNAPSHOTS).collect::<Vec<_>>());
-    // As callers do who know of no pages.
+    // Like a client that does not support paging.
     let list = |sequence_number_max| v1::ListSnapshotsRequest {
         persistence_id: "account-1".into(),
         criteria: Some(v1::SnapshotCriteria { sequence_number_max, ..latest() }),
@@ -367,13 +367,13 @@ async fn snapshots_with_much_metadata_are_all_listed_in_pages_and_refused_to_who
 }
 
 #[tokio::test]
-async fn events_behind_a_snapshot_are_of_the_state_in_which_it_was_found_however_long_it_travels() {
+async fn recovery_reads_one_state_despite_a_deletion_during_the_snapshot_transfer() {
     for whole_writes in [false, true] {
-        recover_beside_a_deletion(whole_writes).await;
+        recover_during_a_deletion(whole_writes).await;
     }
 }
 
-async fn recover_beside_a_deletion(whole_writes: bool) {
+async fn recover_during_a_deletion(whole_writes: bool) {
     let cluster = Cluster::of_founders(1, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, b"x").await;
@@ -385,12 +385,12 @@ async fn recover_beside_a_deletion(whole_writes: bool) {
     journal.save_snapshot(snapshot).await.expect("is saved");
     let recover = v1::RecoverRequest { criteria: Some(latest()), whole_writes, ..recovery("") };
     let mut stream = cluster.journal(1).recover(recover).await.expect("opens").into_inner();
-    let first = stream.message().await.expect("goes on").expect("is not over");
+    let first = stream.message().await.expect("continues").expect("has not ended");
     assert!(matches!(first.kind, Some(v1::recover_response::Kind::Snapshot(_))));
-    // More of it is on its way than the connection takes at once.
+    // The snapshot exceeds the connection's buffers, so it is still being sent.
     journal.delete_to(cairn_machine::SequenceNumber(8), cairn_client::Deletion::Logical).await.expect("is deleted");
     let mut numbers = Vec::new();
-    while let Some(message) = stream.message().await.expect("goes on") {
+    while let Some(message) = stream.message().await.expect("continues") {
         if let Some(v1::recover_response::Kind::Events(events)) = message.kind {
             numbers.extend(events.events.decode().expect("are legal").iter().map(|event| event.event.sequence_number.0));
         }
@@ -399,7 +399,7 @@ async fn recover_beside_a_deletion(whole_writes: bool) {
 }
 
 #[tokio::test]
-async fn a_recovery_asked_for_again_does_not_fence_who_claimed_meanwhile() {
+async fn retried_recovery_does_not_fence_a_later_writer() {
     let cluster = Cluster::of_founders(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let recover = recovery("early");
@@ -413,7 +413,7 @@ async fn a_recovery_asked_for_again_does_not_fence_who_claimed_meanwhile() {
 }
 
 #[tokio::test]
-async fn a_recovery_that_follows_an_epoch_fences_nobody_who_claimed_since() {
+async fn recovery_with_a_former_epoch_does_not_fence_a_later_writer() {
     let cluster = Cluster::of_founders(1, 1).await;
     let recover = |writer_id: &str, former_epoch| v1::RecoverRequest { former_epoch, ..recovery(writer_id) };
     assert_eq!(recovered(&cluster, 1, recover("first", None)).await.0, Some(1));
@@ -424,11 +424,11 @@ async fn a_recovery_that_follows_an_epoch_fences_nobody_who_claimed_since() {
     assert_eq!(recovered(&cluster, 1, recover("third", Some(2))).await.0, Some(3));
 }
 
-/// Answers the first claim as one whose sender knows the journal as it was more claims ago than are remembered.
+/// Refuses the first claim as if its epoch were older than the remembered claims.
 #[derive(Default)]
-struct LongAgo(AtomicBool);
+struct ForgetsFirstClaim(AtomicBool);
 
-impl StateMachine for LongAgo {
+impl StateMachine for ForgetsFirstClaim {
     fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         if matches!(command, Command::Claim(_)) && !self.0.swap(true, Ordering::Relaxed) {
             return Ok(Decision { reply: Reply::Claim(Err(Refusal::Forgotten)), changes: Vec::new() });
@@ -438,15 +438,15 @@ impl StateMachine for LongAgo {
 }
 
 #[tokio::test]
-async fn a_recovery_at_a_node_that_is_many_claims_behind_claims_again() {
-    let parts = Components { rules: Arc::new(LongAgo::default()), ..Components::memory().expect("parts") };
-    let node = Node::start(Settings::embedded(None), parts).await.expect("starts");
+async fn recovery_retries_a_claim_with_a_forgotten_epoch() {
+    let components = Components { rules: Arc::new(ForgetsFirstClaim::default()), ..Components::memory().expect("components") };
+    let node = Node::start(Settings::embedded(None), components).await.expect("starts");
     let cairn = common::client_of(&node).await;
     let recovered = cairn.journal("account-1").expect("a name").recover().start().await.expect("is claimed");
     assert_eq!(recovered.writer.expect("a writer").epoch(), Some(WriterEpoch(1)));
 }
 
-/// Of all events of the account, without a snapshot.
+/// A recovery of all events of the account, without a snapshot.
 fn recovery(writer_id: &str) -> v1::RecoverRequest {
     let (persistence_id, writer_id) = ("account-1".into(), writer_id.into());
     v1::RecoverRequest { persistence_id, writer_id, to: i64::MAX, max: i64::MAX, ..Default::default() }
@@ -455,7 +455,7 @@ fn recovery(writer_id: &str) -> v1::RecoverRequest {
 /// The epoch, the bytes of the snapshot, the numbers of the events, and the highest number.
 type Recovered = (Option<i64>, usize, Vec<i64>, i64);
 
-/// What a recovery brings, whether its events are asked for one by one or as whole writes.
+/// The result of a recovery, which must be the same with and without raw writes.
 async fn recovered(cluster: &Cluster, id: u64, request: v1::RecoverRequest) -> Recovered {
     let one_by_one = recovered_once(cluster, id, request.clone()).await;
     assert_eq!(recovered_once(cluster, id, v1::RecoverRequest { whole_writes: true, ..request }).await, one_by_one);
@@ -465,7 +465,7 @@ async fn recovered(cluster: &Cluster, id: u64, request: v1::RecoverRequest) -> R
 async fn recovered_once(cluster: &Cluster, id: u64, request: v1::RecoverRequest) -> Recovered {
     let mut stream = cluster.journal(id).recover(request).await.expect("opens").into_inner();
     let (mut epoch, mut snapshot_bytes, mut numbers, mut highest) = (None, 0, Vec::new(), -1);
-    while let Some(message) = stream.message().await.expect("goes on") {
+    while let Some(message) = stream.message().await.expect("continues") {
         match message.kind.expect("a kind") {
             v1::recover_response::Kind::Claimed(claimed) => epoch = Some(claimed.epoch),
             v1::recover_response::Kind::Snapshot(_) => {}
@@ -483,13 +483,13 @@ async fn recovered_once(cluster: &Cluster, id: u64, request: v1::RecoverRequest)
 }
 
 #[tokio::test]
-async fn journals_are_listed_by_prefix_over_all_shards_page_by_page() {
+async fn journals_are_listed_by_prefix_across_shards_in_pages() {
     let cluster = Cluster::of_founders(1, 4).await;
     let mut names: Vec<String> = (0..300).map(|number| format!("account-{number}")).collect();
     let written = names.iter().map(String::as_str).chain(["order-1", "zebra"]).map(|name| cluster.write(name, 1, b"x"));
     futures::future::join_all(written).await;
     names.sort();
-    // The larger one is more than is asked of a shard, and most of these names lie in one.
+    // The larger limit exceeds the per-shard page, and most of these ids are in one shard.
     for limit in [7, 200] {
         let mut listed = Vec::new();
         let mut after = String::new();
@@ -508,21 +508,21 @@ async fn journals_are_listed_by_prefix_over_all_shards_page_by_page() {
 }
 
 #[tokio::test]
-async fn a_long_journal_is_replayed_whole_while_it_is_flushed_and_written() {
+async fn long_replay_is_complete_during_flushes_and_writes() {
     let mut settings = common::founder_settings(1, 1, 1);
     settings.storage.memtable_bytes = 64 * 1024;
     let mut cluster = Cluster::of_nobody();
     cluster.enlist(settings, common::Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
-    // More than any window holds: the replay waits for its reader.
+    // More than the flow-control windows hold, so the replay waits for its reader.
     const EVENTS: i64 = 700;
     let bytes = |number: i64| number.to_be_bytes().repeat(2 * 1024);
     for number in 1..=EVENTS {
         cluster.write("account-1", number, &bytes(number)).await;
     }
     let mut replay = cluster.journal(1).replay(replay_request("account-1", strong())).await.expect("opens").into_inner();
-    let mut page = replay.message().await.expect("goes on");
+    let mut page = replay.message().await.expect("continues");
     let applied = cluster.node(1).status()[0].applied;
     for number in EVENTS + 1..=EVENTS + 20 {
         cluster.write("account-1", number, &bytes(number)).await;
@@ -532,23 +532,24 @@ async fn a_long_journal_is_replayed_whole_while_it_is_flushed_and_written() {
     let mut payloads = Vec::new();
     while let Some(message) = page {
         payloads.extend(message.events.decode().expect("is readable").into_iter().map(|stored| stored.event.payload.bytes));
-        page = replay.message().await.expect("goes on");
+        page = replay.message().await.expect("continues");
     }
     assert!(payloads.into_iter().eq((1..=EVENTS).map(bytes)));
 }
 
 #[tokio::test]
-async fn of_two_bodies_under_one_request_id_and_number_the_second_is_refused() {
+async fn second_write_with_the_same_request_id_and_sequence_number_conflicts() {
     let cluster = Cluster::of_calm_founders(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send([b"x", b"y"].map(|body| request(7, Kind::Write(write_request("a", 1, body).into()))).into()).await;
     let mut answers = Vec::new();
     while answers.len() < 2 {
-        answers.extend(pipeline.responses.message().await.expect("goes on").expect("is not over").responses);
+        answers.extend(pipeline.responses.message().await.expect("continues").expect("has not ended").responses);
     }
     assert!(answers.iter().all(|answer| answer.request_id == 7));
-    let (Some(Answer::Write(first)), Some(Answer::Write(second))) = (answers[0].kind.take(), answers[1].kind.take()) else {
-        panic!("both are answered")
+    let (Some(ResponseKind::Write(first)), Some(ResponseKind::Write(second))) = (answers[0].kind.take(), answers[1].kind.take())
+    else {
+        panic!("both have a response")
     };
     stored(&first);
     let second = cairn_machine::WriteReply::try_from(second).expect("can be read").outcomes;

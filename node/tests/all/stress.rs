@@ -1,4 +1,4 @@
-//! Many tasks on many threads write through one node at the same time: what is gathered into entries is told apart again.
+//! Many tasks on many threads write through one node concurrently. Group commit must route each reply to its own caller.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::common;
 const OWNERS: u64 = 48;
 /// Tasks that claim one journal from each other.
 const RIVALS: u64 = 8;
-/// Events that each owner writes, some of them together.
+/// Events that each owner writes, some in batches.
 const EVENTS: u64 = 120;
 
-/// The positions at which this owner was told that its events are.
+/// Writes an owner's events and returns their acknowledged positions.
 async fn own(cairn: Cairn, number: u64) -> Vec<u64> {
     let mut writer = cairn.journal(format!("own-{number}")).expect("a name").claim().await.expect("is claimed");
     let mut positions = Vec::new();
@@ -29,7 +29,7 @@ async fn own(cairn: Cairn, number: u64) -> Vec<u64> {
     positions
 }
 
-/// Claims the journal of all rivals again and again; the events that it was told are stored.
+/// Repeatedly claims the contested journal and writes to it. Returns the acknowledged events.
 async fn rival(cairn: Cairn, number: u64) -> Vec<String> {
     let mut acknowledged = Vec::new();
     for round in 0..20 {
@@ -40,7 +40,7 @@ async fn rival(cairn: Cairn, number: u64) -> Vec<String> {
             match writer.append(payload.clone().into_bytes()).await {
                 Ok(_) => acknowledged.push(payload),
                 Err(error) if error.is_definite() => break,
-                Err(error) => panic!("one node that lives knows every outcome: {error}"),
+                Err(error) => panic!("a live single node knows every outcome: {error}"),
             }
         }
     }
@@ -48,11 +48,11 @@ async fn rival(cairn: Cairn, number: u64) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn writes_of_many_threads_are_each_stored_once_at_positions_of_their_own() {
+async fn concurrent_writes_are_stored_once_at_distinct_positions() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut settings = Settings::embedded(Some(folder.path().join("data")));
     settings.cluster.shards = 1;
-    let node = Node::start(settings, Components::files().expect("parts")).await.expect("starts");
+    let node = Node::start(settings, Components::files().expect("components")).await.expect("starts");
     let cairn = common::client_of(&node).await;
     let owners: Vec<_> = (0..OWNERS).map(|number| tokio::spawn(own(cairn.clone(), number))).collect();
     let rivals: Vec<_> = (0..RIVALS).map(|number| tokio::spawn(rival(cairn.clone(), number))).collect();
@@ -71,9 +71,9 @@ async fn writes_of_many_threads_are_each_stored_once_at_positions_of_their_own()
     }
     let rivals: Vec<_> = common::payloads(&cairn, "rivals").await;
     let stored: BTreeSet<_> = rivals.iter().map(|bytes| String::from_utf8_lossy(bytes).into_owned()).collect();
-    assert_eq!(stored, acknowledged, "what was refused is not there, what was acknowledged is");
+    assert_eq!(stored, acknowledged, "exactly the acknowledged events are stored");
     assert_eq!(stored.len(), rivals.len(), "nothing is there twice");
-    let places: BTreeSet<u64> = positions.iter().copied().collect();
-    assert_eq!(places.len(), positions.len(), "no two events have the same position");
+    let distinct: BTreeSet<u64> = positions.iter().copied().collect();
+    assert_eq!(distinct.len(), positions.len(), "no two events have the same position");
     node.shutdown().await;
 }

@@ -1,8 +1,8 @@
-//! Nodes of one cluster inside the test's process, each on a runtime of its own, so that a crash is the end of that runtime.
+//! An in-process test cluster. Each node has its own runtime, so dropping that runtime simulates a crash.
 
-#![allow(dead_code, reason = "each program uses a part of it")]
+#![allow(dead_code, reason = "each test binary uses only part of it")]
 
-mod room;
+mod free_space;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,21 +28,20 @@ use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use room::{LimitedFs, Room, SizedFjall};
+use free_space::{FreeSpace, LimitedFs, SizedFjall};
 
-/// What the nodes of a cluster know each other by.
+/// The cluster secret.
 pub const SECRET: &str = "known to the nodes of this test";
-/// Nothing that is waited for takes longer, unless something is wrong.
+/// Timeout for anything that a test waits for.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Between two looks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What survives a node's crash.
 #[derive(Clone)]
 pub enum Disk {
     /// In memory.
     Memory { fs: MemoryFs, tables: MemoryDisk },
-    /// In a folder of the test's directory.
+    /// In a directory that the test owns.
     Files { dir: PathBuf },
 }
 
@@ -50,16 +49,16 @@ pub enum Disk {
 pub struct Member {
     pub settings: Settings,
     pub disk: Disk,
-    /// The cluster's network, as this node has it.
+    /// This node's view of the network.
     pub network: Arc<dyn Network>,
-    /// Free bytes of its disk, as the node is told; on files less by what its tables take.
-    pub room: Arc<AtomicU64>,
-    /// How many more jobs of its tables may run; they are taken as they come.
+    /// The free disk space reported to the node. On files, the size of its state store is subtracted.
+    pub free_space: Arc<AtomicU64>,
+    /// One permit per state store job that may still run. Permits are consumed.
     pub jobs_allowed: Arc<Semaphore>,
-    /// What decides its commands from its next start on.
+    /// The state machine for its next start.
     pub rules: Arc<dyn StateMachine>,
     running: Option<(Node, Runtime)>,
-    /// Held by every job of its tables' threads: they outlive its runtime.
+    /// Held by every running state store job, because those threads outlive the runtime.
     jobs: Arc<()>,
 }
 
@@ -79,12 +78,12 @@ pub fn peer_address(id: u64) -> String {
     format!("node-{id}:2")
 }
 
-/// Where a node listens for operators.
+/// Where a node listens for HTTP.
 pub fn http_address(id: u64) -> String {
     format!("node-{id}:3")
 }
 
-/// Settings of a founder among `founders` nodes.
+/// Settings of one of `founders` initial members.
 pub fn founder_settings(id: u64, founders: u64, shards: u16) -> Settings {
     let mut settings = Settings::default();
     settings.cluster.id = uuid::Uuid::from_u128(0xCA1);
@@ -101,7 +100,7 @@ pub fn founder_settings(id: u64, founders: u64, shards: u16) -> Settings {
     settings
 }
 
-/// Lets a leader stay one, and take writes, on a machine that is busy with other things: for tests that do not ask again.
+/// Lengthens the election timeouts so that leadership is stable on a busy machine. For tests that do not retry.
 pub fn calm(settings: &mut Settings) {
     settings.raft.election_timeout_ms_min = 2_000;
     settings.raft.election_timeout_ms_max = 2_500;
@@ -120,24 +119,24 @@ impl Disk {
         Self::Memory { fs: MemoryFs::new(), tables: MemoryDisk::new() }
     }
 
-    fn parts(&self, network: Arc<dyn Network>, id: u64, room: &Arc<AtomicU64>) -> Components {
+    fn components(&self, network: Arc<dyn Network>, id: u64, free_space: &Arc<AtomicU64>) -> Components {
         let mut seed = [0; 32];
-        // Each life draws another birth id, as in production.
+        // Each start gets a new seed, and so a wiped node gets a new instance id, as in production.
         seed[..16].copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         seed[16] = id as u8;
-        // What does not outlive a node is as for any node without ports.
-        let parts = Components { network, seed, ..Components::memory().expect("randomness") };
+        // Only the storage components depend on the disk.
+        let components = Components { network, seed, ..Components::memory().expect("randomness") };
         match self {
             Self::Memory { fs, tables } => {
                 let (fs, engine) = (Arc::new(fs.clone()), Arc::new(tables.clone()));
-                Components { fs: fs.clone(), log_fs: fs, engine, ..parts }
+                Components { fs: fs.clone(), log_fs: fs, engine, ..components }
             }
             Self::Files { dir } => Components {
                 fs: Arc::new(OsFs::inline()),
                 log_fs: Arc::new(OsFs::inline()),
-                engine: Arc::new(SizedFjall { room: Room { bytes: Arc::clone(room), dir: Some(dir.clone()) } }),
+                engine: Arc::new(SizedFjall { free_space: FreeSpace { bytes: Arc::clone(free_space), dir: Some(dir.clone()) } }),
                 blocking: Arc::new(ThreadBlocking::start("test-tables", 2).expect("threads")),
-                ..parts
+                ..components
             },
         }
     }
@@ -150,7 +149,7 @@ impl Disk {
     }
 }
 
-/// Blocking work that can be waited for, and held up.
+/// Runs blocking jobs so that a test can await or stall them.
 struct Counted {
     threads: Arc<dyn Blocking>,
     allowed: Arc<Semaphore>,
@@ -160,7 +159,7 @@ struct Counted {
 #[async_trait::async_trait]
 impl Blocking for Counted {
     async fn run_boxed(&self, job: Job) {
-        self.allowed.acquire().await.expect("it is never closed").forget();
+        self.allowed.acquire().await.expect("semaphore is never closed").forget();
         let running = Arc::clone(&self.jobs);
         let counted = move || {
             job();
@@ -171,12 +170,12 @@ impl Blocking for Counted {
 }
 
 impl Cluster {
-    /// A cluster of founders, started and ready.
+    /// A cluster of initial members, started and ready.
     pub async fn of_founders(founders: u64, shards: u16) -> Self {
         Self::of_founders_on(founders, shards, |_| Disk::memory()).await
     }
 
-    /// The same on disks of the test's choice.
+    /// Like [`Cluster::of_founders`], on the given disks.
     pub async fn of_founders_on(founders: u64, shards: u16, disk: impl Fn(u64) -> Disk) -> Self {
         Self::of_founders_with(founders, shards, disk, |_| {}).await
     }
@@ -186,7 +185,7 @@ impl Cluster {
         Self::of_founders_with(founders, shards, |_| Disk::memory(), calm).await
     }
 
-    /// On disks, and with settings, of the test's choice.
+    /// Like [`Cluster::of_founders`], with the given disks and settings.
     pub async fn of_founders_with(
         founders: u64,
         shards: u16,
@@ -204,22 +203,22 @@ impl Cluster {
     }
 
     pub fn of_nobody() -> Self {
-        // `RUST_LOG=info` shows what the nodes say.
+        // `RUST_LOG=info` shows the nodes' logs.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         Self { network: DuplexNetwork::new(), members: BTreeMap::new() }
     }
 
-    /// Makes a node known; it is not started yet.
+    /// Registers a node without starting it.
     pub fn enlist(&mut self, settings: Settings, disk: Disk) {
         let id = settings.node.id;
         let settings = Settings { data_dir: disk.dir(), ..settings };
-        let room = Arc::new(AtomicU64::new(u64::MAX));
+        let free_space = Arc::new(AtomicU64::new(u64::MAX));
         let jobs_allowed = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let network = Arc::new(self.network.clone());
         let rules = Arc::new(CairnStateMachine);
         self.members
-            .insert(id, Member { settings, disk, network, room, jobs_allowed, rules, running: None, jobs: Arc::default() });
+            .insert(id, Member { settings, disk, network, free_space, jobs_allowed, rules, running: None, jobs: Arc::default() });
     }
 
     /// Starts those that are not running, and waits until all are ready.
@@ -237,22 +236,24 @@ impl Cluster {
 
     pub async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
         let member = self.members.get_mut(&id).expect("is enlisted");
-        let mut parts = member.disk.parts(Arc::clone(&member.network), id, &member.room);
-        parts.rules = Arc::clone(&member.rules);
-        parts.blocking = Arc::new(Counted {
-            threads: parts.blocking,
+        let mut components = member.disk.components(Arc::clone(&member.network), id, &member.free_space);
+        components.rules = Arc::clone(&member.rules);
+        components.blocking = Arc::new(Counted {
+            threads: components.blocking,
             allowed: Arc::clone(&member.jobs_allowed),
             jobs: Arc::clone(&member.jobs),
         });
-        parts.fs =
-            Arc::new(LimitedFs { inner: parts.fs, room: Room { bytes: Arc::clone(&member.room), dir: member.disk.dir() } });
+        components.fs = Arc::new(LimitedFs {
+            inner: components.fs,
+            free_space: FreeSpace { bytes: Arc::clone(&member.free_space), dir: member.disk.dir() },
+        });
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name(format!("node-{id}"))
             .enable_all()
             .build()
             .expect("a runtime");
-        let started = runtime.spawn(Node::start(member.settings.clone(), parts)).await.expect("the start does not panic");
+        let started = runtime.spawn(Node::start(member.settings.clone(), components)).await.expect("the start does not panic");
         match started {
             Ok(node) => {
                 member.running = Some((node, runtime));
@@ -290,7 +291,7 @@ impl Cluster {
         }
     }
 
-    /// A node dies without a word, as by SIGKILL: what it had synced stays.
+    /// Kills a node as SIGKILL would. Only synced data survives.
     pub fn kill(&mut self, id: u64) {
         let (node, runtime) = self.members.get_mut(&id).expect("is enlisted").running.take().expect("is running");
         end(runtime);
@@ -301,7 +302,7 @@ impl Cluster {
         }
     }
 
-    /// A node stops as by SIGTERM.
+    /// Stops a node as SIGTERM would.
     pub async fn stop(&mut self, id: u64) {
         let (node, runtime) = self.members.get_mut(&id).expect("is enlisted").running.take().expect("is running");
         runtime.spawn(async move { node.shutdown().await }).await.expect("the stop does not panic");
@@ -309,17 +310,17 @@ impl Cluster {
         self.await_jobs(id);
     }
 
-    /// With a process, its threads are gone too: nothing touches the node's files any more.
+    /// Waits for the node's blocking jobs, so that nothing touches its files after it is gone.
     #[allow(clippy::disallowed_methods, reason = "a kill is not asynchronous")]
     fn await_jobs(&self, id: u64) {
         let end = std::time::Instant::now() + WAIT_MAX;
         while Arc::strong_count(&self.members[&id].jobs) > 1 {
             assert!(std::time::Instant::now() < end, "jobs of node {id} do not end");
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Who leads a shard, when all running nodes know.
+    /// Waits until exactly one running node leads the shard, and returns it.
     pub async fn leader(&self, shard: u16) -> u64 {
         let running = self.running();
         eventually("one leader", async || {
@@ -329,11 +330,11 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the leader of a shard knows that a node has its whole log: a quorum does without that one.
-    pub async fn until_known_to_have_all(&self, id: u64, shard: u16) {
+    /// Waits until the shard's leader knows that a node has its whole log. A commit alone does not imply that.
+    pub async fn wait_until_replicated(&self, id: u64, shard: u16) {
         let leader = self.node(self.leader(shard).await);
         let lag = || Some(leader.status()[usize::from(shard)].replication.get(&NodeId(id))?.lag_entries);
-        eventually("it is known to have all", async || (lag() == Some(0)).then_some(())).await;
+        eventually("the leader reports no lag", async || (lag() == Some(0)).then_some(())).await;
     }
 
     pub async fn follower(&self, shard: u16) -> u64 {
@@ -361,14 +362,14 @@ impl Cluster {
         self.admin(id).status(v1::StatusRequest {}).await.expect("status").into_inner()
     }
 
-    /// Writes an event at the leader, wherever that is, with the same request again until its outcome is known.
+    /// Writes an event at the current leader, retrying until the outcome is known.
     pub async fn write(&self, persistence_id: &str, number: i64, data: &[u8]) -> v1::WriteResponse {
         let request = write_request(persistence_id, number, data);
         eventually("the write is acknowledged", async || {
             for id in self.running() {
                 match self.journal(id).write(timed(request.clone())).await {
                     Ok(response) => return Some(response.into_inner()),
-                    Err(status) if is_passing(&status) => {}
+                    Err(status) if is_transient(&status) => {}
                     Err(status) => panic!("write {persistence_id} {number}: {status}"),
                 }
             }
@@ -377,13 +378,13 @@ impl Cluster {
         .await
     }
 
-    /// Everything of a journal as one node replays it.
+    /// Replays a whole journal from one node.
     pub async fn replay(&self, id: u64, persistence_id: &str, freshness: v1::Freshness) -> (Vec<v1::StoredEvent>, v1::ReplayEnd) {
         let request = replay_request(persistence_id, freshness);
         let mut stream = self.journal(id).replay(request).await.expect("replay").into_inner();
         let mut events = Vec::new();
         loop {
-            let message = stream.message().await.expect("replay goes on").expect("replay ends with an end");
+            let message = stream.message().await.expect("the replay continues").expect("the replay has an end marker");
             events.extend(message.events.decode().expect("are legal").into_iter().map(v1::StoredEvent::from));
             if let Some(end) = message.end {
                 assert!(stream.message().await.expect("the end").is_none());
@@ -409,17 +410,17 @@ impl Drop for Cluster {
     }
 }
 
-/// Ends a runtime and waits until its threads are gone: nothing of the node goes on after that.
+/// Shuts a runtime down and joins its threads, so that nothing of the node keeps running.
 #[allow(clippy::disallowed_methods, reason = "a runtime cannot be ended from within another one")]
 fn end(runtime: Runtime) {
     std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(5))).join().expect("the runtime ends");
 }
 
-/// A cluster of one on the test's own runtime, whose clock may be paused, and a client of its journals.
-pub async fn node_here() -> (Node, JournalClient<Channel>) {
+/// A single-node cluster on the test's own runtime, whose clock may be paused, and a journal client.
+pub async fn single_node() -> (Node, JournalClient<Channel>) {
     let network = DuplexNetwork::new();
-    let parts = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
-    let node = Node::start(founder_settings(1, 1, 1), parts).await.expect("starts");
+    let components = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
+    let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     (node, JournalClient::new(channel(&network, &client_address(1))))
 }
@@ -440,7 +441,7 @@ pub async fn payloads(cairn: &Cairn, persistence_id: &str) -> Vec<Vec<u8>> {
     payloads
 }
 
-/// A channel over the network of one process.
+/// A channel over the in-process network.
 pub fn channel(network: &DuplexNetwork, address: &str) -> Channel {
     let network = network.clone();
     let address = address.to_owned();
@@ -451,27 +452,27 @@ pub fn channel(network: &DuplexNetwork, address: &str) -> Channel {
     }))
 }
 
-/// Waits for a condition.
-pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+/// Polls until `poll` returns a value. Panics after [`WAIT_MAX`].
+pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let end = tokio::time::Instant::now() + WAIT_MAX;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
-        assert!(tokio::time::Instant::now() < end, "not in time: {what}");
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        assert!(tokio::time::Instant::now() < end, "timed out waiting until: {what}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A request with a deadline of its own.
+/// A request with a 2 s deadline.
 pub fn timed<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(Duration::from_secs(2));
     request
 }
 
-/// Whether a failure is one after which the same request is sent again.
-pub fn is_passing(status: &tonic::Status) -> bool {
+/// Whether a failure is transient, so that the request is retried.
+pub fn is_transient(status: &tonic::Status) -> bool {
     use v1::Reason;
     match v1::Failure::from_status(status) {
         Some(failure) => matches!(
@@ -483,7 +484,7 @@ pub fn is_passing(status: &tonic::Status) -> bool {
     }
 }
 
-/// The reason of a failure that a node gave.
+/// The reason of a node's failure response.
 pub fn reason<T: std::fmt::Debug>(outcome: Result<T, tonic::Status>) -> v1::Reason {
     let status = outcome.expect_err("is refused");
     let failure = v1::Failure::from_status(&status).unwrap_or_else(|| panic!("a failure of ours: {status:?}"));
@@ -495,7 +496,7 @@ pub fn event(number: i64, data: &[u8]) -> v1::Event {
     v1::Event { sequence_number: number, payload: Some(payload), ..v1::Event::default() }
 }
 
-/// One event, stored only behind the one before it.
+/// A write of one event that must directly follow the previous one.
 pub fn write_request(persistence_id: &str, number: i64, data: &[u8]) -> v1::WriteRequest {
     v1::WriteRequest {
         persistence_id: persistence_id.to_owned(),
@@ -534,7 +535,7 @@ pub fn payload(event: &v1::StoredEvent) -> Vec<u8> {
     stored_event(event).event.payload.bytes.to_vec()
 }
 
-/// One request of HTTP/1.1, and the whole answer.
+/// Sends one HTTP/1.1 request and returns the whole response.
 pub async fn http(cluster: &Cluster, id: u64, request: &str) -> String {
     let io = cluster.network.connect(&http_address(id)).await.expect("connects");
     http_over(io, request).await
@@ -542,9 +543,9 @@ pub async fn http(cluster: &Cluster, id: u64, request: &str) -> String {
 
 pub async fn http_over(mut io: Io, request: &str) -> String {
     io.write_all(request.as_bytes()).await.expect("writes");
-    let mut answer = Vec::new();
-    tokio::time::timeout(WAIT_MAX, io.read_to_end(&mut answer)).await.expect("in time").expect("reads");
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    tokio::time::timeout(WAIT_MAX, io.read_to_end(&mut response)).await.expect("in time").expect("reads");
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 pub fn get(path: &str) -> String {

@@ -1,7 +1,8 @@
-//! The node that is to be taken in.
+//! Preflight checks of a joining node.
 //!
-//! Invariant: it is taken in only if it waits for that: of this cluster, never part of any, set up with as many shards and the same
-//! heartbeat, and under a node id that was never used; and only if it is reached where it says, and can reach the members, as addresses never change.
+//! Invariant: a node is added only if it is waiting to join this cluster, has never been a member of any, has the same shard
+//! count and heartbeat interval, and uses a new node id. It must also be reachable at its advertised address and able to reach
+//! the members, because addresses never change.
 
 use std::time::Duration;
 
@@ -12,150 +13,155 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::steps::RETRY_INTERVAL;
-use super::{see_members, unsafe_change};
+use super::{refresh_members, unsafe_change};
 use crate::settings::is_loopback;
 use crate::shards::{Core, Shard};
 
-/// So often a waiting node is asked for an answer.
-const HELLO_TRIES: u32 = 3;
-/// Between two questions whether a node that catches up is still there.
-const HELLO_INTERVAL: Duration = Duration::from_secs(2);
-/// It is waited for no longer once it has not answered for so long.
-const SILENT_MAX: Duration = Duration::from_secs(10);
+/// Attempts per probe of a joining node.
+const PROBE_ATTEMPTS: u32 = 3;
+/// Interval between liveness probes while the node catches up.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The change is aborted once the node has not responded for this long.
+const UNRESPONSIVE_MAX: Duration = Duration::from_secs(10);
 
-/// Takes a node in, unless that is gone meanwhile: what waits for it to catch up would wait in vain. It may be a member of some shard by then.
+/// Runs `joining`, and aborts it if the node disappears and so would never catch up. The node may be a member of some shards by
+/// then.
 pub(super) async fn unless_gone(
     core: &Core,
     node: &NodeInfo,
-    taking_in: impl Future<Output = Result<(), Failure>>,
+    joining: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     tokio::select! {
         biased;
-        taken_in = taking_in => taken_in,
+        joined = joining => joined,
         why = gone(core, node) => {
-            tracing::warn!(why, "a change of the cluster breaks off");
-            Err(Failure::unknown(format!("half done: {why}")))
+            tracing::warn!(why, "aborting the membership change");
+            Err(Failure::unknown(format!("partially applied: {why}")))
         }
     }
 }
 
-/// Ends when a node has long been silent, or is not at its address any more.
+/// Resolves when the node has stopped responding, or another node responds at its address.
 async fn gone(core: &Core, node: &NodeInfo) -> String {
-    let mut heard_at = Instant::now();
+    let mut responded_at = Instant::now();
     loop {
-        tokio::time::sleep(HELLO_INTERVAL).await;
-        // Not anew: the stream of its heartbeats would end with the link that is left.
-        match answer(|| core.peers.hello(&node.peer_address, &[])).await {
-            Ok(hello) if hello.node.birth_id == node.birth_id => heard_at = Instant::now(),
-            Ok(_) => return format!("another node than {node} answers there, or one that has lost its data"),
-            Err(status) if heard_at.elapsed() >= SILENT_MAX => return no_hello(&node.peer_address, &status).message,
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        // Reuses the connection. Reconnecting would end the node's heartbeat stream.
+        match with_retries(|| core.peers.hello(&node.peer_address, &[])).await {
+            Ok(hello) if hello.node.birth_id == node.birth_id => responded_at = Instant::now(),
+            Ok(_) => return format!("{node} has lost its data, or a different node responds at its address"),
+            Err(status) if responded_at.elapsed() >= UNRESPONSIVE_MAX => {
+                return probe_failure(&node.peer_address, &status).message;
+            }
             Err(_) => {}
         }
     }
 }
 
-/// What the node at an address says of itself.
-pub(super) async fn hello_at(core: &Core, peer_address: &str) -> Result<Hello, Failure> {
+/// Probes the node at an address over a new connection.
+pub(super) async fn probe_at(core: &Core, peer_address: &str) -> Result<Hello, Failure> {
     if !cairn_api::is_address(peer_address) {
         return Err(Failure::new(Reason::Invalid, format!("peer_address: {peer_address:?} is not host:port")));
     }
-    answer(|| core.peers.hello_anew(peer_address)).await.map_err(|status| no_hello(peer_address, &status))
+    with_retries(|| core.peers.hello_anew(peer_address)).await.map_err(|status| probe_failure(peer_address, &status))
 }
 
-/// Why the node at an address has said nothing of itself.
-fn no_hello(peer_address: &str, status: &Status) -> Failure {
+/// Maps a failed probe.
+fn probe_failure(peer_address: &str, status: &Status) -> Failure {
     match status.code() {
         tonic::Code::PermissionDenied => unsafe_change(format!("the node at {peer_address}: {}", status.message())),
         tonic::Code::Unimplemented => {
-            let message = format!("peer_address: {peer_address} does not speak to peers; is it a node's client port?");
+            let message = format!("peer_address: {peer_address} does not serve the peer protocol; is it a node's client port?");
             Failure::new(Reason::Invalid, message)
         }
         tonic::Code::InvalidArgument => Failure::new(Reason::Invalid, format!("peer_address: {}", status.message())),
-        _ => Failure::new(Reason::Unavailable, format!("the node at {peer_address} does not answer: {}", status.message())),
+        _ => Failure::new(Reason::Unavailable, format!("the node at {peer_address} does not respond: {}", status.message())),
     }
 }
 
-/// The node at an address, if it may be taken into these shards, or is being taken in already; perhaps in the place of another.
-pub(super) async fn waiting_node(
+/// Returns the probed node if it may join these shards or is already joining, optionally as a replacement.
+pub(super) async fn check_joining_node(
     core: &Core,
     shards: &[Shard],
     peer_address: &str,
     hello: Hello,
     replaced: Option<NodeId>,
 ) -> Result<NodeInfo, Failure> {
-    see_members(core, shards).await?;
+    refresh_members(core, shards).await?;
     check_waiting(core, peer_address, &hello)?;
     let staying = staying_members(core, replaced);
     check_reaches_members(&core.own, &hello.node, &staying)?;
     check_is_reached(&hello.node, &staying)?;
     check_client_address(&hello.node, &staying)?;
-    let advertised = answer(|| core.peers.check_advertised(&hello.node, peer_address)).await;
+    let advertised = with_retries(|| core.peers.check_advertised(&hello.node, peer_address)).await;
     advertised.map_err(|status| unsafe_change(format!("the node at {peer_address}: {}", status.message())))?;
     Ok(hello.node)
 }
 
-/// What a waiting node answers. One that has just been started may not listen yet.
-async fn answer<T, Fut>(ask: impl Fn() -> Fut) -> Result<T, Status>
+/// Retries a request to a joining node, which may have just started and not be listening yet.
+async fn with_retries<T, Fut>(request: impl Fn() -> Fut) -> Result<T, Status>
 where
     Fut: Future<Output = Result<T, Status>>,
 {
     use tonic::Code::{InvalidArgument, PermissionDenied, Unimplemented};
     let is_final = |status: &Status| matches!(status.code(), InvalidArgument | PermissionDenied | Unimplemented);
-    let mut answered = ask().await;
-    for _ in 1..HELLO_TRIES {
-        if answered.as_ref().err().is_none_or(is_final) {
+    let mut result = request().await;
+    for _ in 1..PROBE_ATTEMPTS {
+        if result.as_ref().err().is_none_or(is_final) {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-        answered = ask().await;
+        result = request().await;
     }
-    answered
+    result
 }
 
 fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), Failure> {
     let node = &hello.node;
     if hello.cluster_id != core.identity.cluster_id {
-        return Err(unsafe_change(format!("the node at {peer_address} is set up for cluster {}", hello.cluster_id)));
+        return Err(unsafe_change(format!("the node at {peer_address} is configured for cluster {}", hello.cluster_id)));
     }
     if hello.shards != core.settings.cluster.shards {
         let shards = core.settings.cluster.shards;
-        return Err(unsafe_change(format!("{node} is set up with {} shards, the cluster has {shards}", hello.shards)));
+        return Err(unsafe_change(format!("{node} is configured with {} shards, but the cluster has {shards}", hello.shards)));
     }
     if let (Some(theirs), Some(ours)) = (hello.heartbeat, core.groups.hello().heartbeat)
         && theirs != ours
     {
-        let message =
-            format!("{node} is set up with a heartbeat every {theirs:?}, this node with {ours:?}: give it the same [raft]");
+        let message = format!(
+            "{node} has a heartbeat interval of {theirs:?}, but this node has {ours:?}: give it the same [raft] settings"
+        );
         return Err(unsafe_change(message));
     }
     let known: Vec<_> = core.shards.iter().filter_map(|shard| shard.group.status().members.get(node.node_id).cloned()).collect();
     if let Some(other) = known.iter().find(|known| *known != node) {
         return Err(unsafe_change(format!("node id {} is taken by another node, {other}", node.node_id)));
     }
-    // It is being taken in: this goes on with it.
+    // An earlier attempt to add it is being resumed.
     if !known.is_empty() {
         return Ok(());
     }
     if hello.born {
         let message = format!(
-            "{node} was part of a cluster already, or of a change that failed; a node comes empty: clear its data_dir, and give it a new node.id"
+            "{node} has already been part of a cluster or of a failed change; a joining node must be empty: clear its \
+             data_dir and give it a new node.id"
         );
         return Err(unsafe_change(message));
     }
     if !hello.founders.is_empty() {
-        return Err(unsafe_change(format!("{node} is set up to found a cluster: set cluster.join")));
+        return Err(unsafe_change(format!("{node} is configured to bootstrap a cluster: set cluster.join")));
     }
     Ok(())
 }
 
-/// The members of all shards, without the one whose place is to be taken.
+/// The members of all shards, except the one being replaced.
 fn staying_members(core: &Core, replaced: Option<NodeId>) -> Vec<NodeInfo> {
     let statuses = core.statuses();
     statuses.iter().flat_map(|status| status.members.all()).filter(|member| Some(member.node_id) != replaced).cloned().collect()
 }
 
-/// Who founded a cluster of one had to be reached by nobody: on loopback a node elsewhere would look for it on its own machine, and since it
-/// has moved, where it was.
+/// A single-node cluster may have been bootstrapped with an address that peers cannot use: loopback, or one that it has since
+/// moved from.
 fn check_reaches_members(own: &NodeInfo, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
     let is_elsewhere = |member: &NodeInfo| {
         let has_moved = member.node_id == own.node_id && member.peer_address != own.peer_address;
@@ -163,29 +169,30 @@ fn check_reaches_members(own: &NodeInfo, node: &NodeInfo, staying: &[NodeInfo]) 
     };
     match staying.iter().find(|member| is_elsewhere(member)) {
         Some(member) => Err(unsafe_change(format!(
-            "{node} does not reach {member}, whose address there is for good: replace that one first, by a node that others reach"
+            "{node} cannot reach {member}, whose address cannot be changed: first replace that member with a node that \
+             others can reach"
         ))),
         None => Ok(()),
     }
 }
 
-/// Members elsewhere would look for a node on loopback on their own machines, for good, though the one that is asked reaches it.
+/// Rejects a loopback address if any member is on another machine, even if the coordinator can reach it.
 fn check_is_reached(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
     match staying.iter().find(|member| !is_loopback(&member.peer_address)) {
-        Some(member) if is_loopback(&node.peer_address) => {
-            Err(unsafe_change(format!("{node} is on loopback, and {member} is not: let it listen where other machines reach it")))
-        }
+        Some(member) if is_loopback(&node.peer_address) => Err(unsafe_change(format!(
+            "{node} is on loopback, but {member} is not: make it listen on an address that other machines can reach"
+        ))),
         _ => Ok(()),
     }
 }
 
-/// An address is for good, and clients that are sent to one of two nodes there never reach the other. One that takes over all addresses of a
-/// lost node has them alone.
+/// Rejects a duplicate client address: addresses are permanent, and clients would reach only one of the two nodes. Reusing both
+/// addresses of a lost node is allowed.
 fn check_client_address(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
     let is_there = |member: &&NodeInfo| member.client_address == node.client_address && member.peer_address != node.peer_address;
     match staying.iter().find(is_there) {
         Some(member) => {
-            Err(unsafe_change(format!("{node} tells clients {}, which is the address of {member}", node.client_address)))
+            Err(unsafe_change(format!("{node} advertises the client address {}, which belongs to {member}", node.client_address)))
         }
         None => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! The steps of one change of the cluster: each is tried until it is made, and what is told of the whole is true however far it has come.
+//! The steps of a membership change: retries each one, and reports accurately how far the change got.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,70 +13,70 @@ use tokio_util::sync::CancellationToken;
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
-/// A change is given up after this time; asked for again it goes on.
+/// Timeout of a change. Requesting it again resumes it.
 const CHANGE_MAX: Duration = Duration::from_secs(600);
-/// Between two tries of a step that is not possible yet.
+/// Delay before retrying a step that is not possible yet.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a step may be without a leader before the change is given up.
+/// How long a step may go without a leader before the change fails.
 const NO_LEADER_MAX: Duration = Duration::from_secs(10);
 
-/// What was done, for people.
+/// The progress of one change, with a human-readable list of completed steps.
 pub(super) struct Steps {
     done: Vec<String>,
-    /// Whether this call has changed any shard as it was asked for.
-    pub(super) is_begun: bool,
-    /// Whether it has come to the votes, which are not to be left different from shard to shard.
-    is_past_return: bool,
-    caller_left: CancellationToken,
+    /// Whether this call has changed any shard.
+    pub(super) has_changed_shards: bool,
+    /// Whether it has started to change voters, which must not be left different between shards.
+    must_finish: bool,
+    caller_gone: CancellationToken,
     end: Instant,
-    /// Of the voters that have answered, once they were greeted.
-    greeted: Option<BTreeMap<NodeId, Hello>>,
-    /// How many shards each voter was asked to take over in vain.
-    not_taken: BTreeMap<NodeId, u32>,
+    /// The voters' probe responses, once probed.
+    probed: Option<BTreeMap<NodeId, Hello>>,
+    /// Failed leadership transfers per target.
+    failed_transfers: BTreeMap<NodeId, u32>,
 }
 
 impl Steps {
-    pub(super) fn begin(caller_left: CancellationToken) -> Self {
+    pub(super) fn begin(caller_gone: CancellationToken) -> Self {
         Self {
             done: Vec::new(),
-            is_begun: false,
-            is_past_return: false,
-            caller_left,
+            has_changed_shards: false,
+            must_finish: false,
+            caller_gone,
             end: Instant::now() + CHANGE_MAX,
-            greeted: None,
-            not_taken: BTreeMap::new(),
+            probed: None,
+            failed_transfers: BTreeMap::new(),
         }
     }
 
-    /// Puts first who is best asked to lead a shard. They are greeted once in a change: one that is silent would cost a second for each shard.
+    /// Sorts voters, best successor first. They are probed once per change, because an unreachable voter would cost 1 s per
+    /// shard.
     pub(super) async fn rank_successors(&mut self, core: &Core, shard: ShardId, voters: &mut [NodeId]) {
-        if self.greeted.is_none() {
-            self.greeted = Some(greet_voters(core).await);
+        if self.probed.is_none() {
+            self.probed = Some(probe_voters(core).await);
         }
         self.rank(shard, voters);
     }
 
-    /// Last are those that do not answer or are unsound in the shard, and before them those that would serve no client. Within each of these,
-    /// who has not taken other shards over comes last: one that is behind is waited for each time. Else the fittest first.
+    /// Voters that are unreachable or inconsistent in the shard rank last, after those that could not serve clients. Within each
+    /// class, voters with failed transfers rank last, because a lagging voter delays every attempt. Ties go to the fittest.
     fn rank(&self, shard: ShardId, voters: &mut [NodeId]) {
         voters.sort_by_key(|voter| {
-            let hello = self.greeted.as_ref().and_then(|greeted| greeted.get(voter));
+            let hello = self.probed.as_ref().and_then(|probed| probed.get(voter));
             let fitness = hello.filter(|hello| hello.is_sound_in(shard)).map(Hello::fitness);
-            (fitness.is_none(), fitness <= Some(Fitness::Moved), self.not_taken.get(voter), Reverse(fitness))
+            (fitness.is_none(), fitness <= Some(Fitness::Moved), self.failed_transfers.get(voter), Reverse(fitness))
         });
     }
 
-    /// A voter has not taken a shard over.
-    pub(super) fn note_not_taken(&mut self, voter: NodeId) {
-        *self.not_taken.entry(voter).or_default() += 1;
+    pub(super) fn record_failed_transfer(&mut self, voter: NodeId) {
+        *self.failed_transfers.entry(voter).or_default() += 1;
     }
 
-    pub(super) fn did(&mut self, step: String) {
-        tracing::info!(step, "change the cluster");
+    pub(super) fn record(&mut self, step: String) {
+        tracing::info!(step, "membership change step completed");
         self.done.push(step);
     }
 
-    /// Makes one shard's step, again while it is not possible yet. Where its members are as they should be, an earlier call has made it.
+    /// Runs one shard's step, retrying until it is possible. If `is_made` already holds, an earlier call completed it.
     pub(super) async fn make<F, Fut>(
         &mut self,
         shard: &Shard,
@@ -90,38 +90,38 @@ impl Steps {
         let members = shard.group.status().members;
         let changes = members.changing || !is_made(&members);
         self.wait_for(step).await?;
-        self.is_begun |= changes;
+        self.has_changed_shards |= changes;
         Ok(())
     }
 
-    /// The same for a step that changes nothing.
+    /// Like [`Self::make`], for a step that changes nothing.
     pub(super) async fn wait_for<F, Fut>(&self, step: F) -> Result<(), Failure>
     where
         F: FnMut() -> Fut,
         Fut: Future<Output = Result<(), MembersError>>,
     {
-        repeat(self, step).await.map_err(|failure| self.broken_off(failure))
+        repeat(self, step).await.map_err(|failure| self.interrupted(failure))
     }
 
-    /// From here on the change goes on without its caller, unless that has left already.
-    pub(super) fn pass_return(&mut self) -> Result<(), Failure> {
-        self.check_wanted()?;
-        self.is_past_return = true;
+    /// From here on the change continues without its caller. Fails if the caller is already gone.
+    pub(super) fn commit_to_finish(&mut self) -> Result<(), Failure> {
+        self.check_not_cancelled()?;
+        self.must_finish = true;
         Ok(())
     }
 
-    pub(super) fn check_wanted(&self) -> Result<(), Failure> {
-        if self.is_past_return || !self.caller_left.is_cancelled() {
+    pub(super) fn check_not_cancelled(&self) -> Result<(), Failure> {
+        if self.must_finish || !self.caller_gone.is_cancelled() {
             return Ok(());
         }
-        tracing::warn!("a change of the cluster ends before it has changed a vote: whoever asked for it has left");
-        Err(Failure::unknown("whoever asked for the change has left"))
+        tracing::warn!("membership change cancelled before any voter changed: the caller disconnected");
+        Err(Failure::unknown("the caller of the change disconnected"))
     }
 
-    /// What is told of a change that goes no further: where one shard has changed it is not true any more that nothing happened.
-    pub(super) fn broken_off(&self, failure: Failure) -> Failure {
-        match self.is_begun {
-            true => Failure::unknown(format!("half done: {}; done: {}", failure.message, self.done.join("; "))),
+    /// The error for an interrupted change. Once any shard has changed, it must not claim that nothing was applied.
+    pub(super) fn interrupted(&self, failure: Failure) -> Failure {
+        match self.has_changed_shards {
+            true => Failure::unknown(format!("partially applied: {}; completed: {}", failure.message, self.done.join("; "))),
             false => failure,
         }
     }
@@ -131,31 +131,31 @@ impl Steps {
     }
 }
 
-/// What the voters of all shards say of themselves, as far as they answer.
-pub(super) async fn greet_voters(core: &Core) -> BTreeMap<NodeId, Hello> {
+/// Probes the voters of all shards. Those that do not respond are omitted.
+pub(super) async fn probe_voters(core: &Core) -> BTreeMap<NodeId, Hello> {
     let own = core.identity.node_id;
     let voters = core.statuses().into_iter().flat_map(|status| status.members.voters);
     let (as_known, others): (Vec<_>, Vec<_>) = voters.partition(|node| node.node_id == own);
-    let mut greeted = core.peers.greet(others).await;
-    greeted.insert(own, as_known.iter().fold(core.groups.hello(), Hello::held_against));
-    greeted
+    let mut probed = core.peers.greet(others).await;
+    probed.insert(own, as_known.iter().fold(core.groups.hello(), Hello::held_against));
+    probed
 }
 
-/// Makes one step, again while it is not possible yet.
+/// Retries a step until it succeeds, fails permanently or times out.
 async fn repeat<F, Fut>(steps: &Steps, mut step: F) -> Result<(), Failure>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<(), MembersError>>,
 {
     let mut leaderless_since = None;
-    // A later try that was not made says nothing of an earlier one that may have been.
+    // A later failure does not rule out that an earlier attempt took effect.
     let mut maybe_made = None;
-    let given_up = |error: MembersError, maybe_made: Option<String>| match maybe_made {
+    let final_error = |error: MembersError, maybe_made: Option<String>| match maybe_made {
         Some(reason) => Failure::unknown(reason),
-        None => rpc_error::of_members(error),
+        None => rpc_error::from_members_error(error),
     };
     loop {
-        steps.check_wanted()?;
+        steps.check_not_cancelled()?;
         let error = match step().await {
             Ok(()) => return Ok(()),
             Err(error) => error,
@@ -165,17 +165,17 @@ where
         }
         match &error {
             MembersError::Busy { .. } => leaderless_since = None,
-            // Every step can be made again, so that an unknown outcome is found out by the next try.
+            // Steps are idempotent, so the next attempt resolves an unknown outcome.
             MembersError::NotLeader { .. } | MembersError::Unknown { .. } => {
                 let since = *leaderless_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= NO_LEADER_MAX {
-                    return Err(given_up(error, maybe_made));
+                    return Err(final_error(error, maybe_made));
                 }
             }
-            MembersError::Refused { .. } | MembersError::Stopped => return Err(given_up(error, maybe_made)),
+            MembersError::Refused { .. } | MembersError::Stopped => return Err(final_error(error, maybe_made)),
         }
         if Instant::now() >= steps.end {
-            return Err(given_up(error, maybe_made));
+            return Err(final_error(error, maybe_made));
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -184,41 +184,41 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::disk_space::tests::fit;
+    use crate::health::disk_space::tests::healthy;
 
-    fn having_greeted(hellos: impl IntoIterator<Item = Hello>) -> Steps {
-        let greeted = hellos.into_iter().map(|hello| (hello.node.node_id, hello)).collect();
-        Steps { greeted: Some(greeted), ..Steps::begin(CancellationToken::new()) }
+    fn with_probes(hellos: impl IntoIterator<Item = Hello>) -> Steps {
+        let probed = hellos.into_iter().map(|hello| (hello.node.node_id, hello)).collect();
+        Steps { probed: Some(probed), ..Steps::begin(CancellationToken::new()) }
     }
 
     #[test]
-    fn a_voter_that_has_not_taken_a_shard_over_is_asked_before_one_that_has_moved() {
+    fn voter_with_a_failed_transfer_ranks_before_one_that_moved() {
         let [silent, not_serving, moved, lost, burdened, well] = [1, 2, 3, 4, 5, 6].map(NodeId);
-        let mut steps = having_greeted([
-            Hello { serves: false, ..fit(not_serving) },
-            Hello { has_moved: true, ..fit(moved) },
-            fit(lost),
-            Hello { applies_behind: true, ..fit(burdened) },
-            fit(well),
+        let mut steps = with_probes([
+            Hello { serves: false, ..healthy(not_serving) },
+            Hello { has_moved: true, ..healthy(moved) },
+            healthy(lost),
+            Hello { applies_behind: true, ..healthy(burdened) },
+            healthy(well),
         ]);
-        steps.note_not_taken(lost);
+        steps.record_failed_transfer(lost);
         let mut voters = [silent, not_serving, moved, lost, burdened, well];
         steps.rank(ShardId(0), &mut voters);
         assert_eq!(voters, [well, burdened, lost, moved, not_serving, silent]);
     }
 
     #[test]
-    fn a_voter_is_asked_last_for_a_shard_in_which_it_is_unsound_and_for_no_other() {
-        let [unsound, not_serving] = [1, 2].map(NodeId);
-        let steps = having_greeted([
-            Hello { unsound_shards: vec![ShardId(1)], ..fit(unsound) },
-            Hello { serves: false, ..fit(not_serving) },
+    fn inconsistent_voter_ranks_last_only_in_the_affected_shard() {
+        let [inconsistent, not_serving] = [1, 2].map(NodeId);
+        let steps = with_probes([
+            Hello { unsound_shards: vec![ShardId(1)], ..healthy(inconsistent) },
+            Hello { serves: false, ..healthy(not_serving) },
         ]);
         let first = |shard| {
-            let mut voters = [unsound, not_serving];
+            let mut voters = [inconsistent, not_serving];
             steps.rank(ShardId(shard), &mut voters);
             voters[0]
         };
-        assert_eq!([first(0), first(1)], [unsound, not_serving]);
+        assert_eq!([first(0), first(1)], [inconsistent, not_serving]);
     }
 }

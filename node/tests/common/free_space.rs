@@ -1,4 +1,4 @@
-//! Disks whose free space a test sets.
+//! Disks whose free space a test controls.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,51 +8,51 @@ use cairn_node::{EngineFactory, StorageSettings};
 use cairn_storage::fs::{DirLock, DiskSpace, File, Fs, OpenMode};
 use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings};
 
-/// What is free on a disk whose size the test sets.
+/// The free space of a disk whose size the test sets.
 #[derive(Clone, Debug)]
-pub struct Room {
+pub struct FreeSpace {
     pub bytes: Arc<AtomicU64>,
-    /// Where tables are that take some of it.
+    /// The data directory whose state store counts against it.
     pub dir: Option<PathBuf>,
 }
 
-impl Room {
+impl FreeSpace {
     fn left(&self) -> u64 {
         let taken = self.dir.as_ref().map_or(0, |dir| bytes_below(&dir.join("tables")));
         self.bytes.load(Ordering::Relaxed).saturating_sub(taken)
     }
 }
 
-/// What all files below a folder take; those that go meanwhile take nothing.
+/// The total size of the files under a directory. Files deleted meanwhile count as 0.
 fn bytes_below(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
-        // The engine's own journal is made large and never written to.
+        // Skips fjall's journal, which is preallocated and never written.
         Ok(metadata) if entry.path().extension().is_none() => metadata.len(),
         _ => 0,
     });
     bytes.sum()
 }
 
-/// The engine of production, which finds as much room as there is.
+/// The production engine, with the test's free space.
 pub struct SizedFjall {
-    pub room: Room,
+    pub free_space: FreeSpace,
 }
 
 impl EngineFactory for SizedFjall {
     fn open(&self, dir: &Path, _: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let (engine, _) = FjallEngine::open_or_renew(dir, FjallSettings::default())?;
-        let room = self.room.clone();
-        Ok(Arc::new(engine.with_free_bytes(move |_| Ok(room.left()))))
+        let free_space = self.free_space.clone();
+        Ok(Arc::new(engine.with_free_bytes(move |_| Ok(free_space.left()))))
     }
 }
 
-/// Files on a disk whose free space the test sets.
+/// A file system with the test's free space.
 #[derive(Debug)]
 pub struct LimitedFs {
     pub inner: Arc<dyn Fs>,
-    pub room: Room,
+    pub free_space: FreeSpace,
 }
 
 #[async_trait::async_trait]
@@ -87,7 +87,7 @@ impl Fs for LimitedFs {
 
     async fn free_bytes(&self, path: &Path) -> std::io::Result<DiskSpace> {
         let space = self.inner.free_bytes(path).await?;
-        Ok(DiskSpace { available: space.available.min(self.room.left()), ..space })
+        Ok(DiskSpace { available: space.available.min(self.free_space.left()), ..space })
     }
 
     async fn lock_dir(&self, dir: &Path) -> std::io::Result<Box<dyn DirLock>> {

@@ -1,4 +1,4 @@
-//! Changes of the members that break off, are given up, or meet another one.
+//! Membership changes that are interrupted, cancelled or concurrent.
 
 use std::io;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use tonic::{Response, Status};
 use crate::common::{
     self, Cluster, Disk, channel, client_address, eventually, founder_settings, joining_settings, peer_address, reason,
 };
-use crate::membership::{add, at_last, start_with_held_syncs, voters, wait_for_learner};
+use crate::membership::{add, start_with_held_syncs, until_final, voters, wait_for_learner};
 
-/// Kills the node that makes a change, which does not lead the first shard, once that shard has its next step; and starts it again.
-async fn break_off_behind_the_first_shard(cluster: &mut Cluster, asked: u64, ask: impl FnOnce(&Cluster)) {
+/// Kills and restarts the coordinator `asked` once the first shard, which it does not lead, has accepted the next step.
+async fn interrupt_after_the_first_shard(cluster: &mut Cluster, asked: u64, ask: impl FnOnce(&Cluster)) {
     let leader = cluster.leader(0).await;
     let is_settled = |id| cluster.node(id).status().iter().all(|shard| shard.applied == shard.last);
     eventually("nothing is under way", async || (1..=3).all(is_settled).then_some(())).await;
@@ -33,17 +33,18 @@ async fn break_off_behind_the_first_shard(cluster: &mut Cluster, asked: u64, ask
     cluster.start(asked).await;
 }
 
-/// A cluster whose node 4 follows the first shard alone: whoever was adding it died.
+/// A cluster where node 4 is a learner of the first shard only, because the coordinator died.
 async fn with_half_added_node() -> Cluster {
     let mut cluster = Cluster::of_calm_founders(3, 2).await;
     cluster.enlist(joining_settings(4, 2), Disk::memory());
     cluster.start(4).await;
     let asked = cluster.follower(0).await;
-    break_off_behind_the_first_shard(&mut cluster, asked, |cluster| drop(begin_to_add(cluster, asked, 4))).await;
+    interrupt_after_the_first_shard(&mut cluster, asked, |cluster| drop(begin_to_add(cluster, asked, 4))).await;
     for id in 1..=3 {
         eventually("it is ready", async || cluster.node(id).not_ready().is_empty().then_some(())).await;
     }
-    eventually("it follows one shard", async || (learners(&cluster.status(1).await) == [vec![4], vec![]]).then_some(())).await;
+    eventually("it is a learner of one shard", async || (learners(&cluster.status(1).await) == [vec![4], vec![]]).then_some(()))
+        .await;
     cluster
 }
 
@@ -61,7 +62,7 @@ fn learners(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
 }
 
 #[tokio::test]
-async fn a_node_that_was_added_to_only_some_shards_is_replaced() {
+async fn partly_added_node_can_be_replaced() {
     let mut cluster = with_half_added_node().await;
     cluster.kill(4);
     cluster.enlist(joining_settings(5, 2), Disk::memory());
@@ -69,19 +70,19 @@ async fn a_node_that_was_added_to_only_some_shards_is_replaced() {
     for _ in 0..2 {
         cluster.admin(1).replace(replace(4, 5)).await.expect("is replaced");
     }
-    eventually("the new one follows", async || (learners(&cluster.status(1).await) == [[5], [5]]).then_some(())).await;
+    eventually("the new node is a learner", async || (learners(&cluster.status(1).await) == [[5], [5]]).then_some(())).await;
 }
 
 #[tokio::test]
-async fn a_node_that_was_added_to_only_some_shards_is_removed_and_says_so() {
+async fn partly_added_node_can_be_removed_and_reports_it() {
     let cluster = with_half_added_node().await;
     eventually("it knows the members", async || learners(&cluster.status(4).await)[0].first().map(drop)).await;
     let done = cluster.admin(1).remove(v1::RemoveRequest { node_id: 4 }).await.expect("is removed").into_inner();
     assert_eq!(done.steps, ["node 4 left shard 0"]);
-    eventually("it finds out", async || (cluster.node(4).not_ready() == ["removed"]).then_some(())).await;
+    eventually("it detects its removal", async || (cluster.node(4).not_ready() == ["removed"]).then_some(())).await;
 }
 
-/// Has node 4 take the place of node 3, and one of the two removed before it has caught up: what the replacement answers.
+/// Replaces node 3 with node 4, and removes `node_id` before node 4 has caught up. Returns the replacement's result.
 async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse, Status> {
     let mut cluster = Cluster::of_founders(3, 2).await;
     let fs = start_with_held_syncs(&mut cluster, 4).await;
@@ -89,8 +90,8 @@ async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse
     let replacing = asked.replace(replace(3, 4));
     let removing = async {
         wait_for_learner(&cluster, 1, 4).await;
-        at_last(async || cluster.admin(2).remove(v1::RemoveRequest { node_id }).await).await.expect("it is removed");
-        eventually("whoever replaces knows", async || {
+        until_final(async || cluster.admin(2).remove(v1::RemoveRequest { node_id }).await).await.expect("it is removed");
+        eventually("the coordinator sees the removal", async || {
             cluster.status(1).await.nodes.iter().all(|node| node.node_id != node_id).then_some(())
         })
         .await;
@@ -102,20 +103,20 @@ async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse
 }
 
 #[tokio::test]
-async fn a_replacement_does_not_wait_for_a_new_node_that_was_removed_meanwhile() {
+async fn replacement_fails_if_the_new_node_is_removed_concurrently() {
     let status = replace_and_remove_meanwhile(4).await.expect_err("node 4 is gone");
-    let failure = Failure::from_status(&status).expect("a failure of ours");
+    let failure = Failure::from_status(&status).expect("has failure details");
     assert!(failure.message.contains("node 4 is not a member"), "{failure:?}");
 }
 
-/// What is left then is the same as where a node without a vote was replaced.
+/// The result is the same as after replacing a learner.
 #[tokio::test]
-async fn a_new_node_whose_predecessor_was_removed_meanwhile_is_said_to_have_no_vote() {
-    let done = replace_and_remove_meanwhile(3).await.expect("node 4 follows");
-    assert_eq!(done.steps.last().expect("a step"), "node 4 has no vote in shard 0, 1: add it, or remove it");
+async fn replacement_reports_a_non_voter_if_the_old_node_is_removed_concurrently() {
+    let done = replace_and_remove_meanwhile(3).await.expect("node 4 is a learner");
+    assert_eq!(done.steps.last().expect("a step"), "node 4 is not a voter in shard 0, 1: add it, or remove it");
 }
 
-/// A cluster in whose first shard alone node 4 has the place of a lost one.
+/// A cluster where node 4 has replaced a lost node in the first shard only.
 struct HalfReplaced {
     cluster: Cluster,
     lost: u64,
@@ -132,72 +133,73 @@ impl HalfReplaced {
         tokio::spawn(async move { admin.replace(replace(lost, 4)).await });
         wait_for_learner(&cluster, asked, 4).await;
         fs.hold_syncs(false);
-        // Votes change some seconds after it has caught up.
-        break_off_behind_the_first_shard(&mut cluster, asked, |_| {}).await;
-        let has_place =
+        // Voters change only after the failure detection wait that follows the catch-up.
+        interrupt_after_the_first_shard(&mut cluster, asked, |_| {}).await;
+        let has_replaced =
             |status: v1::StatusResponse| !voters(&status)[0].contains(&lost) && learners(&status) == [vec![], vec![4]];
-        eventually("it has the place in one shard", async || has_place(cluster.status(asked).await).then_some(())).await;
+        eventually("it has replaced the node in one shard", async || has_replaced(cluster.status(asked).await).then_some(()))
+            .await;
         cluster.kill(lost);
         Self { cluster, lost, alive: [leader, asked] }
     }
 }
 
 #[tokio::test]
-async fn a_node_leaves_no_shard_while_another_one_cannot_do_without_it() {
+async fn node_leaves_no_shard_while_another_shard_needs_it() {
     let HalfReplaced { cluster, alive: [asked, needed], .. } = HalfReplaced::new().await;
-    let refused = at_last(async || cluster.admin(asked).remove(v1::RemoveRequest { node_id: needed }).await).await;
+    let refused = until_final(async || cluster.admin(asked).remove(v1::RemoveRequest { node_id: needed }).await).await;
     assert_eq!(reason(refused), Reason::Unsafe);
     assert!(voters(&cluster.status(asked).await).iter().all(|voters| voters.contains(&needed)));
 }
 
 #[tokio::test]
-async fn a_refusal_behind_shards_that_an_earlier_call_has_changed_is_a_refusal() {
+async fn rejection_is_definite_even_if_an_earlier_call_changed_shards() {
     let HalfReplaced { cluster, lost, alive: [asked, _] } = HalfReplaced::new().await;
-    at_last(async || cluster.admin(asked).add(add(4)).await).await.expect("it votes in the other shard, too");
-    let refused = at_last(async || cluster.admin(asked).replace(replace(lost, 4)).await).await;
+    until_final(async || cluster.admin(asked).add(add(4)).await).await.expect("it votes in the other shard, too");
+    let refused = until_final(async || cluster.admin(asked).replace(replace(lost, 4)).await).await;
     assert_eq!(reason(refused), Reason::Unsafe);
 }
 
 #[tokio::test]
-async fn a_place_that_another_node_has_in_some_shards_is_not_given_away_and_a_removal_tells_of_the_vote_that_is_missing() {
+async fn half_replaced_node_cannot_be_replaced_by_another_and_its_removal_reports_the_non_voter() {
     let HalfReplaced { mut cluster, lost, alive: [asked, _] } = HalfReplaced::new().await;
     cluster.enlist(joining_settings(5, 2), Disk::memory());
     cluster.start(5).await;
-    let refused = at_last(async || cluster.admin(asked).replace(replace(lost, 5)).await).await;
-    assert!(refused.as_ref().is_err_and(|status| status.message().contains("has left shard 0")), "{refused:?}");
-    let done = at_last(async || cluster.admin(asked).remove(v1::RemoveRequest { node_id: lost }).await).await;
-    assert_eq!(done.expect("it is removed").last().expect("a step"), "node 4 has no vote in shard 1: add it, or remove it");
+    let refused = until_final(async || cluster.admin(asked).replace(replace(lost, 5)).await).await;
+    assert!(refused.as_ref().is_err_and(|status| status.message().contains("left shard 0 in another change")), "{refused:?}");
+    let done = until_final(async || cluster.admin(asked).remove(v1::RemoveRequest { node_id: lost }).await).await;
+    assert_eq!(done.expect("it is removed").last().expect("a step"), "node 4 is not a voter in shard 1: add it, or remove it");
 }
 
 #[tokio::test]
-async fn a_replacement_whose_caller_has_left_takes_nobody_out() {
+async fn cancelled_replacement_removes_no_node() {
     let mut cluster = Cluster::of_founders(3, 2).await;
     let fs = start_with_held_syncs(&mut cluster, 4).await;
     let mut admin = cluster.admin(1);
     let mistyped = tokio::spawn(async move { admin.replace(replace(3, 4)).await });
     wait_for_learner(&cluster, 1, 4).await;
     mistyped.abort();
-    // Changes nothing, in its turn.
-    let takes_turn = async || cluster.admin(1).remove(v1::RemoveRequest { node_id: 9 }).await;
-    at_last(takes_turn).await.expect("the node is free for other changes");
+    // A no-op change, which succeeds once the cancelled one has released the lock.
+    let no_op_change = async || cluster.admin(1).remove(v1::RemoveRequest { node_id: 9 }).await;
+    until_final(no_op_change).await.expect("the node is free for other changes");
     fs.hold_syncs(false);
-    at_last(async || cluster.admin(1).replace(replace(2, 4)).await).await.expect("the right one is replaced");
+    until_final(async || cluster.admin(1).replace(replace(2, 4)).await).await.expect("the right one is replaced");
     assert_eq!(voters(&cluster.status(1).await), [[1, 3, 4], [1, 3, 4]]);
 }
 
 #[tokio::test]
-async fn a_new_node_that_dies_while_it_catches_up_is_not_waited_for() {
+async fn addition_fails_if_the_new_node_dies_while_catching_up() {
     let mut cluster = Cluster::of_founders(1, 2).await;
     start_with_held_syncs(&mut cluster, 2).await;
     let adding = begin_to_add(&cluster, 1, 2);
     wait_for_learner(&cluster, 1, 2).await;
     cluster.kill(2);
     let added = tokio::time::timeout(common::WAIT_MAX, adding).await.expect("it ends").expect("no panic");
-    assert!(added.as_ref().is_err_and(|status| status.message().contains("node-2:2 does not answer")), "{added:?}");
-    assert_eq!(reason(added), Reason::Unknown, "it follows, without a vote");
+    assert!(added.as_ref().is_err_and(|status| status.message().contains("node-2:2 does not respond")), "{added:?}");
+    assert_eq!(reason(added), Reason::Unknown, "it remains a learner");
 }
 
-/// A network that counts the connections which are made over it.
+/// A network that counts outgoing connections.
 struct Counting(DuplexNetwork, AtomicU32);
 
 #[async_trait::async_trait]
@@ -213,7 +215,7 @@ impl Network for Counting {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_node_is_asked_whether_it_is_still_there_without_being_hung_up_on() {
+async fn liveness_probes_of_a_joining_node_reuse_the_connection() {
     let (network, fs) = (DuplexNetwork::new(), Arc::new(MemoryFs::new()));
     let counting = Arc::new(Counting(network.clone(), AtomicU32::new(0)));
     let memory = || Components::memory().expect("randomness");
@@ -224,10 +226,10 @@ async fn a_new_node_is_asked_whether_it_is_still_there_without_being_hung_up_on(
     fs.hold_syncs(true);
     let mut admin = ClusterClient::new(channel(&network, &client_address(1)));
     let adding = tokio::spawn(async move { admin.add(add(2)).await });
-    eventually("it follows", async || one.status()[0].members.get(NodeId(2)).map(drop)).await;
+    eventually("it is a learner", async || one.status()[0].members.get(NodeId(2)).map(drop)).await;
     counting.1.store(0, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert!(!adding.is_finished(), "it is waited for");
     let made = counting.1.load(Ordering::Relaxed);
-    assert!(made < 5, "{made} connections for ten questions");
+    assert!(made < 5, "{made} connections for ten probes");
 }

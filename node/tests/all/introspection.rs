@@ -1,4 +1,4 @@
-//! What a program that holds nodes sees of them.
+//! Introspection by an embedding program: status, digests and observers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use cairn_storage::StoreError;
 use crate::common::{self, Cluster, eventually};
 
 #[tokio::test]
-async fn replicas_have_equal_digests_and_the_leader_says_what_they_have() {
+async fn replicas_have_equal_digests_and_the_leader_reports_replication() {
     let cluster = Cluster::of_founders(3, 2).await;
     for number in 1..=20 {
         cluster.write("a", number, b"data").await;
@@ -33,7 +33,7 @@ async fn replicas_have_equal_digests_and_the_leader_says_what_they_have() {
         let digests = digests.await;
         assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
     }
-    let status = eventually("everything is acknowledged by everybody", async || {
+    let status = eventually("all followers have acknowledged everything", async || {
         let status = cluster.node(leader).status().swap_remove(0);
         let all_have = status.replication.values().all(|follower| follower.matched == status.last);
         (status.role == Role::Leader && status.replication.len() == 2 && all_have).then_some(status)
@@ -44,7 +44,7 @@ async fn replicas_have_equal_digests_and_the_leader_says_what_they_have() {
     assert_eq!(unknown, Err(DigestError::NoSuchShard(ShardId(2))));
 }
 
-/// Counts what it decides and what was applied.
+/// Counts decided commands and records applied entries.
 #[derive(Default)]
 struct Counting {
     decided: AtomicU64,
@@ -71,15 +71,15 @@ fn settings() -> Settings {
 }
 
 #[tokio::test]
-async fn a_node_decides_with_the_rules_that_it_was_given_and_tells_what_it_applied() {
+async fn node_uses_the_injected_state_machine_and_observer() {
     let (counting, network) = (Arc::new(Counting::default()), DuplexNetwork::new());
-    let parts = Components {
+    let components = Components {
         rules: counting.clone(),
         applied: Some(counting.clone()),
         network: Arc::new(network.clone()),
-        ..Components::memory().expect("parts")
+        ..Components::memory().expect("components")
     };
-    let node = Node::start(settings(), parts).await.expect("starts");
+    let node = Node::start(settings(), components).await.expect("starts");
     node.ready().await;
     let mut journal = JournalClient::new(common::channel(&network, &node.addresses().client));
     journal.write(common::timed(common::write_request("a", 1, b"data"))).await.expect("is stored");

@@ -1,4 +1,4 @@
-//! Replays and recoveries within a pipeline: all that the call would bring, or nothing.
+//! Inline reads: a replay or recovery on a pipeline returns everything that the RPC would, or is declined.
 
 use cairn_api::SHORT_ANSWER_BYTES_MAX;
 use cairn_api::v1::{self, Reason, ShortAnswer};
@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use prost::Message;
 
 use crate::common::{Cluster, Disk, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
-use crate::pipeline::{Answer, Kind, Pipeline, request};
+use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
 
 pub fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {
     let (persistence_id, writer_id) = (journal.to_owned(), writer.to_owned());
@@ -15,20 +15,20 @@ pub fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {
 
 pub async fn ask(pipeline: &mut Pipeline, kind: Kind) -> Result<ShortAnswer, Reason> {
     pipeline.send(vec![request(1, kind)]).await;
-    match pipeline.answer(1).await {
-        Answer::Short(answer) => Ok(answer),
-        Answer::Failure(failure) => Err(failure.reason()),
+    match pipeline.response(1).await {
+        ResponseKind::Short(answer) => Ok(answer),
+        ResponseKind::Failure(failure) => Err(failure.reason()),
         other => panic!("{other:?}"),
     }
 }
 
 fn messages<M: Message + Default>(answer: Result<ShortAnswer, Reason>) -> Vec<M> {
-    let messages = answer.expect("is answered").into_messages().expect("is not declined");
+    let messages = answer.expect("has a response").into_messages().expect("is not declined");
     messages.map(|message| message.expect("is one")).collect()
 }
 
 #[tokio::test]
-async fn a_short_answer_is_all_that_the_call_brings_at_any_node() {
+async fn inline_read_equals_the_rpc_on_any_node() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     for number in 1..=5 {
         cluster.write("a", number, b"event").await;
@@ -49,7 +49,7 @@ async fn a_short_answer_is_all_that_the_call_brings_at_any_node() {
 }
 
 #[tokio::test]
-async fn whole_writes_are_the_same_events_in_fewer_bytes_for_who_asks_for_them() {
+async fn raw_writes_carry_the_same_events_in_fewer_bytes() {
     let cluster = Cluster::of_calm_founders(1, 1).await;
     for number in 1..=5 {
         cluster.write("a", number, b"event").await;
@@ -70,7 +70,7 @@ async fn whole_writes_are_the_same_events_in_fewer_bytes_for_who_asks_for_them()
 }
 
 #[tokio::test]
-async fn a_short_read_fails_where_the_call_would_not_open() {
+async fn inline_read_fails_where_the_rpc_would_fail_to_open() {
     let cluster = Cluster::of_calm_founders(3, 1).await;
     let claim = |writer| Kind::Recover(recovery("a", writer).into());
     let mut pipeline = Pipeline::open(&cluster, cluster.leader(0).await).await;
@@ -85,7 +85,7 @@ async fn a_short_read_fails_where_the_call_would_not_open() {
 }
 
 #[tokio::test]
-async fn what_is_long_or_would_wait_is_declined_and_says_whether_it_has_claimed() {
+async fn large_or_waiting_inline_read_is_declined_and_reports_its_claim() {
     let cluster = Cluster::of_founders(1, 1).await;
     cluster.write("large", 1, &vec![7; SHORT_ANSWER_BYTES_MAX]).await;
     let mut many = write_request("many", 1, b"x");
@@ -105,37 +105,37 @@ async fn what_is_long_or_would_wait_is_declined_and_says_whether_it_has_claimed(
 }
 
 #[tokio::test]
-async fn who_takes_no_short_answers_holds_a_bounded_number_and_keeps_nobody_from_reading() {
+async fn unconsumed_inline_reads_are_bounded_and_block_no_other_reader() {
     let cluster = Cluster::of_founders_with(1, 1, |_| Disk::memory(), |settings| settings.limits.replays_max = 200).await;
     cluster.write("a", 1, &vec![7; SHORT_ANSWER_BYTES_MAX / 2]).await;
     let replay = || Kind::Replay(replay_request("a", local()));
-    let (hoarding, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);
-    let mut is_declined = async || ask(&mut other, replay()).await.expect("is answered").is_declined();
-    // One at a time, so that places run out only if they are held by answers.
+    let (stalled, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);
+    let mut is_declined = async || ask(&mut other, replay()).await.expect("has a response").is_declined();
+    // One at a time, so that permits run out only if responses hold them.
     let mut asked = 0;
     while !is_declined().await {
         asked += 1;
-        assert!(asked < 400, "more are held than the places and the connection's window");
-        hoarding.send(vec![request(asked, replay())]).await;
+        assert!(asked < 400, "more responses are held than the permits and the connection window allow");
+        stalled.send(vec![request(asked, replay())]).await;
     }
     assert_eq!(cluster.payloads(1, "a").await.len(), 1);
-    drop(hoarding);
-    eventually("its places are free", async || (!is_declined().await).then_some(())).await;
+    drop(stalled);
+    eventually("its permits are released", async || (!is_declined().await).then_some(())).await;
 }
 
 #[tokio::test]
-async fn a_short_recovery_that_another_claim_overtakes_does_not_claim_again() {
+async fn overtaken_inline_recovery_does_not_claim_again() {
     let cluster = Cluster::of_founders(1, 1).await;
     cluster.write("a", 1, b"event").await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     let claim = |id, writer| request(id, Kind::Recover(recovery("a", writer).into()));
     pipeline.send(vec![claim(1, "live"), claim(2, "given up")]).await;
-    assert!(matches!(pipeline.answer(1).await, Answer::Short(ShortAnswer { claimed: true, .. })));
-    assert_eq!(pipeline.answer(2).await, Answer::Short(ShortAnswer::default()));
+    assert!(matches!(pipeline.response(1).await, ResponseKind::Short(ShortAnswer { claimed: true, .. })));
+    assert_eq!(pipeline.response(2).await, ResponseKind::Short(ShortAnswer::default()));
 }
 
 #[tokio::test]
-async fn without_a_quorum_a_local_read_does_not_wait_for_a_strong_one_of_its_message() {
+async fn local_read_does_not_wait_for_a_strong_read_in_the_same_message() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     cluster.write("a", 1, b"event").await;
     let leader = cluster.leader(0).await;
@@ -143,7 +143,7 @@ async fn without_a_quorum_a_local_read_does_not_wait_for_a_strong_one_of_its_mes
     let mut pipeline = Pipeline::open(&cluster, leader).await;
     let replay = |id, freshness| request(id, Kind::Replay(replay_request("a", freshness)));
     pipeline.send(vec![replay(1, strong()), replay(2, local())]).await;
-    assert!(matches!(pipeline.answer(2).await, Answer::Short(answer) if answer.messages.len() == 1));
+    assert!(matches!(pipeline.response(2).await, ResponseKind::Short(answer) if answer.messages.len() == 1));
     let highest = |id, freshness| {
         request(
             id,
@@ -155,27 +155,27 @@ async fn without_a_quorum_a_local_read_does_not_wait_for_a_strong_one_of_its_mes
         )
     };
     pipeline.send(vec![highest(3, strong()), highest(4, local())]).await;
-    assert!(matches!(pipeline.answer(4).await, Answer::Highest(answer) if answer.highest == 1));
+    assert!(matches!(pipeline.response(4).await, ResponseKind::Highest(answer) if answer.highest == 1));
     assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
 }
 
 #[tokio::test]
-async fn while_nothing_is_committed_a_strong_read_does_not_wait_for_a_claim_of_its_message() {
+async fn strong_read_does_not_wait_for_a_claim_in_the_same_message() {
     let cluster = Cluster::of_founders(1, 1).await;
     cluster.write("a", 1, b"event").await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     cluster.hold_syncs(&[1]);
     let (claim, replay) = (Kind::Recover(recovery("b", "next").into()), Kind::Replay(replay_request("a", strong())));
     pipeline.send(vec![request(1, claim), request(2, replay)]).await;
-    assert!(matches!(pipeline.answer(2).await, Answer::Short(answer) if answer.messages.len() == 1));
+    assert!(matches!(pipeline.response(2).await, ResponseKind::Short(answer) if answer.messages.len() == 1));
     assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
     cluster.hold_syncs(&[]);
 }
 
 #[tokio::test]
-async fn recoveries_that_race_for_one_journal_each_get_it_in_their_turn() {
+async fn racing_recoveries_of_one_journal_all_succeed() {
     let cluster = Cluster::of_founders(1, 1).await;
     let journal = client_of(cluster.node(1)).await.journal("account").expect("a name");
     let racing = futures::future::try_join_all((0..24).map(|_| journal.recover().start())).await;
-    assert_eq!(racing.expect("none is refused for having lost").len(), 24);
+    assert_eq!(racing.expect("losing a race is not an error").len(), 24);
 }

@@ -1,4 +1,4 @@
-//! What strangers send: requests written by hand, frame by frame, to both ports.
+//! A raw HTTP/2 client that sends arbitrary frames to the client and peer ports.
 
 use bytes::Bytes;
 use cairn_node::{Io, Network};
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{self, Cluster, client_address, peer_address};
 
-/// A port of the node that strangers can reach.
+/// A gRPC port of the test's node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     Client,
@@ -25,7 +25,7 @@ impl Port {
         }
     }
 
-    /// The path of a call that this port knows.
+    /// The path of an RPC that this port serves.
     pub fn method(self) -> &'static str {
         match self {
             Self::Client => WRITE,
@@ -40,7 +40,7 @@ pub async fn connect(cluster: &Cluster, port: Port) -> Io {
 
 /// An HTTP/2 connection whose requests the test writes itself.
 pub async fn http2(cluster: &Cluster, port: Port) -> SendRequest<Bytes> {
-    let (client, connection) = h2::client::handshake(connect(cluster, port).await).await.expect("shakes hands");
+    let (client, connection) = h2::client::handshake(connect(cluster, port).await).await.expect("handshake succeeds");
     tokio::spawn(connection);
     client.ready().await.expect("is ready")
 }
@@ -53,7 +53,7 @@ pub fn post(path: &str, content_type: &str) -> Request<()> {
         .expect("valid")
 }
 
-/// What came back: HTTP status and gRPC status, which may stand in the headers or in the trailers.
+/// Sends a request and returns the HTTP status and the gRPC status, taken from the headers or the trailers.
 pub async fn call(cluster: &Cluster, port: Port, request: Request<()>, body: Vec<Bytes>) -> (u16, Option<String>) {
     let mut client = http2(cluster, port).await;
     let (response, mut stream) = client.send_request(request, false).expect("is sent");
@@ -62,8 +62,8 @@ pub async fn call(cluster: &Cluster, port: Port, request: Request<()>, body: Vec
         stream.send_data(part, false).expect("is sent");
     }
     stream.send_data(Bytes::new(), true).expect("is sent");
-    let answered = async {
-        let response = response.await.expect("an answer");
+    let responded = async {
+        let response = response.await.expect("a response");
         let grpc = |headers: &HeaderMap| headers.get("grpc-status").map(|value| value.to_str().expect("digits").to_owned());
         let (status, in_headers) = (response.status().as_u16(), grpc(response.headers()));
         let mut body = response.into_body();
@@ -74,10 +74,10 @@ pub async fn call(cluster: &Cluster, port: Port, request: Request<()>, body: Vec
         let trailers = body.trailers().await.expect("trailers");
         (status, in_headers.or_else(|| trailers.as_ref().and_then(grpc)))
     };
-    tokio::time::timeout(common::WAIT_MAX, answered).await.expect("in time")
+    tokio::time::timeout(common::WAIT_MAX, responded).await.expect("in time")
 }
 
-/// A message with gRPC's prefix, which may lie about the length.
+/// A gRPC message whose length prefix may be wrong.
 pub fn message(claimed: u32, bytes: &[u8]) -> Vec<u8> {
     let mut message = vec![0];
     message.extend_from_slice(&claimed.to_be_bytes());
@@ -85,7 +85,7 @@ pub fn message(claimed: u32, bytes: &[u8]) -> Vec<u8> {
     message
 }
 
-pub fn honest(bytes: &[u8]) -> Vec<u8> {
+pub fn well_framed(bytes: &[u8]) -> Vec<u8> {
     message(bytes.len() as u32, bytes)
 }
 
@@ -102,12 +102,12 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// How an HTTP/2 connection begins.
+/// The HTTP/2 connection preface.
 pub fn preface() -> Vec<u8> {
     [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(4, 0, 0, &[])].concat()
 }
 
-/// The header block of a call, without compression.
+/// The uncompressed header block of an RPC.
 pub fn header_block(path: &str) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in [
@@ -127,7 +127,7 @@ pub fn header_block(path: &str) -> Vec<u8> {
     block
 }
 
-/// Sends the same bytes made anew again and again, until the node has had enough: true if it cut the flood off before its end.
+/// Floods a port with `count` generated frames. Returns true if the node closed the connection first.
 pub async fn is_cut_off(cluster: &Cluster, port: Port, opening: Vec<u8>, count: u32, frames: impl Fn(u32) -> Vec<u8>) -> bool {
     let (mut reader, mut writer) = tokio::io::split(connect(cluster, port).await);
     let flood = async {
