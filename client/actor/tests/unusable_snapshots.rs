@@ -115,7 +115,7 @@ async fn undecodable_snapshot_logs_one_warning_and_replays_all_events() {
     assert_eq!(state(&fixture.spawn(&fixture.kind())).await.unwrap(), ["a", "b", "c", "d"]);
     let lines = warnings.lines();
     assert!(
-        matches!(&lines[..], [line] if line.contains("WARN") && line.contains("a snapshot cannot be used: more events are replayed")
+        matches!(&lines[..], [line] if line.contains("WARN") && line.contains("a snapshot cannot be used; replaying more events instead")
             && line.contains("persistence_id=\"actor\"") && line.contains("number=2") && line.contains("not a state")),
         "{lines:?}"
     );
@@ -206,7 +206,7 @@ async fn corrupt_snapshot_logs_a_warning_and_replays_all_events() {
     assert_eq!(fixture.notes.all(), ["recovered a b c d at 4"]);
     let lines = warnings.lines();
     assert!(
-        matches!(&lines[..], [line] if line.contains("a snapshot is damaged: more events are replayed")
+        matches!(&lines[..], [line] if line.contains("a snapshot is corrupt; replaying more events instead")
             && line.contains("persistence_id=\"actor\"") && line.contains("a chunk is missing")),
         "{lines:?}"
     );
@@ -272,7 +272,7 @@ async fn corrupt_journal_fails_recovery_with_and_without_a_snapshot() {
 
 #[tokio::test(start_paused = true)]
 async fn snapshot_load_is_retried_if_the_store_is_unavailable_or_unresponsive() {
-    let silent = "nothing came for 7s".to_owned();
+    let silent = "recovery made no progress for 7s".to_owned();
     for (fault, failure) in [(Fault::Fail(unavailable()), unavailable().to_string()), (Fault::Silence, silent)] {
         let fixture = Fixture::new().await;
         fixture.save(2, "text").await;
@@ -297,7 +297,7 @@ async fn claim_and_snapshot_search_share_one_timeout() {
     });
     let started_at = Instant::now();
     let kind = fixture.kind().recovery_idle(Duration::from_secs(7)).supervision(Supervision::STOP);
-    assert_eq!(fixture.spawn(&kind).stopped().await, StopReason::Failed("nothing came for 7s".to_owned()));
+    assert_eq!(fixture.spawn(&kind).stopped().await, StopReason::Failed("recovery made no progress for 7s".to_owned()));
     assert_eq!(started_at.elapsed().as_secs(), 7);
 }
 
@@ -308,7 +308,7 @@ async fn fallback_replay_that_times_out_fails_recovery() {
     fixture.store.next(Call::Replay, Fault::Silence);
     let actor = fixture.spawn(&fixture.kind().recovery_idle(Duration::from_secs(7)));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c", "d"]);
-    assert_eq!(fixture.notes.all(), ["recovery failed: nothing came for 7s", "recovered a b c d at 4"]);
+    assert_eq!(fixture.notes.all(), ["recovery failed: recovery made no progress for 7s", "recovered a b c d at 4"]);
 }
 
 #[tokio::test(start_paused = true)]

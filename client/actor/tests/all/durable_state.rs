@@ -239,7 +239,7 @@ async fn actor_whose_next_revision_is_already_deleted_is_superseded() {
 async fn event_sourced_journal_is_neither_read_as_a_state_nor_changed() {
     let fixture = Fixture::new();
     fixture.append_events(fixture.id.as_str()).await;
-    assert_two_events_are_refused(&fixture, "holds events, and no durable state").await;
+    assert_two_events_are_refused(&fixture, "holds events, not a durable state").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -248,7 +248,7 @@ async fn event_followed_by_a_revision_is_not_deleted_as_an_old_revision() {
     let mut writer = fixture.cairn.journal_of(fixture.id.clone()).claim().await.unwrap();
     writer.append(NewEvent::from("a")).await.unwrap();
     writer.append(format().to_journal(&updated("b")).unwrap().remove(0)).await.unwrap();
-    assert_two_events_are_refused(&fixture, "holds events, and no durable state").await;
+    assert_two_events_are_refused(&fixture, "holds events, not a durable state").await;
 }
 
 async fn assert_two_events_are_refused(fixture: &Fixture, reason: &str) {

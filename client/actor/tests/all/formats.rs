@@ -71,7 +71,10 @@ async fn unknown_event_version_fails_recovery() {
     let kind = kind(&notes, Format::new(current_codec())).supervision(cairn_actor::Supervision::STOP);
     system(memory.client(), 1).spawn(&kind, ID).unwrap().stopped().await;
     let noted = notes.all().concat();
-    assert!(noted.contains("recovery failed: event 1: version 3 of paid is newer than 2"), "{noted}");
+    assert!(
+        noted.contains("recovery failed: event 1: version 3 of paid is newer than the latest supported version, 2"),
+        "{noted}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

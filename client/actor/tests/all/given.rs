@@ -193,7 +193,7 @@ async fn split_and_dropped_given_events_are_applied_as_in_a_recovery() {
 }
 
 #[test]
-#[should_panic(expected = "does not come back")]
+#[should_panic(expected = "cannot be read back")]
 fn event_that_cannot_be_decoded_fails_the_test() {
     drop(scenario(&Notes::default()).formatted_by(Text).when(run(|_, _| Effect::persist(event("garbage")))));
 }
@@ -373,7 +373,7 @@ fn then_events_panics_on_different_events() {
 }
 
 #[test]
-#[should_panic(expected = "where there should be none")]
+#[should_panic(expected = "expected no events, but found")]
 fn then_no_events_panics_on_events() {
     let _ = scenario(&Notes::default()).when(run(|_, _| Effect::persist(event("a")))).then_no_events();
 }
@@ -397,7 +397,7 @@ fn then_rejected_panics_if_nothing_was_rejected() {
 }
 
 #[test]
-#[should_panic(expected = "the actor has failed, which `then_failed` expects: broken")]
+#[should_panic(expected = "the actor failed unexpectedly (call `then_failed` first to expect this): broken")]
 fn then_events_panics_on_an_unexpected_failure() {
     let fails = run(|_, _| Effect::persist(event("a")).then(|_, _| Effect::fail("broken")));
     let _ = scenario(&Notes::default()).when(fails).then_events(&[event("a")]);
@@ -412,19 +412,19 @@ fn then_no_events_panics_on_an_unexpected_rejection_in_the_same_step() {
 }
 
 #[test]
-#[should_panic(expected = "comes before the events")]
+#[should_panic(expected = "give the state before the events")]
 fn state_cannot_be_given_after_events() {
     drop(scenario(&Notes::default()).events([event("a")]).state(Vec::new()));
 }
 
 #[test]
-#[should_panic(expected = "an actor recovers once")]
+#[should_panic(expected = "an actor recovers only once")]
 fn events_cannot_be_given_after_recovery() {
     drop(scenario(&Notes::default()).recovered().events([event("a")]));
 }
 
 #[test]
-#[should_panic(expected = "an actor recovers once")]
+#[should_panic(expected = "an actor recovers only once")]
 fn snapshot_cannot_be_given_after_recovery() {
     drop(scenario(&Notes::default()).recovered().snapshot(SequenceNumber(7), Vec::new()));
 }
@@ -443,7 +443,7 @@ fn snapshot_that_the_behavior_rejects_cannot_be_given() {
 }
 
 #[test]
-#[should_panic(expected = "rejected as the recovery ended")]
+#[should_panic(expected = "rejected while recovery completed")]
 fn rejection_during_recovery_completed_is_reported_at_the_first_command() {
     struct Announcing;
 

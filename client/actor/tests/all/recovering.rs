@@ -324,7 +324,7 @@ async fn recovery_whose_claim_was_superseded_does_not_take_the_journal_back() {
 async fn recovery_that_replays_an_event_stored_after_its_claim_does_not_take_the_journal_back() {
     let fixture = Fixture::with(&["a", "b"]).await;
     fixture.store.pretend_highest(1);
-    recovers_as_superseded(&fixture, "event 2 after 1, where the highest is 1").await;
+    recovers_as_superseded(&fixture, "unexpected event 2 after 1; the highest at the claim was 1").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -332,10 +332,10 @@ async fn unresponsive_recovery_times_out() {
     let fixture = Fixture::with(&["a"]).await;
     fixture.store.on_recover(|_| Action::Hang);
     let started = Instant::now();
-    assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "nothing came for 7s");
+    assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "recovery made no progress for 7s");
     assert!(started.elapsed() < Duration::from_secs(8));
     let fixture = Fixture { notes: Notes::default(), ..fixture };
-    assert_eq!(fixture.failure(&fixture.kind()).await, "nothing came for 30s", "by default");
+    assert_eq!(fixture.failure(&fixture.kind()).await, "recovery made no progress for 30s", "by default");
 }
 
 #[tokio::test(start_paused = true)]
@@ -343,7 +343,7 @@ async fn stalled_replay_times_out() {
     let fixture = Fixture::with(&["a", "b", "c"]).await;
     fixture.store.on_events(|events| events.take(2).chain(stream::pending()).boxed());
     let started = Instant::now();
-    assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "nothing came for 7s");
+    assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "recovery made no progress for 7s");
     assert!(started.elapsed() < Duration::from_secs(8));
 }
 

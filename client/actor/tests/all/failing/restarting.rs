@@ -133,5 +133,5 @@ async fn slow_failing_recovery_does_not_count_as_a_stable_period() {
     let actor = fixture.spawn(&kind);
     // The restarts run out. They never would if the count had been reset.
     assert_eq!(state(&actor).await, Err(AskError::NoAnswer));
-    assert_eq!(fixture.notes.all(), vec!["recovery failed: nothing came for 30s"; 4]);
+    assert_eq!(fixture.notes.all(), vec!["recovery failed: recovery made no progress for 30s"; 4]);
 }

@@ -39,7 +39,7 @@ async fn overlapping_writers_fail_a_recovery_without_a_filter() {
         let fixture = Fixture::with(&["a", "overwritten", "b", "c"]).await;
         overlapping(&fixture).await;
         let kind = if is_switched_off { fixture.kind().replay_filter(off) } else { fixture.kind() };
-        assert_eq!(fixture.failure(&kind).await, "event 2 after 2, where the highest is 4");
+        assert_eq!(fixture.failure(&kind).await, "unexpected event 2 after 2; the highest at the claim was 4");
     }
 }
 
