@@ -12,7 +12,7 @@ use cairn_client::{PersistenceId, answer_by, deadline_in};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::mailbox::{Asked, Mailbox};
+use crate::mailbox::{Control, Mailbox};
 
 /// A handle to an actor. It is cheap to clone, and stays valid across passivation, restart and recovery.
 ///
@@ -133,7 +133,7 @@ impl<C> ActorRef<C> {
     /// If called outside a Tokio runtime with timers enabled. The command may already have been sent by then. Without such a
     /// runtime, create a reply channel with [`ReplyTo::new`] and use [`try_tell`](Self::try_tell).
     pub async fn ask<R>(&self, deadline: Duration, command: impl FnOnce(ReplyTo<R>) -> C) -> Result<R, AskError> {
-        let (reply_to, answer) = ReplyTo::new();
+        let (reply_to, reply) = ReplyTo::new();
         let deadline = deadline_in(deadline);
         // Boxed to keep this future small: the slow path is rare, and thousands of asks may be pending.
         let sent =
@@ -141,7 +141,7 @@ impl<C> ActorRef<C> {
         if let Err(sending) = sent {
             sending.await?;
         }
-        answer_by(deadline, answer).await.ok_or(AskError::TimedOut)?.map_err(|_| AskError::NoAnswer)
+        answer_by(deadline, reply).await.ok_or(AskError::TimedOut)?.map_err(|_| AskError::NoAnswer)
     }
 
     async fn tell_until(&self, deadline: Instant, command: C) -> Result<(), AskError> {
@@ -162,7 +162,7 @@ impl<C> ActorRef<C> {
     ///
     /// Akka: `PoisonPill`, `context.stop`
     pub fn stop(&self) {
-        self.mailbox.ask(Asked::Stop);
+        self.mailbox.request(Control::Stop);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -176,7 +176,7 @@ impl<C> ActorRef<C> {
     pub fn abandon(&self) {
         // Stop first: blocked senders would refill the mailbox as it is cleared.
         self.stop();
-        if !self.mailbox.has_had_journal() {
+        if !self.mailbox.has_claimed() {
             self.mailbox.clear();
         }
     }
@@ -217,8 +217,8 @@ impl<R> ReplyTo<R> {
     }
 
     /// Sends the reply. It is discarded if the caller is no longer waiting.
-    pub fn send(self, answer: R) {
-        drop(self.sender.send(answer));
+    pub fn send(self, reply: R) {
+        drop(self.sender.send(reply));
     }
 
     /// Returns `true` if the receiver was dropped, for example because the caller timed out.

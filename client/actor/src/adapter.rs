@@ -110,8 +110,8 @@ pub trait WriteEventAdapter<E, J = E>: Send + Sync + 'static {
 pub trait ReadEventAdapter<E, J = E>: Send + Sync + 'static {
     /// Returns the domain events for a stored event. An empty list skips it. Multiple events share its sequence number.
     ///
-    /// Akka: `ReadEventAdapter.fromJournal`, `EventSeq` with `EventSeq.empty`, `EventSeq.single` and `EventSeq.many`, `SingleEventSeq`,
-    /// `EmptyEventSeq`, `EventsSeq`, `EventSeq.events`.
+    /// Akka: `ReadEventAdapter.fromJournal`, `EventSeq` with `EventSeq.empty`, `EventSeq.single` and `EventSeq.many`,
+    /// `SingleEventSeq`, `EmptyEventSeq`, `EventsSeq`, `EventSeq.events`.
     ///
     /// # Errors
     /// An error fails the replay.

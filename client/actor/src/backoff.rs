@@ -23,8 +23,8 @@ impl Backoff {
     /// Returns the delay before a retry, given the number of earlier retries and a uniformly distributed `random` value. The
     /// delay is at least 1 ms.
     #[must_use]
-    pub fn delay(&self, tries_before: u32, random: u64) -> Duration {
-        let doubled = self.first.saturating_mul(2_u32.saturating_pow(tries_before));
+    pub fn delay(&self, retries_before: u32, random: u64) -> Duration {
+        let doubled = self.first.saturating_mul(2_u32.saturating_pow(retries_before));
         // An `f64` has 53 bits of precision.
         let fraction = (random >> 11) as f64 / (1_u64 << 53) as f64;
         let jitter = if self.jitter > 0.0 { self.jitter.min(1.0) } else { 0.0 };
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn delay_doubles_up_to_maximum() {
-        let delays: Vec<_> = (0..6).map(|tries| BACKOFF.delay(tries, 0).as_millis()).collect();
+        let delays: Vec<_> = (0..6).map(|retries| BACKOFF.delay(retries, 0).as_millis()).collect();
         assert_eq!(delays, [100, 200, 400, 800, 1000, 1000]);
         assert_eq!(BACKOFF.delay(u32::MAX, 0), Duration::from_secs(1));
         assert_eq!(Backoff { first: Duration::MAX, longest: Duration::MAX, ..BACKOFF }.delay(1, u64::MAX), Duration::MAX);

@@ -86,14 +86,14 @@ pub trait Behavior: Sized + Send + 'static {
     ///
     /// It must have no side effects and must not panic: an actor that cannot apply its events cannot recover.
     ///
-    /// Akka: `eventHandler`, `EventHandler`, `receiveRecover`, `createReceiveRecover`, `ReceiveRecover`, `Recover`, `UpdateState`,
-    /// `OnRecover`, `RecoverAny`
+    /// Akka: `eventHandler`, `EventHandler`, `receiveRecover`, `createReceiveRecover`, `ReceiveRecover`, `Recover`,
+    /// `UpdateState`, `OnRecover`, `RecoverAny`
     fn apply(state: &mut Self::State, event: &Self::Event);
 
     /// The command handler: validates a command against the state and returns the effect to run.
     ///
-    /// Akka: `commandHandler`, `CommandHandler`, `CommandHandlerWithReply`, `receiveCommand`, `createReceive`, `ReceiveCommand`, `Receive`,
-    /// `Command`, `OnCommand`, `CommandHandler.command`
+    /// Akka: `commandHandler`, `CommandHandler`, `CommandHandlerWithReply`, `receiveCommand`, `createReceive`, `ReceiveCommand`,
+    /// `Receive`, `Command`, `OnCommand`, `CommandHandler.command`
     fn handle(&mut self, state: &Self::State, command: Self::Command, context: &mut Context<Self>) -> Effect<Self>;
 
     /// Called after each event is applied, both during recovery (see [`Context::is_recovering`]) and live. This is the place to
@@ -110,7 +110,8 @@ pub trait Behavior: Sized + Send + 'static {
 
     /// Returns the actor's outbox, so that the runtime can redeliver overdue messages. The default is `None`.
     ///
-    /// Akka: `AtLeastOnceDelivery`, `AbstractPersistentActorWithAtLeastOnceDelivery`, `GuaranteedDeliveryActor`, `AtLeastOnceDeliveryLike`
+    /// Akka: `AtLeastOnceDelivery`, `AbstractPersistentActorWithAtLeastOnceDelivery`, `GuaranteedDeliveryActor`,
+    /// `AtLeastOnceDeliveryLike`
     fn outbox(&mut self) -> Option<&mut dyn Redelivery<Self::Command>> {
         None
     }
@@ -175,7 +176,8 @@ pub trait Behavior: Sized + Send + 'static {
 
     /// Called when a write has failed. The incarnation ends afterwards. The default logs the failure.
     ///
-    /// Akka: `onPersistFailure`, `JournalPersistFailed`, `OnPersistFailure`, `JournalFailureException`, `WriteMessageFailure`, `PersistFailed`
+    /// Akka: `onPersistFailure`, `JournalPersistFailed`, `OnPersistFailure`, `JournalFailureException`, `WriteMessageFailure`,
+    /// `PersistFailed`
     fn on_persist_failure(&mut self, failure: &PersistFailure<'_, Self::Event>, context: &mut Context<Self>) {
         failure.log(context.persistence_id());
     }
@@ -190,7 +192,8 @@ pub trait Behavior: Sized + Send + 'static {
     /// A signal reporting that another incarnation has claimed the journal does not wait for writes, and neither do the signals
     /// before it, because nothing more can be stored.
     ///
-    /// Akka: `receiveSignal`, `signalHandler`, `SignalHandler`, `SaveSnapshotSuccess`, `SaveSnapshotFailure`, and the others that [`Signal`] names
+    /// Akka: `receiveSignal`, `signalHandler`, `SignalHandler`, `SaveSnapshotSuccess`, `SaveSnapshotFailure`, and the others that
+    /// [`Signal`] names
     fn on_signal(&mut self, signal: Signal<Self::State>, state: &Self::State, context: &mut Context<Self>) -> Effect<Self> {
         let _ = state;
         signal.log_failure(context.persistence_id());

@@ -29,7 +29,7 @@ use crate::behavior::{Behavior, PersistFailure, PersistOutcome, PersistRejected,
 use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Persist, Step};
 use crate::kind::{ActorKind, StashOverflow};
-use crate::mailbox::{Asked, Mailbox, Taken};
+use crate::mailbox::{Control, Mailbox, Taken};
 use crate::recovery::{Recovery, RecoveryFailure, Restored, claim_abandoned, recover};
 use crate::restart_policy::{Failure, panic_message};
 use crate::retention::{RetentionCycle, SnapshotDue};
@@ -38,7 +38,7 @@ use crate::stash::Stash;
 use crate::store::Claim;
 use crate::store_queue::{Maintenance, Origin, Stores};
 use crate::system::ActorSystem;
-use crate::write_retry::{WriteFailure, Writing, may_pass};
+use crate::write_retry::{WriteFailure, Writing, is_transient};
 
 use encoding::{Encoded, encode};
 use pending::{Entry, Front, Pending, Persisted, Storing, Work};
@@ -51,11 +51,11 @@ const PENDING_MAX: usize = 4096;
 /// How an incarnation ended.
 pub(crate) enum Ending {
     /// Passivated because it had no work.
-    Rests,
+    Passivated,
     /// Stopped by its own effect.
     Done,
     /// Stopped by its own effect before it finished any command.
-    DoneAtOnce,
+    DoneImmediately,
     /// Stopped by its owner.
     Stopped,
     /// Another incarnation has claimed the journal.
@@ -81,7 +81,7 @@ pub(crate) struct Cell<B: Behavior> {
     is_draining: bool,
     write: Option<InFlight>,
     /// Fires when the write in flight reaches its deadline.
-    patience: LazyTimer,
+    write_timer: LazyTimer,
     maintenance: Maintenance<B::State>,
     /// Boxed and allocated on first use, because most actors never need it.
     retention: Option<Box<RetentionCycle>>,
@@ -120,7 +120,7 @@ enum Input<B: Behavior> {
     /// Abandon the deliveries that had expired at this instant.
     Expired(Instant),
     Command(B::Command),
-    Asked(Asked),
+    Control(Control),
     Idle,
 }
 
@@ -136,7 +136,7 @@ impl<B: Behavior> Cell<B> {
             biased;
             permit = system.recovery_permit() => permit,
             // By the time a permit is free, another process may own the journal.
-            () = std::future::poll_fn(|cx| mailbox.poll_nothing_left(cx)) => return Err(Ending::Stopped),
+            () = std::future::poll_fn(|cx| mailbox.poll_drained(cx)) => return Err(Ending::Stopped),
         };
         let mut behavior = kind.make(mailbox.persistence_id());
         let mut context = Context::new(mailbox.clone());
@@ -176,7 +176,7 @@ impl<B: Behavior> Cell<B> {
             pending: Pending::new(),
             is_draining: false,
             write: None,
-            patience: LazyTimer::default(),
+            write_timer: LazyTimer::default(),
             maintenance: Maintenance::new(),
             redelivering: Redelivering::default(),
             stash: Stash::new(mailbox.clone()),
@@ -197,7 +197,7 @@ impl<B: Behavior> Cell<B> {
         let ended = AssertUnwindSafe(self.handle_all()).catch_unwind().await;
         self.log_undispatched();
         match ended {
-            Ok(Ending::Done) if !self.stash.has_finished_any() => Ending::DoneAtOnce,
+            Ok(Ending::Done) if !self.stash.has_finished_any() => Ending::DoneImmediately,
             Ok(ending) => ending,
             // A superseded actor must not restart even if its hook panics: it would claim the journal back.
             Err(_) if self.superseded.is_some() => Ending::Superseded,
@@ -231,10 +231,10 @@ impl<B: Behavior> Cell<B> {
     /// Prefetches the memory needed for a write response and the next command, which left the CPU cache while the actor waited.
     fn prefetch(&self) {
         prefetch(self);
-        if let Some(InFlight { writing: Writing::First(answer), .. }) = &self.write {
-            prefetch(&**answer);
+        if let Some(InFlight { writing: Writing::First(result), .. }) = &self.write {
+            prefetch(&**result);
         }
-        self.patience.prefetch();
+        self.write_timer.prefetch();
         self.pending.prefetch_front();
         // Last, because these follow pointers loaded above.
         self.stash.prefetch();
@@ -243,7 +243,7 @@ impl<B: Behavior> Cell<B> {
 
     fn on_recovered(&mut self, replayed: u64) {
         // Before user code, which may panic on every start.
-        self.note_owed();
+        self.record_unconfirmed();
         if self.snapshot_if(self.kind.shared().retention.due_after_recovery(replayed)) == Save::Blocking {
             self.pending.wait_for_save(Few::default());
         }
@@ -251,24 +251,24 @@ impl<B: Behavior> Cell<B> {
             self.remove_history();
         }
         if let Some(outbox) = self.behavior.outbox() {
-            self.stash.bring(outbox.recovered(Instant::now()));
+            self.stash.push_notifications(outbox.recovered(Instant::now()));
         }
-        self.note_owed();
+        self.record_unconfirmed();
         let effect = self.behavior.recovery_completed(&self.state, &mut self.context);
-        self.carry_out(effect);
+        self.execute(effect);
         self.flush();
     }
 
     fn poll_input(&mut self, cx: &mut TaskContext<'_>) -> Poll<Input<B>> {
-        if let Poll::Ready((answer, last)) = self.poll_write(cx) {
+        if let Poll::Ready((result, last)) = self.poll_write(cx) {
             self.write = None;
-            return Poll::Ready(Input::Written(answer, last));
+            return Poll::Ready(Input::Written(result, last));
         }
         if self.superseded.is_some() {
             return Poll::Pending;
         }
         // No write for a while, so free the spare buffers.
-        if self.write.is_none() && self.patience.release_elapsed() {
+        if self.write.is_none() && self.write_timer.release_elapsed() {
             self.pending.release();
             self.stash.release();
         }
@@ -284,44 +284,48 @@ impl<B: Behavior> Cell<B> {
         if self.pending.blocks_commands() || self.pending.len() >= PENDING_MAX {
             return Poll::Pending;
         }
-        if let Some(turn) = self.poll_expiry() {
-            return turn.map(Input::Expired);
+        if let Some(expiry) = self.poll_expiry() {
+            return expiry.map(Input::Expired);
         }
-        match self.stash.poll_take_beside(&mut self.context.timers, cx) {
+        match self.stash.poll_take_with_timers(&mut self.context.timers, cx) {
             Poll::Ready(Taken::Command(command)) => Poll::Ready(Input::Command(command)),
-            Poll::Ready(Taken::Asked(asked)) if self.can_obey(asked) => Poll::Ready(Input::Asked(asked)),
-            Poll::Ready(Taken::Asked(_)) | Poll::Pending => self.poll_idle(cx),
+            Poll::Ready(Taken::Control(control)) if self.can_honor(control) => Poll::Ready(Input::Control(control)),
+            Poll::Ready(Taken::Control(_)) | Poll::Pending => self.poll_idle(cx),
         }
     }
 
     fn poll_write(&mut self, cx: &mut TaskContext<'_>) -> Poll<(Result<WriteReply, WriteFailure>, SequenceNumber)> {
         let Some(InFlight { writing, last, deadline }) = &mut self.write else { return Poll::Pending };
         let backoff = self.kind.shared().write_retry.backoff;
-        if let Poll::Ready(answer) = writing.poll(&self.system, backoff, *deadline, cx) {
-            return Poll::Ready((answer, *last));
+        if let Poll::Ready(result) = writing.poll(&self.system, backoff, *deadline, cx) {
+            return Poll::Ready((result, *last));
         }
         let Some(deadline) = *deadline else { return Poll::Pending };
-        self.patience.poll_until(deadline, cx).map(|()| (Err(WriteFailure::out_of_time()), *last))
+        self.write_timer.poll_until(deadline, cx).map(|()| (Err(WriteFailure::timed_out()), *last))
     }
 
     /// An actor with stashed commands or unconfirmed deliveries is not passivated.
-    fn can_rest(&mut self) -> bool {
+    fn can_passivate(&mut self) -> bool {
         let confirmed = self.behavior.outbox().is_none_or(|outbox| outbox.next_tick().is_none());
         confirmed && self.stash.is_empty() && self.pending.is_empty() && self.maintenance.is_idle()
     }
 
-    fn can_obey(&mut self, asked: Asked) -> bool {
-        if asked == Asked::Stop { self.pending.is_empty() && self.maintenance.is_ready_to_stop() } else { self.can_rest() }
+    fn can_honor(&mut self, control: Control) -> bool {
+        if control == Control::Stop {
+            self.pending.is_empty() && self.maintenance.is_ready_to_stop()
+        } else {
+            self.can_passivate()
+        }
     }
 
     fn poll_idle(&mut self, cx: &mut TaskContext<'_>) -> Poll<Input<B>> {
         let Some(after) = self.kind.shared().passivate_after else { return Poll::Pending };
-        if !self.context.can_rest() || !self.can_rest() {
+        if !self.context.can_passivate() || !self.can_passivate() {
             return Poll::Pending;
         }
         let Idle { since, timer } = &mut self.idle;
-        let Some(rests_at) = since.checked_add(after) else { return Poll::Pending };
-        timer.poll_until(rests_at, cx).map(|()| Input::Idle)
+        let Some(passivates_at) = since.checked_add(after) else { return Poll::Pending };
+        timer.poll_until(passivates_at, cx).map(|()| Input::Idle)
     }
 
     fn on_input(&mut self, input: Input<B>) {
@@ -329,22 +333,22 @@ impl<B: Behavior> Cell<B> {
             self.idle.since = Instant::now();
         }
         match input {
-            Input::Written(answer, last) => self.on_written(answer, last),
+            Input::Written(result, last) => self.on_written(result, last),
             Input::Signal(origin, signal) => self.on_signal(origin, signal),
             Input::Redeliver => self.redeliver(),
-            Input::Expired(moment) => self.give_up(moment),
+            Input::Expired(expired_at) => self.abandon_expired(expired_at),
             Input::Command(command) => {
                 let effect = self.behavior.handle(&self.state, command, &mut self.context);
-                self.carry_out(effect);
+                self.execute(effect);
             }
-            Input::Asked(Asked::Stop) => self.ending = Some(Ending::Stopped),
-            Input::Asked(Asked::Rest | Asked::Nothing) | Input::Idle => self.ending = Some(Ending::Rests),
+            Input::Control(Control::Stop) => self.ending = Some(Ending::Stopped),
+            Input::Control(Control::Passivate | Control::None) | Input::Idle => self.ending = Some(Ending::Passivated),
         }
         self.flush();
     }
 
     /// Runs the steps of an effect in order, stopping at the first failure.
-    fn carry_out(&mut self, effect: Effect<B>) {
+    fn execute(&mut self, effect: Effect<B>) {
         for step in effect.steps {
             if self.ending.is_some() {
                 return;
@@ -358,8 +362,8 @@ impl<B: Behavior> Cell<B> {
             Step::Persist(persist) => self.register_events(persist),
             Step::Defer(Defer { stashes, then }) => self.register(Entry { stashes, work: Work::Defer(then) }),
             Step::Run(handler) => self.run_handler(handler),
-            Step::Stash(command) => self.put_aside(command),
-            Step::Unstash(count) => self.stash.bring_back(count),
+            Step::Stash(command) => self.stash(command),
+            Step::Unstash(count) => self.stash.unstash(count),
             Step::Maintain(maintain) => self.maintain(maintain),
             Step::Stop => self.register(Entry { stashes: true, work: Work::Stop }),
             Step::Fail(reason) => self.fail(Failure::own(reason)),
@@ -378,13 +382,13 @@ impl<B: Behavior> Cell<B> {
     fn run_handler(&mut self, handler: Handler<B>) {
         if self.ending.is_none() {
             let effect = handler(&self.state, &mut self.context);
-            self.carry_out(effect);
+            self.execute(effect);
         }
     }
 
-    fn put_aside(&mut self, command: B::Command) {
+    fn stash(&mut self, command: B::Command) {
         let settings = self.kind.shared();
-        if self.stash.put_aside(command, settings.stash_room).is_ok() {
+        if self.stash.stash(command, settings.stash_room).is_ok() {
             return;
         }
         match settings.stash_overflow {
@@ -448,7 +452,7 @@ impl<B: Behavior> Cell<B> {
             Work::Persist(persisted) => self.apply(persisted),
             Work::Rejected(rejected) => {
                 let effect = self.behavior.on_persist_rejected(&rejected, &self.state, &mut self.context);
-                self.carry_out(effect);
+                self.execute(effect);
             }
             Work::Defer(then) => then.into_iter().for_each(|handler| self.run_handler(handler)),
             Work::Saving(_) | Work::Stop => {}
@@ -470,7 +474,7 @@ impl<B: Behavior> Cell<B> {
             due = due.max(self.due(event, last, number));
             if let Some(each) = &mut each {
                 let effect = each(event, &self.state, &mut self.context);
-                self.carry_out(effect);
+                self.execute(effect);
                 if self.ending.is_some() {
                     return;
                 }
@@ -501,15 +505,15 @@ impl<B: Behavior> Cell<B> {
         let deadline = Instant::now().checked_add(self.kind.shared().write_retry.time);
         let writing = Writing::begin(self.stores.store.clone(), write);
         self.write = Some(InFlight { writing, last: batch.last, deadline });
-        self.note_owed();
+        self.record_unconfirmed();
     }
 
-    fn on_written(&mut self, answer: Result<WriteReply, WriteFailure>, last: SequenceNumber) {
-        match answer {
-            Ok(reply) => self.pending.answer(reply.outcomes),
+    fn on_written(&mut self, result: Result<WriteReply, WriteFailure>, last: SequenceNumber) {
+        match result {
+            Ok(reply) => self.pending.record_outcomes(reply.outcomes),
             Err(failure) => {
                 if failure.outcome == PersistOutcome::NotStored {
-                    self.note_owed();
+                    self.record_unconfirmed();
                 }
                 self.on_write_failure(&failure);
             }
@@ -523,7 +527,7 @@ impl<B: Behavior> Cell<B> {
         self.dispatch_signals();
         // Skipped if a handler fails or panics: events stored in the same batch but not yet applied may contain deliveries.
         if self.ending.is_none() {
-            self.note_owed();
+            self.record_unconfirmed();
         }
     }
 
@@ -545,6 +549,6 @@ impl<B: Behavior> Cell<B> {
         if !atomic_writes.is_empty() {
             self.behavior.on_persist_failure(&PersistFailure { error: &failure.error, atomic_writes }, &mut self.context);
         }
-        self.fail(Failure { reason: failure.error.to_string(), is_outage: may_pass(&failure.error) });
+        self.fail(Failure { reason: failure.error.to_string(), is_outage: is_transient(&failure.error) });
     }
 }

@@ -113,13 +113,13 @@ impl<B: Behavior> Context<B> {
     }
 
     /// Whether the actor can be restarted after passivation.
-    pub(crate) fn can_rest(&self) -> bool {
-        self.mailbox.can_rest()
+    pub(crate) fn can_passivate(&self) -> bool {
+        self.mailbox.can_passivate()
     }
 
     /// Records whether there are unconfirmed deliveries, which matters when supervision stops restarting the actor.
-    pub(crate) fn set_owes(&self, owes: bool) {
-        self.mailbox.set_owes(owes);
+    pub(crate) fn set_has_unconfirmed(&self, has_unconfirmed: bool) {
+        self.mailbox.set_has_unconfirmed(has_unconfirmed);
     }
 
     /// Starts a timer that sends `command` to this actor once, after `delay`. Replaces any timer with the same key.
@@ -202,12 +202,12 @@ impl<B: Behavior> Context<B> {
         if let Some(piped) = &self.piped {
             return piped.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(future));
         }
-        let (mailbox, run) = (self.mailbox.clone(), self.mailbox.run());
+        let (mailbox, generation) = (self.mailbox.clone(), self.mailbox.generation());
         tokio::spawn(async move {
             // Catch the panic here: a runtime may be configured to shut down when any task panics, as in the simulation.
             let Ok(command) = AssertUnwindSafe(future).catch_unwind().await else { return };
             // Wait for capacity, because no caller could retry. The result is dropped if the actor has stopped.
-            drop(mailbox.push_waiting(command, Some(run)).await);
+            drop(mailbox.push_waiting(command, Some(generation)).await);
         });
     }
 }

@@ -156,9 +156,9 @@ impl<B: Behavior> Effect<B> {
     /// Sends a reply immediately.
     ///
     /// Akka: `Effect.reply`, `sender() ! reply`, `Sender.Tell`
-    pub fn reply<R: Send + 'static>(reply_to: ReplyTo<R>, answer: R) -> Self {
+    pub fn reply<R: Send + 'static>(reply_to: ReplyTo<R>, reply: R) -> Self {
         Self::step(Step::Run(Box::new(move |_, _| {
-            reply_to.send(answer);
+            reply_to.send(reply);
             Self::none()
         })))
     }
@@ -304,9 +304,9 @@ impl<B: Behavior> Effect<B> {
     pub fn then_reply<R: Send + 'static>(
         self,
         reply_to: ReplyTo<R>,
-        answer: impl FnOnce(&B::State) -> R + Send + 'static,
+        reply: impl FnOnce(&B::State) -> R + Send + 'static,
     ) -> Self {
-        self.then_run(move |state| reply_to.send(answer(state)))
+        self.then_run(move |state| reply_to.send(reply(state)))
     }
 
     /// Unstashes all commands, at the point where a [`then`](Self::then) handler would run.

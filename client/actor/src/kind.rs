@@ -294,13 +294,13 @@ impl<B: Behavior> ActorKind<B> {
     /// Akka: `stash-capacity`, `withStashCapacity`, `stashCapacity`, `mailbox-capacity`
     #[must_use]
     pub fn mailbox_room(self, commands: usize) -> Self {
-        self.with(|shared| shared.mailbox.room = commands)
+        self.with(|shared| shared.mailbox.capacity = commands)
     }
 
     /// Sets what happens when the mailbox is full. By default the sender waits.
     ///
-    /// Akka: `stash-overflow-strategy`, `internal-stash-overflow-strategy`, `internalStashOverflowStrategy`, `mailbox-push-timeout-time`,
-    /// `defaultInternalStashOverflowStrategy`
+    /// Akka: `stash-overflow-strategy`, `internal-stash-overflow-strategy`, `internalStashOverflowStrategy`,
+    /// `mailbox-push-timeout-time`, `defaultInternalStashOverflowStrategy`
     #[must_use]
     pub fn mailbox_overflow(self, overflow: MailboxOverflow) -> Self {
         self.with(|shared| shared.mailbox.overflow = overflow)

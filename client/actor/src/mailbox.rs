@@ -40,16 +40,16 @@ pub(crate) fn take_first<T>(queue: &mut VecDeque<T>) -> Option<T> {
 
 /// Starts the actor of a passivated mailbox.
 pub(crate) trait Starter<C>: Send + Sync {
-    fn start_rested(&self, mailbox: Arc<Mailbox<C>>);
+    fn start_passivated(&self, mailbox: Arc<Mailbox<C>>);
 }
 
 pub(crate) struct Mailbox<C> {
     persistence_id: PersistenceId,
     state: Mutex<State<C>>,
-    room: Semaphore,
+    capacity: Semaphore,
     overflow: MailboxOverflow,
     /// Whether the last incarnation had unconfirmed deliveries, or a write in flight that may contain some.
-    owes: AtomicBool,
+    has_unconfirmed: AtomicBool,
     /// Notified when the actor recovers or stops permanently.
     changed: Notify,
     /// Starts the actor when a command arrives while it is passivated. `None` for an actor that starts only once.
@@ -60,12 +60,12 @@ struct State<C> {
     /// Commands that an earlier incarnation had stashed. They are taken before `queue`.
     returned: VecDeque<C>,
     queue: VecDeque<Queued<C>>,
-    life: Life,
+    lifecycle: Lifecycle,
     /// The actor's task, waiting for a command.
     task: Option<Waker>,
-    asked: Asked,
-    succession: Succession,
-    run: Run,
+    control: Control,
+    claim_state: ClaimState,
+    generation: Generation,
     /// The next incarnation has been started with its own mailbox.
     is_replaced: bool,
     /// At least one incarnation has recovered.
@@ -80,11 +80,11 @@ pub(crate) struct Queued<C> {
 
 /// Incremented when the actor stops itself or exhausts its restarts. Restarts and passivation do not change it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Run(u32);
+pub(crate) struct Generation(u32);
 
 /// The claim state for the next incarnation. Empty for the first one, and for one woken by an external command.
 #[derive(Clone, Default)]
-struct Succession {
+struct ClaimState {
     /// The previous writer id, if the outcome of its claim is unknown. Reusing it keeps the next incarnation from being treated
     /// as a competitor.
     writer: Option<WriterId>,
@@ -93,8 +93,8 @@ struct Succession {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Life {
-    Resting,
+enum Lifecycle {
+    Passivated,
     Active,
     Stopped(StopReason),
 }
@@ -102,24 +102,24 @@ enum Life {
 /// Mailbox capacity and overflow policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MailboxBound {
-    pub(crate) room: usize,
+    pub(crate) capacity: usize,
     pub(crate) overflow: MailboxOverflow,
 }
 
 impl MailboxBound {
     /// A bound that makes senders wait when the mailbox is full.
-    pub(crate) const fn waiting(room: usize) -> Self {
-        Self { room, overflow: MailboxOverflow::Wait }
+    pub(crate) const fn waiting(capacity: usize) -> Self {
+        Self { capacity, overflow: MailboxOverflow::Wait }
     }
 }
 
 /// A lifecycle request from the actor's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Asked {
+pub(crate) enum Control {
     /// Keep running.
-    Nothing,
+    None,
     /// Passivate once there is no more work.
-    Rest,
+    Passivate,
     /// Stop once there is no more work, and accept no new commands.
     Stop,
 }
@@ -128,46 +128,60 @@ pub(crate) enum Asked {
 pub(crate) enum Taken<C> {
     Command(C),
     /// The mailbox is empty and this request is pending.
-    Asked(Asked),
+    Control(Control),
 }
 
 impl<C> Mailbox<C> {
     /// Creates a mailbox whose actor is already running.
     pub(crate) fn active(persistence_id: PersistenceId, bound: MailboxBound) -> Self {
-        Self::new(persistence_id, bound, Life::Active, None)
+        Self::new(persistence_id, bound, Lifecycle::Active, None)
     }
 
     /// Creates the mailbox of a restarted actor. The previous incarnation may still be running if it was killed.
     pub(crate) fn after(last: &Self, bound: MailboxBound, new_writer: impl FnOnce() -> WriterId) -> Self {
-        let succession = {
+        let claim_state = {
             let mut last = last.lock();
             last.is_replaced = true;
             // The previous incarnation may still claim at any time. Sharing the writer id keeps that claim from fencing its
             // successor.
-            last.succession.writer.get_or_insert_with(new_writer);
-            last.succession.clone()
+            last.claim_state.writer.get_or_insert_with(new_writer);
+            last.claim_state.clone()
         };
         let mailbox = Self::active(last.persistence_id.clone(), bound);
-        mailbox.lock().succession = succession;
+        mailbox.lock().claim_state = claim_state;
         mailbox
     }
 
     /// Creates a mailbox whose actor starts on the first command.
-    pub(crate) fn resting(persistence_id: PersistenceId, bound: MailboxBound, starter: Arc<dyn Starter<C>>) -> Self {
-        Self::new(persistence_id, bound, Life::Resting, Some(starter))
+    pub(crate) fn passivated(persistence_id: PersistenceId, bound: MailboxBound, starter: Arc<dyn Starter<C>>) -> Self {
+        Self::new(persistence_id, bound, Lifecycle::Passivated, Some(starter))
     }
 
-    fn new(persistence_id: PersistenceId, bound: MailboxBound, life: Life, starter: Option<Arc<dyn Starter<C>>>) -> Self {
+    fn new(
+        persistence_id: PersistenceId,
+        bound: MailboxBound,
+        lifecycle: Lifecycle,
+        starter: Option<Arc<dyn Starter<C>>>,
+    ) -> Self {
         let (returned, queue) = (VecDeque::new(), VecDeque::new());
-        let (asked, succession) = (Asked::Nothing, Succession::default());
-        let state =
-            State { returned, queue, life, task: None, asked, succession, run: Run(0), is_replaced: false, has_recovered: false };
+        let (control, claim_state) = (Control::None, ClaimState::default());
+        let state = State {
+            returned,
+            queue,
+            lifecycle,
+            task: None,
+            control,
+            claim_state,
+            generation: Generation(0),
+            is_replaced: false,
+            has_recovered: false,
+        };
         Self {
             persistence_id,
             state: Mutex::new(state),
-            room: Semaphore::new(bound.room.clamp(1, Semaphore::MAX_PERMITS)),
+            capacity: Semaphore::new(bound.capacity.clamp(1, Semaphore::MAX_PERMITS)),
             overflow: bound.overflow,
-            owes: AtomicBool::new(false),
+            has_unconfirmed: AtomicBool::new(false),
             changed: Notify::new(),
             starter,
         }
@@ -184,17 +198,17 @@ impl<C> Mailbox<C> {
 
     /// Enqueues a command, waiting for capacity regardless of the overflow policy. A command for a given generation is refused
     /// once that generation has ended.
-    pub(crate) async fn push_waiting(self: &Arc<Self>, command: C, run: Option<Run>) -> Result<(), TellError<C>> {
-        match self.room.acquire().await {
+    pub(crate) async fn push_waiting(self: &Arc<Self>, command: C, generation: Option<Generation>) -> Result<(), TellError<C>> {
+        match self.capacity.acquire().await {
             Ok(permit) => permit.forget(),
             Err(_) => return Err(TellError::Stopped(command)),
         }
-        self.put(command, run)
+        self.put(command, generation)
     }
 
     /// Enqueues a command if there is capacity.
     pub(crate) fn try_push(self: &Arc<Self>, command: C) -> Result<(), TellError<C>> {
-        match self.room.try_acquire() {
+        match self.capacity.try_acquire() {
             Ok(permit) => permit.forget(),
             Err(tokio::sync::TryAcquireError::NoPermits) => return Err(TellError::Full(command)),
             Err(tokio::sync::TryAcquireError::Closed) => return Err(TellError::Stopped(command)),
@@ -202,20 +216,23 @@ impl<C> Mailbox<C> {
         self.put(command, None)
     }
 
-    fn put(self: &Arc<Self>, command: C, run: Option<Run>) -> Result<(), TellError<C>> {
+    fn put(self: &Arc<Self>, command: C, generation: Option<Generation>) -> Result<(), TellError<C>> {
         let (task, starts) = {
             let mut state = self.lock();
-            if matches!(state.life, Life::Stopped(_)) || state.asked == Asked::Stop || run.is_some_and(|run| run != state.run) {
+            if matches!(state.lifecycle, Lifecycle::Stopped(_))
+                || state.control == Control::Stop
+                || generation.is_some_and(|generation| generation != state.generation)
+            {
                 drop(state);
-                self.room.add_permits(1);
+                self.capacity.add_permits(1);
                 return Err(TellError::Stopped(command));
             }
-            state.queue.push_back(Queued { command, is_piped: run.is_some() });
-            let starts = state.life == Life::Resting;
+            state.queue.push_back(Queued { command, is_piped: generation.is_some() });
+            let starts = state.lifecycle == Lifecycle::Passivated;
             if starts {
-                state.life = Life::Active;
-                if run.is_none() {
-                    state.succession = Succession::default();
+                state.lifecycle = Lifecycle::Active;
+                if generation.is_none() {
+                    state.claim_state = ClaimState::default();
                 }
             }
             (state.task.take(), starts)
@@ -224,24 +241,24 @@ impl<C> Mailbox<C> {
             task.wake();
         }
         if starts && let Some(starter) = &self.starter {
-            starter.start_rested(self.clone());
+            starter.start_passivated(self.clone());
         }
         Ok(())
     }
 
-    pub(crate) fn run(&self) -> Run {
-        self.lock().run
+    pub(crate) fn generation(&self) -> Generation {
+        self.lock().generation
     }
 
     /// Ends the generation: drops its piped commands and refuses further ones. The next claim is unconditional.
-    pub(crate) fn end_run(&self) {
+    pub(crate) fn end_generation(&self) {
         let mut state = self.lock();
-        state.run = Run(state.run.0.wrapping_add(1));
-        state.succession = Succession::default();
+        state.generation = Generation(state.generation.0.wrapping_add(1));
+        state.claim_state = ClaimState::default();
         let (piped, others) = state.queue.drain(..).partition(|queued| queued.is_piped);
         state.queue = others;
         drop(state);
-        self.room.add_permits(piped.len());
+        self.capacity.add_permits(piped.len());
     }
 
     /// Prefetches the memory needed to take the next command.
@@ -258,20 +275,20 @@ impl<C> Mailbox<C> {
         }
         if let Some(queued) = take_first(&mut state.queue) {
             drop(state);
-            self.room.add_permits(1);
+            self.capacity.add_permits(1);
             return Poll::Ready(Taken::Command(queued));
         }
         // Register the waker even if a request is pending: a busy actor cannot obey it yet, and must still be woken by a command.
         if !state.task.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
             state.task = Some(cx.waker().clone());
         }
-        if state.asked == Asked::Nothing { Poll::Pending } else { Poll::Ready(Taken::Asked(state.asked)) }
+        if state.control == Control::None { Poll::Pending } else { Poll::Ready(Taken::Control(state.control)) }
     }
 
     /// The number of queued commands, or `None` if the actor was asked to stop.
     pub(crate) fn waiting_count(&self) -> Option<usize> {
         let state = self.lock();
-        (state.asked != Asked::Stop).then(|| state.returned.len() + state.queue.len())
+        (state.control != Control::Stop).then(|| state.returned.len() + state.queue.len())
     }
 
     /// Frees spare capacity.
@@ -284,7 +301,7 @@ impl<C> Mailbox<C> {
 
     /// Returns commands to the front. They do not count against the capacity, because their permits were released when they were
     /// taken.
-    pub(crate) fn give_back(&self, commands: impl IntoIterator<Item = C>) {
+    pub(crate) fn requeue(&self, commands: impl IntoIterator<Item = C>) {
         let mut state = self.lock();
         let mut commands: VecDeque<C> = commands.into_iter().collect();
         commands.append(&mut state.returned);
@@ -292,18 +309,18 @@ impl<C> Mailbox<C> {
     }
 
     /// Asks the actor to passivate or stop once it has no more work. A passivated actor stops immediately.
-    pub(crate) fn ask(&self, asked: Asked) {
-        if asked == Asked::Stop {
-            self.room.close();
+    pub(crate) fn request(&self, control: Control) {
+        if control == Control::Stop {
+            self.capacity.close();
         }
         let (task, ends) = {
             let mut state = self.lock();
-            match state.life {
-                Life::Active => state.asked = state.asked.max(asked),
-                Life::Resting if asked == Asked::Stop => state.life = Life::Stopped(StopReason::Done),
-                Life::Resting | Life::Stopped(_) => {}
+            match state.lifecycle {
+                Lifecycle::Active => state.control = state.control.max(control),
+                Lifecycle::Passivated if control == Control::Stop => state.lifecycle = Lifecycle::Stopped(StopReason::Done),
+                Lifecycle::Passivated | Lifecycle::Stopped(_) => {}
             }
-            (state.task.take(), matches!(state.life, Life::Stopped(_)))
+            (state.task.take(), matches!(state.lifecycle, Lifecycle::Stopped(_)))
         };
         if let Some(task) = task {
             task.wake();
@@ -316,7 +333,7 @@ impl<C> Mailbox<C> {
     /// Ready once the owner has asked the actor to stop, even if commands are queued.
     pub(crate) fn poll_stop(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
-        if state.asked == Asked::Stop {
+        if state.control == Control::Stop {
             return Poll::Ready(());
         }
         state.task = Some(cx.waker().clone());
@@ -324,9 +341,9 @@ impl<C> Mailbox<C> {
     }
 
     /// Ready once the owner has asked the actor to stop and the mailbox is empty. No command can arrive after that.
-    pub(crate) fn poll_nothing_left(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_drained(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
-        if state.asked == Asked::Stop && state.queue.is_empty() && state.returned.is_empty() {
+        if state.control == Control::Stop && state.queue.is_empty() && state.returned.is_empty() {
             return Poll::Ready(());
         }
         // Register even after a stop request, because the queued commands may still be dropped.
@@ -336,7 +353,7 @@ impl<C> Mailbox<C> {
 
     /// Whether its owner has asked the actor to stop.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.lock().asked == Asked::Stop
+        self.lock().control == Control::Stop
     }
 
     /// Whether the next incarnation has been started with its own mailbox.
@@ -345,37 +362,37 @@ impl<C> Mailbox<C> {
     }
 
     /// Whether a claim was granted in this generation.
-    pub(crate) fn has_had_journal(&self) -> bool {
-        self.lock().succession.epoch.is_some()
+    pub(crate) fn has_claimed(&self) -> bool {
+        self.lock().claim_state.epoch.is_some()
     }
 
     /// Returns the writer id to claim with and, for a conditional claim, the epoch that the journal must still have.
     pub(crate) fn claimant(&self, new_writer: impl FnOnce() -> WriterId) -> (WriterId, Option<WriterEpoch>) {
         let mut state = self.lock();
-        let epoch = state.succession.epoch;
-        (state.succession.writer.get_or_insert_with(new_writer).clone(), epoch)
+        let epoch = state.claim_state.epoch;
+        (state.claim_state.writer.get_or_insert_with(new_writer).clone(), epoch)
     }
 
     /// Records a granted claim. Returns `false` if the next incarnation has already been started, in which case the claim is its.
     pub(crate) fn set_claimed(&self, epoch: WriterEpoch) -> bool {
         let mut state = self.lock();
         if !state.is_replaced {
-            state.succession = Succession { writer: None, epoch: Some(epoch) };
+            state.claim_state = ClaimState { writer: None, epoch: Some(epoch) };
         }
         !state.is_replaced
     }
 
     /// Passivates the actor, or stops it permanently with `reason` if it was asked to stop. Returns `false` if commands have
     /// arrived, in which case it must keep running.
-    pub(crate) fn rest(&self, reason: StopReason) -> bool {
+    pub(crate) fn passivate(&self, reason: StopReason) -> bool {
         let mut state = self.lock();
         if !state.queue.is_empty() || !state.returned.is_empty() {
             return false;
         }
-        // Checked under the same lock as `ask`, so a later stop request finds the actor passivated.
-        let stops = state.asked == Asked::Stop;
-        state.life = if stops { Life::Stopped(reason) } else { Life::Resting };
-        state.asked = Asked::Nothing;
+        // Checked under the same lock as `request`, so a later stop request finds the actor passivated.
+        let stops = state.control == Control::Stop;
+        state.lifecycle = if stops { Lifecycle::Stopped(reason) } else { Lifecycle::Passivated };
+        state.control = Control::None;
         state.task = None;
         drop(state);
         if stops {
@@ -385,27 +402,27 @@ impl<C> Mailbox<C> {
     }
 
     /// Whether the actor can be restarted after passivation.
-    pub(crate) fn can_rest(&self) -> bool {
+    pub(crate) fn can_passivate(&self) -> bool {
         self.starter.is_some()
     }
 
     /// Records whether the actor has unconfirmed deliveries.
-    pub(crate) fn set_owes(&self, owes: bool) {
-        self.owes.store(owes, Ordering::Relaxed);
+    pub(crate) fn set_has_unconfirmed(&self, has_unconfirmed: bool) {
+        self.has_unconfirmed.store(has_unconfirmed, Ordering::Relaxed);
     }
 
     /// Whether this is an entity with unconfirmed deliveries, for which nothing would wake it. `false` if it was asked to stop.
-    pub(crate) fn owes(&self) -> bool {
-        self.can_rest() && self.owes.load(Ordering::Relaxed) && !self.is_stopping()
+    pub(crate) fn has_unconfirmed(&self) -> bool {
+        self.can_passivate() && self.has_unconfirmed.load(Ordering::Relaxed) && !self.is_stopping()
     }
 
     /// Whether nothing could restart the actor if it stopped, and it was not asked to stop.
     pub(crate) fn is_without_starter(&self) -> bool {
-        !self.can_rest() && !self.is_stopping()
+        !self.can_passivate() && !self.is_stopping()
     }
 
     /// Drops all queued commands, which fails their asks, and wakes a task waiting in
-    /// [`poll_nothing_left`](Self::poll_nothing_left).
+    /// [`poll_drained`](Self::poll_drained).
     pub(crate) fn clear(&self) {
         let (returned, queue, task) = {
             let mut state = self.lock();
@@ -415,13 +432,13 @@ impl<C> Mailbox<C> {
             task.wake();
         }
         drop(returned);
-        self.room.add_permits(queue.len());
+        self.capacity.add_permits(queue.len());
     }
 
     /// Stops the actor permanently: drops the queued commands and refuses new ones.
     pub(crate) fn stop(&self, reason: StopReason) {
-        self.room.close();
-        self.lock().life = Life::Stopped(reason);
+        self.capacity.close();
+        self.lock().lifecycle = Lifecycle::Stopped(reason);
         // A command's destructor may panic.
         let cleared = std::panic::catch_unwind(AssertUnwindSafe(|| self.clear()));
         self.changed.notify_waiters();
@@ -460,9 +477,9 @@ impl<C> Mailbox<C> {
     }
 
     pub(crate) fn stop_reason(&self) -> Option<StopReason> {
-        match &self.lock().life {
-            Life::Stopped(reason) => Some(reason.clone()),
-            Life::Resting | Life::Active => None,
+        match &self.lock().lifecycle {
+            Lifecycle::Stopped(reason) => Some(reason.clone()),
+            Lifecycle::Passivated | Lifecycle::Active => None,
         }
     }
 
@@ -480,14 +497,14 @@ mod tests {
     struct Starts(Mutex<u32>);
 
     impl Starter<&'static str> for Starts {
-        fn start_rested(&self, _: Arc<Mailbox<&'static str>>) {
+        fn start_passivated(&self, _: Arc<Mailbox<&'static str>>) {
             *self.0.lock().unwrap() += 1;
         }
     }
 
     fn woken() -> Arc<Mailbox<&'static str>> {
         let id = PersistenceId::new("actor").unwrap();
-        let mailbox = Arc::new(Mailbox::resting(id, MailboxBound::waiting(2), Arc::new(Starts::default())));
+        let mailbox = Arc::new(Mailbox::passivated(id, MailboxBound::waiting(2), Arc::new(Starts::default())));
         mailbox.try_push("first").unwrap();
         mailbox
     }
@@ -495,7 +512,7 @@ mod tests {
     fn take(mailbox: &Mailbox<&'static str>) -> Option<&'static str> {
         match mailbox.poll_take(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Taken::Command(queued)) => Some(queued.command),
-            Poll::Ready(Taken::Asked(_)) | Poll::Pending => None,
+            Poll::Ready(Taken::Control(_)) | Poll::Pending => None,
         }
     }
 
@@ -503,13 +520,13 @@ mod tests {
     async fn stop_requested_before_passivation_is_not_lost() {
         let mailbox = woken();
         take(&mailbox);
-        mailbox.ask(Asked::Stop);
+        mailbox.request(Control::Stop);
         let waits = tokio::spawn({
             let mailbox = mailbox.clone();
             async move { mailbox.stopped().await }
         });
         tokio::task::yield_now().await;
-        assert!(mailbox.rest(StopReason::Superseded));
+        assert!(mailbox.passivate(StopReason::Superseded));
         assert_eq!(mailbox.stop_reason(), Some(StopReason::Superseded));
         assert_eq!(waits.await.unwrap(), StopReason::Superseded);
         assert_eq!(mailbox.try_push("late"), Err(TellError::Stopped("late")));
@@ -532,9 +549,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stopping_task_is_woken_when_mailbox_is_cleared() {
         let mailbox = woken();
-        mailbox.ask(Asked::Stop);
+        mailbox.request(Control::Stop);
         let of_task = mailbox.clone();
-        let waits = tokio::spawn(std::future::poll_fn(move |cx| of_task.poll_nothing_left(cx)));
+        let waits = tokio::spawn(std::future::poll_fn(move |cx| of_task.poll_drained(cx)));
         tokio::task::yield_now().await;
         assert!(!waits.is_finished());
         mailbox.clear();
@@ -544,7 +561,7 @@ mod tests {
     #[test]
     fn returned_queue_is_freed_once_drained() {
         let mailbox = woken();
-        mailbox.give_back(["stashed"; 100]);
+        mailbox.requeue(["stashed"; 100]);
         assert_eq!(std::iter::from_fn(|| take(&mailbox)).count(), 101);
         assert_eq!(mailbox.lock().returned.capacity(), 0);
     }
@@ -553,20 +570,20 @@ mod tests {
     fn passivated_actor_stops_immediately() {
         let mailbox = woken();
         take(&mailbox);
-        assert!(mailbox.rest(StopReason::Superseded));
+        assert!(mailbox.passivate(StopReason::Superseded));
         assert_eq!(mailbox.stop_reason(), None);
-        mailbox.ask(Asked::Stop);
+        mailbox.request(Control::Stop);
         assert_eq!(mailbox.stop_reason(), Some(StopReason::Done));
     }
 
     #[test]
     fn stopping_actor_keeps_running_while_commands_are_queued() {
         let mailbox = woken();
-        mailbox.ask(Asked::Stop);
-        assert!(!mailbox.rest(StopReason::Done));
+        mailbox.request(Control::Stop);
+        assert!(!mailbox.passivate(StopReason::Done));
         assert_eq!(mailbox.stop_reason(), None);
         assert_eq!(take(&mailbox), Some("first"));
-        assert!(mailbox.rest(StopReason::Done));
+        assert!(mailbox.passivate(StopReason::Done));
         assert_eq!(mailbox.stop_reason(), Some(StopReason::Done));
     }
 }

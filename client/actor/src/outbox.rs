@@ -194,7 +194,7 @@ impl<C, D: Clone, M: Clone> Outbox<C, D, M> {
         self.delivery.restore(snapshot, Instant::now());
     }
 
-    fn carry_out(&mut self, tick: Tick<D, M>) -> Vec<C> {
+    fn execute(&mut self, tick: Tick<D, M>) -> Vec<C> {
         tick.sends.into_iter().for_each(&mut self.send);
         if self.on_given_up.is_none() {
             // The actor is not notified, so it would never confirm them.
@@ -236,7 +236,7 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
     fn recovered(&mut self, now: Instant) -> Vec<C> {
         self.is_registered = true;
         let tick = self.delivery.recovered(now);
-        self.carry_out(tick)
+        self.execute(tick)
     }
 
     fn next_tick(&self) -> Option<Instant> {
@@ -245,7 +245,7 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
 
     fn send_again(&mut self, now: Instant) -> Vec<C> {
         let tick = self.delivery.send_again(now);
-        self.carry_out(tick)
+        self.execute(tick)
     }
 
     fn has_exhausted(&self, now: Instant) -> bool {
@@ -254,7 +254,7 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
 
     fn give_up(&mut self, moment: Instant) -> Vec<C> {
         let given_up = self.delivery.give_up(moment);
-        self.carry_out(Tick { given_up, ..Tick::default() })
+        self.execute(Tick { given_up, ..Tick::default() })
     }
 
     fn owes(&self) -> bool {

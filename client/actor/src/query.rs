@@ -293,8 +293,8 @@ impl ReadJournal {
     /// # Ok::<(), cairn_client::Invalid>(())
     /// ```
     ///
-    /// Akka: `extractEntityType`, `extractEntityId`, `entityTypeHint`, `entityId`, `EventEnvelope.entityType`, `PersistenceId.unapply`,
-    /// `DefaultSeparator`.
+    /// Akka: `extractEntityType`, `extractEntityId`, `entityTypeHint`, `entityId`, `EventEnvelope.entityType`,
+    /// `PersistenceId.unapply`, `DefaultSeparator`.
     #[must_use]
     pub fn entity_of(persistence_id: &PersistenceId) -> (&str, &str) {
         let name = persistence_id.as_str();

@@ -31,7 +31,7 @@ use crate::mailbox::Mailbox;
 use crate::outbox::Redelivery;
 use crate::retention::RetentionCycle;
 use crate::signal::SnapshotError;
-use crate::snapshot_loader::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, Unusables};
+use crate::snapshot_loader::{Found, Newest, Search, SearchFailure, TimeLimit, Unusable, UnusableSnapshots};
 use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, count_for_store, is_outage, is_superseded};
 use crate::system::ActorSystem;
 
@@ -221,7 +221,7 @@ pub(crate) async fn claim_abandoned<C>(mailbox: &Mailbox<C>) {
     /// Lets an actor that is stopped during startup still recover, if the store is reachable and the snapshot is not huge.
     const GRACE_PERIOD: Duration = Duration::from_secs(1);
     tokio::time::sleep(GRACE_PERIOD).await;
-    std::future::poll_fn(|cx| if mailbox.has_had_journal() { Poll::Pending } else { mailbox.poll_nothing_left(cx) }).await;
+    std::future::poll_fn(|cx| if mailbox.has_claimed() { Poll::Pending } else { mailbox.poll_drained(cx) }).await;
 }
 
 /// Claims the journal and recovers the state.
@@ -240,8 +240,8 @@ pub(crate) async fn recover<B: Behavior>(
     let max = count_for_store(recovery.max);
     let persistence_id = context.persistence_id().clone();
     let within = |bounds: Criteria| Criteria { sequence_number_max: bounds.sequence_number_max.min(recovery.to), ..bounds };
-    let asked = recovery.criteria.map(within);
-    let criteria = asked.filter(|_| settings.snapshots.is_some());
+    let requested = recovery.criteria.map(within);
+    let criteria = requested.filter(|_| settings.snapshots.is_some());
     let (writer, former_epoch) = mailbox.claimant(|| system.new_writer());
     let request = RecoverRequest {
         persistence_id: persistence_id.clone(),
@@ -266,7 +266,7 @@ pub(crate) async fn recover<B: Behavior>(
         count_unfiltered: None,
         gaps: 0,
         lacks_first: false,
-        unusable: Unusables::default(),
+        unusable: UnusableSnapshots::default(),
     };
     events = replay.filtered(events);
     let mut state = None;
@@ -274,10 +274,10 @@ pub(crate) async fn recover<B: Behavior>(
         let (journal, snapshots) = (&persistence_id, &persistence_id);
         let search = Search { store: system.store(), journal, snapshots, criteria, time_limit, codec: &**codec };
         // A behavior is `Send` but not `Sync`, so the closure must hold a unique borrow.
-        let judge = &mut *behavior;
+        let borrowed = &mut *behavior;
         let is_replayed_from_first = corruption.is_some();
         let newest = corruption.map_or_else(|| snapshot.into(), Newest::Damaged);
-        let Found { taken, unusable } = search.run(newest, move |state, number| judge.accepts_snapshot(state, number)).await?;
+        let Found { taken, unusable } = search.run(newest, move |state, number| borrowed.accepts_snapshot(state, number)).await?;
         if let Some((number, mut usable)) = taken {
             behavior.after_snapshot(&mut usable);
             if behavior.outbox().is_some_and(|outbox| !outbox.take_met_snapshot()) {
@@ -300,8 +300,8 @@ pub(crate) async fn recover<B: Behavior>(
         replay.run(&mut events, idle, &mut state, behavior, context).await?;
     }
     replay.check_end(recovery)?;
-    if let Some(asked) = asked.filter(|_| replay.lacks_first && settings.snapshots.is_none()) {
-        check_no_snapshot(system.store(), &persistence_id, asked, idle).await?;
+    if let Some(requested) = requested.filter(|_| replay.lacks_first && settings.snapshots.is_none()) {
+        check_no_snapshot(system.store(), &persistence_id, requested, idle).await?;
     }
     context.last_sequence_number = replay.last.max(highest);
     // A snapshot outside the criteria may be the only record of deleted events.
@@ -324,7 +324,7 @@ async fn find_kept<B: Behavior>(
     recovered: SequenceNumber,
 ) -> Option<Box<RetentionCycle>> {
     let count = kind.shared().retention.kept_below_recovered().filter(|_| recovered.0 > 0)?;
-    let listing = TimeLimit::of(kind.shared().recovery_idle).keep(store.numbers_below(persistence_id, recovered, count));
+    let listing = TimeLimit::of(kind.shared().recovery_idle).run(store.numbers_below(persistence_id, recovered, count));
     let listed = listing.await.map_err(RecoveryFailure::TimedOut).and_then(|listed| Ok(listed?));
     let older = listed
         .inspect_err(|error| tracing::warn!(?persistence_id, %error, "failed to list older snapshots; retention will keep more than configured"))
@@ -339,7 +339,7 @@ async fn start(
     request: RecoverRequest,
     time_limit: TimeLimit,
 ) -> Result<(Recovered, Option<Error>), RecoveryFailure> {
-    let try_once = async |request| match time_limit.keep(store.recover(request)).await {
+    let try_once = async |request| match time_limit.run(store.recover(request)).await {
         Ok(outcome) => outcome.map_err(RecoveryFailure::Store),
         Err(allowed) => Err(RecoveryFailure::TimedOut(allowed)),
     };
@@ -360,7 +360,7 @@ async fn check_no_snapshot(
     criteria: Criteria,
     idle: Duration,
 ) -> Result<(), RecoveryFailure> {
-    let loaded = TimeLimit::of(idle).keep(store.load(persistence_id, criteria)).await.map_err(RecoveryFailure::TimedOut)??;
+    let loaded = TimeLimit::of(idle).run(store.load(persistence_id, criteria)).await.map_err(RecoveryFailure::TimedOut)??;
     match loaded.map(|snapshot| snapshot.info.sequence_number).filter(|number| number.0 > 0) {
         Some(snapshot) => Err(RecoveryFailure::SnapshotNeeded { snapshot, reason: SnapshotError::NoFormat.to_string() }),
         None => Ok(()),
@@ -390,7 +390,7 @@ struct Replay<'a, B: Behavior> {
     /// Whether there is a gap before the first event, as a deletion leaves.
     lacks_first: bool,
     /// The snapshots whose events are replayed instead.
-    unusable: Unusables,
+    unusable: UnusableSnapshots,
 }
 
 impl<B: Behavior> Replay<'_, B> {

@@ -12,7 +12,7 @@ use cairn_client::{Error, PersistenceId};
 
 use crate::actor_ref::{ActorRef, StopReason};
 use crate::behavior::Behavior;
-use crate::mailbox::{Asked, Mailbox, Starter};
+use crate::mailbox::{Control, Mailbox, Starter};
 use crate::supervisor::Supervisor;
 use crate::system::parse_persistence_id;
 
@@ -80,7 +80,7 @@ impl<B: Behavior> Entities<B> {
             return ActorRef::new(mailbox);
         }
         let bound = self.shared.supervisor.kind().shared().mailbox;
-        let mailbox = Arc::new(Mailbox::resting(persistence_id.clone(), bound, self.shared.starter.clone()));
+        let mailbox = Arc::new(Mailbox::passivated(persistence_id.clone(), bound, self.shared.starter.clone()));
         if mailboxes.stopped.is_some() {
             mailbox.stop(StopReason::Done);
         }
@@ -95,7 +95,7 @@ impl<B: Behavior> Entities<B> {
     pub fn passivate(&self, persistence_id: &PersistenceId) {
         let mailbox = self.mailboxes().by_id.get(persistence_id).and_then(Weak::upgrade);
         if let Some(mailbox) = mailbox {
-            mailbox.ask(Asked::Rest);
+            mailbox.request(Control::Passivate);
         }
     }
 
@@ -114,7 +114,7 @@ impl<B: Behavior> Entities<B> {
     /// Akka: `GracefulShutdown` of a shard region
     pub async fn stop_all(&self) -> Vec<(PersistenceId, StopReason)> {
         let live = self.mailboxes().close();
-        live.iter().for_each(|mailbox| mailbox.ask(Asked::Stop));
+        live.iter().for_each(|mailbox| mailbox.request(Control::Stop));
         let mut failed = Vec::new();
         for mailbox in live {
             let reason = Some(mailbox.stopped().await).filter(|reason| *reason != StopReason::Done);

@@ -38,8 +38,8 @@ pub enum ReplayFilterMode {
     Fail,
     /// Log a warning, and deliver all events as stored. Akka: `replay-filter.mode = warn`
     Warn,
-    /// Disable the filter. As without one, a sequence number that does not increase fails the recovery. Akka:
-    /// `replay-filter.mode = off`
+    /// Disable the filter. As without one, a sequence number that does not increase fails the recovery.
+    /// Akka: `replay-filter.mode = off`
     Off,
 }
 

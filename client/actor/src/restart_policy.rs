@@ -44,7 +44,7 @@ pub(crate) struct Restarts {
 impl Restarts {
     /// Resets the counts if the ending incarnation ran for `stable_after` since it recovered. One that started after a stop
     /// request never counts: a long wait for a write would reset the counts on every restart, and the stop would never complete.
-    pub(crate) fn forget_if_stable(&mut self, supervision: &Supervision, recovered: Option<Instant>, began_stopping: bool) {
+    pub(crate) fn reset_if_stable(&mut self, supervision: &Supervision, recovered: Option<Instant>, began_stopping: bool) {
         if !began_stopping && recovered.is_some_and(|recovered| recovered.elapsed() >= supervision.stable_after) {
             *self = Self::default();
         }
@@ -63,7 +63,7 @@ impl Restarts {
         let before = std::mem::replace(count, count.saturating_add(1));
         let (persistence_id, mut delay) = (mailbox.persistence_id(), supervision.backoff.delay(before, random));
         if before >= supervision.restarts_max {
-            let is_needed = mailbox.owes() || *is_outage && mailbox.is_without_starter();
+            let is_needed = mailbox.has_unconfirmed() || *is_outage && mailbox.is_without_starter();
             if supervision.restarts_max == 0 || !is_needed {
                 return false;
             }
@@ -83,16 +83,16 @@ impl Restarts {
         } else {
             tracing::warn!(?persistence_id, reason, ?delay, "{who} failed and will be restarted");
         }
-        back_off(delay, mailbox).await
+        wait_for_restart(delay, mailbox).await
     }
 }
 
 /// Waits out a restart delay. Returns `false` as soon as the actor would restart only to stop, because its claim could fence a
 /// successor.
-pub(crate) async fn back_off<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
+pub(crate) async fn wait_for_restart<C>(delay: Duration, mailbox: &Mailbox<C>) -> bool {
     tokio::select! {
         biased;
-        () = poll_fn(|cx| mailbox.poll_nothing_left(cx)) => false,
+        () = poll_fn(|cx| mailbox.poll_drained(cx)) => false,
         () = tokio::time::sleep(delay) => true,
     }
 }

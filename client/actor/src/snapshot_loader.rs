@@ -25,12 +25,12 @@ pub(crate) struct Found<S> {
     /// The snapshot's number and state.
     pub(crate) taken: Option<(SequenceNumber, S)>,
     /// The newer snapshots that were skipped.
-    pub(crate) unusable: Unusables,
+    pub(crate) unusable: UnusableSnapshots,
 }
 
 impl<S> Default for Found<S> {
     fn default() -> Self {
-        Self { taken: None, unusable: Unusables::default() }
+        Self { taken: None, unusable: UnusableSnapshots::default() }
     }
 }
 
@@ -45,9 +45,9 @@ pub(crate) enum Unusable {
 
 /// Unusable snapshots, newest first. The events that they cover must still exist.
 #[derive(Default)]
-pub(crate) struct Unusables(Vec<Unusable>);
+pub(crate) struct UnusableSnapshots(Vec<Unusable>);
 
-impl Unusables {
+impl UnusableSnapshots {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -108,7 +108,7 @@ impl TimeLimit {
     }
 
     /// Runs a call within the remaining time. On timeout, returns the total limit.
-    pub(crate) async fn keep<T>(self, call: impl Future<Output = T>) -> Result<T, Duration> {
+    pub(crate) async fn run<T>(self, call: impl Future<Output = T>) -> Result<T, Duration> {
         let left = self.allowed.saturating_sub(self.started.elapsed());
         timeout(left, call).await.map_err(|_| self.allowed)
     }
@@ -149,7 +149,7 @@ impl<S: 'static> Search<'_, S> {
 
     async fn load(&self, criteria: Criteria) -> Result<Newest, SearchFailure> {
         let loading = self.store.load(self.snapshots, criteria);
-        match self.time_limit.keep(loading).await.map_err(SearchFailure::TimedOut)? {
+        match self.time_limit.run(loading).await.map_err(SearchFailure::TimedOut)? {
             Ok(snapshot) => Ok(snapshot.into()),
             Err(error @ Error::Damaged { .. }) => Ok(Newest::Damaged(error)),
             Err(error) => Err(SearchFailure::Store(error)),
@@ -163,7 +163,7 @@ impl<S: 'static> Search<'_, S> {
         accepts: impl Fn(&S, SequenceNumber) -> bool,
     ) -> Result<Found<S>, SearchFailure> {
         let (persistence_id, snapshots) = (self.journal, self.snapshots);
-        let mut unusable = Unusables::default();
+        let mut unusable = UnusableSnapshots::default();
         let mut next = newest;
         for tried in 1.. {
             let snapshot = match next {
@@ -206,7 +206,7 @@ impl<S: 'static> Search<'_, S> {
     /// Finds the number of the latest snapshot within the bounds by binary search on the lower bound, because the store does not
     /// report it for a corrupt snapshot. The result is capped at the journal's highest number plus one.
     async fn corrupt_snapshot_number(&self) -> Result<SequenceNumber, SearchFailure> {
-        let highest = self.time_limit.keep(self.store.highest(self.journal)).await.map_err(SearchFailure::TimedOut)?;
+        let highest = self.time_limit.run(self.store.highest(self.journal)).await.map_err(SearchFailure::TimedOut)?;
         let mut most = self.criteria.sequence_number_max.0.min(highest.map_err(SearchFailure::Store)?.0 + 1);
         let mut least = self.criteria.sequence_number_min.0;
         while least < most {
@@ -223,7 +223,7 @@ impl<S: 'static> Search<'_, S> {
     /// Whether the journal still has its first event.
     async fn has_first_event(&self) -> Result<bool, SearchFailure> {
         let mut events = self.store.replay(self.journal, 1..=1, 1);
-        let first = self.time_limit.keep(events.next()).await.map_err(SearchFailure::TimedOut)?;
+        let first = self.time_limit.run(events.next()).await.map_err(SearchFailure::TimedOut)?;
         Ok(first.transpose().map_err(SearchFailure::Store)?.is_some())
     }
 

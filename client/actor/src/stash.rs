@@ -18,7 +18,7 @@ use crate::timers::Timers;
 struct Arrival(u64);
 
 /// An unstashed command or outbox notification, which is handled before the mailbox.
-struct Brought<C> {
+struct FrontEntry<C> {
     arrival: Arrival,
     command: C,
     is_of_outbox: bool,
@@ -27,8 +27,8 @@ struct Brought<C> {
 /// Commands that have left the mailbox but are still to be handled.
 pub(crate) struct Stashed<C> {
     /// Sorted by arrival.
-    front: VecDeque<Brought<C>>,
-    aside: VecDeque<(Arrival, C)>,
+    front: VecDeque<FrontEntry<C>>,
+    deferred: VecDeque<(Arrival, C)>,
     newest: Arrival,
     /// The arrival of the last handled command. A stashed command gets this index or a later one.
     handled: Arrival,
@@ -36,54 +36,54 @@ pub(crate) struct Stashed<C> {
 
 impl<C> Stashed<C> {
     pub(crate) fn new() -> Self {
-        Self { front: VecDeque::new(), aside: VecDeque::new(), newest: Arrival::default(), handled: Arrival::default() }
+        Self { front: VecDeque::new(), deferred: VecDeque::new(), newest: Arrival::default(), handled: Arrival::default() }
     }
 
-    pub(crate) fn aside_count(&self) -> usize {
-        self.aside.len()
+    pub(crate) fn stashed_count(&self) -> usize {
+        self.deferred.len()
     }
 
-    pub(crate) fn put_aside(&mut self, command: C) {
-        let arrival = self.aside.back().map_or(self.handled, |(last, _)| self.handled.max(*last));
-        self.aside.push_back((arrival, command));
+    pub(crate) fn stash(&mut self, command: C) {
+        let arrival = self.deferred.back().map_or(self.handled, |(last, _)| self.handled.max(*last));
+        self.deferred.push_back((arrival, command));
     }
 
     /// Unstashes the oldest `count` commands.
-    pub(crate) fn bring_back(&mut self, count: usize) {
-        let mut coming = self.aside.drain(..count.min(self.aside.len())).peekable();
+    pub(crate) fn unstash(&mut self, count: usize) {
+        let mut coming = self.deferred.drain(..count.min(self.deferred.len())).peekable();
         // Merge by rotating the queue to each insertion point, which avoids shifting, and rotate back at the end. `ahead` counts
         // the entries not yet rotated.
         let mut ahead = self.front.len();
-        let first_place = coming.peek().map_or(0, |(first, _)| self.front.partition_point(|other| other.arrival <= *first));
-        self.front.rotate_left(first_place);
-        ahead -= first_place;
+        let first_position = coming.peek().map_or(0, |(first, _)| self.front.partition_point(|other| other.arrival <= *first));
+        self.front.rotate_left(first_position);
+        ahead -= first_position;
         for (arrival, command) in coming {
             let passed = self.front.iter().take(ahead).take_while(|other| other.arrival <= arrival).count();
             self.front.rotate_left(passed);
             ahead -= passed;
-            self.front.push_back(Brought { arrival, command, is_of_outbox: false });
+            self.front.push_back(FrontEntry { arrival, command, is_of_outbox: false });
         }
         self.front.rotate_left(ahead);
-        if self.aside.is_empty() {
-            self.aside = VecDeque::new();
+        if self.deferred.is_empty() {
+            self.deferred = VecDeque::new();
         }
     }
 
     /// Queues outbox notifications ahead of the mailbox.
-    pub(crate) fn bring(&mut self, commands: Vec<C>) {
+    pub(crate) fn push_notifications(&mut self, commands: Vec<C>) {
         for command in commands {
             let arrival = self.arrive();
-            self.front.push_back(Brought { arrival, command, is_of_outbox: true });
+            self.front.push_back(FrontEntry { arrival, command, is_of_outbox: true });
         }
     }
 
     /// Takes the next unstashed command.
     pub(crate) fn take(&mut self) -> Option<C> {
-        self.take_brought().map(|brought| brought.command)
+        self.take_front().map(|entry| entry.command)
     }
 
-    fn take_brought(&mut self) -> Option<Brought<C>> {
-        take_first(&mut self.front).inspect(|brought| self.handled = brought.arrival)
+    fn take_front(&mut self) -> Option<FrontEntry<C>> {
+        take_first(&mut self.front).inspect(|entry| self.handled = entry.arrival)
     }
 
     /// Records that a new command is being handled.
@@ -105,55 +105,55 @@ pub(crate) struct Stash<C> {
     own: u64,
     /// Whether the current command is one of those.
     handles_own: bool,
-    taken: MailboxPlace,
+    taken: MailboxPosition,
 }
 
 /// The number of commands that an incarnation has taken from the mailbox.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MailboxPlace(u64);
+pub(crate) struct MailboxPosition(u64);
 
 impl<C> Stash<C> {
     pub(crate) fn new(mailbox: Arc<Mailbox<C>>) -> Self {
-        Self { stashed: Stashed::new(), mailbox, own: 0, handles_own: false, taken: MailboxPlace::default() }
+        Self { stashed: Stashed::new(), mailbox, own: 0, handles_own: false, taken: MailboxPosition::default() }
     }
 
     /// Stashes a command, or returns it if the stash is full.
-    pub(crate) fn put_aside(&mut self, command: C, room: usize) -> Result<(), C> {
-        if self.stashed.aside_count() >= room {
+    pub(crate) fn stash(&mut self, command: C, capacity: usize) -> Result<(), C> {
+        if self.stashed.stashed_count() >= capacity {
             return Err(command);
         }
         self.own -= u64::from(std::mem::take(&mut self.handles_own));
-        self.stashed.put_aside(command);
+        self.stashed.stash(command);
         Ok(())
     }
 
-    /// See [`Stashed::bring_back`].
-    pub(crate) fn bring_back(&mut self, count: usize) {
-        self.stashed.bring_back(count);
+    /// See [`Stashed::unstash`].
+    pub(crate) fn unstash(&mut self, count: usize) {
+        self.stashed.unstash(count);
     }
 
-    /// See [`Stashed::bring`].
-    pub(crate) fn bring(&mut self, commands: Vec<C>) {
-        self.stashed.bring(commands);
+    /// See [`Stashed::push_notifications`].
+    pub(crate) fn push_notifications(&mut self, commands: Vec<C>) {
+        self.stashed.push_notifications(commands);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.stashed.front.is_empty() && self.stashed.aside.is_empty()
+        self.stashed.front.is_empty() && self.stashed.deferred.is_empty()
     }
 
     /// The position after all currently queued commands, or `None` if the actor was asked to stop.
-    pub(crate) fn place_behind_all(&self) -> Option<MailboxPlace> {
-        self.mailbox.waiting_count().map(|waiting| MailboxPlace(self.taken.0 + waiting as u64))
+    pub(crate) fn end_position(&self) -> Option<MailboxPosition> {
+        self.mailbox.waiting_count().map(|waiting| MailboxPosition(self.taken.0 + waiting as u64))
     }
 
     /// Whether all commands before a position, and all unstashed ones, have been taken.
-    pub(crate) fn has_reached(&self, place: MailboxPlace) -> bool {
-        self.taken >= place && self.stashed.front.is_empty()
+    pub(crate) fn has_reached(&self, position: MailboxPosition) -> bool {
+        self.taken >= position && self.stashed.front.is_empty()
     }
 
     /// Whether the incarnation has finished any external command. If not, everything that it received goes to the next one.
     pub(crate) fn has_finished_any(&self) -> bool {
-        self.stashed.newest.0 - self.own > (self.stashed.front.len() + self.stashed.aside.len()) as u64
+        self.stashed.newest.0 - self.own > (self.stashed.front.len() + self.stashed.deferred.len()) as u64
     }
 
     /// Frees spare capacity.
@@ -171,12 +171,12 @@ impl<C> Stash<C> {
 
     /// Returns the next command or, if there is none, the pending lifecycle request.
     pub(crate) fn poll_take(&mut self, cx: &mut Context<'_>) -> Poll<Taken<C>> {
-        self.poll_take_beside(&mut Timers::new(), cx)
+        self.poll_take_with_timers(&mut Timers::new(), cx)
     }
 
     /// Like `poll_take`, but also polls timers. Their commands follow unstashed ones, and count as piped.
-    pub(crate) fn poll_take_beside(&mut self, timers: &mut Timers<C>, cx: &mut Context<'_>) -> Poll<Taken<C>> {
-        if let Some(Brought { command, is_of_outbox, .. }) = self.stashed.take_brought() {
+    pub(crate) fn poll_take_with_timers(&mut self, timers: &mut Timers<C>, cx: &mut Context<'_>) -> Poll<Taken<C>> {
+        if let Some(FrontEntry { command, is_of_outbox, .. }) = self.stashed.take_front() {
             self.note_handling(is_of_outbox);
             return Poll::Ready(Taken::Command(command));
         }
@@ -194,7 +194,7 @@ impl<C> Stash<C> {
                 self.note_handling(is_piped);
                 Taken::Command(command)
             }
-            Taken::Asked(asked) => Taken::Asked(asked),
+            Taken::Control(control) => Taken::Control(control),
         })
     }
 
@@ -206,10 +206,10 @@ impl<C> Stash<C> {
 
 impl<C> Drop for Stash<C> {
     fn drop(&mut self) {
-        self.stashed.front.retain(|brought| !brought.is_of_outbox);
+        self.stashed.front.retain(|entry| !entry.is_of_outbox);
         if !self.is_empty() {
-            self.stashed.bring_back(usize::MAX);
-            self.mailbox.give_back(std::iter::from_fn(|| self.stashed.take()));
+            self.stashed.unstash(usize::MAX);
+            self.mailbox.requeue(std::iter::from_fn(|| self.stashed.take()));
         }
     }
 }
@@ -224,9 +224,13 @@ mod tests {
         for (choice, count) in (0..1 << 10).flat_map(|choice| [0, 1, 2, usize::MAX].map(|count| (choice, count))) {
             let chosen = |side: u64| (0..5).filter(move |at| choice >> (5 * side + at) & 1 == 1).map(move |at| (at, side));
             let mut stashed = Stashed::new();
-            stashed.front.extend(chosen(0).map(|command| Brought { arrival: Arrival(command.0), command, is_of_outbox: false }));
-            stashed.aside.extend(chosen(1).map(|command| (Arrival(command.0), command)));
-            stashed.bring_back(count);
+            stashed.front.extend(chosen(0).map(|command| FrontEntry {
+                arrival: Arrival(command.0),
+                command,
+                is_of_outbox: false,
+            }));
+            stashed.deferred.extend(chosen(1).map(|command| (Arrival(command.0), command)));
+            stashed.unstash(count);
             let mut expected = Vec::from_iter(chosen(0).chain(chosen(1).take(count)));
             expected.sort_unstable();
             assert_eq!(Vec::from_iter(std::iter::from_fn(|| stashed.take())), expected);
@@ -236,9 +240,9 @@ mod tests {
     #[test]
     fn stash_memory_is_freed_once_drained() {
         let mut stashed = Stashed::new();
-        (0..100).for_each(|command| stashed.put_aside(command));
-        stashed.bring_back(usize::MAX);
+        (0..100).for_each(|command| stashed.stash(command));
+        stashed.unstash(usize::MAX);
         assert!(std::iter::from_fn(|| stashed.take()).eq(0..100));
-        assert_eq!((stashed.front.capacity(), stashed.aside.capacity()), (0, 0));
+        assert_eq!((stashed.front.capacity(), stashed.deferred.capacity()), (0, 0));
     }
 }

@@ -117,8 +117,8 @@ pub struct Recovered {
 pub trait JournalStore: Send + Sync + 'static {
     /// Claims the journal if requested, and reads the snapshot and events that an actor needs at start.
     ///
-    /// Akka: `ReplayMessages` and `LoadSnapshot` of an actor that starts; `ReplayedMessage`, `RecoverySuccess`, `ReplayMessagesFailure`,
-    /// `AsyncReplay`, `replayMessages`
+    /// Akka: `ReplayMessages` and `LoadSnapshot` of an actor that starts; `ReplayedMessage`, `RecoverySuccess`,
+    /// `ReplayMessagesFailure`, `AsyncReplay`, `replayMessages`
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered>;
 
     /// Checks whether the store can accept an atomic write, judging only by its events. The default accepts everything. Cairn's
@@ -204,8 +204,8 @@ pub trait SnapshotStore: Send + Sync + 'static {
     /// Loads the matching snapshot with the highest sequence number, or `None` if none matches.
     ///
     /// Akka: `loadAsync`, `LoadAsync`, `SelectedSnapshot`; `SnapshotSelectionCriteria` with `maxSequenceNr`, `maxTimestamp`,
-    /// `minSequenceNr`, `minTimestamp`, `MaxSequenceNr`, `MaxTimeStamp`, `withMaxSequenceNr`, `withMaxTimestamp`, `withMinSequenceNr`,
-    /// `withMinTimestamp`: the fields of a [`Criteria`]
+    /// `minSequenceNr`, `minTimestamp`, `MaxSequenceNr`, `MaxTimeStamp`, `withMaxSequenceNr`, `withMaxTimestamp`,
+    /// `withMinSequenceNr`, `withMinTimestamp`: the fields of a [`Criteria`]
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>>;
 
     /// Returns the sequence numbers of up to `max` snapshots below `number`, newest first.

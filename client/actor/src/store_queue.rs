@@ -107,7 +107,7 @@ impl<S> QueuedRequest<S> {
 pub(crate) struct Maintenance<S>(Option<Box<Requests<S>>>);
 
 struct Requests<S> {
-    under_way: Option<(Origin, BoxFuture<'static, Signal<S>>)>,
+    in_flight: Option<(Origin, BoxFuture<'static, Signal<S>>)>,
     waiting: VecDeque<QueuedRequest<S>>,
     /// Failure signals for requests refused because the queue was full.
     refused: VecDeque<(Origin, Signal<S>)>,
@@ -128,7 +128,7 @@ impl<S: Send + 'static> Requests<S> {
         let (waiting, refused, held) = Default::default();
         let snapshot_budget = Arc::new(Semaphore::new(UNSAVED_BYTES_MAX as usize));
         Box::new(Self {
-            under_way: None,
+            in_flight: None,
             waiting,
             refused,
             refusals_due: 0,
@@ -155,11 +155,11 @@ impl<S: Send + 'static> Requests<S> {
     }
 
     fn is_empty(&self) -> bool {
-        self.under_way.is_none() && self.waiting.is_empty() && self.refused.is_empty() && self.held.is_empty()
+        self.in_flight.is_none() && self.waiting.is_empty() && self.refused.is_empty() && self.held.is_empty()
     }
 
     fn is_full(&self) -> bool {
-        self.waiting.len() + usize::from(self.under_way.is_some()) >= REQUESTS_MAX
+        self.waiting.len() + usize::from(self.in_flight.is_some()) >= REQUESTS_MAX
     }
 
     /// The timeout for a request that starts now.
@@ -168,18 +168,18 @@ impl<S: Send + 'static> Requests<S> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Origin, Signal<S>)> {
-        let begins = self.under_way.is_none();
+        let begins = self.in_flight.is_none();
         if begins {
             let time_left = self.time_left();
-            self.under_way =
+            self.in_flight =
                 self.waiting.pop_front().map(|QueuedRequest { origin, unseen, begin }| (origin, begin(time_left, unseen)));
         }
-        if let Some((origin, future)) = &mut self.under_way
+        if let Some((origin, future)) = &mut self.in_flight
             && let Poll::Ready(signal) = future.as_mut().poll(cx)
         {
             if !begins {
                 let result = (*origin, signal);
-                self.under_way = None;
+                self.in_flight = None;
                 return Poll::Ready(result);
             }
             // Yield first: an actor that retries an immediate failure would otherwise starve its other inputs.

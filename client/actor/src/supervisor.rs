@@ -24,7 +24,7 @@ use crate::cell::{Cell, Ending};
 use crate::kind::ActorKind;
 use crate::mailbox::{Mailbox, Starter};
 use crate::recovery::Recovery;
-use crate::restart_policy::{Failure, Restarts, back_off};
+use crate::restart_policy::{Failure, Restarts, wait_for_restart};
 use crate::system::ActorSystem;
 
 /// Runs actors of one kind.
@@ -41,7 +41,7 @@ impl<B: Behavior> Clone for Supervisor<B> {
 
 /// When an actor starts to recover.
 pub(crate) enum Start {
-    AtOnce,
+    Immediately,
     /// After the pause left by an earlier incarnation, under an external supervisor.
     After(Pause),
     /// When the owner starts it manually.
@@ -76,7 +76,7 @@ impl Pause {
     async fn wait<C>(&self, mailbox: &Mailbox<C>) -> Result<(), StopReason> {
         let until = *self.until.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(left) = until.and_then(|until| until.checked_duration_since(Instant::now())) else { return Ok(()) };
-        if !back_off(left, mailbox).await {
+        if !wait_for_restart(left, mailbox).await {
             return Err(StopReason::Done);
         }
         if mailbox.is_replaced() { Err(StopReason::Superseded) } else { Ok(()) }
@@ -94,18 +94,18 @@ enum Next {
 /// Closes the mailbox if an actor's or view's task is dropped, for example with its runtime. Otherwise asks and stops would hang.
 pub(crate) struct MailboxGuard<C> {
     mailbox: Arc<Mailbox<C>>,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl<C> MailboxGuard<C> {
     pub(crate) fn of(mailbox: Arc<Mailbox<C>>) -> Self {
-        Self { mailbox, is_over: false }
+        Self { mailbox, is_finished: false }
     }
 }
 
 impl<C> Drop for MailboxGuard<C> {
     fn drop(&mut self) {
-        if !self.is_over && self.mailbox.stop_reason().is_none() {
+        if !self.is_finished && self.mailbox.stop_reason().is_none() {
             let reason =
                 if std::thread::panicking() { "its task panicked" } else { "the runtime of its actor system has shut down" };
             self.mailbox.stop(StopReason::Failed(reason.to_owned()));
@@ -114,8 +114,8 @@ impl<C> Drop for MailboxGuard<C> {
 }
 
 impl<B: Behavior> Starter<B::Command> for Supervisor<B> {
-    fn start_rested(&self, mailbox: Arc<Mailbox<B::Command>>) {
-        self.clone().start(mailbox, Start::AtOnce);
+    fn start_passivated(&self, mailbox: Arc<Mailbox<B::Command>>) {
+        self.clone().start(mailbox, Start::Immediately);
     }
 }
 
@@ -138,7 +138,7 @@ impl<B: Behavior> Supervisor<B> {
         let mailbox = &task.mailbox;
         let mut paced = None;
         let mut recovery = match start {
-            Start::AtOnce => self.kind.shared().recovery,
+            Start::Immediately => self.kind.shared().recovery,
             Start::After(pause) => {
                 if let Err(reason) = Box::pin(pause.wait(mailbox)).await {
                     return mailbox.stop(reason);
@@ -156,7 +156,7 @@ impl<B: Behavior> Supervisor<B> {
                 recovery
             }
         };
-        let (mut restarts, mut was_done_at_once) = (Restarts::default(), false);
+        let (mut restarts, mut was_done_immediately) = (Restarts::default(), false);
         loop {
             let (mut recovered, began_stopping) = (None, mailbox.is_stopping());
             let incarnation = self.incarnation(mailbox, recovery, &mut recovered);
@@ -169,9 +169,9 @@ impl<B: Behavior> Supervisor<B> {
                 // Manual recovery bounds would exclude events persisted since.
                 recovery = self.kind.shared().recovery;
             }
-            restarts.forget_if_stable(&self.kind.shared().supervision, recovered, began_stopping);
-            let is_done_at_once = matches!(ending, Ending::DoneAtOnce);
-            if std::mem::replace(&mut was_done_at_once, is_done_at_once) && is_done_at_once {
+            restarts.reset_if_stable(&self.kind.shared().supervision, recovered, began_stopping);
+            let is_done_immediately = matches!(ending, Ending::DoneImmediately);
+            if std::mem::replace(&mut was_done_immediately, is_done_immediately) && is_done_immediately {
                 // The queued commands would restart it endlessly, with a claim each time.
                 tracing::debug!(persistence_id = ?mailbox.persistence_id(), "dropping queued commands: the actor keeps stopping before it handles any");
                 mailbox.clear();
@@ -182,7 +182,7 @@ impl<B: Behavior> Supervisor<B> {
                 Next::Exit => break,
             }
         }
-        task.is_over = true;
+        task.is_finished = true;
     }
 
     /// Runs one incarnation, and records in `recovered` when it recovered.
@@ -204,19 +204,19 @@ impl<B: Behavior> Supervisor<B> {
 
     async fn next(&self, mailbox: &Mailbox<B::Command>, ending: Ending, restarts: &mut Restarts) -> Next {
         match ending {
-            Ending::Rests if mailbox.can_rest() => rest(mailbox),
-            Ending::Done | Ending::DoneAtOnce if mailbox.can_rest() => {
-                mailbox.end_run();
-                rest(mailbox)
+            Ending::Passivated if mailbox.can_passivate() => passivate(mailbox),
+            Ending::Done | Ending::DoneImmediately if mailbox.can_passivate() => {
+                mailbox.end_generation();
+                passivate(mailbox)
             }
-            Ending::Rests | Ending::Done | Ending::DoneAtOnce | Ending::Stopped => {
+            Ending::Passivated | Ending::Done | Ending::DoneImmediately | Ending::Stopped => {
                 mailbox.stop(StopReason::Done);
                 Next::Exit
             }
             Ending::Superseded => {
                 // The new owner sends the unconfirmed messages once it has recovered. If it ends first, they wait for the next
                 // command to any incarnation. That is better than taking the journal from a live owner.
-                mailbox.set_owes(false);
+                mailbox.set_has_unconfirmed(false);
                 self.stop_restarting(mailbox, StopReason::Superseded)
             }
             Ending::Failed(failure) => {
@@ -234,17 +234,17 @@ impl<B: Behavior> Supervisor<B> {
     /// Stops restarting the actor, and drops its queued commands, which fails their asks.
     fn stop_restarting(&self, mailbox: &Mailbox<B::Command>, reason: StopReason) -> Next {
         tracing::warn!(persistence_id = ?mailbox.persistence_id(), ?reason, "an actor will not be restarted");
-        if !mailbox.can_rest() {
+        if !mailbox.can_passivate() {
             mailbox.stop(reason);
             return Next::Exit;
         }
-        mailbox.end_run();
+        mailbox.end_generation();
         mailbox.clear();
-        if mailbox.rest(reason) { Next::Exit } else { Next::RestartFresh }
+        if mailbox.passivate(reason) { Next::Exit } else { Next::RestartFresh }
     }
 }
 
 /// Passivates the actor, or stops it if requested. Restarts it if commands have arrived.
-fn rest<C>(mailbox: &Mailbox<C>) -> Next {
-    if mailbox.rest(StopReason::Done) { Next::Exit } else { Next::Restart }
+fn passivate<C>(mailbox: &Mailbox<C>) -> Next {
+    if mailbox.passivate(StopReason::Done) { Next::Exit } else { Next::Restart }
 }

@@ -83,7 +83,7 @@ impl ActorSystem {
         kind: &ActorKind<B>,
         persistence_id: impl Into<String>,
     ) -> Result<ActorRef<B::Command>, Error> {
-        self.start(kind, persistence_id, Start::AtOnce)
+        self.start(kind, persistence_id, Start::Immediately)
     }
 
     /// Creates an actor that does not recover until [`ManualRecovery::start`] is called. If it is stopped before that, it ends

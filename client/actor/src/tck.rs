@@ -58,7 +58,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use sample::Examined;
+use sample::CaseContext;
 
 /// Runs one case against a store, between the subject's `before` and `after` hooks.
 pub async fn examine(subject: &dyn Subject, case: &Case) -> CaseReport {
@@ -68,15 +68,15 @@ pub async fn examine(subject: &dyn Subject, case: &Case) -> CaseReport {
     }
     subject.before(case.name).await;
     let started = Instant::now();
-    let examined = Examined::new(subject, case.name);
-    let verdict = match tokio::time::timeout(subject.effort().case_time_max, (case.run)(&examined)).await {
+    let cx = CaseContext::new(subject, case.name);
+    let verdict = match tokio::time::timeout(subject.effort().case_time_max, (case.run)(&cx)).await {
         Ok(verdict) => verdict,
         Err(_) => Err(Violation::new(format!("timed out after {:?}", subject.effort().case_time_max))),
     };
     let took = started.elapsed();
     subject.after(case.name).await;
     let outcome = verdict.map_or_else(Outcome::Failed, |()| Outcome::Passed);
-    let report = CaseReport { name: case.name, outcome, took, measured: examined.into_measured() };
+    let report = CaseReport { name: case.name, outcome, took, measured: cx.into_measured() };
     tracing::info!("{report}");
     report
 }
@@ -95,8 +95,8 @@ fn lacks_hook(subject: &dyn Subject, needed: Capability) -> bool {
 
 /// Runs cases against a store, one at a time.
 ///
-/// Akka: `JournalSpec`, `SnapshotStoreSpec`, `JournalPerfSpec`, `JavaJournalSpec`, `JavaSnapshotStoreSpec`, `JavaJournalPerfSpec`;
-/// `akka-persistence-tck`, `Akka.Persistence.TestKit`.
+/// Akka: `JournalSpec`, `SnapshotStoreSpec`, `JournalPerfSpec`, `JavaJournalSpec`, `JavaSnapshotStoreSpec`,
+/// `JavaJournalPerfSpec`; `akka-persistence-tck`, `Akka.Persistence.TestKit`.
 pub async fn run(subject: &dyn Subject, cases: &[Case]) -> Report {
     let mut report = Report::default();
     for case in cases {

@@ -1,4 +1,4 @@
-//! For the tests of users: a behavior without a store, and stores that misbehave.
+//! Test support: [`given`](mod@given) tests a behavior without a store, and [`faulty`] injects faults into a store.
 
 pub mod faulty;
 pub mod given;

@@ -1,11 +1,12 @@
-//! Commands that an incarnation sends itself later. They are no tasks and in no mailbox: so they end with it, and one that is cancelled
-//! never comes, however long it was due.
+//! Actor timers. They are neither tasks nor mailbox entries, so they end with the incarnation, and a canceled timer never fires
+//! even if it was already due.
 //!
 //! Invariants
-//! - A key has one timer at most.
-//! - Timers come in the order in which they are due, behind the commands that wait when the actor finds them due, and before later ones.
-//! - One that repeats is due again a delay after it has come: a busy actor finds one command of it, however long it was busy.
-//! - None comes to an actor that was asked to stop.
+//! - A key has at most one timer.
+//! - Timers fire in due order, after the commands that were queued when the actor found them due, and before later commands.
+//! - A repeating timer is due again one delay after it fired, so at most one of its commands is pending however long the actor is
+//!   busy.
+//! - No timer fires after the actor was asked to stop.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, ready};
@@ -14,25 +15,25 @@ use std::time::Duration;
 use cairn_client::LazyTimer;
 use tokio::time::Instant;
 
-/// When a timer is due, and the how manieth it is of its incarnation.
-type Turn = (Instant, u64);
+/// A timer's due time, and its start order to break ties.
+type Slot = (Instant, u64);
 
-/// What comes when a timer is due.
+/// The command of a timer.
 pub(crate) enum Timer<C> {
     Once(C),
     Repeated { delay: Duration, command: Box<dyn FnMut() -> C + Send> },
 }
 
-/// See the module. It takes memory from the first timer on.
+/// The timers of an incarnation. Allocated when the first one starts.
 pub(crate) struct Timers<C>(Option<Box<Started<C>>>);
 
 struct Started<C> {
-    by_turn: BTreeMap<Turn, (String, Timer<C>)>,
-    by_key: BTreeMap<String, Turn>,
+    by_slot: BTreeMap<Slot, (String, Timer<C>)>,
+    by_key: BTreeMap<String, Slot>,
     count: u64,
     next: LazyTimer,
-    /// Those up to this turn were found due, behind so many commands.
-    found: Option<(Turn, usize)>,
+    /// Timers up to this slot were found due, with this many commands queued ahead of them.
+    found: Option<(Slot, usize)>,
 }
 
 impl<C> Timers<C> {
@@ -40,28 +41,28 @@ impl<C> Timers<C> {
         Self(None)
     }
 
-    /// In the place of the one with this key. One that no clock comes to is not kept.
+    /// Starts a timer, replacing any with this key. A timer whose due time overflows `Instant` is dropped.
     pub(crate) fn start(&mut self, key: String, delay: Duration, timer: Timer<C>) {
         self.cancel(&key);
         let Some(due) = Instant::now().checked_add(delay) else { return };
         let started = self.0.get_or_insert_with(|| {
-            let (by_turn, by_key) = (BTreeMap::new(), BTreeMap::new());
-            Box::new(Started { by_turn, by_key, count: 0, next: LazyTimer::default(), found: None })
+            let (by_slot, by_key) = (BTreeMap::new(), BTreeMap::new());
+            Box::new(Started { by_slot, by_key, count: 0, next: LazyTimer::default(), found: None })
         });
         started.count += 1;
         started.by_key.insert(key.clone(), (due, started.count));
-        started.by_turn.insert((due, started.count), (key, timer));
+        started.by_slot.insert((due, started.count), (key, timer));
     }
 
-    /// Gives the one that does not come now.
+    /// Removes and returns the timer with this key.
     pub(crate) fn cancel(&mut self, key: &str) -> Option<Timer<C>> {
         let started = self.0.as_mut()?;
-        let turn = started.by_key.remove(key)?;
-        started.by_turn.remove(&turn).map(|(_, timer)| timer)
+        let slot = started.by_key.remove(key)?;
+        started.by_slot.remove(&slot).map(|(_, timer)| timer)
     }
 
-    /// The command of a timer, due or not; one that repeats begins anew.
-    pub(crate) fn run_out(&mut self, key: String) -> Option<C> {
+    /// Returns a timer's command whether or not it is due, and restarts a repeating timer.
+    pub(crate) fn fire(&mut self, key: String) -> Option<C> {
         Some(match self.cancel(&key)? {
             Timer::Once(command) => command,
             Timer::Repeated { delay, mut command } => {
@@ -76,12 +77,12 @@ impl<C> Timers<C> {
         self.0.as_ref().is_some_and(|started| started.by_key.contains_key(key))
     }
 
-    /// The command of the next one, if it is its turn; else whoever asks takes a command that waits. `waiting` tells how many do; none if
-    /// the actor was asked to stop.
+    /// Returns the command of the next due timer. If queued commands come first, returns `Pending`, and the caller takes one.
+    /// `waiting` returns the queue length, or `None` if the actor was asked to stop.
     pub(crate) fn poll(&mut self, waiting: impl FnOnce() -> Option<usize>, cx: &mut Context<'_>) -> Poll<C> {
         let Some(started) = &mut self.0 else { return Poll::Pending };
-        let Some(first) = started.by_turn.first_entry() else { return Poll::Pending };
-        // The runtime's timer may lag behind the clock: a command, or a request to rest, would overtake one that is due.
+        let Some(first) = started.by_slot.first_entry() else { return Poll::Pending };
+        // Check the clock first: the runtime's timer may lag, and a command or passivation request would overtake a due timer.
         if first.key().0 > Instant::now() {
             ready!(started.next.poll_until(first.key().0, cx));
         }
@@ -93,6 +94,6 @@ impl<C> Timers<C> {
             return Poll::Pending;
         }
         let key = first.get().0.clone();
-        Poll::Ready(self.run_out(key).expect("each turn has its key"))
+        Poll::Ready(self.fire(key).expect("each slot has a key"))
     }
 }

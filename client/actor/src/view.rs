@@ -1,17 +1,19 @@
-//! Views: read-only followers of an actor's journal, with a state, an id and snapshots of their own.
+//! Persistent views: read-only subscribers to an actor's journal, with their own state, id and snapshots.
 //!
-//! A view sees the same events as the actor, and answers questions of its own from them. By default the journal pushes events to it as
-//! they are stored; it can also look for them at intervals, or only when it is told to. It claims nothing: it never fences the actor
-//! that it follows.
+//! A view sees the same events as the actor, and answers its own queries from them. By default the journal pushes events to the
+//! view as they are stored. It can instead poll at an interval, or update only on request. A view does not claim the journal, so
+//! it never fences the actor.
 //!
-//! An *update* brings a view to what the journal holds. While one is under way that others wait for, messages wait, too: they see its
-//! outcome.
+//! An *update* catches a view up with the journal. Messages wait while an awaited update is in progress, so they see its result.
 //!
-//! Invariants
-//! - Every event is applied once and in order to a state, and none is left out: after a failure the view goes on after the last one, after
-//!   a restart after its snapshot. Events that are deleted before it comes to them it never sees: the log tells of the first such gap that an event follows.
+//! # Guarantees
+//!
+//! - Every event is applied to the state exactly once and in order. After a failed update the view resumes from the last event,
+//!   and after a restart from its snapshot.
+//! - Events deleted before the view reaches them are never seen. The first such gap that is followed by an event is logged.
 //! - Events and messages are handled one at a time.
-//! - A failing journal does not stop a view: it tries again. Only one that [does not update itself](AutoUpdate::Off) fails with its first update.
+//! - A journal failure does not stop a view, which retries. The exception is a view with [automatic updates
+//!   off](AutoUpdate::Off), which fails if its first update does.
 //!
 //! ```
 //! use std::time::Duration;
@@ -51,7 +53,7 @@
 //!     account.append(Cbor.encode(&amount)?).await?;
 //! }
 //!
-//! // The format is that of the actor which writes: here as `ActorKind::cbor` has it.
+//! // Use the writing actor's format, here that of `ActorKind::cbor`.
 //! let kind = ViewKind::new(|_| Largest, Format::cbor());
 //! let view = ActorSystem::new(cairn).spawn_view(&kind, "account-1", "largest-of-account-1")?;
 //! view.update(Duration::from_secs(5), Update::AWAITED).await?;
@@ -78,31 +80,32 @@ use crate::signal::Signal;
 use crate::snapshot_loader::{SearchFailure, Unusable};
 use crate::store::is_outage;
 
-/// A kind of view.
+/// The behavior of a persistent view.
 ///
-/// Akka: `PersistentView`, `PersistentView.Receive`; what `IsPersistent` tells is told by which of the two functions is called.
+/// Akka: `PersistentView`, `PersistentView.Receive`. Events and messages have separate handlers, which replaces `IsPersistent`.
 pub trait View: Sized + Send + 'static {
-    /// What the events add up to.
+    /// The state, which is built from the events.
     type State: Send + 'static;
-    /// The events of the actor that it follows.
+    /// The event type of the source journal.
     type Event: Send + 'static;
-    /// What it is asked for.
+    /// The messages that the view accepts.
     type Message: Send + 'static;
 
-    /// The state before the first event.
+    /// Returns the state before the first event.
     fn empty_state(&self) -> Self::State;
 
-    /// Changes the state by an event of the journal. After a panic the view is started again from its snapshot.
+    /// Updates the state with an event from the journal. If this panics, the view restarts from its snapshot.
     ///
     /// Akka: `PersistentView.receive` with `isPersistent`
     fn apply(&mut self, state: &mut Self::State, event: &Self::Event, context: &mut ViewContext<Self::Message>);
 
-    /// Handles a message that is no event.
+    /// Handles a message sent to the view.
     ///
     /// Akka: `PersistentView.receive`
     fn handle(&mut self, state: &mut Self::State, message: Self::Message, context: &mut ViewContext<Self::Message>);
 
-    /// Whether a snapshot that was read shall be the state; if not, an older one is, or all events are replayed. Yes unless it is overridden.
+    /// Decides whether to recover from a loaded snapshot. If this returns `false`, the view tries an older snapshot or replays
+    /// all events. The default accepts every snapshot.
     ///
     /// Akka: `SnapshotOffer`
     fn accepts_snapshot(&self, snapshot: &Self::State, number: SequenceNumber) -> bool {
@@ -110,85 +113,87 @@ pub trait View: Sized + Send + 'static {
         true
     }
 
-    /// Told that an update failed, the first one or another, or that the journal does not push any more. The view goes on with what it has,
-    /// and tries again as it updates itself. Where it does not, and the update is the first one, it is made anew after its supervision's back-off.
-    /// So it is where its snapshot could not be loaded, of which it is told too. Logs unless it is overridden.
+    /// Called when an update has failed or the journal has stopped pushing events. The default logs the failure.
+    ///
+    /// The view keeps its current state and retries with its next automatic update. If automatic updates are off and the first
+    /// update fails, the view restarts after the supervision backoff. It also restarts, after this call, if its snapshot could
+    /// not be loaded.
     ///
     /// Akka: `PersistentView.onReplayError`, `OnReplayError`
     fn update_failed(&mut self, failure: &UpdateFailure, context: &mut ViewContext<Self::Message>) {
         failure.log(context.ids());
     }
 
-    /// Told how a snapshot's save, load or deletion ended. Logs failures unless it is overridden.
+    /// Called with the result of saving, loading or deleting a snapshot. The default logs failures.
     ///
-    /// Akka: `SaveSnapshotSuccess`, `SaveSnapshotFailure` and their like
+    /// Akka: `SaveSnapshotSuccess`, `SaveSnapshotFailure` and similar messages
     fn on_signal(&mut self, signal: Signal<Self::State>, state: &mut Self::State, context: &mut ViewContext<Self::Message>) {
         let _ = state;
         signal.log_failure(context.view_id());
     }
 }
 
-/// Brings a view to what the journal holds.
+/// A request to catch a view up with its journal.
 ///
 /// Akka: `Update`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Update {
-    /// Whether messages wait until it is over, and one that falls into another update is done after that. If not, messages are
-    /// handled meanwhile, and an update that falls into another is that one.
+    /// If `true`, messages wait until the update has completed, and if another update is running, this one runs after it. If
+    /// `false`, messages are handled meanwhile, and an update that is already running satisfies the request.
     ///
     /// Akka: `Update.await`, `Update.isAwait`
     pub awaits: bool,
-    /// How many stored events to apply at most.
+    /// The maximum number of stored events to apply.
     ///
     /// Akka: `Update.replayMax`
     pub max: u64,
 }
 
 impl Update {
-    /// All there is, and awaited: whoever is answered after it sees what was stored before it was asked for.
+    /// An unlimited, awaited update. Later messages see every event that was stored before it was requested.
     pub const AWAITED: Self = Self { awaits: true, max: u64::MAX };
 }
 
 impl Default for Update {
-    /// All there is, and not awaited (contract 3.8).
+    /// An unlimited update that is not awaited.
     fn default() -> Self {
         Self { awaits: false, max: u64::MAX }
     }
 }
 
-/// Why a view was not updated.
+/// The reason why a view update failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateFailure {
-    /// The store failed; also if a snapshot is damaged there, and neither events nor older snapshots make up for it.
+    /// The store failed. This includes a corrupt snapshot that neither events nor older snapshots can replace.
     #[error(transparent)]
     Store(#[from] Error),
-    /// Nothing came for so long.
-    #[error("nothing came for {0:?}")]
+    /// The idle timeout elapsed.
+    #[error("the update made no progress for {0:?}")]
     TimedOut(Duration),
-    /// A stored event does not become an event.
+    /// A stored event could not be decoded.
     #[error("event {number}: {error}")]
     Format {
-        /// Which.
+        /// The event's sequence number.
         number: SequenceNumber,
-        /// Why.
+        /// The decoding error.
         error: FormatError,
     },
-    /// An event came out of order.
-    #[error("event {number} after {last}")]
+    /// An event arrived out of order.
+    #[error("unexpected event {number} after {last}")]
     Order {
-        /// The number that came.
+        /// The event's sequence number.
         number: SequenceNumber,
-        /// The number before it.
+        /// The previous sequence number.
         last: SequenceNumber,
     },
-    /// The journal ended a stream that has no end.
+    /// The journal ended a live event stream.
     #[error("the journal ended the stream of events")]
     Ended,
-    /// The snapshot cannot be used, and not all events before it are there any more.
-    #[error("the snapshot at {snapshot} cannot be used, and events that it stands for are gone: {reason}")]
+    /// A snapshot is unusable, and some of the events that it covers no longer exist.
+    #[error("the snapshot at {snapshot} cannot be used, and events that it covers are gone: {reason}")]
     SnapshotNeeded {
-        /// The number of the snapshot.
+        /// The snapshot's sequence number.
         snapshot: SequenceNumber,
         /// Why it cannot be used.
         reason: String,
@@ -196,7 +201,8 @@ pub enum UpdateFailure {
 }
 
 impl UpdateFailure {
-    /// Logs it, as its hook does by default: as an error, unless the store was not reached. Of that a view warns once for each outage.
+    /// Logs the failure, as [`View::update_failed`] does by default. A store outage is logged at debug level, because the view
+    /// warns once per outage. Other failures are logged as errors.
     pub fn log(&self, ViewIds { persistence_id, view_id }: &ViewIds) {
         if self.is_outage() {
             tracing::debug!(?persistence_id, ?view_id, failure = %self, "a view was not updated");
@@ -205,7 +211,7 @@ impl UpdateFailure {
         }
     }
 
-    /// Whether the store was not reached, so that nothing is known to be wrong with the view.
+    /// Whether the store was unreachable, which says nothing about the view itself.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
             Self::Store(error) => is_outage(error),
@@ -225,7 +231,7 @@ impl From<SearchFailure> for UpdateFailure {
 }
 
 impl From<Unusable> for UpdateFailure {
-    /// What becomes of an update that needs it.
+    /// The failure of an update that depends on this snapshot.
     fn from(unusable: Unusable) -> Self {
         match unusable {
             Unusable::Refused { number: snapshot, reason } => Self::SnapshotNeeded { snapshot, reason },

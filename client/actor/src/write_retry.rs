@@ -1,8 +1,8 @@
-//! One write, handed in until its outcome is known.
+//! Write retry: resends a write until its outcome is known.
 //!
 //! Invariants
-//! - Every try is the same write, so that it is stored once, whatever became of the tries before.
-//! - An outcome is called unknown only when the time for trying is over, or no try can find it out any more.
+//! - Every attempt sends the same write, so it is stored at most once regardless of earlier attempts.
+//! - An outcome is reported as unknown only when the retry time has elapsed or no further attempt could determine it.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::kind::WriteRetry;
 use crate::store::{OwnedAnswer, Store, is_superseded};
 use crate::system::ActorSystem;
 
-/// Why a write has no answer.
+/// A write that failed, and what is known of its outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct WriteFailure {
     pub(crate) outcome: PersistOutcome,
@@ -26,7 +26,7 @@ pub(crate) struct WriteFailure {
 }
 
 impl From<Error> for WriteFailure {
-    /// What an error that is worth no other try says, if no earlier try can have taken effect.
+    /// Classifies a final error, assuming that no earlier attempt took effect.
     fn from(error: Error) -> Self {
         let outcome = match &error {
             Error::Conflict { .. } => PersistOutcome::Superseded,
@@ -39,27 +39,27 @@ impl From<Error> for WriteFailure {
 }
 
 impl WriteFailure {
-    /// What a write comes to that is not handed in, as others have taken the journal.
+    /// The failure of a write that was not sent because the actor is superseded.
     pub(crate) fn superseded(error: Error) -> Self {
         Self { outcome: PersistOutcome::Superseded, error }
     }
 
-    /// The time is over in the middle of a try.
-    pub(crate) fn out_of_time() -> Self {
-        Error::Unknown { message: "no answer came in time".to_owned() }.into()
+    /// The deadline passed during an attempt.
+    pub(crate) fn timed_out() -> Self {
+        Error::Unknown { message: "the write timed out".to_owned() }.into()
     }
 
-    /// An answer that leaves out an atomic write says nothing of it.
+    /// The response lacks an atomic write, whose outcome is therefore unknown.
     pub(crate) fn missing_outcome() -> Self {
-        Error::Protocol { message: "the answer has too few outcomes".to_owned() }.into()
+        Error::Protocol { message: "the write response has too few outcomes".to_owned() }.into()
     }
 }
 
-/// A write on its way.
+/// A write in flight.
 pub(crate) enum Writing {
-    /// The first try: nearly always the only one.
+    /// The first attempt, which is almost always the only one.
     First(OwnedAnswer),
-    Again(BoxFuture<'static, Result<WriteReply, WriteFailure>>),
+    Retrying(BoxFuture<'static, Result<WriteReply, WriteFailure>>),
 }
 
 impl Writing {
@@ -67,8 +67,8 @@ impl Writing {
         Self::First(store.write_owned(write))
     }
 
-    /// Ready when its outcome is known, or no other try is worth while before the deadline. Whoever waits for this gives it up at the
-    /// deadline.
+    /// Ready when the outcome is known, or no further attempt can start before the deadline. The caller enforces the deadline
+    /// itself.
     pub(crate) fn poll(
         &mut self,
         system: &ActorSystem,
@@ -82,25 +82,25 @@ impl Writing {
                     Ok(reply) => return Poll::Ready(Ok(reply)),
                     Err(returned) => {
                         let ReturnedWrite { write, error } = *returned;
-                        *self = Self::Again(Box::pin(write_again(system.clone(), write, error, backoff, deadline)));
+                        *self = Self::Retrying(Box::pin(retry_write(system.clone(), write, error, backoff, deadline)));
                     }
                 },
-                Self::Again(again) => return again.as_mut().poll(cx),
+                Self::Retrying(retry) => return retry.as_mut().poll(cx),
             }
         }
     }
 }
 
-/// All of [`Writing`], for who has nothing else to do meanwhile.
+/// Drives a [`Writing`] to completion, including the deadline.
 pub(crate) async fn write_until_known(system: &ActorSystem, write: Write, retry: WriteRetry) -> Result<WriteReply, WriteFailure> {
     let deadline = Instant::now().checked_add(retry.time);
     let mut writing = Writing::begin(system.store().clone(), write);
     let written = poll_fn(|cx| writing.poll(system, retry.backoff, deadline, cx));
-    timeout(retry.time, written).await.unwrap_or_else(|_| Err(WriteFailure::out_of_time()))
+    timeout(retry.time, written).await.unwrap_or_else(|_| Err(WriteFailure::timed_out()))
 }
 
-/// Hands a write in again after the error of its first try.
-async fn write_again(
+/// Retries a write whose first attempt failed with `error`.
+async fn retry_write(
     system: ActorSystem,
     write: Write,
     mut error: Error,
@@ -108,22 +108,22 @@ async fn write_again(
     deadline: Option<Instant>,
 ) -> Result<WriteReply, WriteFailure> {
     let random = system.random();
-    let mut tries: u32 = 0;
-    // Whether an earlier try may have taken effect.
+    let mut retries: u32 = 0;
+    // Whether an earlier attempt may have taken effect.
     let mut may_be_stored = false;
     loop {
         may_be_stored |= !error.is_definite();
-        let next = Instant::now().checked_add(backoff.delay(tries, random.rotate_left(tries)));
-        let next = next.filter(|next| may_pass(&error) && deadline.is_none_or(|deadline| *next < deadline));
+        let next = Instant::now().checked_add(backoff.delay(retries, random.rotate_left(retries)));
+        let next = next.filter(|next| is_transient(&error) && deadline.is_none_or(|deadline| *next < deadline));
         let Some(next) = next else {
             let failure = WriteFailure::from(error);
-            // That a later try was not carried out says nothing about an earlier one; that others have taken the journal does.
-            let is_open = may_be_stored && failure.outcome == PersistOutcome::NotStored;
-            return Err(if is_open { WriteFailure { outcome: PersistOutcome::Unknown, ..failure } } else { failure });
+            // A definite failure of a later attempt says nothing about an earlier one, but fencing does.
+            let is_unknown = may_be_stored && failure.outcome == PersistOutcome::NotStored;
+            return Err(if is_unknown { WriteFailure { outcome: PersistOutcome::Unknown, ..failure } } else { failure });
         };
-        tracing::debug!(persistence_id = ?write.persistence_id, %error, "a write is handed in again");
+        tracing::debug!(persistence_id = ?write.persistence_id, %error, "retrying a write");
         sleep_until(next).await;
-        tries = tries.saturating_add(1);
+        retries = retries.saturating_add(1);
         error = match system.store().write(&write).await {
             Ok(reply) => return Ok(reply),
             Err(error) => error,
@@ -131,7 +131,7 @@ async fn write_again(
     }
 }
 
-/// Whether a write has met a condition of the store that may pass, and that says nothing of its actor.
-pub(crate) fn may_pass(error: &Error) -> bool {
+/// Whether an error is a transient condition of the store, and not the actor's fault.
+pub(crate) fn is_transient(error: &Error) -> bool {
     matches!(error, Error::Unknown { .. } | Error::Unavailable { .. } | Error::ReadOnly { .. })
 }

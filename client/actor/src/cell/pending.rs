@@ -53,7 +53,7 @@ pub(super) enum Storing {
     /// Part of the write in flight.
     InFlight,
     /// The store has responded.
-    Answered(Result<(), Box<WriteFailure>>),
+    Completed(Result<(), Box<WriteFailure>>),
 }
 
 /// The status of the front entry.
@@ -122,11 +122,11 @@ impl<B: Behavior> Pending<B> {
     }
 
     /// Records the outcomes of the write in flight in its entries.
-    pub(super) fn answer(&mut self, outcomes: Vec<WriteOutcome>) {
+    pub(super) fn record_outcomes(&mut self, outcomes: Vec<WriteOutcome>) {
         let mut outcomes = outcomes.into_iter();
         for entry in &mut self.entries {
             let Work::Persist(Persisted { storing: storing @ Storing::InFlight, .. }) = &mut entry.work else { continue };
-            *storing = Storing::Answered(match outcomes.next() {
+            *storing = Storing::Completed(match outcomes.next() {
                 Some(WriteOutcome::Stored { .. }) => Ok(()),
                 Some(WriteOutcome::Refused(refusal)) => Err(Box::new(Error::from(refusal).into())),
                 None => Err(Box::new(WriteFailure::missing_outcome())),
@@ -136,8 +136,9 @@ impl<B: Behavior> Pending<B> {
 
     /// Whether a snapshot wait is holding up events that may already be stored.
     pub(super) fn keeps_outcomes(&self) -> bool {
-        let is_answered = |entry: &Entry<B>| matches!(entry.work, Work::Persist(Persisted { storing: Storing::Answered(_), .. }));
-        matches!(self.entries.front(), Some(Entry { work: Work::Saving(_), .. })) && self.entries.iter().any(is_answered)
+        let is_completed =
+            |entry: &Entry<B>| matches!(entry.work, Work::Persist(Persisted { storing: Storing::Completed(_), .. }));
+        matches!(self.entries.front(), Some(Entry { work: Work::Saving(_), .. })) && self.entries.iter().any(is_completed)
     }
 
     pub(super) fn pop(&mut self) -> Option<Entry<B>> {
@@ -172,8 +173,8 @@ impl<B: Behavior> Pending<B> {
             None | Some(Work::Saving(_)) => Front::Waits,
             Some(Work::Persist(persisted)) => match &persisted.storing {
                 Storing::Waits { .. } | Storing::InFlight => Front::Waits,
-                Storing::Nothing | Storing::Answered(Ok(())) => Front::Ready,
-                Storing::Answered(Err(failure)) => Front::Failed(failure.clone()),
+                Storing::Nothing | Storing::Completed(Ok(())) => Front::Ready,
+                Storing::Completed(Err(failure)) => Front::Failed(failure.clone()),
             },
             Some(Work::Stop) => Front::Stop,
             Some(Work::Rejected(_) | Work::Defer(_)) => Front::Ready,
@@ -220,7 +221,7 @@ impl<B: Behavior> Pending<B> {
             _ => None,
         });
         let failed = persisted.map(|Persisted { events, numbers, storing, .. }| {
-            let outcome = if matches!(storing, Storing::InFlight | Storing::Answered(_)) { outcome } else { unsent };
+            let outcome = if matches!(storing, Storing::InFlight | Storing::Completed(_)) { outcome } else { unsent };
             let numbers = first..=numbers.last.0;
             first = numbers.end() + 1;
             FailedAtomicWrite { outcome, events, numbers }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use super::Cell;
 use crate::behavior::Behavior;
 use crate::outbox::Redelivery;
-use crate::stash::MailboxPlace;
+use crate::stash::MailboxPosition;
 use crate::store::is_superseded;
 use crate::store_queue::Stores;
 
@@ -52,9 +52,9 @@ struct RedeliveryState {
 /// Expired messages that are waiting to be abandoned.
 struct Expiry {
     /// When they expired.
-    moment: Instant,
+    expired_at: Instant,
     /// The end of the mailbox at that time.
-    place: MailboxPlace,
+    position: MailboxPosition,
     /// The last event persisted by those commands, and in later rounds by the handlers of those events.
     numbered: SequenceNumber,
     /// How many times `numbered` was advanced.
@@ -100,14 +100,14 @@ impl<B: Behavior> Cell<B> {
     pub(super) fn redeliver(&mut self) {
         let Some(outbox) = self.behavior.outbox() else { return };
         let started = Instant::now();
-        self.stash.bring(outbox.send_again(started));
+        self.stash.push_notifications(outbox.send_again(started));
         let has_exhausted = outbox.has_exhausted(started);
-        self.note_owed();
+        self.record_unconfirmed();
         let Some(waiting) = &mut self.redelivering.0 else { return };
         if has_exhausted && waiting.expiry.is_none() {
-            waiting.expiry = self.stash.place_behind_all().map(|place| Expiry {
-                moment: started,
-                place,
+            waiting.expiry = self.stash.end_position().map(|position| Expiry {
+                expired_at: started,
+                position,
                 numbered: SequenceNumber(0),
                 rounds: 0,
             });
@@ -123,8 +123,8 @@ impl<B: Behavior> Cell<B> {
     /// Returns `None` unless expired messages are next in line. While they are, commands are blocked, and the result is ready
     /// with their expiry time once the preceding events are applied.
     pub(super) fn poll_expiry(&mut self) -> Option<Poll<Instant>> {
-        let expiry = &mut self.redelivering.0.as_mut()?.expiry;
-        let expiry = expiry.as_mut().filter(|expiry| self.stash.has_reached(expiry.place))?;
+        let slot = &mut self.redelivering.0.as_mut()?.expiry;
+        let expiry = slot.as_mut().filter(|expiry| self.stash.has_reached(expiry.position))?;
         let applied = self.context.last_sequence_number;
         if applied >= expiry.numbered && expiry.rounds < HANDLER_ROUNDS_MAX {
             (expiry.numbered, expiry.rounds) = (self.numbered, expiry.rounds + 1);
@@ -132,21 +132,21 @@ impl<B: Behavior> Cell<B> {
         if applied < expiry.numbered {
             return Some(Poll::Pending);
         }
-        expiry.take().map(|expiry| Poll::Ready(expiry.moment))
+        slot.take().map(|expiry| Poll::Ready(expiry.expired_at))
     }
 
-    /// Notifies the actor of the messages that had expired at `moment`, ahead of any other command.
-    pub(super) fn give_up(&mut self, moment: Instant) {
+    /// Notifies the actor of the messages that had expired at `expired_at`, ahead of any other command.
+    pub(super) fn abandon_expired(&mut self, expired_at: Instant) {
         let Some(outbox) = self.behavior.outbox() else { return };
-        self.stash.bring(outbox.give_up(moment));
-        self.note_owed();
+        self.stash.push_notifications(outbox.give_up(expired_at));
+        self.record_unconfirmed();
     }
 
     /// Records in the mailbox, which outlives this incarnation, whether there may be unconfirmed messages. A write in flight, or
     /// stored events held up by a snapshot wait, may contain one.
-    pub(super) fn note_owed(&mut self) {
+    pub(super) fn record_unconfirmed(&mut self) {
         if let Some(outbox) = self.behavior.outbox() {
-            self.context.set_owes(self.write.is_some() || self.pending.keeps_outcomes() || outbox.owes());
+            self.context.set_has_unconfirmed(self.write.is_some() || self.pending.keeps_outcomes() || outbox.owes());
         }
     }
 }

@@ -35,7 +35,7 @@ impl<B: Behavior> Cell<B> {
     pub(super) fn dispatch_signals(&mut self) {
         while let Some(signal) = self.next_signal() {
             let effect = self.behavior.on_signal(signal, &self.state, &mut self.context);
-            self.carry_out(effect);
+            self.execute(effect);
         }
         self.end_if_superseded();
     }

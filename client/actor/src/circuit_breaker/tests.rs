@@ -327,9 +327,9 @@ async fn error_response_is_not_a_failure() {
     assert_eq!(store.write(&write(1)).await.unwrap().outcomes.len(), 1);
     for _ in 0..5 {
         let conflict = Write { after: Some(SequenceNumber(7)), ..write(8) };
-        let answer = store.write(&conflict).await;
-        let is_stored = matches!(&answer, Ok(reply) if matches!(reply.outcomes[..], [WriteOutcome::Stored { .. }]));
-        assert!(!is_stored, "{answer:?}");
+        let result = store.write(&conflict).await;
+        let is_stored = matches!(&result, Ok(reply) if matches!(reply.outcomes[..], [WriteOutcome::Stored { .. }]));
+        assert!(!is_stored, "{result:?}");
         let invalid = Write { atomic_writes: vec![vec![Event::default()]], ..write(1) };
         assert!(matches!(store.write(&invalid).await, Err(Error::Invalid { .. })));
     }

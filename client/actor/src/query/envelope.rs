@@ -11,8 +11,8 @@ use crate::format::{EventFormat, FormatError};
 
 /// An event returned by a query, with its metadata and offset.
 ///
-/// Akka: `EventEnvelope`, `EventEnvelope.offset`, `EventEnvelope.persistenceId`, `EventEnvelope.sequenceNr`, `EventEnvelope.event`,
-/// `EventEnvelope.timestamp`, `EventEnvelope.tags`.
+/// Akka: `EventEnvelope`, `EventEnvelope.offset`, `EventEnvelope.persistenceId`, `EventEnvelope.sequenceNr`,
+/// `EventEnvelope.event`, `EventEnvelope.timestamp`, `EventEnvelope.tags`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope<E> {
     /// The journal that the event belongs to.

@@ -2,7 +2,7 @@
 
 use futures::future::LocalBoxFuture;
 
-use super::sample::Examined;
+use super::sample::CaseContext;
 use super::subject::Capability;
 use super::violation::Verdict;
 use super::{dropping, durable_state, extended, journal, layers, performance, queries, saver, snapshots, steps};
@@ -18,7 +18,7 @@ pub struct Case {
     pub(super) run: Run,
 }
 
-pub(super) type Run = for<'a, 'b> fn(&'a Examined<'b>) -> LocalBoxFuture<'a, Verdict>;
+pub(super) type Run = for<'a, 'b> fn(&'a CaseContext<'b>) -> LocalBoxFuture<'a, Verdict>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[expect(non_camel_case_types, reason = "the variants are named after the modules that contain the cases")]
@@ -88,7 +88,8 @@ pub fn snapshot_cases() -> Vec<Case> {
 
 /// Returns the durable state cases.
 ///
-/// Akka: `DurableStateStoreSpec`, with `supportsDeleteWithRevisionCheck`, `supportsUpsertWithRevisionCheck` and `supportsSoftDelete` on.
+/// Akka: `DurableStateStoreSpec`, with `supportsDeleteWithRevisionCheck`, `supportsUpsertWithRevisionCheck` and
+/// `supportsSoftDelete` on.
 #[must_use]
 pub fn durable_state_cases() -> Vec<Case> {
     of(|group| group == Group::durable_state)
@@ -139,7 +140,7 @@ macro_rules! store_tests {
             name: stringify!($name),
             needs: &[$(Capability::$need),*],
             group: Group::$group,
-            run: |examined| Box::pin($group::$name(examined)),
+            run: |cx| Box::pin($group::$name(cx)),
         }),*]
     };
     (@each ($attributes:tt $subject:tt) $($group:ident $name:ident $needs:tt;)*) => {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_client::{NewEvent, StoredEvent};
 
-use super::sample::Examined;
+use super::sample::CaseContext;
 use super::violation::{Verdict, same};
 use crate::format::{EventFormat, FormatError};
 use crate::{ActorKind, Behavior, Context, Effect, Recovery, ReplyTo, Supervision};
@@ -41,11 +41,11 @@ impl Behavior for Numbered {
     }
 }
 
-pub(super) async fn the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them(examined: &Examined<'_>) -> Verdict {
-    let (sample, reads) = (examined.five_events().await?, Arc::new(AtomicU64::new(0)));
+pub(super) async fn the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, reads) = (cx.five_events().await?, Arc::new(AtomicU64::new(0)));
     let kind = ActorKind::new(|_| Numbered, DropsAll(reads.clone())).recovery(Recovery { max: 3, ..Recovery::default() });
-    let actor = examined.actors()?.spawn(&kind.supervision(Supervision::STOP), sample.persistence_id.as_str())?;
-    let last = actor.ask(examined.effort().case_time_max, |reply_to| reply_to).await;
+    let actor = cx.actors()?.spawn(&kind.supervision(Supervision::STOP), sample.persistence_id.as_str())?;
+    let last = actor.ask(cx.effort().case_time_max, |reply_to| reply_to).await;
     actor.stop();
     same("the last number", &last, &Ok(5))?;
     same("the events that were read", &reads.load(Ordering::Relaxed), &3)

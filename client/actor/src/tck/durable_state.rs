@@ -2,7 +2,7 @@
 
 use cairn_client::{Payload, PersistenceId};
 
-use super::sample::{Examined, text_payload};
+use super::sample::{CaseContext, text_payload};
 use super::violation::{Verdict, Violation, same};
 use crate::durable_state::{DurableStates, Revised, Revision, StateError, StateFormat};
 use crate::format::{Codec, FormatError};
@@ -33,16 +33,16 @@ struct State {
 }
 
 impl State {
-    fn new(examined: &Examined<'_>, name: &str) -> Self {
-        let system = examined.actors().expect("the case is skipped without an actor system");
-        Self { states: DurableStates::new(system, StateFormat::new(AsIs)), id: examined.journal(name).persistence_id }
+    fn new(cx: &CaseContext<'_>, name: &str) -> Self {
+        let system = cx.actors().expect("the case is skipped without an actor system");
+        Self { states: DurableStates::new(system, StateFormat::new(AsIs)), id: cx.journal(name).persistence_id }
     }
 
     /// Stores "first" as revision 1, then runs the subject's `between` hook.
-    async fn with_first(examined: &Examined<'_>) -> Result<Self, Violation> {
-        let state = Self::new(examined, "1");
+    async fn with_first(cx: &CaseContext<'_>) -> Result<Self, Violation> {
+        let state = Self::new(cx, "1");
         state.upsert(1, "first").await?;
-        examined.between().await;
+        cx.between().await;
         Ok(state)
     }
 
@@ -64,64 +64,64 @@ fn conflict_with_first(offered: u64) -> Result<(), StateError> {
     Err(StateError::Conflict { offered: Revision(offered), present: Revision(1) })
 }
 
-pub(super) async fn a_state_that_was_never_stored_has_no_value_and_the_revision_0(examined: &Examined<'_>) -> Verdict {
-    examined.between().await;
-    State::new(examined, "1").is(None, 0).await
+pub(super) async fn a_state_that_was_never_stored_has_no_value_and_the_revision_0(cx: &CaseContext<'_>) -> Verdict {
+    cx.between().await;
+    State::new(cx, "1").is(None, 0).await
 }
 
-pub(super) async fn a_state_comes_back_with_its_revision(examined: &Examined<'_>) -> Verdict {
-    State::with_first(examined).await?.is(Some("first"), 1).await
+pub(super) async fn a_state_comes_back_with_its_revision(cx: &CaseContext<'_>) -> Verdict {
+    State::with_first(cx).await?.is(Some("first"), 1).await
 }
 
-pub(super) async fn the_next_revision_replaces_a_state(examined: &Examined<'_>) -> Verdict {
-    let state = State::with_first(examined).await?;
+pub(super) async fn the_next_revision_replaces_a_state(cx: &CaseContext<'_>) -> Verdict {
+    let state = State::with_first(cx).await?;
     state.upsert(2, "second").await?;
     state.is(Some("second"), 2).await
 }
 
-pub(super) async fn a_deleted_state_has_no_value(examined: &Examined<'_>) -> Verdict {
-    let state = State::with_first(examined).await?;
+pub(super) async fn a_deleted_state_has_no_value(cx: &CaseContext<'_>) -> Verdict {
+    let state = State::with_first(cx).await?;
     state.delete(2).await?;
     state.is(None, 2).await
 }
 
-pub(super) async fn states_do_not_touch_each_other(examined: &Examined<'_>) -> Verdict {
-    let state = State::with_first(examined).await?;
-    let other = State::new(examined, "2");
+pub(super) async fn states_do_not_touch_each_other(cx: &CaseContext<'_>) -> Verdict {
+    let state = State::with_first(cx).await?;
+    let other = State::new(cx, "2");
     other.upsert(1, "other").await?;
     other.is(Some("other"), 1).await?;
     state.is(Some("first"), 1).await
 }
 
-pub(super) async fn a_deleted_state_goes_on_with_the_revision_after_its_deletion(examined: &Examined<'_>) -> Verdict {
-    let state = State::with_first(examined).await?;
+pub(super) async fn a_deleted_state_goes_on_with_the_revision_after_its_deletion(cx: &CaseContext<'_>) -> Verdict {
+    let state = State::with_first(cx).await?;
     state.delete(2).await?;
     state.upsert(3, "third").await?;
     state.is(Some("third"), 3).await
 }
 
-pub(super) async fn the_deletion_of_a_state_with_another_revision_than_the_next_is_refused(examined: &Examined<'_>) -> Verdict {
-    let state = State::with_first(examined).await?;
+pub(super) async fn the_deletion_of_a_state_with_another_revision_than_the_next_is_refused(cx: &CaseContext<'_>) -> Verdict {
+    let state = State::with_first(cx).await?;
     same("the deletion", &state.delete(99).await, &conflict_with_first(99))?;
     state.is(Some("first"), 1).await
 }
 
-pub(super) async fn a_revision_of_a_state_that_is_taken_is_refused(examined: &Examined<'_>) -> Verdict {
-    let state = State::with_first(examined).await?;
+pub(super) async fn a_revision_of_a_state_that_is_taken_is_refused(cx: &CaseContext<'_>) -> Verdict {
+    let state = State::with_first(cx).await?;
     same("the change", &state.upsert(1, "again").await, &conflict_with_first(1))?;
     state.is(Some("first"), 1).await
 }
 
-pub(super) async fn serializer_and_manifest_of_a_state_come_back_as_they_were_stored(examined: &Examined<'_>) -> Verdict {
-    let State { states, id } = State::new(examined, "1");
+pub(super) async fn serializer_and_manifest_of_a_state_come_back_as_they_were_stored(cx: &CaseContext<'_>) -> Verdict {
+    let State { states, id } = State::new(cx, "1");
     let value = Payload { serializer_id: 666, manifest: "own".to_owned(), ..text_payload("first") };
     states.upsert(&id, Revision(1), &value).await?;
-    examined.between().await;
+    cx.between().await;
     same("the state", &states.get(&id).await?, &Revised { value: Some(value), revision: Revision(1) })
 }
 
-pub(super) async fn a_state_is_deleted_regardless_of_its_revision(examined: &Examined<'_>) -> Verdict {
-    let state = State::with_first(examined).await?;
+pub(super) async fn a_state_is_deleted_regardless_of_its_revision(cx: &CaseContext<'_>) -> Verdict {
+    let state = State::with_first(cx).await?;
     state.states.delete_regardless(&state.id).await?;
     state.is(None, 2).await
 }

@@ -12,7 +12,7 @@ use futures::future::{Either, join, select};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event, first_event, settled, stored, text_payload};
+use super::sample::{CaseContext, DELETIONS, NO_BOUND, Sample, event, first_event, retrying, stored, text_payload};
 use super::violation::{Verdict, Violation, holds, same};
 use crate::store::Claim;
 
@@ -34,13 +34,13 @@ const READER_PAUSE: Duration = Duration::from_millis(500);
 /// The delay between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-pub(super) async fn the_deletion_of_all_events_takes_none_that_is_written_later(examined: &Examined<'_>) -> Verdict {
-    let samples = DELETIONS.map(|deletion| examined.journal(&format!("{deletion:?}")));
+pub(super) async fn the_deletion_of_all_events_takes_none_that_is_written_later(cx: &CaseContext<'_>) -> Verdict {
+    let samples = DELETIONS.map(|deletion| cx.journal(&format!("{deletion:?}")));
     for (sample, deletion) in samples.iter().zip(DELETIONS) {
         sample.store_five().await?;
         sample.delete_to(NO_BOUND, deletion).await?;
     }
-    examined.between().await;
+    cx.between().await;
     for sample in samples {
         sample.store_each([event(6, "b-6")]).await?;
         sample.replays_events(1, NO_BOUND, NO_BOUND, &[event(6, "b-6")], 6).await?;
@@ -48,12 +48,12 @@ pub(super) async fn the_deletion_of_all_events_takes_none_that_is_written_later(
     Ok(())
 }
 
-pub(super) async fn a_deletion_beyond_the_highest_number_does_not_raise_it(examined: &Examined<'_>) -> Verdict {
-    let samples = DELETIONS.map(|deletion| examined.journal(&format!("{deletion:?}")));
+pub(super) async fn a_deletion_beyond_the_highest_number_does_not_raise_it(cx: &CaseContext<'_>) -> Verdict {
+    let samples = DELETIONS.map(|deletion| cx.journal(&format!("{deletion:?}")));
     for sample in &samples {
         sample.store_five().await?;
     }
-    examined.between().await;
+    cx.between().await;
     for (sample, deletion) in samples.iter().zip(DELETIONS) {
         sample.delete_to(7, deletion).await?;
         sample.replays_events(1, NO_BOUND, NO_BOUND, &[], 5).await?;
@@ -63,13 +63,13 @@ pub(super) async fn a_deletion_beyond_the_highest_number_does_not_raise_it(exami
     Ok(())
 }
 
-pub(super) async fn what_was_stored_and_what_was_deleted_outlive_a_restart(examined: &Examined<'_>) -> Verdict {
-    let (kept, emptied) = (examined.five_events().await?, examined.journal("emptied"));
+pub(super) async fn what_was_stored_and_what_was_deleted_outlive_a_restart(cx: &CaseContext<'_>) -> Verdict {
+    let (kept, emptied) = (cx.five_events().await?, cx.journal("emptied"));
     emptied.store_five().await?;
     emptied.delete_to(NO_BOUND, Deletion::Permanent).await?;
     kept.save(snapshot_at(3)).await?;
     let snapshot = kept.load(Criteria::LATEST).await?;
-    examined.subject.restart().await;
+    cx.subject.restart().await;
     kept.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
     emptied.replays(1, NO_BOUND, NO_BOUND, &[]).await?;
     same("the snapshot", &kept.load(Criteria::LATEST).await?, &snapshot)?;
@@ -77,8 +77,8 @@ pub(super) async fn what_was_stored_and_what_was_deleted_outlive_a_restart(exami
     emptied.replays_events(1, NO_BOUND, NO_BOUND, &[event(6, "b-6")], 6).await
 }
 
-pub(super) async fn a_gap_that_a_rejected_event_left_is_legal(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn a_gap_that_a_rejected_event_left_is_legal(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     sample.store_all(vec![vec![event(6, "b-6")], vec![event(8, "b-8")]]).await?;
     sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(8, "b-8")], 8).await?;
     sample.replays_events(7, 7, NO_BOUND, &[], 8).await?;
@@ -87,10 +87,10 @@ pub(super) async fn a_gap_that_a_rejected_event_left_is_legal(examined: &Examine
 }
 
 pub(super) async fn the_number_of_a_last_event_that_was_rejected_is_used_again_after_a_restart_of_the_actor(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let sample = examined.five_events().await?;
-    if let Some(payload) = examined.subject.unstorable() {
+    let sample = cx.five_events().await?;
+    if let Some(payload) = cx.subject.unstorable() {
         let refused = sample.write(&sample.request(vec![vec![Event { payload, ..event(6, "") }]])).await;
         holds(refused.is_err() || refused.is_ok_and(|reply| stored(reply).is_err()), || {
             "the unstorable event was stored".to_owned()
@@ -103,18 +103,18 @@ pub(super) async fn the_number_of_a_last_event_that_was_rejected_is_used_again_a
     next.are("the events from 6", &replayed, &[event(6, "b-6")])
 }
 
-pub(super) async fn what_cannot_be_stored_is_known_before_an_actor_numbers_it(examined: &Examined<'_>) -> Verdict {
-    let store = examined.store();
+pub(super) async fn what_cannot_be_stored_is_known_before_an_actor_numbers_it(cx: &CaseContext<'_>) -> Verdict {
+    let store = cx.store();
     let is_admitted = |events: &[Event]| check_atomic_write(events).is_ok() && store.admit(events).is_ok();
     holds(is_admitted(&[event(1, "a-1")]), || "an ordinary event is not admitted".to_owned())?;
-    let unstorable = Event { payload: examined.unstorable()?, ..event(1, "") };
+    let unstorable = Event { payload: cx.unstorable()?, ..event(1, "") };
     holds(!is_admitted(&[unstorable]), || {
         "the unstorable event is admitted, so it would fail an actor instead of being rejected".to_owned()
     })
 }
 
-pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
     for taken in [event(5, "other"), first_event(3)] {
         is_refused(&other, other.request(vec![vec![taken]])).await?;
@@ -123,16 +123,16 @@ pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stor
     Ok(())
 }
 
-pub(super) async fn the_number_of_an_event_that_was_removed_is_not_given_again(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn the_number_of_an_event_that_was_removed_is_not_given_again(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     sample.delete_to(3, Deletion::Permanent).await?;
     let other = sample.by(sample.store, "writer-2");
     is_refused(&other, other.request(vec![vec![event(2, "other")]])).await?;
     sample.replays(1, 3, NO_BOUND, &[]).await
 }
 
-pub(super) async fn a_write_that_expects_another_highest_number_is_refused(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn a_write_that_expects_another_highest_number_is_refused(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     for after in [4, 6] {
         is_refused(&sample, Write { after: Some(SequenceNumber(after)), ..sample.request(vec![vec![event(7, "b-7")]]) }).await?;
     }
@@ -145,21 +145,21 @@ async fn is_refused(sample: &Sample<'_>, request: Write) -> Verdict {
     holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("the write was not refused: {reply:?}"))
 }
 
-pub(super) async fn an_atomic_write_with_a_taken_number_stores_none_of_its_events(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn an_atomic_write_with_a_taken_number_stores_none_of_its_events(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
     is_refused(&other, other.request(vec![vec![event(5, "other"), event(6, "other")]])).await?;
     sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
-pub(super) async fn a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     is_refused(&sample, sample.request(vec![vec![event(3, "another")]])).await?;
     sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
-pub(super) async fn the_same_write_again_is_stored_once_and_gets_the_first_answer(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn the_same_write_again_is_stored_once_and_gets_the_first_answer(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let request = sample.request(sample.together(vec![event(6, "b-6"), event(7, "b-7")]));
     let first = sample.write(&request).await?;
     for _ in 0..3 {
@@ -204,9 +204,9 @@ fn is_fenced(outcome: &Result<cairn_client::WriteReply, Error>) -> bool {
     }
 }
 
-pub(super) async fn a_superseded_writer_is_fenced_whatever_its_number_is(examined: &Examined<'_>) -> Verdict {
-    let first = examined.five_events().await?;
-    let second = first.by(examined.subject.second_store(), "writer-2");
+pub(super) async fn a_superseded_writer_is_fenced_whatever_its_number_is(cx: &CaseContext<'_>) -> Verdict {
+    let first = cx.five_events().await?;
+    let second = first.by(cx.subject.second_store(), "writer-2");
     let first_claim = first.claim().await?;
     stored(first.write(&claimed(&first, &first_claim, vec![event(6, "b-6")])).await?)?;
     let second_claim = second.claim().await?;
@@ -219,33 +219,33 @@ pub(super) async fn a_superseded_writer_is_fenced_whatever_its_number_is(examine
 }
 
 pub(super) async fn the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let first = examined.five_events().await?;
+    let first = cx.five_events().await?;
     let request = claimed(&first, &first.claim().await?, vec![event(6, "b-6")]);
     let response = first.write(&request).await?;
-    let second = first.by(examined.subject.second_store(), "writer-2");
+    let second = first.by(cx.subject.second_store(), "writer-2");
     stored(second.write(&claimed(&second, &second.claim().await?, vec![event(7, "b-7")])).await?)?;
     same("the outcome of a retried write", &first.write(&request).await?.outcomes, &response.outcomes)?;
     same("the highest number", &second.highest().await?, &7)
 }
 
-pub(super) async fn a_claim_in_an_empty_journal_fences_too(examined: &Examined<'_>) -> Verdict {
-    let first = examined.journal("empty");
-    let second = first.by(examined.subject.second_store(), "writer-2");
+pub(super) async fn a_claim_in_an_empty_journal_fences_too(cx: &CaseContext<'_>) -> Verdict {
+    let first = cx.journal("empty");
+    let second = first.by(cx.subject.second_store(), "writer-2");
     let first_claim = first.claim().await?;
     let second_claim = second.claim().await?;
-    examined.between().await;
+    cx.between().await;
     let outcome = first.write(&claimed(&first, &first_claim, vec![event(1, "of a zombie")])).await;
     holds(is_fenced(&outcome), || format!("a superseded writer: {outcome:?}"))?;
     stored(second.write(&claimed(&second, &second_claim, vec![event(1, "a-1")])).await?)?;
     second.replays_events(1, NO_BOUND, NO_BOUND, &[event(1, "a-1")], 1).await
 }
 
-pub(super) async fn a_claim_that_is_to_follow_another_fences_nobody_who_came_between(examined: &Examined<'_>) -> Verdict {
-    let first = examined.five_events().await?;
+pub(super) async fn a_claim_that_is_to_follow_another_fences_nobody_who_came_between(cx: &CaseContext<'_>) -> Verdict {
+    let first = cx.five_events().await?;
     let first_claim = first.claim().await?;
-    let next = first.by(examined.subject.second_store(), "writer-2");
+    let next = first.by(cx.subject.second_store(), "writer-2");
     let next_claim = next.claim_after(&first_claim).await?.ok_or_else(|| Violation::new("the recovery returned no claim"))?;
     // A caller that missed the response retries.
     same("a retried claim", &next.claim_after(&first_claim).await?.as_ref(), &Some(&next_claim))?;
@@ -255,10 +255,10 @@ pub(super) async fn a_claim_that_is_to_follow_another_fences_nobody_who_came_bet
     Ok(())
 }
 
-pub(super) async fn deletions_and_saves_of_a_superseded_writer_are_fenced(examined: &Examined<'_>) -> Verdict {
-    let first = examined.five_events().await?;
+pub(super) async fn deletions_and_saves_of_a_superseded_writer_are_fenced(cx: &CaseContext<'_>) -> Verdict {
+    let first = cx.five_events().await?;
     let first_claim = first.claim().await?;
-    first.by(examined.subject.second_store(), "writer-2").claim().await?;
+    first.by(cx.subject.second_store(), "writer-2").claim().await?;
     first.save(snapshot_at(4)).await?;
     let before = first.load(Criteria::LATEST).await?;
     for (what, outcome) in maintain(&first, &first_claim).await {
@@ -268,8 +268,8 @@ pub(super) async fn deletions_and_saves_of_a_superseded_writer_are_fenced(examin
     same("the snapshot", &first.load(Criteria::LATEST).await?, &before)
 }
 
-pub(super) async fn deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let claim = sample.claim().await?;
     sample.save(snapshot_at(3)).await?;
     sample.save(snapshot_at(4)).await?;
@@ -298,17 +298,17 @@ async fn maintain(sample: &Sample<'_>, claim: &Claim) -> [(&'static str, Result<
     let (store, name, claim) = (sample.store, &sample.persistence_id, Some(claim));
     let up_to_4 = Criteria { sequence_number_max: SequenceNumber(4), ..Criteria::LATEST };
     [
-        ("a save", settled(|| store.save(name, snapshot_at(5), claim)).await.map(drop)),
-        ("the deletion of a snapshot", settled(|| store.delete(name, SequenceNumber(4), None, claim)).await),
-        ("a deletion of snapshots", settled(|| store.delete_matching(name, up_to_4, claim)).await),
-        ("a deletion of events", settled(|| store.delete_to(name, SequenceNumber(3), Deletion::Permanent, claim)).await),
+        ("a save", retrying(|| store.save(name, snapshot_at(5), claim)).await.map(drop)),
+        ("the deletion of a snapshot", retrying(|| store.delete(name, SequenceNumber(4), None, claim)).await),
+        ("a deletion of snapshots", retrying(|| store.delete_matching(name, up_to_4, claim)).await),
+        ("a deletion of events", retrying(|| store.delete_to(name, SequenceNumber(3), Deletion::Permanent, claim)).await),
     ]
 }
 
-pub(super) async fn reads_fence_nobody(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn reads_fence_nobody(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let claim = sample.claim().await?;
-    let reader = sample.by(examined.subject.second_store(), "reader");
+    let reader = sample.by(cx.subject.second_store(), "reader");
     reader.recover(None, Some(Criteria::LATEST), NO_BOUND, NO_BOUND).await?;
     reader.replay(1, NO_BOUND, NO_BOUND).await?;
     reader.highest().await?;
@@ -318,16 +318,16 @@ pub(super) async fn reads_fence_nobody(examined: &Examined<'_>) -> Verdict {
 }
 
 pub(super) async fn a_write_that_nobody_waits_for_any_more_is_there_after_the_next_claim_or_never(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let first = examined.five_events().await?;
+    let first = cx.five_events().await?;
     let mut highest = 5;
     for round in 0..CANCELED_WRITES {
         let writer = first.by(first.store, &format!("writer-{round}-a"));
         let claim = writer.claim().await?;
         let write = claimed(&writer, &claim, vec![event(highest + 1, format!("given up in round {round}"))]);
         let outcome = unless_canceled(round, writer.store.write(&write)).await;
-        let next = first.by(examined.subject.second_store(), &format!("writer-{round}-b"));
+        let next = first.by(cx.subject.second_store(), &format!("writer-{round}-b"));
         let next_claim = next.claim().await?;
         let reported = next.highest().await?;
         holds(reported == highest || reported == highest + 1, || format!("round {round}: the highest number is {reported}"))?;
@@ -342,8 +342,8 @@ pub(super) async fn a_write_that_nobody_waits_for_any_more_is_there_after_the_ne
     Ok(())
 }
 
-pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let write = async {
         for number in 0..40 {
             let first = 6 + number * 2;
@@ -362,7 +362,7 @@ pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(examined: &
         }
         Ok::<_, Violation>(())
     };
-    let reader = sample.by(examined.subject.second_store(), "reader");
+    let reader = sample.by(cx.subject.second_store(), "reader");
     let read = async {
         let mut seen = 5;
         for _ in 0..POLLS_MAX {
@@ -383,14 +383,14 @@ pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(examined: &
     same("the highest number", &sample.highest().await?, &85)
 }
 
-pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let mut highest = 5;
-    for round in 0..examined.effort().disturbances {
+    for round in 0..cx.effort().disturbances {
         let is_healed = AtomicBool::new(false);
         let breaking = async {
             yield_times(round * 3).await;
-            examined.subject.disturb().await;
+            cx.subject.disturb().await;
             is_healed.store(true, Ordering::Relaxed);
         };
         let writing = async {
@@ -416,15 +416,15 @@ pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(examin
     Ok(())
 }
 
-pub(super) async fn an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_not_there(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_not_there(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let mut highest = 5;
     for round in 0..CANCELED_WRITES {
         let writer = sample.by(sample.store, &format!("atomic-{round}"));
         let claim = writer.claim().await?;
         let events = (highest + 1..=highest + 30).map(|number| event(number, "whole")).collect();
         drop(unless_canceled(round, writer.store.write(&claimed(&writer, &claim, events))).await);
-        let next = sample.by(examined.subject.second_store(), &format!("next-{round}"));
+        let next = sample.by(cx.subject.second_store(), &format!("next-{round}"));
         next.claim().await?;
         let numbers: Vec<_> =
             next.replay(highest + 1, NO_BOUND, NO_BOUND).await?.iter().map(|s| s.event.sequence_number.0).collect();
@@ -438,11 +438,9 @@ pub(super) async fn an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_n
     Ok(())
 }
 
-pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile(
-    examined: &Examined<'_>,
-) -> Verdict {
-    let sample = examined.five_events().await?;
-    let total = 5 + 100 * u64::from(examined.effort().disturbances);
+pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
+    let total = 5 + 100 * u64::from(cx.effort().disturbances);
     let write = async {
         for number in 6..=total {
             sample.store_each([event(number, "seen")]).await?;
@@ -452,14 +450,14 @@ pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_bro
     };
     let (received, mut has_received) = watch::channel(0);
     let disturb = async {
-        for round in 0..u64::from(examined.effort().disturbances) {
+        for round in 0..u64::from(cx.effort().disturbances) {
             // Wait for some events first: a stream without any cannot resume at the wrong position.
             if has_received.wait_for(|number| *number >= 100 * round + 10).await.is_ok() {
-                examined.subject.disturb().await;
+                cx.subject.disturb().await;
             }
         }
     };
-    let mut events = examined.subject.second_store().follow(&sample.persistence_id, SequenceNumber(1));
+    let mut events = cx.subject.second_store().follow(&sample.persistence_id, SequenceNumber(1));
     let follow = async move {
         for number in 1..=total {
             let stored = events.next().await.ok_or_else(|| Violation::new("the live event stream ended"))??;
@@ -472,13 +470,13 @@ pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_bro
     written.and(followed)
 }
 
-pub(super) async fn a_replay_that_is_dropped_early_leaves_the_others_whole(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.journal("long");
+pub(super) async fn a_replay_that_is_dropped_early_leaves_the_others_whole(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.journal("long");
     let events: Vec<_> = (1..=2000).map(|number| event(number, vec![7; 1024])).collect();
     for chunk in events.chunks(500) {
         sample.store_all(sample.together(chunk.to_vec())).await?;
     }
-    examined.between().await;
+    cx.between().await;
     for _ in 0..100 {
         let taken: Vec<_> = sample.store.replay(&sample.persistence_id, 1..=NO_BOUND, NO_BOUND).take(10).collect().await;
         let taken = taken.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -488,16 +486,15 @@ pub(super) async fn a_replay_that_is_dropped_early_leaves_the_others_whole(exami
 }
 
 pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let sent =
-        || examined.subject.sent_bytes().ok_or_else(|| Violation::new("the subject does not count the bytes that it sends"));
-    let sample = examined.journal("long");
+    let sent = || cx.subject.sent_bytes().ok_or_else(|| Violation::new("the subject does not count the bytes that it sends"));
+    let sample = cx.journal("long");
     let events: Vec<_> = (1..=LONG_EVENTS).map(|number| event(number, vec![7; LONG_EVENT_BYTES])).collect();
     for chunk in events.chunks(256) {
         sample.store_all(sample.together(chunk.to_vec())).await?;
     }
-    examined.between().await;
+    cx.between().await;
     let before = sent()?;
     let mut replay = sample.store.replay(&sample.persistence_id, 1..=NO_BOUND, NO_BOUND);
     for expected in &events[..10] {
@@ -506,7 +503,7 @@ pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends
     }
     tokio::time::sleep(READER_PAUSE).await;
     let ahead = sent()? - before;
-    let ahead_max = examined.effort().read_ahead_bytes_max;
+    let ahead_max = cx.effort().read_ahead_bytes_max;
     holds(ahead <= ahead_max, || format!("{ahead} bytes were sent to a reader of ten events"))?;
     drop(replay);
     tokio::time::sleep(READER_PAUSE).await;
@@ -520,32 +517,32 @@ pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends
     holds(whole >= least, || format!("only {whole} bytes of a journal of {least} were counted"))
 }
 
-pub(super) async fn the_count_of_a_replay_counts_events_and_not_numbers(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.journal("sparse");
+pub(super) async fn the_count_of_a_replay_counts_events_and_not_numbers(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.journal("sparse");
     let events: Vec<_> = [10, 1_000, 100_000, 10_000_000, 1_000_000_000].map(|number| event(number, "sparse")).to_vec();
     sample.store_each(events.clone()).await?;
-    examined.between().await;
+    cx.between().await;
     sample.replays_events(1, NO_BOUND, 3, &events[..3], 1_000_000_000).await?;
     sample.replays_events(11, NO_BOUND, 3, &events[1..4], 1_000_000_000).await
 }
 
-pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
-    let payload = examined.unstorable()?;
+pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
+    let payload = cx.unstorable()?;
     sample.save(snapshot_at(5)).await?;
     let before = sample.load(Criteria::LATEST).await?;
     // In both places: a store may take more in a snapshot than in an event, and may keep no metadata.
     let bad = NewSnapshot { payload: payload.clone(), metadata: Some(payload), ..snapshot_at(5) };
-    let refused = settled(|| sample.store.save(&sample.persistence_id, bad.clone(), None)).await;
+    let refused = retrying(|| sample.store.save(&sample.persistence_id, bad.clone(), None)).await;
     holds(refused.is_err(), || "the unstorable snapshot was saved".to_owned())?;
     same("the snapshot", &sample.load(Criteria::LATEST).await?, &before)
 }
 
 pub(super) async fn a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let sample = examined.five_events().await?;
-    let (good, large) = (Bytes::from("good"), Bytes::from(vec![7; examined.effort().snapshot_bytes_max]));
+    let sample = cx.five_events().await?;
+    let (good, large) = (Bytes::from("good"), Bytes::from(vec![7; cx.effort().snapshot_bytes_max]));
     let save = |bytes: &Bytes| {
         let payload = text_payload(bytes.clone());
         sample.save(NewSnapshot { sequence_number: SequenceNumber(5), payload, ..NewSnapshot::default() })

@@ -3,70 +3,70 @@
 use bytes::Bytes;
 use cairn_client::{Deletion, Event, Payload, SequenceNumber, WriteOutcome};
 
-use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event, first_event, settled, text_payload};
+use super::sample::{CaseContext, DELETIONS, NO_BOUND, Sample, event, first_event, retrying, text_payload};
 use super::violation::{Verdict, Violation, holds, same};
 
-pub(super) async fn a_replay_without_bounds_gives_every_event(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
+pub(super) async fn a_replay_without_bounds_gives_every_event(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
-pub(super) async fn a_replay_begins_at_its_lower_bound(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(3, NO_BOUND, NO_BOUND, &[3, 4, 5]).await
+pub(super) async fn a_replay_begins_at_its_lower_bound(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(3, NO_BOUND, NO_BOUND, &[3, 4, 5]).await
 }
 
-pub(super) async fn a_replay_ends_at_its_upper_bound(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(1, 3, NO_BOUND, &[1, 2, 3]).await
+pub(super) async fn a_replay_ends_at_its_upper_bound(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(1, 3, NO_BOUND, &[1, 2, 3]).await
 }
 
-pub(super) async fn a_replay_ends_after_as_many_events_as_were_asked_for(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(1, NO_BOUND, 3, &[1, 2, 3]).await
+pub(super) async fn a_replay_ends_after_as_many_events_as_were_asked_for(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(1, NO_BOUND, 3, &[1, 2, 3]).await
 }
 
-pub(super) async fn a_replay_keeps_both_bounds(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(2, 3, NO_BOUND, &[2, 3]).await
+pub(super) async fn a_replay_keeps_both_bounds(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(2, 3, NO_BOUND, &[2, 3]).await
 }
 
-pub(super) async fn a_replay_keeps_both_bounds_and_a_count(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(2, 5, 2, &[2, 3]).await
+pub(super) async fn a_replay_keeps_both_bounds_and_a_count(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(2, 5, 2, &[2, 3]).await
 }
 
-pub(super) async fn a_replay_between_equal_bounds_gives_one_event(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(2, 2, NO_BOUND, &[2]).await
+pub(super) async fn a_replay_between_equal_bounds_gives_one_event(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(2, 2, NO_BOUND, &[2]).await
 }
 
-pub(super) async fn a_replay_of_at_most_one_gives_one_event(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(2, 4, 1, &[2]).await
+pub(super) async fn a_replay_of_at_most_one_gives_one_event(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(2, 4, 1, &[2]).await
 }
 
-pub(super) async fn a_replay_of_at_most_none_gives_no_event(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(2, 4, 0, &[]).await
+pub(super) async fn a_replay_of_at_most_none_gives_no_event(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(2, 4, 0, &[]).await
 }
 
-pub(super) async fn a_replay_whose_lower_bound_is_above_the_upper_one_gives_no_event(examined: &Examined<'_>) -> Verdict {
-    examined.five_events().await?.replays(3, 2, NO_BOUND, &[]).await
+pub(super) async fn a_replay_whose_lower_bound_is_above_the_upper_one_gives_no_event(cx: &CaseContext<'_>) -> Verdict {
+    cx.five_events().await?.replays(3, 2, NO_BOUND, &[]).await
 }
 
-pub(super) async fn a_journal_that_was_never_written_has_no_events_and_the_highest_number_0(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.journal("never-written");
-    examined.between().await;
+pub(super) async fn a_journal_that_was_never_written_has_no_events_and_the_highest_number_0(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.journal("never-written");
+    cx.between().await;
     sample.replays_events(0, NO_BOUND, NO_BOUND, &[], 0).await
 }
 
 /// Runs a case once per deletion mode, each on its own journal of five events.
-async fn for_each_deletion(examined: &Examined<'_>, case: impl AsyncFn(&Sample<'_>, Deletion) -> Verdict) -> Verdict {
-    let samples: Vec<_> = DELETIONS.iter().map(|deletion| (examined.journal(&format!("{deletion:?}")), *deletion)).collect();
+async fn for_each_deletion(cx: &CaseContext<'_>, case: impl AsyncFn(&Sample<'_>, Deletion) -> Verdict) -> Verdict {
+    let samples: Vec<_> = DELETIONS.iter().map(|deletion| (cx.journal(&format!("{deletion:?}")), *deletion)).collect();
     for (sample, _) in &samples {
         sample.store_five().await?;
     }
-    examined.between().await;
+    cx.between().await;
     for (sample, deletion) in &samples {
         case(sample, *deletion).await.map_err(|violation| Violation::new(format!("{deletion:?}: {violation}")))?;
     }
     Ok(())
 }
 
-pub(super) async fn a_deletion_takes_the_events_up_to_its_number_and_can_be_repeated(examined: &Examined<'_>) -> Verdict {
-    for_each_deletion(examined, async |sample, deletion| {
+pub(super) async fn a_deletion_takes_the_events_up_to_its_number_and_can_be_repeated(cx: &CaseContext<'_>) -> Verdict {
+    for_each_deletion(cx, async |sample, deletion| {
         sample.delete_to(3, deletion).await?;
         sample.replays(1, NO_BOUND, NO_BOUND, &[4, 5]).await?;
         sample.delete_to(3, deletion).await?;
@@ -76,8 +76,8 @@ pub(super) async fn a_deletion_takes_the_events_up_to_its_number_and_can_be_repe
     .await
 }
 
-pub(super) async fn the_highest_number_outlives_the_deletion_of_some_events(examined: &Examined<'_>) -> Verdict {
-    for_each_deletion(examined, async |sample, deletion| {
+pub(super) async fn the_highest_number_outlives_the_deletion_of_some_events(cx: &CaseContext<'_>) -> Verdict {
+    for_each_deletion(cx, async |sample, deletion| {
         sample.replays(0, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
         sample.delete_to(3, deletion).await?;
         sample.replays(0, NO_BOUND, NO_BOUND, &[4, 5]).await
@@ -85,8 +85,8 @@ pub(super) async fn the_highest_number_outlives_the_deletion_of_some_events(exam
     .await
 }
 
-pub(super) async fn the_highest_number_outlives_the_deletion_of_all_events(examined: &Examined<'_>) -> Verdict {
-    for_each_deletion(examined, async |sample, deletion| {
+pub(super) async fn the_highest_number_outlives_the_deletion_of_all_events(cx: &CaseContext<'_>) -> Verdict {
+    for_each_deletion(cx, async |sample, deletion| {
         sample.replays(0, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
         sample.delete_to(NO_BOUND, deletion).await?;
         sample.replays(0, NO_BOUND, NO_BOUND, &[]).await
@@ -94,45 +94,45 @@ pub(super) async fn the_highest_number_outlives_the_deletion_of_all_events(exami
     .await
 }
 
-pub(super) async fn a_deletion_in_a_journal_that_was_never_written_succeeds(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.journal("never-written");
-    examined.between().await;
+pub(super) async fn a_deletion_in_a_journal_that_was_never_written_succeeds(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.journal("never-written");
+    cx.between().await;
     sample.delete_to(7, Deletion::Permanent).await?;
     sample.delete_to(NO_BOUND, Deletion::Logical).await?;
     sample.replays_events(0, NO_BOUND, NO_BOUND, &[], 0).await
 }
 
 /// Replays a range of a journal whose first three events are deleted.
-async fn replays_after_deletion(examined: &Examined<'_>, from: u64, to: u64, expected: &[u64]) -> Verdict {
-    for_each_deletion(examined, async |sample, deletion| {
+async fn replays_after_deletion(cx: &CaseContext<'_>, from: u64, to: u64, expected: &[u64]) -> Verdict {
+    for_each_deletion(cx, async |sample, deletion| {
         sample.delete_to(3, deletion).await?;
         sample.replays(from, to, NO_BOUND, expected).await
     })
     .await
 }
 
-pub(super) async fn a_replay_from_the_last_deleted_event_gives_what_is_left(examined: &Examined<'_>) -> Verdict {
-    replays_after_deletion(examined, 3, NO_BOUND, &[4, 5]).await
+pub(super) async fn a_replay_from_the_last_deleted_event_gives_what_is_left(cx: &CaseContext<'_>) -> Verdict {
+    replays_after_deletion(cx, 3, NO_BOUND, &[4, 5]).await
 }
 
-pub(super) async fn a_replay_that_ends_among_deleted_events_gives_none(examined: &Examined<'_>) -> Verdict {
-    replays_after_deletion(examined, 1, 2, &[]).await
+pub(super) async fn a_replay_that_ends_among_deleted_events_gives_none(cx: &CaseContext<'_>) -> Verdict {
+    replays_after_deletion(cx, 1, 2, &[]).await
 }
 
-pub(super) async fn a_replay_that_ends_at_the_last_deleted_event_gives_none(examined: &Examined<'_>) -> Verdict {
-    replays_after_deletion(examined, 1, 3, &[]).await
+pub(super) async fn a_replay_that_ends_at_the_last_deleted_event_gives_none(cx: &CaseContext<'_>) -> Verdict {
+    replays_after_deletion(cx, 1, 3, &[]).await
 }
 
-pub(super) async fn a_replay_from_the_first_event_that_is_left_gives_what_is_left(examined: &Examined<'_>) -> Verdict {
-    replays_after_deletion(examined, 4, NO_BOUND, &[4, 5]).await
+pub(super) async fn a_replay_from_the_first_event_that_is_left_gives_what_is_left(cx: &CaseContext<'_>) -> Verdict {
+    replays_after_deletion(cx, 4, NO_BOUND, &[4, 5]).await
 }
 
-pub(super) async fn a_replay_over_a_deleted_prefix_gives_what_is_left_of_its_range(examined: &Examined<'_>) -> Verdict {
-    replays_after_deletion(examined, 1, 4, &[4]).await
+pub(super) async fn a_replay_over_a_deleted_prefix_gives_what_is_left_of_its_range(cx: &CaseContext<'_>) -> Verdict {
+    replays_after_deletion(cx, 1, 4, &[4]).await
 }
 
-pub(super) async fn a_deleted_prefix_takes_nothing_from_the_count_of_a_replay(examined: &Examined<'_>) -> Verdict {
-    for_each_deletion(examined, async |sample, deletion| {
+pub(super) async fn a_deleted_prefix_takes_nothing_from_the_count_of_a_replay(cx: &CaseContext<'_>) -> Verdict {
+    for_each_deletion(cx, async |sample, deletion| {
         sample.delete_to(3, deletion).await?;
         sample.replays(1, NO_BOUND, 1, &[4]).await?;
         sample.replays(1, NO_BOUND, 2, &[4, 5]).await
@@ -141,12 +141,12 @@ pub(super) async fn a_deleted_prefix_takes_nothing_from_the_count_of_a_replay(ex
 }
 
 pub(super) async fn what_cannot_be_stored_is_refused_for_ever_and_what_comes_beside_it_is_stored(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
     use WriteOutcome::{Refused, Stored};
 
-    let sample = examined.five_events().await?;
-    let payload = examined.unstorable()?;
+    let sample = cx.five_events().await?;
+    let payload = cx.unstorable()?;
     let call =
         sample.request([event(6, "b-6"), Event { payload, ..event(7, "") }, event(8, "b-8")].map(|event| vec![event]).into());
     let reply = sample.write(&call).await?;
@@ -155,10 +155,10 @@ pub(super) async fn what_cannot_be_stored_is_refused_for_ever_and_what_comes_bes
     sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(8, "b-8")], 8).await
 }
 
-pub(super) async fn an_atomic_write_that_is_refused_takes_none_of_the_same_call_with_it(examined: &Examined<'_>) -> Verdict {
+pub(super) async fn an_atomic_write_that_is_refused_takes_none_of_the_same_call_with_it(cx: &CaseContext<'_>) -> Verdict {
     use WriteOutcome::{Refused, Stored};
 
-    let sample = examined.five_events().await?;
+    let sample = cx.five_events().await?;
     // A retry of event 3, a conflicting event 5, then two new events around a gap.
     let call = [first_event(3), event(5, "another"), event(6, "b-6"), event(8, "b-8")].map(|event| vec![event]);
     let reply = sample.write(&sample.request(call.into())).await?;
@@ -169,8 +169,8 @@ pub(super) async fn an_atomic_write_that_is_refused_takes_none_of_the_same_call_
     sample.replays_events(3, NO_BOUND, NO_BOUND, &expected, 8).await
 }
 
-pub(super) async fn serializer_manifest_and_bytes_come_back_as_they_were_written(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn serializer_manifest_and_bytes_come_back_as_they_were_written(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let payload = |serializer_id, manifest: &str, bytes: &'static [u8]| Payload {
         serializer_id,
         manifest: manifest.to_owned(),
@@ -186,24 +186,24 @@ pub(super) async fn serializer_manifest_and_bytes_come_back_as_they_were_written
     sample.replays_events(6, NO_BOUND, NO_BOUND, &events, 9).await
 }
 
-pub(super) async fn the_manifest_of_an_event_adapter_is_kept_beside_that_of_the_serializer(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn the_manifest_of_an_event_adapter_is_kept_beside_that_of_the_serializer(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let payload = Payload { serializer_id: 9, manifest: "serializer's".to_owned(), bytes: Bytes::from_static(b"item1") };
     let event = Event { payload, adapter_manifest: "First-Manifest".to_owned(), ..event(6, "") };
     sample.store_each([event.clone()]).await?;
     sample.replays_events(6, 6, 1, &[event], 6).await
 }
 
-pub(super) async fn tags_are_kept_apart_from_the_payload(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn tags_are_kept_apart_from_the_payload(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let tags = vec!["apple".to_owned(), "green".to_owned()];
     let event = Event { tags, ..event(6, "a green apple") };
     sample.store_each([event.clone()]).await?;
     sample.replays_events(6, 6, 1, &[event], 6).await
 }
 
-pub(super) async fn metadata_of_an_event_comes_back_as_it_was_written(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn metadata_of_an_event_comes_back_as_it_was_written(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let metadata = Payload { serializer_id: 17, manifest: "meta".to_owned(), bytes: Bytes::from_static(b"meta-data") };
     let events = [
         Event { metadata: Some(metadata), ..event(6, "b-6") },
@@ -215,8 +215,8 @@ pub(super) async fn metadata_of_an_event_comes_back_as_it_was_written(examined: 
     sample.replays_events(6, NO_BOUND, NO_BOUND, &events, 8).await
 }
 
-pub(super) async fn the_events_of_an_atomic_write_are_stored_together(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn the_events_of_an_atomic_write_are_stored_together(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     let events: Vec<_> = (6..=55).map(|number| event(number, format!("b-{number}"))).collect();
     let highest = sample.store_all(vec![events.clone()]).await?;
     same("the highest number", &highest, &SequenceNumber(55))?;
@@ -224,9 +224,9 @@ pub(super) async fn the_events_of_an_atomic_write_are_stored_together(examined: 
     sample.are("an atomic write of fifty", &replayed, &events)
 }
 
-pub(super) async fn a_write_is_seen_by_whoever_reads_after_its_answer(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
-    let elsewhere = sample.by(examined.subject.second_store(), "writer-1");
+pub(super) async fn a_write_is_seen_by_whoever_reads_after_its_answer(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
+    let elsewhere = sample.by(cx.subject.second_store(), "writer-1");
     for number in 6..=25 {
         sample.store_each([first_event(number)]).await?;
         same("the highest number on the second connection", &elsewhere.highest().await?, &number)?;
@@ -236,11 +236,11 @@ pub(super) async fn a_write_is_seen_by_whoever_reads_after_its_answer(examined: 
     Ok(())
 }
 
-pub(super) async fn a_replay_that_is_followed_shows_what_is_there_and_then_what_comes(examined: &Examined<'_>) -> Verdict {
+pub(super) async fn a_replay_that_is_followed_shows_what_is_there_and_then_what_comes(cx: &CaseContext<'_>) -> Verdict {
     use futures::StreamExt;
 
-    let sample = examined.five_events().await?;
-    let mut events = examined.store().follow(&sample.persistence_id, SequenceNumber(2));
+    let sample = cx.five_events().await?;
+    let mut events = cx.store().follow(&sample.persistence_id, SequenceNumber(2));
     let mut next = async || match events.next().await {
         Some(stored) => Ok(stored?.event),
         None => Err(Violation::new("the live event stream ended")),
@@ -255,33 +255,33 @@ pub(super) async fn a_replay_that_is_followed_shows_what_is_there_and_then_what_
     Ok(())
 }
 
-pub(super) async fn names_and_payloads_of_every_kind_are_taken(examined: &Examined<'_>) -> Verdict {
-    let prefix = examined.subject.prefix();
+pub(super) async fn names_and_payloads_of_every_kind_are_taken(cx: &CaseContext<'_>) -> Verdict {
+    let prefix = cx.subject.prefix();
     let long = "long-".repeat(60);
     let odd = ["with blanks ", "a|b|c", "100%25", "Zürich|ñ", &long, "-", "привет", "emoji-😀", "日本", "a/b\\c'\"\n"];
     // Ids are compared bytewise. A store that trims, case-folds, unescapes, normalizes or truncates would confuse these with the
     // above.
     let twins = ["with blanks", "A|B|C", "100%", "Zu\u{308}rich|n\u{303}", &format!("{long}er")];
     let names = [&odd[..], &twins].concat();
-    let samples: Vec<_> = names.iter().map(|name| examined.journal_named(format!("{prefix}{name}"))).collect();
+    let samples: Vec<_> = names.iter().map(|name| cx.journal_named(format!("{prefix}{name}"))).collect();
     for (index, sample) in samples.iter().enumerate() {
         sample.store_each([event(1, format!("in {index}")), event(2, "")]).await?;
     }
-    examined.between().await;
+    cx.between().await;
     for (index, sample) in samples.iter().enumerate() {
         sample.replays_events(1, NO_BOUND, NO_BOUND, &[event(1, format!("in {index}")), event(2, "")], 2).await?;
     }
-    let large = examined.journal("large");
-    let payload = text_payload(vec![0xA5; examined.effort().payload_bytes_max]);
+    let large = cx.journal("large");
+    let payload = text_payload(vec![0xA5; cx.effort().payload_bytes_max]);
     let events = [Event { payload, ..event(1, "") }, event(2, "small")];
     large.store_each(events.clone()).await?;
     large.replays_events(1, NO_BOUND, NO_BOUND, &events, 2).await
 }
 
-pub(super) async fn a_recovery_tells_the_highest_number_whatever_its_bounds_are(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn a_recovery_tells_the_highest_number_whatever_its_bounds_are(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     for (to, max) in [(0, 0), (1, 1), (1000, 0), (NO_BOUND, NO_BOUND)] {
-        let highest = settled(|| examined.store().highest(&sample.persistence_id)).await?;
+        let highest = retrying(|| cx.store().highest(&sample.persistence_id)).await?;
         same("the highest number", &highest, &SequenceNumber(5))?;
         let recovered = sample.recover(None, None, to, max).await?;
         same("the highest number of a recovery", &recovered.highest, &SequenceNumber(5))?;

@@ -9,7 +9,7 @@ use cairn_client::{Error, StoredEvent};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, timeout};
 
-use super::sample::{Examined, NO_BOUND, Sample, event};
+use super::sample::{CaseContext, NO_BOUND, Sample, event};
 use super::violation::{Verdict, Violation, holds, same};
 use crate::circuit_breaker::{CallOutcome, CircuitBreaker, CircuitBreakerSettings, CircuitOpen, CircuitState};
 use crate::delivery::{Delivery, DeliveryId, DeliverySettings};
@@ -28,23 +28,22 @@ const FILTER_VECTORS: [(usize, &str, &str); 6] = [
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Round-trips a vector through the store. Each writer has its own journal, because a correct store refuses duplicate numbers.
-async fn stored_vector(examined: &Examined<'_>, ordinal: usize, vector: &'static str) -> Result<Vec<StoredEvent>, Violation> {
+async fn stored_vector(cx: &CaseContext<'_>, ordinal: usize, vector: &'static str) -> Result<Vec<StoredEvent>, Violation> {
     let mut stored = Vec::new();
     for text in vector.split(' ') {
         let (number, writer) = (text[..1].parse().expect("a digit"), &text[1..]);
-        let sample = examined.journal(&format!("vector-{ordinal}{writer}")).by(examined.store(), writer);
+        let sample = cx.journal(&format!("vector-{ordinal}{writer}")).by(cx.store(), writer);
         sample.store_each([event(number, text)]).await?;
         stored.extend(sample.replay(number, number, NO_BOUND).await?);
     }
     Ok(stored)
 }
 
-pub(super) async fn the_replay_filter_tells_writers_apart_by_what_is_replayed(examined: &Examined<'_>) -> Verdict {
+pub(super) async fn the_replay_filter_tells_writers_apart_by_what_is_replayed(cx: &CaseContext<'_>) -> Verdict {
     use ReplayFilterMode::{Fail, Off, RepairByDiscardOld, Warn};
-    let name = examined.five_events().await?.persistence_id;
+    let name = cx.five_events().await?.persistence_id;
     for (ordinal, (window, all, repaired)) in FILTER_VECTORS.into_iter().enumerate() {
-        let (stored, window) =
-            (stored_vector(examined, ordinal, all).await?, NonZeroUsize::new(window).expect("windows are not 0"));
+        let (stored, window) = (stored_vector(cx, ordinal, all).await?, NonZeroUsize::new(window).expect("windows are not 0"));
         let unless_failed = (all == repaired).then_some(all);
         for (mode, expected) in [(RepairByDiscardOld, Some(repaired)), (Fail, unless_failed), (Warn, Some(all)), (Off, Some(all))]
         {
@@ -71,13 +70,13 @@ async fn write_during_outage(sample: &Sample<'_>) -> Result<CallOutcome, Violati
 }
 
 pub(super) async fn a_breaker_opens_for_an_outage_alone_and_each_time_for_longer_below_its_maximum(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let sample = examined.five_events().await?;
+    let sample = cx.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
     // Whether or not the taken number is refused, the store was reached.
     let reached = CallOutcome::of(&other.write(&other.request(vec![vec![event(5, "other")]])).await);
-    examined.subject.cut_off().await;
+    cx.subject.cut_off().await;
     let failed = write_during_outage(&sample).await?;
 
     let settings = CircuitBreakerSettings { random_factor: 0.0, ..CircuitBreakerSettings::journal() };
@@ -100,13 +99,13 @@ pub(super) async fn a_breaker_opens_for_an_outage_alone_and_each_time_for_longer
 }
 
 pub(super) async fn deliveries_that_are_replayed_go_out_at_once_and_all_again_within_one_and_a_half_intervals(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let sample = examined.journal("1");
+    let sample = cx.journal("1");
     sample
         .store_each((1..).zip(["send", "send", "confirm the second", "send"]).map(|(number, text)| event(number, text)))
         .await?;
-    examined.between().await;
+    cx.between().await;
     let (settings, start) = (DeliverySettings::default(), Instant::now());
     let (mut delivery, interval) = (Delivery::new(settings), settings.redeliver_interval);
     let mut events = sample.recover(None, None, NO_BOUND, NO_BOUND).await?.events;

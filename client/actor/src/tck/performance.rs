@@ -1,8 +1,8 @@
-//! How fast a journal is: every case of the performance specifications of journals on the JVM and on .NET, with persistent actors.
+//! Performance cases: the equivalents of the journal performance specs of Akka and Akka.NET, run with persistent actors.
 //!
-//! Each round must end in the time that the [`Effort`](super::Effort) gives it, with every event in its place. By default that is 10 s
-//! for 10,000 events: where each waits for the one before it, a mean of 1 ms. What was measured stands in the report, beside that bar, also where
-//! more time is given.
+//! Each round must finish, with all events in order, within the time that the [`Effort`](super::Effort) allows. The default is 10
+//! s for 10,000 events, a mean of 1 ms per sequential write. The report compares each measurement with that target, even if more
+//! time is allowed.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -12,35 +12,35 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::report::Measured;
-use super::sample::{DELETIONS, Examined, NO_BOUND, Sample, event};
+use super::sample::{CaseContext, DELETIONS, NO_BOUND, Sample, event};
 use super::violation::{Verdict, Violation, holds, same};
 use crate::{ActorKind, ActorRef, ActorSystem, AskError, Behavior, Context, Effect, ReplyTo, Supervision};
 
-/// Events of one atomic write, where several are persisted at once.
+/// Events per atomic write in the batched cases.
 const ATOMIC_WRITE_EVENTS: u64 = 50;
-/// Events of one atomic write, where a long prefix is made.
+/// Events per atomic write when building a long prefix.
 const PREFIX_WRITE_EVENTS: u64 = 1_000;
-/// Atomic writes of one request, where a prefix is made.
+/// Atomic writes per request when building a prefix.
 const REQUEST_ATOMIC_WRITES: u64 = 2;
-/// What an event may take on average: 10 s for 10,000 (contract 7.21).
-const EVENT_TIME_BAR: Duration = Duration::from_millis(1);
-/// How much longer a replay may take behind a deleted prefix than without one.
+/// The target mean time per event: 10 s for 10,000.
+const EVENT_TIME_TARGET: Duration = Duration::from_millis(1);
+/// The maximum slowdown of a replay by a deleted prefix.
 const PREFIX_FACTOR_MAX: u32 = 10;
-/// A short replay counts as taking so long at least.
-const REPLAY_TIME_LEAST: Duration = Duration::from_millis(2);
-/// Of so many replays the quickest counts: a busy machine slows some, a store that reads the prefix all.
-const REPLAY_TRIES: u32 = 10;
-/// Events behind a deleted prefix.
+/// The minimum baseline time of a replay.
+const REPLAY_TIME_MIN: Duration = Duration::from_millis(2);
+/// The fastest of this many replays counts. A busy machine slows some of them, but a store that scans the prefix slows all.
+const REPLAY_ATTEMPTS: u32 = 10;
+/// Events after the deleted prefix.
 const LEFT_EVENTS: u64 = 10;
 
-/// An actor whose events are the numbers from 1 on.
+/// An actor whose events are consecutive numbers from 1.
 struct Counter;
 
 enum Count {
-    /// Persists these numbers at once, and answers when their handler has run.
+    /// Persists these numbers atomically, and replies from the handler.
     Persist { numbers: RangeInclusive<u64>, waits: Waits, reply_to: Option<ReplyTo<u64>> },
-    /// Tells the last number.
-    Look(ReplyTo<u64>),
+    /// Replies with the last number.
+    Get(ReplyTo<u64>),
 }
 
 /// Whether the next command waits until the events of this one are stored.
@@ -51,7 +51,7 @@ enum Waits {
 }
 
 impl Behavior for Counter {
-    /// The last number, if every one followed the one before it.
+    /// The last number, or an error if the numbers were not consecutive.
     type State = Result<u64, String>;
     type Command = Count;
     type Event = u64;
@@ -69,7 +69,7 @@ impl Behavior for Counter {
     fn handle(&mut self, state: &Self::State, command: Count, _: &mut Context<Self>) -> Effect<Self> {
         let (numbers, waits, reply_to) = match command {
             Count::Persist { numbers, waits, reply_to } => (numbers, waits, reply_to),
-            Count::Look(reply_to) => return answer(state, Some(reply_to)),
+            Count::Get(reply_to) => return reply(state, Some(reply_to)),
         };
         let last = *numbers.end();
         let persisted = match waits {
@@ -78,12 +78,12 @@ impl Behavior for Counter {
         };
         persisted.then(move |state, _| match state {
             Ok(number) if *number != last => Effect::fail(format!("the handler of {last} runs after event {number}")),
-            state => answer(state, reply_to),
+            state => reply(state, reply_to),
         })
     }
 }
 
-fn answer(state: &Result<u64, String>, reply_to: Option<ReplyTo<u64>>) -> Effect<Counter> {
+fn reply(state: &Result<u64, String>, reply_to: Option<ReplyTo<u64>>) -> Effect<Counter> {
     match (state, reply_to) {
         (Ok(last), Some(reply_to)) => Effect::reply(reply_to, *last),
         (Ok(_), None) => Effect::none(),
@@ -91,9 +91,9 @@ fn answer(state: &Result<u64, String>, reply_to: Option<ReplyTo<u64>>) -> Effect
     }
 }
 
-/// Persistent actors of a case, with journals of the case's own.
+/// The actors of a case, which use its own journals.
 struct Actors<'a> {
-    examined: &'a Examined<'a>,
+    cx: &'a CaseContext<'a>,
     system: ActorSystem,
     kind: ActorKind<Counter>,
     spawned: RefCell<Vec<ActorRef<Count>>>,
@@ -106,22 +106,22 @@ impl Drop for Actors<'_> {
 }
 
 impl<'a> Actors<'a> {
-    fn new(examined: &'a Examined<'a>) -> Result<Self, Violation> {
-        let system = examined.actors()?;
-        // Whoever fails has found something, and does not try again.
+    fn new(cx: &'a CaseContext<'a>) -> Result<Self, Violation> {
+        let system = cx.actors()?;
+        // A failure is a finding, so do not restart.
         let kind = ActorKind::cbor(|_| Counter).supervision(Supervision::STOP);
-        Ok(Self { examined, system, kind, spawned: RefCell::default() })
+        Ok(Self { cx, system, kind, spawned: RefCell::default() })
     }
 
-    /// So many new incarnations.
+    /// Spawns `count` new incarnations.
     fn spawn(&self, count: u64) -> Result<Vec<ActorRef<Count>>, Violation> {
-        let names = (0..count).map(|index| self.examined.journal(&index.to_string()).persistence_id);
+        let names = (0..count).map(|index| self.cx.journal(&index.to_string()).persistence_id);
         let spawned: Vec<_> = names.map(|name| self.system.spawn(&self.kind, name.as_str())).collect::<Result<_, _>>()?;
         self.spawned.borrow_mut().extend(spawned.iter().cloned());
         Ok(spawned)
     }
 
-    /// Lets an actor persist numbers, so many in each atomic write, until the last handler has run.
+    /// Has an actor persist `numbers`, with `events` per atomic write, and waits for the last handler.
     async fn persist(&self, actor: &ActorRef<Count>, numbers: RangeInclusive<u64>, events: u64, waits: Waits) -> Verdict {
         let (mut next, last) = numbers.into_inner();
         while next + events <= last {
@@ -135,10 +135,10 @@ impl<'a> Actors<'a> {
         self.ask(actor, command, last).await
     }
 
-    /// Asks for the last number.
+    /// Sends a command and checks that the reply is `last`.
     async fn ask(&self, actor: &ActorRef<Count>, command: impl FnOnce(ReplyTo<u64>) -> Count, last: u64) -> Verdict {
-        match actor.ask(self.examined.effort().case_time_max, command).await {
-            Ok(answer) => same("the last number", &answer, &last),
+        match actor.ask(self.cx.effort().case_time_max, command).await {
+            Ok(reply) => same("the last number", &reply, &last),
             Err(AskError::NoAnswer | AskError::Stopped) => Err(why_stopped(actor).await),
             Err(error) => Err(Violation::new(error.to_string())),
         }
@@ -149,14 +149,14 @@ async fn why_stopped(actor: &ActorRef<Count>) -> Violation {
     Violation::new(format!("an actor has stopped: {:?}", actor.stopped().await))
 }
 
-/// Measures rounds of some work.
-async fn measured(examined: &Examined<'_>, what: &str, events: u64, work: impl AsyncFn(u32) -> Verdict) -> Verdict {
-    let effort = examined.effort();
+/// Times several rounds of `work`.
+async fn measured(cx: &CaseContext<'_>, what: &str, events: u64, work: impl AsyncFn(u32) -> Verdict) -> Verdict {
+    let effort = cx.effort();
     let mut total = Duration::ZERO;
     for round in 0..effort.rounds {
-        let begun = Instant::now();
+        let start = Instant::now();
         work(round).await?;
-        let took = begun.elapsed();
+        let took = start.elapsed();
         total += took;
         holds(took <= effort.round_time_max, || {
             format!("{what}: round {round} took {took:?}, more than {:?}", effort.round_time_max)
@@ -164,21 +164,21 @@ async fn measured(examined: &Examined<'_>, what: &str, events: u64, work: impl A
     }
     let (rounds, mean) = (effort.rounds, total / effort.rounds.max(1));
     let allowed = effort.round_time_max;
-    let bar = EVENT_TIME_BAR.saturating_mul(u32::try_from(events).unwrap_or(u32::MAX)).min(allowed);
-    examined.measured(Measured { what: what.to_owned(), events, rounds, mean, allowed, bar });
+    let bar = EVENT_TIME_TARGET.saturating_mul(u32::try_from(events).unwrap_or(u32::MAX)).min(allowed);
+    cx.measured(Measured { what: what.to_owned(), events, rounds, mean, allowed, bar });
     Ok(())
 }
 
-/// Events persisted by so many actors together, so many in each atomic write.
-async fn persisted(examined: &Examined<'_>, count: u64, events: u64, waits: Waits) -> Verdict {
-    let each = (examined.effort().events / count).max(1);
-    let actors = Actors::new(examined)?;
+/// Measures `count` concurrent actors that persist `events` per atomic write.
+async fn persisted(cx: &CaseContext<'_>, count: u64, events: u64, waits: Waits) -> Verdict {
+    let each = (cx.effort().events / count).max(1);
+    let actors = Actors::new(cx)?;
     let spawned = actors.spawn(count)?;
     // Recovery is not measured here.
-    try_join_all(spawned.iter().map(|actor| actors.ask(actor, Count::Look, 0))).await?;
-    examined.between().await;
-    let way = if matches!(waits, Waits::Yes) { "one after the other" } else { "without waiting" };
-    measured(examined, &format!("{count} actors, {events} events at once, {way}"), each * count, async |round| {
+    try_join_all(spawned.iter().map(|actor| actors.ask(actor, Count::Get, 0))).await?;
+    cx.between().await;
+    let way = if matches!(waits, Waits::Yes) { "sequential" } else { "asynchronous" };
+    measured(cx, &format!("{count} actors, {events} events per atomic write, {way}"), each * count, async |round| {
         let first = u64::from(round) * each + 1;
         let persisted = spawned.iter().map(|actor| actors.persist(actor, first..=first + each - 1, events, waits));
         try_join_all(persisted).await.map(drop)
@@ -186,69 +186,69 @@ async fn persisted(examined: &Examined<'_>, count: u64, events: u64, waits: Wait
     .await
 }
 
-pub(super) async fn events_persisted_one_after_the_other_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 1, 1, Waits::Yes).await
+pub(super) async fn events_persisted_one_after_the_other_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 1, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_fifty_at_once_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 1, ATOMIC_WRITE_EVENTS, Waits::Yes).await
+pub(super) async fn events_persisted_fifty_at_once_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 1, ATOMIC_WRITE_EVENTS, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_without_waiting_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 1, 1, Waits::No).await
+pub(super) async fn events_persisted_without_waiting_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 1, 1, Waits::No).await
 }
 
-pub(super) async fn events_persisted_fifty_at_once_without_waiting_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 1, ATOMIC_WRITE_EVENTS, Waits::No).await
+pub(super) async fn events_persisted_fifty_at_once_without_waiting_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 1, ATOMIC_WRITE_EVENTS, Waits::No).await
 }
 
-pub(super) async fn events_persisted_by_10_actors_together_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 10, 1, Waits::Yes).await
+pub(super) async fn events_persisted_by_10_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 10, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_25_actors_together_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 25, 1, Waits::Yes).await
+pub(super) async fn events_persisted_by_25_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 25, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_50_actors_together_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 50, 1, Waits::Yes).await
+pub(super) async fn events_persisted_by_50_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 50, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_100_actors_together_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 100, 1, Waits::Yes).await
+pub(super) async fn events_persisted_by_100_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 100, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_200_actors_together_come_in_time(examined: &Examined<'_>) -> Verdict {
-    persisted(examined, 200, 1, Waits::Yes).await
+pub(super) async fn events_persisted_by_200_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+    persisted(cx, 200, 1, Waits::Yes).await
 }
 
-/// So many actors recover together, again and again.
-async fn recovered(examined: &Examined<'_>, count: u64) -> Verdict {
-    let events = examined.effort().events;
-    let actors = Actors::new(examined)?;
+/// Measures `count` actors that recover concurrently, in several rounds.
+async fn recovered(cx: &CaseContext<'_>, count: u64) -> Verdict {
+    let events = cx.effort().events;
+    let actors = Actors::new(cx)?;
     let first = actors.spawn(count)?;
     try_join_all(first.iter().map(|actor| actors.persist(actor, 1..=events, ATOMIC_WRITE_EVENTS, Waits::No))).await?;
-    examined.between().await;
-    measured(examined, &format!("{count} recoveries"), events * count, async |_| {
+    cx.between().await;
+    measured(cx, &format!("{count} recoveries"), events * count, async |_| {
         let recovering = actors.spawn(count)?;
-        try_join_all(recovering.iter().map(|actor| actors.ask(actor, Count::Look, events))).await.map(drop)
+        try_join_all(recovering.iter().map(|actor| actors.ask(actor, Count::Get, events))).await.map(drop)
     })
     .await
 }
 
-pub(super) async fn an_actor_recovers_in_time(examined: &Examined<'_>) -> Verdict {
-    recovered(examined, 1).await
+pub(super) async fn an_actor_recovers_in_time(cx: &CaseContext<'_>) -> Verdict {
+    recovered(cx, 1).await
 }
 
-pub(super) async fn two_actors_recover_together_in_time(examined: &Examined<'_>) -> Verdict {
-    recovered(examined, 2).await
+pub(super) async fn two_actors_recover_together_in_time(cx: &CaseContext<'_>) -> Verdict {
+    recovered(cx, 2).await
 }
 
-pub(super) async fn four_actors_recover_together_in_time(examined: &Examined<'_>) -> Verdict {
-    recovered(examined, 4).await
+pub(super) async fn four_actors_recover_together_in_time(cx: &CaseContext<'_>) -> Verdict {
+    recovered(cx, 4).await
 }
 
-/// Stores the numbers of a range, many at once.
+/// Stores a range of events in large batches.
 async fn store_range(sample: &Sample<'_>, first: u64, last: u64) -> Verdict {
     let mut next = first;
     while next <= last {
@@ -264,38 +264,38 @@ async fn store_range(sample: &Sample<'_>, first: u64, last: u64) -> Verdict {
     Ok(())
 }
 
-/// The least time that some replays of a window take, each of which must give the numbers that are expected.
+/// Returns the fastest of several replays of a range, checking the result of each.
 async fn replay_time(sample: &Sample<'_>, from: u64, to: u64, expected: RangeInclusive<u64>) -> Result<Duration, Violation> {
     let mut least = Duration::MAX;
-    for tried in 0..REPLAY_TRIES {
-        let begun = Instant::now();
-        // No two are the same question, whose answer a store might keep.
-        let replayed = sample.replay(from, to, NO_BOUND - u64::from(tried)).await?;
-        least = least.min(begun.elapsed());
+    for attempt in 0..REPLAY_ATTEMPTS {
+        let start = Instant::now();
+        // Vary the request, so that the store cannot cache the response.
+        let replayed = sample.replay(from, to, NO_BOUND - u64::from(attempt)).await?;
+        least = least.min(start.elapsed());
         let numbers: Vec<_> = replayed.iter().map(|stored| stored.event.sequence_number.0).collect();
         same(&format!("the replay of {from}..={to}"), &numbers, &expected.clone().collect())?;
     }
     Ok(least)
 }
 
-pub(super) async fn a_deleted_prefix_does_not_slow_a_replay_down(examined: &Examined<'_>) -> Verdict {
-    let events = examined.effort().prefix_events;
-    let (plain, prefixed) = (examined.journal("plain"), examined.journal("prefixed"));
+pub(super) async fn a_deleted_prefix_does_not_slow_a_replay_down(cx: &CaseContext<'_>) -> Verdict {
+    let events = cx.effort().prefix_events;
+    let (plain, prefixed) = (cx.journal("plain"), cx.journal("prefixed"));
     store_range(&plain, 1, LEFT_EVENTS).await?;
     store_range(&prefixed, 1, events + LEFT_EVENTS).await?;
     for deletion in DELETIONS {
         prefixed.delete_to(events, deletion).await?;
         if deletion == DELETIONS[0] {
-            examined.between().await;
+            cx.between().await;
         }
-        // Over all of it, from its middle, and within it.
+        // Ranges that span the prefix, start inside it, and lie within it.
         for (from, to, left) in [(1, NO_BOUND, LEFT_EVENTS), (events / 2, events + 1, 1), (1, events, 0)] {
             let mean = replay_time(&prefixed, from, to, events + 1..=events + left).await?;
             let without_prefix = replay_time(&plain, 1, NO_BOUND, 1..=LEFT_EVENTS).await?;
-            let allowed = without_prefix.max(REPLAY_TIME_LEAST) * PREFIX_FACTOR_MAX;
-            let what = format!("the quickest replay of {from}..={to} after a {deletion:?} deletion of {events} events");
-            holds(mean <= allowed, || format!("{what} takes {mean:?}, one without a prefix {without_prefix:?}"))?;
-            examined.measured(Measured { what, events: left, rounds: 1, mean, allowed, bar: allowed });
+            let allowed = without_prefix.max(REPLAY_TIME_MIN) * PREFIX_FACTOR_MAX;
+            let what = format!("the fastest replay of {from}..={to} after a {deletion:?} deletion of {events} events");
+            holds(mean <= allowed, || format!("{what} takes {mean:?}, against {without_prefix:?} without a prefix"))?;
+            cx.measured(Measured { what, events: left, rounds: 1, mean, allowed, bar: allowed });
         }
     }
     Ok(())

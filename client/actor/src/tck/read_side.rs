@@ -1,4 +1,4 @@
-//! What the kit asks of a store's read side.
+//! The query interface that the TCK tests.
 
 use std::ops::RangeInclusive;
 
@@ -7,24 +7,24 @@ use cairn_client::{PersistenceId, SequenceNumber};
 use crate::query::{Envelopes, Names, Offset, ReadJournal};
 use crate::store::Answer;
 
-/// The queries of a store, each as [`ReadJournal`] has it. A current one has begun when its answer is there.
+/// The queries of a store, with the semantics of [`ReadJournal`]. The end of a current query is fixed when its future completes.
 ///
-/// Offsets are the store's own matter: the kit hands back those that it was given, to a query for the same tag. A store with one order
-/// of all its events can give [`Offset::Sequence`].
+/// Offsets are opaque to the TCK, which only passes them back to a query for the same tag. A store with a total order of events
+/// can return [`Offset::Sequence`].
 pub trait ReadSide {
-    /// The events with a tag after an offset, and those to come.
+    /// Streams the stored and future events with a tag, after `offset`.
     fn events_by_tag<'a>(&'a self, tag: &'a str, offset: &'a Offset) -> Answer<'a, Envelopes>;
 
-    /// The events with a tag after an offset that are stored now.
+    /// Streams the currently stored events with a tag, after `offset`.
     fn current_events_by_tag<'a>(&'a self, tag: &'a str, offset: &'a Offset) -> Answer<'a, Envelopes>;
 
-    /// All events that are stored now of the journals in these slices, whatever their entity type.
+    /// Streams the currently stored events in these slices, of all entity types.
     fn current_events_by_slices(&self, slices: RangeInclusive<u16>) -> Answer<'_, Envelopes>;
 
-    /// All events of a journal that are stored now.
+    /// Streams the currently stored events of a journal.
     fn current_events_by_persistence_id<'a>(&'a self, persistence_id: &'a PersistenceId) -> Answer<'a, Envelopes>;
 
-    /// The names of all journals that hold or held an event now.
+    /// Streams the persistence ids of all journals that have held an event so far.
     fn current_persistence_ids(&self) -> Answer<'_, Names>;
 }
 

@@ -1,4 +1,4 @@
-//! What the kit found.
+//! TCK results.
 
 use std::fmt;
 use std::io::Write as _;
@@ -7,76 +7,76 @@ use std::time::Duration;
 use super::subject::Capability;
 use super::violation::Violation;
 
-/// What a case measured.
+/// A measurement from a performance case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Measured {
-    /// What was done.
+    /// A description of the workload.
     pub what: String,
-    /// Events of a round.
+    /// Events per round.
     pub events: u64,
-    /// How often it was done.
+    /// The number of rounds.
     pub rounds: u32,
-    /// The mean time of a round; of several tries of one round, that of the quickest.
+    /// The mean time of a round. If a single round was attempted several times, the fastest attempt.
     pub mean: Duration,
-    /// How long a round may take here.
+    /// The time limit for a round in this run.
     pub allowed: Duration,
-    /// How long it should take by the contract, whatever is allowed.
+    /// The TCK's target time for a round, which a higher limit does not raise.
     pub bar: Duration,
 }
 
-/// What became of one case.
+/// The outcome of one case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The claim holds.
+    /// The property holds.
     Passed,
-    /// It does not.
+    /// The store violated the property.
     Failed(Violation),
-    /// The store cannot do what the case needs.
+    /// The store lacks a capability that the case requires.
     Skipped(Capability),
 }
 
-/// One case, and what became of it.
+/// The result of one case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaseReport {
-    /// The claim.
+    /// The name of the case.
     pub name: &'static str,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome,
-    /// How long it took, the hooks excluded.
+    /// The duration, excluding the `before` and `after` hooks.
     pub took: Duration,
-    /// What it measured.
+    /// The measurements, if any.
     pub measured: Vec<Measured>,
 }
 
-/// All cases of a run, in order.
+/// The results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The cases.
+    /// The result of each case, in order.
     pub cases: Vec<CaseReport>,
 }
 
 impl CaseReport {
-    /// Fails the test that calls it unless the claim holds; what was skipped is told and passes.
+    /// Fails the calling test if the case failed. A skipped case is printed and passes.
     ///
     /// # Panics
-    /// If the claim does not hold.
+    /// If the case failed.
     pub fn assert_passed(&self) {
         assert!(!matches!(self.outcome, Outcome::Failed(_)), "{self}");
         if matches!(self.outcome, Outcome::Skipped(_)) {
-            // What `println!` prints the test harness keeps to itself where a test passes.
-            writeln!(std::io::stdout(), "{self}").expect("standard output takes a line");
+            // The test harness would capture `println!` output of a passing test.
+            writeln!(std::io::stdout(), "{self}").expect("standard output is writable");
         }
     }
 }
 
 impl Report {
-    /// Whether no claim was broken.
+    /// Returns `true` if no case failed.
     #[must_use]
     pub fn is_passed(&self) -> bool {
         self.count(|outcome| matches!(outcome, Outcome::Failed(_))) == 0
     }
 
-    /// How many cases were skipped.
+    /// Returns the number of skipped cases.
     #[must_use]
     pub fn skipped(&self) -> usize {
         self.count(|outcome| matches!(outcome, Outcome::Skipped(_)))
@@ -92,9 +92,9 @@ impl fmt::Display for Measured {
         let Self { what, events, rounds, mean, allowed, bar } = self;
         let each = |time: &Duration| time.div_f64(self.events.max(1) as f64);
         write!(f, "{what}: {events} events in {mean:.1?} ({rounds} rounds), {:.1?} each; ", each(mean))?;
-        write!(f, "the bar is {bar:.1?}, {:.1?} each", each(bar))?;
+        write!(f, "the target is {bar:.1?}, {:.1?} each", each(bar))?;
         if mean > bar {
-            write!(f, ": OVER THE BAR, within the {allowed:?} that are allowed here")?;
+            write!(f, ": OVER THE TARGET, but within the limit of {allowed:?}")?;
         }
         Ok(())
     }
@@ -105,7 +105,7 @@ impl fmt::Display for CaseReport {
         match &self.outcome {
             Outcome::Passed => write!(f, "passed   {} ({:?})", self.name, self.took)?,
             Outcome::Failed(violation) => write!(f, "FAILED   {}: {violation}", self.name)?,
-            Outcome::Skipped(missing) => write!(f, "skipped  {}: the store cannot do {missing:?}", self.name)?,
+            Outcome::Skipped(missing) => write!(f, "skipped  {}: the store does not support {missing:?}", self.name)?,
         }
         self.measured.iter().try_for_each(|measured| write!(f, "\n         {measured}"))
     }

@@ -1,4 +1,4 @@
-//! What cases work with: the subject, and journals of the case's own with short words for what is done to them.
+//! Fixtures for cases: the subject, and per-case journals with helper methods.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -17,28 +17,28 @@ use super::violation::{Verdict, Violation, holds, same};
 use crate::ActorSystem;
 use crate::store::{Answer, Claim, RecoverRequest, Recovered, Store};
 
-/// How often what was not served is tried again.
-const TRIES_MAX: u32 = 60;
-/// Between two tries.
-const TRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Both ways to delete.
+/// The maximum number of attempts of a call that the store did not serve.
+const ATTEMPTS_MAX: u32 = 60;
+/// The delay between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Both deletion modes.
 pub(super) const DELETIONS: [Deletion; 2] = [Deletion::Logical, Deletion::Permanent];
-/// No bound of numbers.
+/// An unbounded sequence number or count.
 pub(super) const NO_BOUND: u64 = SequenceNumber::MAX.0;
 
-/// A store in a case.
-pub(super) struct Examined<'a> {
+/// The context of a running case.
+pub(super) struct CaseContext<'a> {
     pub(super) subject: &'a dyn Subject,
     case: &'static str,
     measured: RefCell<Vec<Measured>>,
 }
 
-impl<'a> Examined<'a> {
+impl<'a> CaseContext<'a> {
     pub(super) fn new(subject: &'a dyn Subject, case: &'static str) -> Self {
         Self { subject, case, measured: RefCell::default() }
     }
 
-    /// Notes what was measured, for the report.
+    /// Records a measurement for the report.
     pub(super) fn measured(&self, measured: Measured) {
         self.measured.borrow_mut().push(measured);
     }
@@ -55,14 +55,14 @@ impl<'a> Examined<'a> {
         self.subject.effort()
     }
 
-    /// What the store must refuse, for cases that need [`Capability::Rejection`].
+    /// A payload that the store must refuse, for cases that need [`Capability::Rejection`].
     pub(super) fn unstorable(&self) -> Result<Payload, Violation> {
-        self.subject.unstorable().ok_or_else(|| Violation::new("the subject has nothing that is unstorable"))
+        self.subject.unstorable().ok_or_else(|| Violation::new("the subject provides no unstorable payload"))
     }
 
     /// Persistent actors on the store, for cases that need [`Capability::Actors`].
     pub(super) fn actors(&self) -> Result<ActorSystem, Violation> {
-        self.subject.actors().ok_or_else(|| Violation::new("the subject gives no actors"))
+        self.subject.actors().ok_or_else(|| Violation::new("the subject provides no actor system"))
     }
 
     /// The store's queries, for cases that need [`Capability::Queries`].
@@ -70,20 +70,20 @@ impl<'a> Examined<'a> {
         self.subject.read_side().ok_or_else(|| Violation::new("the subject has no read side"))
     }
 
-    /// A journal of the case's own, not written yet.
+    /// A new journal that belongs to this case.
     pub(super) fn journal(&self, name: &str) -> Sample<'a> {
         let text = format!("{}{}-{name}", self.subject.prefix(), self.case);
         self.journal_named(text)
     }
 
-    /// A journal with just this name.
+    /// A journal with exactly this persistence id.
     pub(super) fn journal_named(&self, name: impl Into<String>) -> Sample<'a> {
-        let persistence_id = PersistenceId::new(name.into()).expect("names of cases are names");
-        let writer = WriterId::new("writer-1").expect("a name");
+        let persistence_id = PersistenceId::new(name.into()).expect("case names form valid persistence ids");
+        let writer = WriterId::new("writer-1").expect("a valid writer id");
         Sample { store: self.store(), persistence_id, writer, takes_several: self.subject.can(Capability::AtomicWrites) }
     }
 
-    /// A journal with the events 1 to 5, "a-1" to "a-5": three atomic writes of one, and one of two if the store can do that.
+    /// A journal with events 1 to 5, "a-1" to "a-5". The last two are one atomic write if the store supports that.
     pub(super) async fn five_events(&self) -> Result<Sample<'a>, Violation> {
         let sample = self.journal("1");
         sample.store_five().await?;
@@ -91,7 +91,7 @@ impl<'a> Examined<'a> {
         Ok(sample)
     }
 
-    /// What may go wrong between a case's beginning and what it is about.
+    /// Runs the subject's `between` hook, which may inject a fault after the case's setup.
     pub(super) async fn between(&self) {
         self.subject.between(self.case).await;
     }
@@ -102,33 +102,32 @@ pub(super) struct Sample<'a> {
     pub(super) store: &'a dyn Store,
     pub(super) persistence_id: PersistenceId,
     pub(super) writer: WriterId,
-    /// Whether the store takes several events in one atomic write.
+    /// Whether the store supports several events in one atomic write.
     takes_several: bool,
 }
 
-/// An event that holds a text.
+/// An event with a text payload.
 pub(super) fn event(number: u64, text: impl Into<Bytes>) -> Event {
     Event { sequence_number: SequenceNumber(number), payload: text_payload(text), ..Event::default() }
 }
 
-/// The bytes of a text.
 pub(super) fn text_payload(text: impl Into<Bytes>) -> Payload {
     Payload { bytes: text.into(), ..Payload::default() }
 }
 
-/// The n-th of the events that journals begin with.
+/// The event with this number in a journal's initial contents.
 pub(super) fn first_event(number: u64) -> Event {
     event(number, format!("a-{number}"))
 }
 
-/// Tries until the store has served the call, as whoever depends on the outcome must.
-pub(super) async fn settled<'a, T>(mut attempt: impl FnMut() -> Answer<'a, T>) -> Result<T, Error> {
-    let mut tries = 1;
+/// Retries a call while its outcome is unknown or the store is unavailable.
+pub(super) async fn retrying<'a, T>(mut attempt: impl FnMut() -> Answer<'a, T>) -> Result<T, Error> {
+    let mut attempts = 1;
     loop {
         match attempt().await {
-            Err(Error::Unknown { .. } | Error::Unavailable { .. }) if tries < TRIES_MAX => {
-                tries += 1;
-                tokio::time::sleep(TRY_INTERVAL).await;
+            Err(Error::Unknown { .. } | Error::Unavailable { .. }) if attempts < ATTEMPTS_MAX => {
+                attempts += 1;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             outcome => return outcome,
         }
@@ -136,34 +135,35 @@ pub(super) async fn settled<'a, T>(mut attempt: impl FnMut() -> Answer<'a, T>) -
 }
 
 impl<'a> Sample<'a> {
-    /// The same journal by another way, or with another writer.
+    /// The same journal through another connection or with another writer.
     pub(super) fn by(&self, store: &'a dyn Store, writer: &str) -> Self {
-        let writer = WriterId::new(writer).expect("a name");
+        let writer = WriterId::new(writer).expect("a valid writer id");
         Self { store, persistence_id: self.persistence_id.clone(), writer, takes_several: self.takes_several }
     }
 
-    /// A write of this journal's writer.
+    /// Builds a write by this journal's writer.
     pub(super) fn request(&self, atomic_writes: Vec<Vec<Event>>) -> Write {
         let persistence_id = self.persistence_id.clone();
         Write { persistence_id, writer: self.writer.clone(), epoch: None, after: None, atomic_writes }
     }
 
-    /// Events in one atomic write if the store can do that, and otherwise each in one of its own: for cases that are not about it.
+    /// Groups events into one atomic write if the store supports that, and one each otherwise. For cases that do not test
+    /// atomicity.
     pub(super) fn together(&self, events: Vec<Event>) -> Vec<Vec<Event>> {
         if self.takes_several { vec![events] } else { events.into_iter().map(|event| vec![event]).collect() }
     }
 
-    /// Writes until the outcome is known.
+    /// Retries a write until its outcome is known.
     pub(super) async fn write(&self, write: &Write) -> Result<WriteReply, Error> {
-        settled(|| self.store.write(write)).await
+        retrying(|| self.store.write(write)).await
     }
 
-    /// Writes events, each by itself, which must be stored.
+    /// Writes each event as its own atomic write, and checks that all are stored.
     pub(super) async fn store_each(&self, events: impl IntoIterator<Item = Event>) -> Result<SequenceNumber, Violation> {
         self.store_all(events.into_iter().map(|event| vec![event]).collect()).await
     }
 
-    /// Writes atomic writes, which must all be stored.
+    /// Writes atomic writes, and checks that all are stored.
     pub(super) async fn store_all(&self, atomic_writes: Vec<Vec<Event>>) -> Result<SequenceNumber, Violation> {
         stored(self.write(&self.request(atomic_writes)).await?)
     }
@@ -175,13 +175,13 @@ impl<'a> Sample<'a> {
         same("the highest number after five events", &highest.0, &5)
     }
 
-    /// Claims the journal in the name of a writer.
+    /// Claims the journal for this writer.
     pub(super) async fn claim(&self) -> Result<Claim, Violation> {
         let recovered = self.recover(Some(self.writer.clone()), None, NO_BOUND, NO_BOUND).await?;
-        recovered.claim.ok_or_else(|| Violation::new("a recovery that claims gives no claim"))
+        recovered.claim.ok_or_else(|| Violation::new("a claiming recovery returned no claim"))
     }
 
-    /// The same, but only if the last claim is still this one.
+    /// Claims the journal only if `former` is still the last claim.
     pub(super) async fn claim_after(&self, former: &Claim) -> Result<Option<Claim>, Error> {
         let request = RecoverRequest {
             persistence_id: self.persistence_id.clone(),
@@ -191,7 +191,7 @@ impl<'a> Sample<'a> {
             to: SequenceNumber::MAX,
             max: NO_BOUND,
         };
-        Ok(settled(|| self.store.recover(request.clone())).await?.claim)
+        Ok(retrying(|| self.store.recover(request.clone())).await?.claim)
     }
 
     pub(super) async fn recover(
@@ -203,14 +203,14 @@ impl<'a> Sample<'a> {
     ) -> Result<Recovered, Error> {
         let persistence_id = self.persistence_id.clone();
         let request = RecoverRequest { persistence_id, writer, former_epoch: None, criteria, to: SequenceNumber(to), max };
-        settled(|| self.store.recover(request.clone())).await
+        retrying(|| self.store.recover(request.clone())).await
     }
 
     pub(super) async fn highest(&self) -> Result<u64, Violation> {
-        Ok(settled(|| self.store.highest(&self.persistence_id)).await?.0)
+        Ok(retrying(|| self.store.highest(&self.persistence_id)).await?.0)
     }
 
-    /// The events that a replay gives.
+    /// Collects a replay.
     pub(super) async fn replay(&self, from: u64, to: u64, max: u64) -> Result<Vec<StoredEvent>, Violation> {
         let mut events = self.store.replay(&self.persistence_id, from..=to, max);
         let mut replayed = Vec::new();
@@ -220,13 +220,13 @@ impl<'a> Sample<'a> {
         Ok(replayed)
     }
 
-    /// A replay that gives just these events of the first five, and a highest number of 5.
+    /// Checks that a replay returns exactly these of the first five events, and that the highest number is 5.
     pub(super) async fn replays(&self, from: u64, to: u64, max: u64, expected: &[u64]) -> Verdict {
         let expected: Vec<_> = expected.iter().map(|number| first_event(*number)).collect();
         self.replays_events(from, to, max, &expected, 5).await
     }
 
-    /// A replay that gives just these events, of this writer, and this highest number, both by itself and in a recovery.
+    /// Checks the events, their writer and the highest number, both in a replay and in a recovery.
     pub(super) async fn replays_events(&self, from: u64, to: u64, max: u64, expected: &[Event], highest: u64) -> Verdict {
         let what = format!("replay of {from}..={to}, at most {max}");
         let replayed = self.replay(from, to, max).await?;
@@ -242,7 +242,7 @@ impl<'a> Sample<'a> {
         Ok(())
     }
 
-    /// Whether stored events are those of this writer.
+    /// Checks that `stored` equals `expected` and was written by this writer.
     pub(super) fn are(&self, what: &str, stored: &[StoredEvent], expected: &[Event]) -> Verdict {
         let found: Vec<_> = stored.iter().map(|stored| stored.event.clone()).collect();
         same(what, &found, &expected.to_vec())?;
@@ -255,19 +255,19 @@ impl<'a> Sample<'a> {
     }
 
     pub(super) async fn delete_to(&self, to: u64, deletion: Deletion) -> Verdict {
-        Ok(settled(|| self.store.delete_to(&self.persistence_id, SequenceNumber(to), deletion, None)).await?)
+        Ok(retrying(|| self.store.delete_to(&self.persistence_id, SequenceNumber(to), deletion, None)).await?)
     }
 
     pub(super) async fn save(&self, snapshot: NewSnapshot) -> Result<i64, Violation> {
-        Ok(settled(|| self.store.save(&self.persistence_id, snapshot.clone(), None)).await?)
+        Ok(retrying(|| self.store.save(&self.persistence_id, snapshot.clone(), None)).await?)
     }
 
     pub(super) async fn load(&self, criteria: Criteria) -> Result<Option<Snapshot>, Violation> {
-        Ok(settled(|| self.store.load(&self.persistence_id, criteria)).await?)
+        Ok(retrying(|| self.store.load(&self.persistence_id, criteria)).await?)
     }
 }
 
-/// The highest number after a write whose atomic writes must all be stored.
+/// Checks that all atomic writes were stored, and returns the highest number.
 pub(super) fn stored(reply: WriteReply) -> Result<SequenceNumber, Violation> {
     for (index, outcome) in reply.outcomes.iter().enumerate() {
         if let WriteOutcome::Refused(refusal) = outcome {

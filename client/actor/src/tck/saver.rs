@@ -1,30 +1,30 @@
-//! An actor that saves snapshots back to back (contract 2.6, SS1 and SS2).
+//! Cases for an actor that saves snapshots back to back.
 
 use std::collections::VecDeque;
 
 use futures::future::try_join_all;
 
-use super::sample::Examined;
+use super::sample::CaseContext;
 use super::violation::{Verdict, same};
 use crate::signal::Signal;
 use crate::{ActorKind, Behavior, Context, Effect, ReplyTo, StopReason, Supervision};
 
-/// How often it is started, saves, and is stopped.
+/// How many times the actor is started, saves and is stopped.
 const ROUNDS: u64 = 200;
-/// Saves of one round.
+/// Saves per round.
 const SAVES: u64 = 4;
 
-/// Puts into each snapshot how many it was asked for: so they differ, though no event comes between them.
+/// Stores the count of save requests in each snapshot, so that snapshots differ without events between them.
 #[derive(Default)]
 struct Saver {
-    asked: u64,
+    requested: u64,
     waiting: VecDeque<ReplyTo<()>>,
 }
 
 enum Save {
     Event(ReplyTo<()>),
     Snapshot(ReplyTo<()>),
-    Look(ReplyTo<u64>),
+    Get(ReplyTo<u64>),
 }
 
 impl Behavior for Saver {
@@ -42,20 +42,20 @@ impl Behavior for Saver {
         match command {
             Save::Event(reply_to) => Effect::persist(()).then_reply(reply_to, |_| ()),
             Save::Snapshot(reply_to) => {
-                self.asked += 1;
+                self.requested += 1;
                 self.waiting.push_back(reply_to);
                 Effect::save_snapshot()
             }
-            Save::Look(reply_to) => Effect::reply(reply_to, *state),
+            Save::Get(reply_to) => Effect::reply(reply_to, *state),
         }
     }
 
     fn before_snapshot(&self, state: &mut u64) {
-        *state = self.asked;
+        *state = self.requested;
     }
 
     fn recovery_completed(&mut self, state: &u64, _: &mut Context<Self>) -> Effect<Self> {
-        self.asked = *state;
+        self.requested = *state;
         Effect::none()
     }
 
@@ -68,32 +68,32 @@ impl Behavior for Saver {
 }
 
 pub(super) async fn an_actor_without_events_that_saves_back_to_back_comes_back_from_its_last_snapshot(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    saves_after(examined, 0).await
+    saves_after(cx, 0).await
 }
 
 pub(super) async fn an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    saves_after(examined, 2).await
+    saves_after(cx, 2).await
 }
 
-/// All snapshots are at the number of the last of so many events.
-async fn saves_after(examined: &Examined<'_>, events: u64) -> Verdict {
-    let (system, patience) = (examined.actors()?, examined.effort().case_time_max);
+/// Saves all snapshots at sequence number `events`.
+async fn saves_after(cx: &CaseContext<'_>, events: u64) -> Verdict {
+    let (system, timeout) = (cx.actors()?, cx.effort().case_time_max);
     let kind = ActorKind::cbor(|_| Saver::default()).supervision(Supervision::STOP);
-    let name = examined.journal("1").persistence_id;
+    let name = cx.journal("1").persistence_id;
     for round in 0..=ROUNDS {
         let actor = system.spawn(&kind, name.as_str())?;
-        same(&format!("the state after {round} rounds"), &actor.ask(patience, Save::Look).await, &Ok(SAVES * round))?;
+        same(&format!("the state after {round} rounds"), &actor.ask(timeout, Save::Get).await, &Ok(SAVES * round))?;
         if round == 0 {
-            same("the events", &try_join_all((0..events).map(|_| actor.ask(patience, Save::Event))).await.map(drop), &Ok(()))?;
-            examined.between().await;
+            same("the events", &try_join_all((0..events).map(|_| actor.ask(timeout, Save::Event))).await.map(drop), &Ok(()))?;
+            cx.between().await;
         }
-        same("the saves", &try_join_all((0..SAVES).map(|_| actor.ask(patience, Save::Snapshot))).await.map(drop), &Ok(()))?;
+        same("the saves", &try_join_all((0..SAVES).map(|_| actor.ask(timeout, Save::Snapshot))).await.map(drop), &Ok(()))?;
         actor.stop();
-        same("why it has stopped", &actor.stopped().await, &StopReason::Done)?;
+        same("the stop reason", &actor.stopped().await, &StopReason::Done)?;
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! What a snapshot store does: every case of the specifications of snapshot stores on the JVM and on .NET, in our terms.
+//! Snapshot store cases: the equivalents of all cases in the snapshot store TCKs of Akka and Akka.NET.
 
 use bytes::Bytes;
 use cairn_client::{Criteria, Deletion, NewSnapshot, Payload, SequenceNumber};
 
-use super::sample::{Examined, NO_BOUND, Sample, event, settled, text_payload};
+use super::sample::{CaseContext, NO_BOUND, Sample, event, retrying, text_payload};
 use super::violation::{Verdict, Violation, holds, same};
 use crate::codec::Cbor;
 use crate::delivery::{DeliveryId, DeliverySnapshot, UnconfirmedDelivery};
@@ -20,30 +20,28 @@ fn snapshot(number: u64, text: impl Into<Bytes>) -> NewSnapshot {
     NewSnapshot { sequence_number: SequenceNumber(number), payload: text_payload(text), ..NewSnapshot::default() }
 }
 
-/// Up to a number.
 fn up_to(number: u64) -> Criteria {
     Criteria { sequence_number_max: SequenceNumber(number), ..Criteria::LATEST }
 }
 
-/// Up to a number and a timestamp.
 fn up_to_time(number: u64, timestamp: i64) -> Criteria {
     Criteria { timestamp_max: timestamp, ..up_to(number) }
 }
 
-/// A name with the snapshots "s-1" to "s-5" at the numbers 11 to 15, and what might go wrong after that.
-async fn five_snapshots<'a>(examined: &Examined<'a>) -> Result<(Sample<'a>, Vec<Saved>), Violation> {
-    let sample = examined.journal("1");
+/// Saves the snapshots "s-1" to "s-5" at numbers 11 to 15, then runs the `between` hook.
+async fn five_snapshots<'a>(cx: &CaseContext<'a>) -> Result<(Sample<'a>, Vec<Saved>), Violation> {
+    let sample = cx.journal("1");
     let mut saved = Vec::new();
     for index in 1..=5 {
         let snapshot = snapshot(10 + index, format!("s-{index}"));
         let timestamp = sample.save(snapshot.clone()).await?;
         saved.push(Saved { snapshot, timestamp });
     }
-    examined.between().await;
+    cx.between().await;
     Ok((sample, saved))
 }
 
-/// Whether the newest snapshot within the bounds is this one.
+/// Checks the latest snapshot that matches the criteria.
 async fn loads(sample: &Sample<'_>, criteria: Criteria, expected: Option<&Saved>) -> Verdict {
     let loaded = sample.load(criteria).await?;
     let found = loaded.as_ref().map(|snapshot| {
@@ -58,66 +56,62 @@ async fn loads(sample: &Sample<'_>, criteria: Criteria, expected: Option<&Saved>
     same(&format!("the newest snapshot within {criteria:?}"), &found, &expected)
 }
 
-pub(super) async fn a_name_without_snapshots_gives_none(examined: &Examined<'_>) -> Verdict {
-    five_snapshots(examined).await?;
-    loads(&examined.journal("another"), Criteria::LATEST, None).await
+pub(super) async fn a_name_without_snapshots_gives_none(cx: &CaseContext<'_>) -> Verdict {
+    five_snapshots(cx).await?;
+    loads(&cx.journal("another"), Criteria::LATEST, None).await
 }
 
-pub(super) async fn a_load_that_fails_is_an_error_and_not_no_snapshot(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
-    examined.subject.cut_off().await;
-    // However long it tries: what counts is what it says when it gives up.
+pub(super) async fn a_load_that_fails_is_an_error_and_not_no_snapshot(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
+    cx.subject.cut_off().await;
+    // No timeout here: what matters is the result once the store stops retrying.
     match sample.store.load(&sample.persistence_id, Criteria::LATEST).await {
         Err(_) => Ok(()),
         Ok(loaded) => {
             let newest = saved.last().map(|saved| saved.snapshot.sequence_number);
-            same(
-                "the newest snapshot of a store that is out of reach",
-                &loaded.map(|loaded| loaded.info.sequence_number),
-                &newest,
-            )
+            same("the newest snapshot of an unreachable store", &loaded.map(|loaded| loaded.info.sequence_number), &newest)
         }
     }
 }
 
-pub(super) async fn no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     loads(&sample, Criteria { timestamp_max: 100, ..Criteria::LATEST }, None).await
 }
 
-pub(super) async fn no_snapshot_is_given_when_all_are_above_the_bound(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn no_snapshot_is_given_when_all_are_above_the_bound(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     loads(&sample, up_to(7), None).await
 }
 
-pub(super) async fn the_newest_snapshot_is_given(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn the_newest_snapshot_is_given(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     loads(&sample, Criteria::LATEST, saved.last()).await
 }
 
-pub(super) async fn the_newest_snapshot_up_to_a_number_is_given(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn the_newest_snapshot_up_to_a_number_is_given(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     loads(&sample, up_to(13), Some(&saved[2])).await
 }
 
-pub(super) async fn the_newest_snapshot_up_to_a_number_and_a_time_is_given(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn the_newest_snapshot_up_to_a_number_and_a_time_is_given(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     loads(&sample, up_to_time(13, saved[2].timestamp), Some(&saved[2])).await
 }
 
-pub(super) async fn the_numbers_of_the_snapshots_below_one_are_told_from_the_newest_on(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn the_numbers_of_the_snapshots_below_one_are_told_from_the_newest_on(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     for (number, max, expected) in
         [(15, 2, &[14, 13][..]), (13, 9, &[12, 11]), (99, 1, &[15]), (11, 9, &[]), (0, 9, &[]), (15, 0, &[])]
     {
-        let told = settled(|| sample.store.numbers_below(&sample.persistence_id, SequenceNumber(number), max)).await?;
-        same(&format!("at most {max} below {number}"), &told, &expected.iter().copied().map(SequenceNumber).collect())?;
+        let listed = retrying(|| sample.store.numbers_below(&sample.persistence_id, SequenceNumber(number), max)).await?;
+        same(&format!("at most {max} below {number}"), &listed, &expected.iter().copied().map(SequenceNumber).collect())?;
     }
     Ok(())
 }
 
-pub(super) async fn no_snapshot_is_given_below_a_lower_bound(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn no_snapshot_is_given_below_a_lower_bound(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     let from = |number| Criteria { sequence_number_min: SequenceNumber(number), ..Criteria::LATEST };
     loads(&sample, from(16), None).await?;
     loads(&sample, from(15), saved.last()).await?;
@@ -125,34 +119,34 @@ pub(super) async fn no_snapshot_is_given_below_a_lower_bound(examined: &Examined
 }
 
 async fn delete(sample: &Sample<'_>, number: u64, timestamp: Option<i64>) -> Verdict {
-    Ok(settled(|| sample.store.delete(&sample.persistence_id, SequenceNumber(number), timestamp, None)).await?)
+    Ok(retrying(|| sample.store.delete(&sample.persistence_id, SequenceNumber(number), timestamp, None)).await?)
 }
 
 async fn delete_matching(sample: &Sample<'_>, criteria: Criteria) -> Verdict {
-    Ok(settled(|| sample.store.delete_matching(&sample.persistence_id, criteria, None)).await?)
+    Ok(retrying(|| sample.store.delete_matching(&sample.persistence_id, criteria, None)).await?)
 }
 
-pub(super) async fn one_snapshot_is_deleted_by_its_number_whatever_its_time_is(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn one_snapshot_is_deleted_by_its_number_whatever_its_time_is(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     delete(&sample, 13, None).await?;
     loads(&sample, up_to(13), Some(&saved[1])).await?;
     delete(&sample, 13, None).await
 }
 
-pub(super) async fn one_snapshot_is_deleted_by_its_number_and_its_exact_time(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn one_snapshot_is_deleted_by_its_number_and_its_exact_time(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     delete(&sample, 13, Some(saved[2].timestamp)).await?;
     loads(&sample, up_to(13), Some(&saved[1])).await
 }
 
-pub(super) async fn a_deletion_at_another_time_succeeds_and_deletes_nothing(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn a_deletion_at_another_time_succeeds_and_deletes_nothing(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     delete(&sample, 13, Some(saved[2].timestamp - 2000)).await?;
     loads(&sample, up_to(13), Some(&saved[2])).await
 }
 
-pub(super) async fn all_snapshots_within_the_bounds_are_deleted(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn all_snapshots_within_the_bounds_are_deleted(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     let criteria = up_to_time(13, saved[2].timestamp);
     delete_matching(&sample, criteria).await?;
     loads(&sample, criteria, None).await?;
@@ -160,33 +154,33 @@ pub(super) async fn all_snapshots_within_the_bounds_are_deleted(examined: &Exami
     delete_matching(&sample, criteria).await
 }
 
-pub(super) async fn a_deletion_up_to_a_number_alone_keeps_the_snapshots_above_it(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn a_deletion_up_to_a_number_alone_keeps_the_snapshots_above_it(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     delete_matching(&sample, up_to(13)).await?;
     loads(&sample, up_to(13), None).await?;
     loads(&sample, up_to(14), Some(&saved[3])).await
 }
 
-pub(super) async fn snapshots_outside_the_bounds_are_kept(examined: &Examined<'_>) -> Verdict {
-    let (sample, saved) = five_snapshots(examined).await?;
+pub(super) async fn snapshots_outside_the_bounds_are_kept(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, saved) = five_snapshots(cx).await?;
     delete_matching(&sample, up_to_time(14, saved[3].timestamp - 1)).await?;
     loads(&sample, up_to_time(14, saved[3].timestamp), Some(&saved[3])).await
 }
 
-pub(super) async fn a_save_replaces_the_one_at_the_same_number(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn a_save_replaces_the_one_at_the_same_number(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     let snapshot = snapshot(15, "s-5-modified");
     let timestamp = sample.save(snapshot.clone()).await?;
     loads(&sample, up_to(15), Some(&Saved { snapshot, timestamp })).await?;
     delete(&sample, 15, None).await?;
     holds(sample.load(up_to(15)).await?.is_some_and(|left| left.info.sequence_number.0 == 14), || {
-        "what was replaced is still there".to_owned()
+        "the replaced snapshot still exists".to_owned()
     })
 }
 
-pub(super) async fn a_large_snapshot_is_saved_whole(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
-    for bytes in [10_000, examined.effort().snapshot_bytes_max] {
+pub(super) async fn a_large_snapshot_is_saved_whole(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
+    for bytes in [10_000, cx.effort().snapshot_bytes_max] {
         let content: Vec<_> = (0..bytes).map(|index| (index % 251) as u8).collect();
         let snapshot = snapshot(100, content);
         let timestamp = sample.save(snapshot.clone()).await?;
@@ -195,8 +189,8 @@ pub(super) async fn a_large_snapshot_is_saved_whole(examined: &Examined<'_>) -> 
     Ok(())
 }
 
-pub(super) async fn serializer_and_manifest_of_a_snapshot_come_back_as_they_were_saved(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn serializer_and_manifest_of_a_snapshot_come_back_as_they_were_saved(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     for (number, serializer_id, manifest) in [(100, 666, "A"), (101, -7, ""), (102, i32::MAX, "Schlüssel|ключ")] {
         let payload = Payload { serializer_id, manifest: manifest.to_owned(), bytes: Bytes::from_static(b"a test payload") };
         let snapshot = NewSnapshot { payload, ..snapshot(number, "") };
@@ -206,12 +200,12 @@ pub(super) async fn serializer_and_manifest_of_a_snapshot_come_back_as_they_were
     Ok(())
 }
 
-pub(super) async fn deliveries_in_a_snapshot_come_back_whether_some_are_unconfirmed_or_none(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn deliveries_in_a_snapshot_come_back_whether_some_are_unconfirmed_or_none(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     for (current_delivery_id, count) in [(17, 3), (13, 0)] {
         let delivery = |id| UnconfirmedDelivery { id: DeliveryId(id), destination: "receiver".to_owned(), message: 40 + id };
         let deliveries = DeliverySnapshot { current_delivery_id, unconfirmed: (1..=count).map(delivery).collect() };
-        let payload = Cbor.encode(&deliveries).expect("CBOR has numbers and texts");
+        let payload = Cbor.encode(&deliveries).expect("CBOR encodes numbers and strings");
         sample.save(NewSnapshot { payload, ..snapshot(100, "") }).await?;
         let loaded = sample.load(Criteria::LATEST).await?.map(|loaded| Cbor.decode(&loaded.into()));
         same("the deliveries", &loaded, &Some(Ok(deliveries)))?;
@@ -219,8 +213,8 @@ pub(super) async fn deliveries_in_a_snapshot_come_back_whether_some_are_unconfir
     Ok(())
 }
 
-pub(super) async fn metadata_of_a_snapshot_comes_back_as_it_was_saved(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn metadata_of_a_snapshot_comes_back_as_it_was_saved(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     let metadata = Payload { serializer_id: 17, manifest: "meta".to_owned(), bytes: Bytes::from_static(b"fictional metadata") };
     for (number, metadata) in [(100, Some(metadata)), (101, None)] {
         sample.save(NewSnapshot { metadata: metadata.clone(), ..snapshot(number, "snap") }).await?;
@@ -231,21 +225,21 @@ pub(super) async fn metadata_of_a_snapshot_comes_back_as_it_was_saved(examined: 
     Ok(())
 }
 
-pub(super) async fn a_given_timestamp_is_kept_as_it_is(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn a_given_timestamp_is_kept_as_it_is(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     for (number, given) in [(3, 1), (3, 1_234_567), (4, i64::MAX - 1), (5, 0), (6, -62_135_596_800_000)] {
         let snapshot = NewSnapshot { timestamp: Some(given), ..snapshot(number, format!("at {given}")) };
         let timestamp = sample.save(snapshot.clone()).await?;
-        same("the timestamp that a save gives", &timestamp, &given)?;
+        same("the timestamp returned by a save", &timestamp, &given)?;
         loads(&sample, up_to(number), Some(&Saved { snapshot, timestamp })).await?;
     }
     Ok(())
 }
 
-pub(super) async fn the_last_of_several_saves_at_one_number_wins(examined: &Examined<'_>) -> Verdict {
-    let (without_events, with_events) = (examined.journal("without-events"), examined.journal("with-events"));
+pub(super) async fn the_last_of_several_saves_at_one_number_wins(cx: &CaseContext<'_>) -> Verdict {
+    let (without_events, with_events) = (cx.journal("without-events"), cx.journal("with-events"));
     with_events.store_each([event(1, "a-1"), event(2, "a-2")]).await?;
-    examined.between().await;
+    cx.between().await;
     for (sample, number) in [(without_events, 0), (with_events, 2)] {
         for round in 0..5 {
             for index in 0..4 {
@@ -258,15 +252,15 @@ pub(super) async fn the_last_of_several_saves_at_one_number_wins(examined: &Exam
     Ok(())
 }
 
-/// Four saves at one number that are under way together.
+/// Runs four concurrent saves at one sequence number.
 async fn save_four_together(sample: &Sample<'_>, number: u64, round: u32) -> Verdict {
     let save = |index: u32| sample.save(snapshot(number, format!("{round}-{index}")));
     futures::try_join!(save(0), save(1), save(2), save(3))?;
     Ok(())
 }
 
-pub(super) async fn saves_that_are_under_way_together_leave_one_of_them_whole(examined: &Examined<'_>) -> Verdict {
-    let (sample, _) = five_snapshots(examined).await?;
+pub(super) async fn saves_that_are_under_way_together_leave_one_of_them_whole(cx: &CaseContext<'_>) -> Verdict {
+    let (sample, _) = five_snapshots(cx).await?;
     for round in 0..20 {
         save_four_together(&sample, 20, round).await?;
         let loaded = sample.load(Criteria::LATEST).await?.map(|loaded| loaded.bytes);
@@ -278,10 +272,10 @@ pub(super) async fn saves_that_are_under_way_together_leave_one_of_them_whole(ex
 }
 
 pub(super) async fn saves_that_are_under_way_together_are_applied_in_the_order_in_which_they_began(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let sample = examined.journal("1");
-    examined.between().await;
+    let sample = cx.journal("1");
+    cx.between().await;
     for round in 0..200 {
         save_four_together(&sample, 0, round).await?;
         let loaded = sample.load(Criteria::LATEST).await?.map(|loaded| loaded.bytes);
@@ -290,8 +284,8 @@ pub(super) async fn saves_that_are_under_way_together_are_applied_in_the_order_i
     Ok(())
 }
 
-pub(super) async fn snapshots_and_events_do_not_touch_each_other(examined: &Examined<'_>) -> Verdict {
-    let sample = examined.five_events().await?;
+pub(super) async fn snapshots_and_events_do_not_touch_each_other(cx: &CaseContext<'_>) -> Verdict {
+    let sample = cx.five_events().await?;
     sample.save(snapshot(100, "beyond the events")).await?;
     same("the highest number after a save", &sample.highest().await?, &5)?;
     sample.delete_to(NO_BOUND, Deletion::Permanent).await?;
@@ -299,13 +293,13 @@ pub(super) async fn snapshots_and_events_do_not_touch_each_other(examined: &Exam
     same("the snapshot after all events are deleted", &loaded, &Some(100))?;
     delete_matching(&sample, Criteria::LATEST).await?;
     same("the snapshots after all are deleted", &sample.load(Criteria::LATEST).await?, &None)?;
-    same("the highest number after all", &sample.highest().await?, &5)
+    same("the highest number after the deletions", &sample.highest().await?, &5)
 }
 
-pub(super) async fn a_recovery_offers_the_newest_snapshot_and_the_events_after_it(examined: &Examined<'_>) -> Verdict {
+pub(super) async fn a_recovery_offers_the_newest_snapshot_and_the_events_after_it(cx: &CaseContext<'_>) -> Verdict {
     use futures::StreamExt;
 
-    let sample = examined.five_events().await?;
+    let sample = cx.five_events().await?;
     for number in [2, 4] {
         sample.save(snapshot(number, format!("s-{number}"))).await?;
     }
@@ -315,7 +309,7 @@ pub(super) async fn a_recovery_offers_the_newest_snapshot_and_the_events_after_i
         (Some(up_to(3)), NO_BOUND, Some(2), 3..=5),
         (Some(up_to(1)), NO_BOUND, None, 1..=5),
         (None, NO_BOUND, None, 1..=5),
-        // The upper bound of a recovery is one of its snapshot, too (contract 2.3, S3, S5 and S6).
+        // The recovery's upper bound also limits the snapshot.
         (Some(Criteria::LATEST), 1, None, 1..=1),
         (Some(Criteria::LATEST), 3, Some(2), 3..=3),
         (Some(Criteria { timestamp_max, ..Criteria::LATEST }), 3, Some(2), 3..=3),

@@ -1,124 +1,124 @@
-//! A write that is given up, or whose leader is killed, at each of the steps that it takes (contract 7.8 and 7.9).
+//! Cases that cancel a write, or kill its leader, at each step of the write path.
 //!
-//! No claim shields a journal here. Each write wants the numbers of the one before it if that was not there, and is refused if it has come
-//! by now.
+//! No claim protects the journal here. If a write was not stored, the next one reuses its sequence numbers, and is refused if the
+//! earlier write has been stored since.
 
 use std::time::Duration;
 
 use cairn_client::Event;
 use futures::future::{join3, maybe_done, try_join_all};
 
-use super::sample::{Examined, NO_BOUND, Sample, event, first_event, stored};
+use super::sample::{CaseContext, NO_BOUND, Sample, event, first_event, stored};
 use super::violation::{Verdict, Violation, holds, same};
 
-/// Events of one atomic write.
+/// Events per atomic write.
 const EVENTS: u64 = 30;
-/// How long a read has to overtake a write that is stopped.
+/// How long a read gets to overtake a paused write.
 const READ_AHEAD_TIME: Duration = Duration::from_millis(100);
 
-/// What happens when a write has come to its step.
+/// The fault to inject when a write reaches its step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mishap {
+enum Fault {
     CallerGivesUp,
     LeaderDiesAndCallerGivesUp,
     LeaderDiesAndCallerTriesAgain,
 }
 
-/// A journal, and what it must hold.
+/// A journal and its expected contents.
 struct Expected<'a> {
-    examined: &'a Examined<'a>,
+    cx: &'a CaseContext<'a>,
     reader: Sample<'a>,
     events: Vec<Event>,
 }
 
 impl<'a> Expected<'a> {
-    async fn new(examined: &'a Examined<'a>) -> Result<Self, Violation> {
-        let reader = examined.five_events().await?.by(examined.subject.second_store(), "reader");
-        Ok(Self { examined, reader, events: (1..=5).map(first_event).collect() })
+    async fn new(cx: &'a CaseContext<'a>) -> Result<Self, Violation> {
+        let reader = cx.five_events().await?.by(cx.subject.second_store(), "reader");
+        Ok(Self { cx, reader, events: (1..=5).map(first_event).collect() })
     }
 
-    /// Who writes next, and what.
+    /// The next writer and its events.
     fn next_write(&self, name: &str) -> (Sample<'a>, Vec<Event>) {
         let highest = self.events.len() as u64;
         let events = (highest + 1..=highest + EVENTS).map(|number| event(number, name.to_owned()));
-        (self.reader.by(self.examined.store(), name), events.collect())
+        (self.reader.by(self.cx.store(), name), events.collect())
     }
 
-    /// A write is whole or not there, and there if it was acknowledged.
-    async fn write_through(&mut self, step: &str, mishap: Mishap) -> Verdict {
-        let (subject, before) = (self.examined.subject, self.events.len() as u64);
-        let (writer, events) = self.next_write(&format!("{step}, {mishap:?}"));
+    /// Checks that a write is stored completely or not at all, and is stored if it was acknowledged.
+    async fn write_through(&mut self, step: &str, fault: Fault) -> Verdict {
+        let (subject, before) = (self.cx.subject, self.events.len() as u64);
+        let (writer, events) = self.next_write(&format!("{step}, {fault:?}"));
         let write = writer.request(vec![events.clone()]);
         let mut writing = Box::pin(maybe_done(writer.write(&write)));
         subject.stop_at(step, Box::pin(writing.as_mut())).await;
-        if mishap != Mishap::CallerGivesUp {
+        if fault != Fault::CallerGivesUp {
             subject.kill_leader().await;
             subject.resume().await;
         }
-        if mishap == Mishap::LeaderDiesAndCallerTriesAgain {
+        if fault == Fault::LeaderDiesAndCallerTriesAgain {
             writing.as_mut().await;
         }
-        let acknowledged = writing.as_mut().take_output().map(|answer| stored(answer?)).transpose()?;
+        let acknowledged = writing.as_mut().take_output().map(|result| stored(result?)).transpose()?;
         drop(writing);
         let resume = async {
-            if mishap == Mishap::CallerGivesUp {
+            if fault == Fault::CallerGivesUp {
                 tokio::time::sleep(READ_AHEAD_TIME).await;
                 subject.resume().await;
             }
         };
         // Only while all nodes run.
-        let at_each_node = (mishap == Mishap::CallerGivesUp).then(|| subject.highest_at_each_node(&self.reader.persistence_id));
-        let (told, told_at_each_node, ()) =
+        let at_each_node = (fault == Fault::CallerGivesUp).then(|| subject.highest_at_each_node(&self.reader.persistence_id));
+        let (highest, node_highests, ()) =
             join3(self.reader.highest(), try_join_all(at_each_node.unwrap_or_default()), resume).await;
-        let told = told?;
-        for at_one in told_at_each_node? {
-            same("the highest number at one of the nodes", &at_one.0, &told)?;
+        let highest = highest?;
+        for at_one in node_highests? {
+            same("the highest number at one of the nodes", &at_one.0, &highest)?;
         }
-        holds(acknowledged.is_none() || told > before, || "an acknowledged write is not there".to_owned())?;
-        if told > before {
+        holds(acknowledged.is_none() || highest > before, || "an acknowledged write is missing".to_owned())?;
+        if highest > before {
             self.events.extend(events);
         }
-        same("the highest number", &told, &(self.events.len() as u64))?;
-        self.is_there().await
+        same("the highest number", &highest, &(self.events.len() as u64))?;
+        self.check_contents().await
     }
 
-    /// A write to which nothing happens.
+    /// Writes without a fault.
     async fn write_after(&mut self, step: &str) -> Verdict {
         let (writer, events) = self.next_write(&format!("after {step}"));
         writer.store_all(vec![events.clone()]).await?;
         self.events.extend(events);
-        self.is_there().await
+        self.check_contents().await
     }
 
-    async fn is_there(&self) -> Verdict {
+    async fn check_contents(&self) -> Verdict {
         let replayed: Vec<_> = self.reader.replay(1, NO_BOUND, NO_BOUND).await?.into_iter().map(|stored| stored.event).collect();
-        same("how many events there are", &replayed.len(), &self.events.len())?;
+        same("the event count", &replayed.len(), &self.events.len())?;
         same("the events", &replayed, &self.events)
     }
 }
 
-/// Says where it was seen.
+/// Prefixes a violation with its step.
 fn at(step: &str) -> impl Fn(Violation) -> Violation {
     move |violation| Violation::new(format!("{step}: {violation}"))
 }
 
 pub(super) async fn an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let mut journal = Expected::new(examined).await?;
-    for step in examined.subject.steps() {
-        journal.write_through(step, Mishap::LeaderDiesAndCallerGivesUp).await.map_err(at(step))?;
-        journal.write_through(step, Mishap::LeaderDiesAndCallerTriesAgain).await.map_err(at(step))?;
+    let mut journal = Expected::new(cx).await?;
+    for step in cx.subject.steps() {
+        journal.write_through(step, Fault::LeaderDiesAndCallerGivesUp).await.map_err(at(step))?;
+        journal.write_through(step, Fault::LeaderDiesAndCallerTriesAgain).await.map_err(at(step))?;
     }
     Ok(())
 }
 
 pub(super) async fn an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there(
-    examined: &Examined<'_>,
+    cx: &CaseContext<'_>,
 ) -> Verdict {
-    let mut journal = Expected::new(examined).await?;
-    for step in examined.subject.steps() {
-        journal.write_through(step, Mishap::CallerGivesUp).await.map_err(at(step))?;
+    let mut journal = Expected::new(cx).await?;
+    for step in cx.subject.steps() {
+        journal.write_through(step, Fault::CallerGivesUp).await.map_err(at(step))?;
         journal.write_after(step).await.map_err(at(step))?;
     }
     Ok(())

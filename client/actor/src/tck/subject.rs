@@ -1,4 +1,4 @@
-//! What is examined: a store, what it can do, and what is done to it around each case.
+//! The store under test, its capabilities, and the hooks around each case.
 
 use std::time::Duration;
 
@@ -9,96 +9,96 @@ use super::read_side::ReadSide;
 use crate::ActorSystem;
 use crate::store::{Answer, Store};
 
-/// What some stores cannot do; the cases that need it are skipped for them.
+/// An optional feature of a store. Cases that require a missing capability are skipped.
 ///
 /// Akka: `CapabilityFlag`, `JournalCapabilityFlags`, `SnapshotStoreCapabilityFlags`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Capability {
-    /// Keeps serializer id, manifest and bytes of a payload apart.
+    /// Preserves a payload's serializer id, manifest and bytes.
     ///
     /// Akka: `supportsSerialization`.
     Serialization,
-    /// Keeps an event's and a snapshot's metadata.
+    /// Preserves the metadata of events and snapshots.
     ///
     /// Akka: `supportsMetadata`.
     Metadata,
-    /// Stores several events all or none. A store that cannot is given each in an atomic write of its own, by the cases that are not
-    /// about this.
+    /// Stores several events atomically. Without it, cases that do not test atomicity write one event per atomic write.
     ///
     /// Akka: `supportsAtomicPersistAllOfSeveralEvents`.
     AtomicWrites,
-    /// Refuses what it cannot store ([`Subject::unstorable`]), for ever, and alone: what stands beside it in a call is stored. Asked
-    /// [beforehand](crate::store::JournalStore::admit), it says so.
+    /// Permanently refuses a payload that it cannot store ([`Subject::unstorable`]), while storing the other atomic writes of the
+    /// call. It also reports the payload in [`admit`](crate::store::JournalStore::admit).
     ///
     /// Akka: `supportsRejectingNonSerializableObjects`.
     Rejection,
-    /// A range that begins in a deleted prefix gives what is left of it.
+    /// Replays the remaining events of a range that starts in a deleted prefix.
     ///
     /// Akka: `supportsReplayWindowSpanningDeletedPrefix`.
     DeletedPrefix,
-    /// Refuses a number that is taken or was, and a write that expects another highest one; takes the same write of the same writer again as the one that it is.
+    /// Refuses a sequence number that is or was in use, and a write that expects a different highest number. Treats a retry of
+    /// the same write by the same writer as idempotent.
     Duplicates,
-    /// A claim fences the writers before it.
+    /// A claim fences all earlier writers.
     Claims,
-    /// Shows events as they are stored.
+    /// Pushes new events to subscribers as they are stored.
     Follow,
-    /// Keeps snapshots beside events: a journal alone does not.
+    /// Stores snapshots as well as events.
     Snapshots,
-    /// Keeps more than the newest snapshot.
+    /// Keeps older snapshots as well as the latest.
     ///
     /// Akka: the negation of `only-one-snapshot`.
     ManySnapshots,
-    /// Saves at one number that are under way together are applied in the order in which they were begun.
+    /// Applies concurrent saves at one sequence number in the order in which they started.
     ///
     /// Akka: `SupportsConcurrentSaves`.
     OrderedSaves,
-    /// [`Subject::restart`] starts everything anew.
+    /// The subject implements [`Subject::restart`].
     Restart,
-    /// [`Subject::disturb`] breaks something that the store must survive.
+    /// The subject implements [`Subject::disturb`].
     Disturbance,
-    /// [`Subject::stop_at`] stops a write at a chosen step.
+    /// The subject can pause a write at a chosen step with [`Subject::stop_at`].
     Steps,
-    /// [`Subject::cut_off`] puts the store out of reach.
+    /// The subject can make the store unreachable with [`Subject::cut_off`].
     Outage,
-    /// What it sends is counted ([`Subject::sent_bytes`]).
+    /// The subject counts the bytes that the store sends ([`Subject::sent_bytes`]).
     Metered,
-    /// Is worth being measured.
+    /// The performance cases apply to the store.
     Performance,
-    /// Persistent actors and durable states are tried on it ([`Subject::actors`]).
+    /// The subject provides an actor system ([`Subject::actors`]), for the cases with actors and durable states.
     Actors,
-    /// Finds events by tag and by slice, and names its journals ([`Subject::read_side`]).
+    /// Supports queries by tag and by slice, and lists its persistence ids ([`Subject::read_side`]).
     Queries,
 }
 
-/// How much is asked of the store.
+/// The workload sizes and limits of a TCK run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Effort {
-    /// Events of a round that is measured.
+    /// Events per measured round.
     ///
     /// Akka: `eventsCount`.
     pub events: u64,
-    /// How often it is measured.
+    /// The number of measured rounds.
     ///
     /// Akka: `measurementIterations`.
     pub rounds: u32,
-    /// How long a round may take.
+    /// The time limit for a round.
     ///
     /// Akka: `awaitDurationMillis`.
     pub round_time_max: Duration,
-    /// Deleted events behind which a replay is measured.
+    /// The length, in events, of the deleted prefix in the replay performance case.
     pub prefix_events: u64,
-    /// How much may be sent to a reader that takes nothing more, in bytes.
+    /// The maximum number of bytes that may be sent to a reader that has stopped reading.
     pub read_ahead_bytes_max: u64,
-    /// How many times something is broken.
+    /// The number of times that a case calls [`Subject::disturb`].
     pub disturbances: u32,
-    /// The longest payload that is tried, in bytes.
+    /// The largest event payload to test, in bytes.
     pub payload_bytes_max: usize,
-    /// The longest snapshot that is tried, in bytes.
+    /// The largest snapshot to test, in bytes.
     ///
     /// Akka: `snapshotByteSizeLimit`.
     pub snapshot_bytes_max: usize,
-    /// How long a case may take.
+    /// The timeout of a case.
     pub case_time_max: Duration,
 }
 
@@ -118,58 +118,61 @@ impl Default for Effort {
     }
 }
 
-/// What a hook does.
+/// The future returned by a hook.
 pub type Hook<'a> = LocalBoxFuture<'a, ()>;
 
-/// A store that is examined.
+/// A store under test. Only [`store`](Self::store) is required.
 pub trait Subject {
-    /// The store.
+    /// Returns the store.
     fn store(&self) -> &dyn Store;
 
-    /// The same data by another way: another connection, or another node. The same store unless it is told.
+    /// Returns a second path to the same data, such as another connection or node. Defaults to [`store`](Self::store).
     fn second_store(&self) -> &dyn Store {
         self.store()
     }
 
-    /// Reads of a journal's highest number, one at each node that can be asked by itself.
+    /// Returns a read of the journal's highest sequence number for each node that can be queried directly. The default is empty.
     fn highest_at_each_node(&self, _persistence_id: &PersistenceId) -> Vec<Answer<'_, SequenceNumber>> {
         Vec::new()
     }
 
-    /// Whether it can do something; by default all but what hooks do to it. What a hook says nothing of is left out in any case:
-    /// [`Subject::unstorable`], [`Subject::sent_bytes`], [`Subject::actors`], [`Subject::read_side`], [`Subject::steps`].
+    /// Returns whether the store has a capability. The default is `true` for all but `Restart`, `Disturbance` and `Outage`.
     ///
-    /// Akka: `supportsSerialization` and the other questions; `CapabilityFlag.on`, `CapabilityFlag.off`
+    /// Regardless of this, a capability is treated as missing if its hook returns nothing: [`Subject::unstorable`],
+    /// [`Subject::sent_bytes`], [`Subject::actors`], [`Subject::read_side`] or [`Subject::steps`].
+    ///
+    /// Akka: `supportsSerialization` and the other flags; `CapabilityFlag.on`, `CapabilityFlag.off`
     fn can(&self, capability: Capability) -> bool {
         !matches!(capability, Capability::Restart | Capability::Disturbance | Capability::Outage)
     }
 
-    /// Persistent actors on it, such as `Some(ActorSystem::new(store.clone()))`; none leaves out the cases that need them.
+    /// Returns an actor system on the store, such as `Some(ActorSystem::new(store.clone()))`. `None` skips the cases that need
+    /// actors.
     fn actors(&self) -> Option<ActorSystem> {
         None
     }
 
-    /// Its queries, such as `Some(Box::new(ReadJournal::new(cairn.clone())))`; none leaves out their cases.
+    /// Returns the store's queries, such as `Some(Box::new(ReadJournal::new(cairn.clone())))`. `None` skips the query cases.
     fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
         None
     }
 
-    /// What the names of its journals begin with: something of its own for each run, if the store is not empty at the start.
+    /// Returns the prefix of all persistence ids. Make it unique per run if the store does not start empty.
     fn prefix(&self) -> String {
         "tck-".to_owned()
     }
 
-    /// How much is asked of it.
+    /// Returns the workload sizes and limits.
     fn effort(&self) -> Effort {
         Effort::default()
     }
 
-    /// A payload that it must refuse; none if it takes everything.
+    /// Returns a payload that the store must refuse, or `None` if it accepts everything.
     fn unstorable(&self) -> Option<Payload> {
         None
     }
 
-    /// How many bytes the store has sent so far; none if nobody counts.
+    /// Returns the number of bytes that the store has sent so far, or `None` if they are not counted.
     fn sent_bytes(&self) -> Option<u64> {
         None
     }
@@ -181,7 +184,7 @@ pub trait Subject {
         Box::pin(std::future::ready(()))
     }
 
-    /// Called once in a case at most, when it has written what it begins with, before it does what it is about: the place to kill a leader.
+    /// Called at most once per case, between its setup and its checks. Use it to inject a fault, such as killing a leader.
     fn between<'a>(&'a self, _case: &'a str) -> Hook<'a> {
         Box::pin(std::future::ready(()))
     }
@@ -193,40 +196,40 @@ pub trait Subject {
         Box::pin(std::future::ready(()))
     }
 
-    /// Breaks something that the store must survive, and gives back when it is broken and mended: a leader that is killed and comes
-    /// back, say.
+    /// Injects a fault that the store must survive, such as killing and restarting a leader. Completes once the fault is healed.
     fn disturb(&self) -> Hook<'_> {
         Box::pin(std::future::ready(()))
     }
 
-    /// The steps that a write takes from its caller to its answer, by names of the subject's choice; none if it cannot be stopped at any.
+    /// Returns the steps of the write path at which a write can be paused, with names of the subject's choice. Empty if there are
+    /// none.
     fn steps(&self) -> &[&'static str] {
         &[]
     }
 
-    /// Lets a write of [`Subject::store`] come as far as one of the [steps](Subject::steps), and no further. The write begins when `write`
-    /// is polled, which is ready when it is answered.
+    /// Lets a write through [`Subject::store`] run up to one of the [steps](Subject::steps), and pauses it there. Polling `write`
+    /// starts the write, and it completes when the response arrives.
     fn stop_at<'a>(&'a self, _step: &'a str, write: Hook<'a>) -> Hook<'a> {
         write
     }
 
-    /// Kills the leader of a write that was [stopped](Subject::stop_at). It comes back before the next one, or [`Subject::after`] the case;
-    /// at once if the store cannot serve without it.
+    /// Kills the leader of a [paused](Subject::stop_at) write. Restart it before the next write or in [`Subject::after`], or
+    /// immediately if the store cannot serve without it.
     fn kill_leader(&self) -> Hook<'_> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Lets the store go on after a write was [stopped](Subject::stop_at). One that had not come to its leader is lost.
+    /// Resumes the store after a write was [paused](Subject::stop_at). A write that had not reached its leader is lost.
     fn resume(&self) -> Hook<'_> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Puts the store out of reach until the case is over: [`Subject::after`] mends it.
+    /// Makes the store unreachable for the rest of the case. [`Subject::after`] must restore it.
     fn cut_off(&self) -> Hook<'_> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Stops everything and starts it again, with what it had stored.
+    /// Restarts the whole store, keeping its data.
     fn restart(&self) -> Hook<'_> {
         Box::pin(std::future::ready(()))
     }

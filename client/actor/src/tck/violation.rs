@@ -1,21 +1,21 @@
-//! What a store did that it must not.
+//! Violations of the store requirements, and assertion helpers.
 
 use std::fmt::Debug;
 
 use cairn_client::Error;
 
-/// A claim that does not hold, and what was seen instead.
+/// A failed check, with a description of what was observed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Violation {
     message: String,
 }
 
-/// What became of a case.
+/// The result of a case.
 pub type Verdict = Result<(), Violation>;
 
 impl Violation {
-    /// A violation that says what was seen.
+    /// Creates a violation with a description of what was observed.
     pub fn new(message: impl Into<String>) -> Self {
         Self { message: message.into() }
     }
@@ -27,7 +27,7 @@ impl From<Error> for Violation {
     }
 }
 
-/// Holds if both are the same.
+/// Checks that `found` equals `expected`.
 pub(super) fn same<T: PartialEq + Debug>(what: &str, found: &T, expected: &T) -> Verdict {
     if found == expected {
         return Ok(());
@@ -35,7 +35,7 @@ pub(super) fn same<T: PartialEq + Debug>(what: &str, found: &T, expected: &T) ->
     Err(Violation::new(format!("{what}: found {found:?}, expected {expected:?}")))
 }
 
-/// Holds if the condition does.
+/// Checks a condition.
 pub(super) fn holds(condition: bool, otherwise: impl FnOnce() -> String) -> Verdict {
     if condition { Ok(()) } else { Err(Violation::new(otherwise())) }
 }

@@ -1,4 +1,4 @@
-//! A store that fails, delays, falls silent, or loses answers, on request.
+//! Fault injection: a store wrapper that fails, delays or hangs calls, or loses their responses.
 //!
 //! ```
 //! use cairn_actor::store::JournalStore;
@@ -14,9 +14,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Invariants
-//! - A fault that was asked for strikes one call, the next of its kind; after those, the rule that was set is asked.
-//! - What a fault says is carried out is carried out whole, and what it says is not, never.
+//! A fault queued with [`FaultyStore::next`] applies to one call: the next of its kind. When none is queued, the rule set with
+//! [`FaultyStore::inject`] decides. Under any fault, the wrapped call runs either completely or not at all, as each [`Fault`]
+//! documents.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -32,14 +32,15 @@ use futures::{FutureExt, StreamExt, stream};
 
 use crate::store::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovered, SnapshotStore};
 
-/// Which call.
+/// A kind of store call.
 ///
-/// Akka: `JournalOperation` with `ReadEvents`, `WriteEvents`, `DeleteEvents`, `ReadSeqNum`; `SnapshotOperation` with `ReadSnapshot`,
-/// `WriteSnapshot`, `DeleteSnapshotByMeta`, `DeleteSnapshotsByCriteria`
+/// Akka: `JournalOperation` with `ReadEvents`, `WriteEvents`, `DeleteEvents`, `ReadSeqNum`; `SnapshotOperation` with
+/// `ReadSnapshot`, `WriteSnapshot`, `DeleteSnapshotByMeta`, `DeleteSnapshotsByCriteria`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
-    /// [`JournalStore::recover`]: all that an actor reads at its start, snapshot and events too, unless that snapshot cannot be used.
-    /// One that [keeps](crate::retention::Retention::keeping) more than two snapshots then lists the older ones, which is a [`Load`](Self::Load).
+    /// [`JournalStore::recover`]. This covers everything that an actor reads at start, including the snapshot and events, unless
+    /// the snapshot is unusable. An actor that [keeps](crate::retention::Retention::keeping) more than two snapshots then lists
+    /// the older ones, which is a [`Load`](Self::Load).
     Recover,
     /// [`JournalStore::write`].
     Write,
@@ -61,32 +62,33 @@ pub enum Call {
     DeleteMatching,
 }
 
-/// What shall happen to a call.
+/// A fault to inject into a call.
 ///
 /// Akka: `ProcessingResult`
 #[derive(Clone, Debug, Default)]
 pub enum Fault {
-    /// Nothing bad. Akka: `ProcessingSuccess`
+    /// No fault. Akka: `ProcessingSuccess`
     #[default]
     None,
-    /// It is not carried out; this is answered. Akka: `StorageFailure`, `ProcessingFailure`, `ExpectedFailure`
+    /// The call does not run, and returns this error. Akka: `StorageFailure`, `ProcessingFailure`, `ExpectedFailure`
     Fail(Error),
-    /// It is carried out, and [`Error::Unknown`] is answered; a replay or a follow gives [`Error::Unavailable`] in place of its events.
+    /// The call runs, but returns [`Error::Unknown`]. A replay or follow yields [`Error::Unavailable`] instead of its events.
     LoseAnswer,
-    /// Neither carried out nor answered.
+    /// The call does not run and never returns.
     Silence,
-    /// It is carried out after this time: a write in any case, as one that is on its way; other calls if their caller still waits.
+    /// The call runs after this delay. A write runs even if its caller has stopped waiting, like one in transit. Other calls do
+    /// not.
     Delay(Duration),
-    /// It is carried out, and answered after this time.
+    /// The call runs immediately, and returns after this delay.
     DelayAnswer(Duration),
-    /// Its events end with this error after so many; calls without events are carried out.
+    /// The call's event stream ends with this error after this many events. Calls without events run normally.
     BreakEvents(usize, Error),
-    /// Nothing is stored, and each atomic write is refused so; calls other than writes are carried out. To an actor that is a failure:
-    /// [`FaultyStore::reject_next`] lets it go on.
+    /// Nothing is stored, and each atomic write is refused with this reason. Other calls run normally. This fails an actor; use
+    /// [`FaultyStore::reject_next`] for a rejection that it survives.
     Refuse(Refusal),
 }
 
-/// What shall happen to a call to a journal. With a lock of its own: it may use the store.
+/// Chooses the fault for a call. It has its own lock, because it may call the store.
 type Rule = Arc<Mutex<dyn FnMut(Call, &PersistenceId) -> Fault + Send>>;
 
 #[derive(Default)]
@@ -97,7 +99,7 @@ struct Faults {
     calls: BTreeMap<Call, u64>,
 }
 
-/// A store that goes wrong on request; clones share what was requested.
+/// A store wrapper that injects faults. Clones share the same faults and counters.
 #[derive(derive_more::Debug)]
 #[debug("FaultyStore {{ .. }}")]
 pub struct FaultyStore<S> {
@@ -112,12 +114,12 @@ impl<S> Clone for FaultyStore<S> {
 }
 
 impl<S> FaultyStore<S> {
-    /// A store that behaves as the inner one, until something is requested.
+    /// Wraps a store, initially without faults.
     pub fn new(inner: S) -> Self {
         Self { inner: Arc::new(inner), faults: Arc::default() }
     }
 
-    /// Makes the next call of a kind go wrong; asked several times, the ones after it too, in this order.
+    /// Queues a fault for the next call of a kind. Several faults apply to successive calls, in order.
     ///
     /// Akka: `PersistenceTestKit.failNextPersisted`, `failNextRead`, `failNextDelete`, `rejectNextRead`,
     /// `rejectNextDelete`; `SnapshotTestKit`. For several at once `failNextNPersisted`, `failNextNReads`, `failNextNDeletes`,
@@ -126,23 +128,24 @@ impl<S> FaultyStore<S> {
         self.lock().next.entry(call).or_default().push_back(fault);
     }
 
-    /// Does not [admit](JournalStore::admit) the next atomic write of an actor, for this reason: the actor hears of it, and goes on. Asked several
-    /// times, the ones after it too. A change of [`DurableStates`](crate::durable_state::DurableStates) counts as one, and fails.
+    /// Makes [`admit`](JournalStore::admit) reject the next atomic write with this reason. The actor is notified and keeps
+    /// running. Repeated calls apply to successive writes. A change through
+    /// [`DurableStates`](crate::durable_state::DurableStates) counts as a write, and fails.
     ///
     /// Akka: `PersistenceTestKit.rejectNextPersisted`, `rejectNextNPersisted`; `Reject`, `ExpectedRejection`.
     pub fn reject_next(&self, reason: impl Into<String>) {
         self.lock().rejections.push_back(reason.into());
     }
 
-    /// Asks `choose` about each call that [`FaultyStore::next`] says nothing about.
+    /// Sets a rule that chooses the fault for every call that has none queued by [`FaultyStore::next`].
     ///
-    /// Akka: `PersistenceTestKit.withPolicy`, `ProcessingPolicy`; whatever the kind of call, `failNextNOps`, `failNextNOpsCond`,
+    /// Akka: `PersistenceTestKit.withPolicy`, `ProcessingPolicy`; for any kind of call, `failNextNOps`, `failNextNOpsCond`,
     /// `rejectNextNOps`, `rejectNextNOpsCond`, `tryProcess`, `JournalPolicies`, `SnapshotPolicies`.
     pub fn inject(&self, choose: impl FnMut(Call, &PersistenceId) -> Fault + Send + 'static) {
         self.lock().rule = Some(Arc::new(Mutex::new(choose)));
     }
 
-    /// Nothing goes wrong any more.
+    /// Removes all queued faults and rejections, and the rule.
     ///
     /// Akka: `PersistenceTestKit.resetPolicy`.
     pub fn heal(&self) {
@@ -152,13 +155,14 @@ impl<S> FaultyStore<S> {
         faults.rule = None;
     }
 
-    /// The calls for which faults of [`FaultyStore::next`] still wait. A test that ends with some has not met what it is about.
+    /// Returns the calls whose faults from [`FaultyStore::next`] have not been triggered. If any remain at the end of a test, it
+    /// did not exercise them.
     #[must_use]
     pub fn unstruck(&self) -> Vec<Call> {
         self.lock().next.iter().flat_map(|(call, faults)| faults.iter().map(|_| *call)).collect()
     }
 
-    /// How many calls of a kind there were.
+    /// Returns the number of calls of a kind so far.
     #[must_use]
     pub fn calls(&self, call: Call) -> u64 {
         self.lock().calls.get(&call).copied().unwrap_or(0)
@@ -168,7 +172,7 @@ impl<S> FaultyStore<S> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What shall happen to this call.
+    /// Counts a call and chooses its fault.
     fn fault(&self, call: Call, persistence_id: &PersistenceId) -> Fault {
         let mut faults = self.lock();
         *faults.calls.entry(call).or_default() += 1;
@@ -180,7 +184,7 @@ impl<S> FaultyStore<S> {
         rule.lock().unwrap_or_else(PoisonError::into_inner)(call, persistence_id)
     }
 
-    /// Carries out a call as its fault says, which is drawn when it is polled: one that is dropped before has never been made.
+    /// Runs a call with its fault. The fault is chosen on the first poll, so a call that is dropped unpolled does not count.
     fn call<'a, T: Send + 'a>(
         &'a self,
         call: Call,
@@ -195,7 +199,7 @@ impl<S> FaultyStore<S> {
     }
 }
 
-/// Carries out a call as its fault says.
+/// Runs a call with a fault.
 fn faulted<'a, T: Send + 'a>(
     fault: Fault,
     call: impl FnOnce() -> BoxFuture<'a, Result<T, Error>> + Send + 'a,
@@ -206,7 +210,7 @@ fn faulted<'a, T: Send + 'a>(
             Fault::Fail(error) => Err(error),
             Fault::LoseAnswer => {
                 drop(call().await);
-                Err(Error::Unknown { message: "the answer was lost on purpose".to_owned() })
+                Err(Error::Unknown { message: "injected fault: the response was lost".to_owned() })
             }
             Fault::Silence => std::future::pending().await,
             Fault::Delay(time) => {
@@ -214,20 +218,20 @@ fn faulted<'a, T: Send + 'a>(
                 call().await
             }
             Fault::DelayAnswer(time) => {
-                let answer = call().await;
+                let result = call().await;
                 tokio::time::sleep(time).await;
-                answer
+                result
             }
         }
     }
     .boxed()
 }
 
-/// Events that end as a fault says. `open` is the call, which is carried out when it has given them.
+/// Applies a fault to an event stream. `open` makes the call, which counts as run once it has returned the stream.
 fn faulted_events(fault: Fault, open: impl FnOnce() -> BoxFuture<'static, Events> + Send + 'static) -> Events {
     let (count, error) = match fault {
         Fault::BreakEvents(count, error) => (count, error),
-        Fault::LoseAnswer => (0, Error::Unavailable { message: "the events were lost on purpose".to_owned() }),
+        Fault::LoseAnswer => (0, Error::Unavailable { message: "injected fault: the events were lost".to_owned() }),
         fault => {
             let opened = faulted(fault, || open().map(Ok).boxed());
             let failed = |error| stream::once(std::future::ready(Err(error))).boxed();
@@ -237,8 +241,8 @@ fn faulted_events(fault: Fault, open: impl FnOnce() -> BoxFuture<'static, Events
     broken_after(open().flatten_stream().boxed(), count, error)
 }
 
-/// Asks for the first event: a store may read nothing before that.
-async fn begun(events: Events) -> Events {
+/// Polls the first event, because a lazy store reads nothing before that.
+async fn started(events: Events) -> Events {
     let mut events = events.peekable();
     Pin::new(&mut events).peek().await;
     events.boxed()
@@ -286,7 +290,7 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {
         let (inner, name) = (self.inner.clone(), persistence_id.clone());
-        faulted_events(self.fault(Call::Replay, persistence_id), move || begun(inner.replay(&name, numbers, max)).boxed())
+        faulted_events(self.fault(Call::Replay, persistence_id), move || started(inner.replay(&name, numbers, max)).boxed())
     }
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {

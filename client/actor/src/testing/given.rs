@@ -1,10 +1,13 @@
-//! Given these events, when this command comes, then these events follow: a behavior by itself, without store, runtime or time.
+//! Given-when-then tests for a behavior, without a store, runtime or clock.
 //!
-//! Handlers run in the order in which they would run in an actor whose writes all succeed at once: an asynchronous persist is applied before
-//! the next command, so what commands do beside pending events takes a test with an actor. Messages of an
-//! [outbox](crate::behavior::Behavior::outbox) go out as they would there, once: no time passes, so that none is overdue. What the
-//! behavior tells itself comes before the next command. No snapshot is made, so that `before_snapshot` does not run; and nothing of an
-//! actor's kind applies, such as its retention or the room of its stash.
+//! Handlers run in the same order as in an actor whose writes all succeed immediately. This has some limits:
+//!
+//! - An asynchronous persist is applied before the next command. To test commands that run while events are pending, use a real
+//!   actor.
+//! - [Outbox](crate::behavior::Behavior::outbox) messages are sent once. No time passes, so none is redelivered.
+//! - Commands that the behavior sends to itself are handled before the next command of the test.
+//! - No snapshot is taken, so `before_snapshot` does not run.
+//! - No [`ActorKind`](crate::ActorKind) settings apply, such as retention or stash capacity.
 //!
 //! ```
 //! use cairn_actor::testing::given::given;
@@ -53,26 +56,26 @@ use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Maintain, Persist, Step};
 use crate::format::EventFormat;
 use crate::kind::CAPACITY_DEFAULT;
-use crate::mailbox::{Asked, Mailbox, MailboxBound, Taken};
+use crate::mailbox::{Control, Mailbox, MailboxBound, Taken};
 use crate::outbox::Redelivery;
 use crate::signal::Signal;
 use crate::stash::Stashed;
 use then::Expected;
 
-/// Commands that the actor may send itself in a test: as many as by default.
+/// The mailbox for commands that the behavior sends to itself, with the default capacity.
 const BOUND: MailboxBound = MailboxBound::waiting(CAPACITY_DEFAULT);
-/// Commands that one step of a test may come to.
+/// The maximum number of commands handled in one test step.
 const HANDLED_MAX: u32 = 1_000_000;
 
-/// An actor that has recovered from nothing so far.
+/// Starts a scenario with a behavior in its empty state, before recovery has completed.
 ///
 /// Akka: `EventSourcedBehaviorTestKit`, `PersistenceTestKit`, `PersistenceProbeBehavior`
 ///
 /// # Panics
-/// If the behavior refuses to start.
+/// If the behavior panics as it starts.
 pub fn given<B: Behavior>(mut behavior: B) -> Scenario<B> {
     behavior.outbox().map(Redelivery::recovering);
-    let persistence_id = PersistenceId::new("given").expect("a legal name");
+    let persistence_id = PersistenceId::new("given").expect("a valid persistence id");
     let state = behavior.empty_state();
     let mailbox = Arc::new(Mailbox::active(persistence_id, BOUND));
     Scenario {
@@ -92,7 +95,7 @@ pub fn given<B: Behavior>(mut behavior: B) -> Scenario<B> {
     }
 }
 
-/// A behavior, and what became of it.
+/// A behavior under test, with the results of the last step.
 ///
 /// Akka: `CommandResult`, `CommandResultWithReply`
 #[derive(derive_more::Debug)]
@@ -117,14 +120,14 @@ pub struct Scenario<B: Behavior> {
 /// How the actor ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// By [`Effect::stop`], or by [`ActorRef::stop`](crate::ActorRef::stop) of itself.
+    /// It stopped through [`Effect::stop`], or by calling [`ActorRef::stop`](crate::ActorRef::stop) on itself.
     Stopped,
-    /// By [`Effect::fail`], or as [`Behavior::applied`] refused an event.
+    /// It failed through [`Effect::fail`], or because [`Behavior::applied`] returned an error.
     Failed(String),
 }
 
 enum Registered<B: Behavior> {
-    /// And for each event as how many it is stored.
+    /// With the number of journal events for each event.
     Persist(Persist<B>, Vec<u64>),
     Rejected(Vec<B::Event>, RejectedError),
     Defer(Few<Handler<B>>),
@@ -138,11 +141,12 @@ impl<B: Behavior> Registered<B> {
 }
 
 impl<B: Behavior> Scenario<B> {
-    /// Has each event from here on, given or persisted, become bytes and come back by this format; it takes as many numbers as it is stored as events.
+    /// Round-trips every later event, given or persisted, through `format`. An event uses one sequence number per journal event.
     ///
-    /// Of one that is given all that comes back is applied, as at a recovery. One that is persisted and comes back as another is applied as that one;
-    /// as none or several, it is applied as it was persisted; it is rejected if it does not become bytes, or if no journal takes it. Bytes that do not
-    /// come back are a panic: an actor would store them, and never recover.
+    /// For a given event, everything that is read back is applied, as in a recovery. A persisted event that reads back as exactly
+    /// one event is applied in that form, and otherwise in its original form. It is rejected if it cannot be encoded or fails
+    /// validation. An event that encodes but does not decode causes a panic, because a real actor would store it and never
+    /// recover.
     ///
     /// Akka: `SerializationSettings`, `withVerifyEvents`, `SerializationSettings.enabled`, `withEnabled`, `verifyEvents`
     pub fn formatted_by(mut self, format: impl EventFormat<B::Event>) -> Self {
@@ -150,27 +154,25 @@ impl<B: Behavior> Scenario<B> {
         self
     }
 
-    /// A state that was recovered from a snapshot whose number does not matter: it counts as 0, and the behavior is not asked whether it accepts it.
+    /// Sets the state, as if it were recovered from a snapshot at sequence number 0. [`Behavior::accepts_snapshot`] is not
+    /// called.
     ///
     /// Akka: `initialize(state)`
     ///
     /// # Panics
-    /// Behind events, or if the recovery is over: no actor does so.
+    /// If events were already given, or recovery has completed.
     pub fn state(mut self, state: B::State) -> Self {
-        self.check_recovers();
-        assert!(
-            self.context.last_sequence_number.0 == 0,
-            "the state of a snapshot comes before the events, which it would replace"
-        );
+        self.assert_recovering();
+        assert!(self.context.last_sequence_number.0 == 0, "give the state before the events, which it would otherwise replace");
         self.state = state;
         self.behavior.after_snapshot(&mut self.state);
         self
     }
 
-    /// A state that was recovered from a snapshot at this number.
+    /// Sets the state, as if it were recovered from a snapshot at `number`.
     ///
     /// # Panics
-    /// If the behavior does not [accept](Behavior::accepts_snapshot) it; as [`state`](Self::state).
+    /// If the behavior does not [accept](Behavior::accepts_snapshot) the snapshot, or as for [`state`](Self::state).
     #[track_caller]
     pub fn snapshot(self, number: SequenceNumber, state: B::State) -> Self {
         assert!(self.behavior.accepts_snapshot(&state, number), "the behavior does not accept the snapshot at {number}");
@@ -179,19 +181,19 @@ impl<B: Behavior> Scenario<B> {
         recovered
     }
 
-    /// Events that were recovered, each from one that was stored unless there is a [format](Self::formatted_by).
+    /// Applies events as if they were replayed. Each counts as one stored event, unless a [format](Self::formatted_by) is set.
     ///
     /// Akka: `initialize(events)`, `persistForRecovery`
     ///
     /// # Panics
-    /// If the behavior refuses one, or the format does; if the recovery is over.
+    /// If the behavior or the format returns an error for an event, or recovery has completed.
     pub fn events(mut self, events: impl IntoIterator<Item = B::Event>) -> Self {
-        self.check_recovers();
+        self.assert_recovering();
         for given in events {
             let stored = match &self.format {
-                Some(format) => {
-                    read_back(&**format, &[given]).unwrap_or_else(|error| panic!("no journal holds it: {error}")).remove(0)
-                }
+                Some(format) => read_back(&**format, &[given])
+                    .unwrap_or_else(|error| panic!("the given event cannot be stored: {error}"))
+                    .remove(0),
                 None => vec![vec![given]],
             };
             for read in stored {
@@ -206,35 +208,35 @@ impl<B: Behavior> Scenario<B> {
         self
     }
 
-    /// Recovery is over: what the behavior does then is seen as if it were a command.
+    /// Completes recovery. The effects of [`Behavior::recovery_completed`] can then be checked like those of a command.
     pub fn recovered(mut self) -> Self {
-        self.forget();
+        self.clear_results();
         self.recover();
         self.handle([]);
         self
     }
 
-    /// A command comes. What was seen before is forgotten, but not the state.
+    /// Sends a command. The results of the previous step are cleared, and the state is kept.
     ///
-    /// If recovery was not [over](Self::recovered), it is now, and [`Behavior::recovery_completed`] runs before; messages that were not confirmed go
-    /// out first.
+    /// If recovery has not been [completed](Self::recovered), it is completed first: unconfirmed messages are sent, then
+    /// [`Behavior::recovery_completed`] runs.
     ///
     /// Akka: `runCommand`
     ///
     /// # Panics
-    /// If the actor has ended, or events are rejected as the recovery ends.
+    /// If the actor has ended, or events are rejected while recovery completes.
     #[track_caller]
     pub fn when(mut self, command: B::Command) -> Self {
         self.begin();
-        self.check_goes_on();
+        self.assert_running();
         self.handle([command]);
         self
     }
 
-    /// What the actor has [piped to itself](Context::pipe_to_self) since this was asked last comes, in that order, as if it were sent.
+    /// Delivers the results of the futures [piped](Context::pipe_to_self) since the last call, in order.
     ///
-    /// Only what is there without waiting, as no time passes: the others, such as one that sleeps, are dropped, and a test that wants their
-    /// commands gives them to [`when`](Self::when).
+    /// No time passes, so futures that are not immediately ready, such as one that sleeps, are dropped. Pass their commands to
+    /// [`when`](Self::when) instead.
     #[track_caller]
     pub fn when_piped(mut self) -> Self {
         self.begin();
@@ -243,63 +245,68 @@ impl<B: Behavior> Scenario<B> {
         self
     }
 
-    /// The [timer](Context::start_timer) with this key runs out, and its command comes.
+    /// Fires the [timer](Context::start_timer) with this key, and delivers its command.
     ///
     /// # Panics
-    /// If the actor has no such timer, and as [`when`](Self::when).
+    /// If there is no such timer, or as for [`when`](Self::when).
     #[track_caller]
     pub fn when_timer(mut self, key: &str) -> Self {
         self.begin();
-        let Some(command) = self.context.timers.run_out(key.to_owned()) else { panic!("no timer {key:?} is active") };
-        self.check_goes_on();
+        let Some(command) = self.context.timers.fire(key.to_owned()) else { panic!("no timer {key:?} is active") };
+        self.assert_running();
         self.handle([command]);
         self
     }
 
-    /// The stores answer: what is [asked of them](Self::maintained) is only noted, so that no signal comes by itself.
+    /// Delivers a signal. Snapshot operations and deletions are only [recorded](Self::maintained), so no signal arrives on its
+    /// own.
     ///
     /// # Panics
-    /// As [`when`](Self::when); and if the signal says that others have the journal, as nothing is stored then.
+    /// If the signal reports that the actor is superseded, or as for [`when`](Self::when).
     #[track_caller]
     pub fn when_signal(mut self, signal: Signal<B::State>) -> Self {
-        assert!(signal.fenced().is_none(), "an actor that is superseded stores nothing more: that takes a test with an actor");
+        assert!(
+            signal.fenced().is_none(),
+            "a scenario cannot model a superseded actor, which stores nothing more; test it with a real actor"
+        );
         self.begin();
-        self.check_goes_on();
+        self.assert_running();
         if let Signal::SnapshotSaved { number, .. } = signal {
             self.context.last_snapshot_number = number;
         }
         let effect = self.behavior.on_signal(signal, &self.state, &mut self.context);
-        self.carry_out(effect);
+        self.execute(effect);
         self.handle([]);
         self
     }
 
-    /// A command comes that asks for an answer: none if it got none.
+    /// Like [`when`](Self::when), for a command that expects a reply. Also returns the reply, or `None` if there was none.
     ///
     /// Akka: `runCommand(replyTo => command)`; of its result `reply`, `replyOfType`, `hasNoReply`
     #[track_caller]
     pub fn ask<R>(self, command: impl FnOnce(ReplyTo<R>) -> B::Command) -> (Self, Option<R>) {
-        let (reply_to, mut answer) = ReplyTo::new();
+        let (reply_to, mut reply) = ReplyTo::new();
         let after = self.when(command(reply_to));
-        (after, answer.try_recv().ok())
+        (after, reply.try_recv().ok())
     }
 
-    /// What was persisted, atomic write by atomic write.
+    /// Returns the events persisted in the last step, grouped by atomic write.
     ///
-    /// Akka: `events`, `event`, `eventOfType`, `persistenceTestKit`, `persistedInStorage`, `receivePersisted`, `PersistenceProbe`, `Effect.events`,
-    /// `EffectBuilder.events`, `eventProbe`, `stateProbe`, `PersistenceEffect`, `drain`, `extract`, `hasEffects`
+    /// Akka: `events`, `event`, `eventOfType`, `persistenceTestKit`, `persistedInStorage`, `receivePersisted`,
+    /// `PersistenceProbe`, `Effect.events`, `EffectBuilder.events`, `eventProbe`, `stateProbe`, `PersistenceEffect`, `drain`,
+    /// `extract`, `hasEffects`
     #[must_use]
     pub fn persisted(&self) -> &[Vec<B::Event>] {
         &self.persisted
     }
 
-    /// Why events were rejected.
+    /// Returns the errors of the writes rejected in the last step.
     #[must_use]
     pub fn rejected(&self) -> &[RejectedError] {
         &self.rejected
     }
 
-    /// What the stores were asked for beside the events.
+    /// Returns the snapshot operations and deletions requested in the last step.
     ///
     /// Akka: `snapshotTestKit`, `snapshotProbe`
     #[must_use]
@@ -307,19 +314,19 @@ impl<B: Behavior> Scenario<B> {
         &self.maintained
     }
 
-    /// How many commands are stashed.
+    /// Returns the number of stashed commands.
     #[must_use]
     pub fn stashed_count(&self) -> usize {
-        self.stashed.aside_count()
+        self.stashed.stashed_count()
     }
 
-    /// How the actor ended; none if it goes on.
+    /// Returns how the actor ended, or `None` if it is still running.
     #[must_use]
     pub fn end(&self) -> Option<&End> {
         self.end.as_ref()
     }
 
-    /// The state.
+    /// Returns the current state.
     ///
     /// Akka: `state`, `stateOfType`, `getState`
     #[must_use]
@@ -327,55 +334,56 @@ impl<B: Behavior> Scenario<B> {
         &self.state
     }
 
-    /// The behavior.
+    /// Returns the behavior.
     #[must_use]
     pub fn behavior(&self) -> &B {
         &self.behavior
     }
 
-    /// Ends the recovery if that is not over, forgets what was seen before, and handles what the actor has told itself.
+    /// Starts a step: completes recovery if needed, clears the previous results, and handles commands that the actor sent to
+    /// itself.
     #[track_caller]
     fn begin(&mut self) {
-        self.forget();
+        self.clear_results();
         self.recover();
         assert!(
             self.rejected.is_empty(),
-            "events were rejected as the recovery ended, which `recovered` shows: {:?}",
+            "events were rejected while recovery completed; call `recovered` to inspect that step: {:?}",
             self.rejected
         );
-        self.forget();
+        self.clear_results();
         self.handle([]);
     }
 
     #[track_caller]
-    fn check_goes_on(&self) {
+    fn assert_running(&self) {
         assert_eq!(self.end, None, "the actor has ended");
     }
 
-    fn forget(&mut self) {
+    fn clear_results(&mut self) {
         self.persisted.clear();
         self.rejected.clear();
         self.maintained.clear();
         self.expected = Expected::default();
     }
 
-    fn check_recovers(&self) {
-        assert!(self.context.is_recovering, "the past is given before the recovery is over: an actor recovers once");
+    fn assert_recovering(&self) {
+        assert!(self.context.is_recovering, "give the state and events before recovery completes: an actor recovers only once");
     }
 
-    /// Ends the recovery if it is not over.
+    /// Completes recovery if it is still running.
     fn recover(&mut self) {
         if !std::mem::take(&mut self.context.is_recovering) {
             return;
         }
         if let Some(outbox) = self.behavior.outbox() {
-            self.stashed.bring(outbox.recovered(Instant::now()));
+            self.stashed.push_notifications(outbox.recovered(Instant::now()));
         }
         let effect = self.behavior.recovery_completed(&self.state, &mut self.context);
-        self.carry_out(effect);
+        self.execute(effect);
     }
 
-    /// Handles commands, and before each of them what was brought back, and what the behavior has told itself.
+    /// Handles commands, each preceded by unstashed commands and those that the behavior sent to itself.
     fn handle(&mut self, commands: impl IntoIterator<Item = B::Command>) {
         let (mut commands, mut handled) = (commands.into_iter(), 0);
         while self.end.is_none()
@@ -383,31 +391,31 @@ impl<B: Behavior> Scenario<B> {
                 self.stashed.take().or_else(|| self.arriving(&mut commands).inspect(|_| self.stashed.note_new()))
         {
             handled += 1;
-            assert!(handled <= HANDLED_MAX, "the behavior sends itself commands without end: that takes a test with an actor");
+            assert!(handled <= HANDLED_MAX, "the behavior keeps sending itself commands; test it with a real actor");
             let effect = self.behavior.handle(&self.state, command, &mut self.context);
-            self.carry_out(effect);
+            self.execute(effect);
         }
         if self.mailbox.is_stopping() {
             self.finish(End::Stopped);
         }
     }
 
-    /// What the behavior has told itself, or else the next of those that are sent, unless it has stopped taking them.
+    /// The next command that the behavior sent to itself, or else the next of `sent`, unless the actor is stopping.
     fn arriving(&self, sent: &mut impl Iterator<Item = B::Command>) -> Option<B::Command> {
         match self.mailbox.poll_take(&mut std::task::Context::from_waker(Waker::noop())) {
             Poll::Ready(Taken::Command(queued)) => Some(queued.command),
-            Poll::Ready(Taken::Asked(Asked::Stop)) => None,
-            Poll::Ready(Taken::Asked(_)) | Poll::Pending => sent.next(),
+            Poll::Ready(Taken::Control(Control::Stop)) => None,
+            Poll::Ready(Taken::Control(_)) | Poll::Pending => sent.next(),
         }
     }
 
-    /// What is registered runs when the effect is carried out: its events are stored then.
-    fn carry_out(&mut self, effect: Effect<B>) {
+    /// Runs an effect's steps, then completes everything that it queued, as if its events were stored.
+    fn execute(&mut self, effect: Effect<B>) {
         self.steps(effect);
         self.drain_while(|_| true);
     }
 
-    /// What stands behind a failure is not done.
+    /// Runs steps until one fails.
     fn steps(&mut self, effect: Effect<B>) {
         for step in effect.steps {
             if matches!(self.end, Some(End::Failed(_))) {
@@ -422,8 +430,8 @@ impl<B: Behavior> Scenario<B> {
             Step::Persist(persist) => self.register_events(persist),
             Step::Defer(Defer { then, .. }) => self.register(Registered::Defer(then)),
             Step::Run(handler) => self.run(handler),
-            Step::Stash(command) => self.stashed.put_aside(command),
-            Step::Unstash(count) => self.stashed.bring_back(count),
+            Step::Stash(command) => self.stashed.stash(command),
+            Step::Unstash(count) => self.stashed.unstash(count),
             Step::Maintain(maintain) => self.maintained.push(maintain),
             Step::Stop => self.register(Registered::Stop),
             Step::Fail(reason) => self.finish(End::Failed(reason)),
@@ -447,14 +455,15 @@ impl<B: Behavior> Scenario<B> {
         }
     }
 
-    /// What waits for nothing runs at once.
+    /// Queues an entry. It runs immediately if it has nothing to wait for.
     fn register(&mut self, registered: Registered<B>) {
         self.registered.push_back(registered);
-        // A write leaves an actor, and a stop ends it, only when the whole effect is carried out.
+        // An actor sends a write, or stops, only after the whole effect has run.
         self.drain_while(|next| !next.stores() && !matches!(next, Registered::Stop));
     }
 
-    /// For each event as how many it is stored, as one if there is no format; and puts what comes back in its place.
+    /// Returns the number of journal events for each event (1 without a format), and replaces each event with its round-tripped
+    /// form.
     fn stored_counts(&self, events: &mut [B::Event]) -> Result<Vec<u64>, RejectedError> {
         let Some(format) = &self.format else { return Ok(vec![1; events.len()]) };
         let mut counts = Vec::with_capacity(events.len());
@@ -471,7 +480,7 @@ impl<B: Behavior> Scenario<B> {
         if std::mem::replace(&mut self.is_draining, true) {
             return;
         }
-        // How many of those in front went in one write with what runs now.
+        // The number of queued entries that share a write with the current one.
         let mut written: usize = 0;
         while self.end.is_none()
             && self.registered.front().is_some_and(&is_due)
@@ -490,7 +499,7 @@ impl<B: Behavior> Scenario<B> {
                 Registered::Stop => self.finish(End::Stopped),
             }
         }
-        // They are stored, though a handler before them has failed.
+        // These are stored even though an earlier handler failed.
         for registered in self.registered.drain(..written) {
             if let Registered::Persist(Persist { events, .. }, _) = registered {
                 self.persisted.extend((!events.is_empty()).then(|| events.into_vec()));
@@ -537,27 +546,28 @@ impl<B: Behavior> Scenario<B> {
     }
 }
 
-/// What those futures end with that wait for nothing.
+/// The outputs of the futures that are immediately ready.
 fn ready<C>(futures: Vec<BoxFuture<'static, C>>) -> Vec<C> {
-    // One with a deadline cannot be looked at without a runtime: a test that has none gets one for as long as this takes.
+    // Polling a future with a timer needs a runtime, so create a temporary one if the test has none.
     let runtime = Handle::try_current().is_err().then(|| Builder::new_current_thread().enable_all().build());
-    let runtime = runtime.transpose().expect("a runtime can be made");
+    let runtime = runtime.transpose().expect("a runtime can be created");
     let _entered = runtime.as_ref().map(Runtime::enter);
-    // A scenario never yields: in a test with a runtime its budget would run out, and tokio's locks and channels would seem to wait.
+    // A scenario never yields, so inside a runtime its coop budget would run out and tokio's locks and channels would seem
+    // pending.
     futures.into_iter().map(unconstrained).filter_map(FutureExt::now_or_never).collect()
 }
 
-/// For each event of an atomic write, and each one that it is stored as: what that is read as.
+/// Round-trips an atomic write. Returns, for each event and each of its journal events, the events read back.
 fn read_back<E: 'static>(format: &dyn EventFormat<E>, events: &[E]) -> Result<Vec<Vec<Vec<E>>>, RejectedError> {
     let Encoded { stored, numbers, .. } = encode(format, events, SequenceNumber(0))?;
     let mut rest = stored.into_iter().peekable();
     let read =
-        |stored| format.from_journal(&as_stored(stored)).unwrap_or_else(|error| panic!("an event does not come back: {error}"));
+        |stored| format.from_journal(&as_stored(stored)).unwrap_or_else(|error| panic!("an event cannot be read back: {error}"));
     let up_to = |last| std::iter::from_fn(|| rest.next_if(|stored| stored.sequence_number <= last)).map(read).collect();
     Ok(numbers.iter().map(up_to).collect())
 }
 
-/// An event as a journal would give it back.
+/// Wraps an event as a journal would return it.
 fn as_stored(event: Event) -> StoredEvent {
     StoredEvent {
         write_first: event.sequence_number,

@@ -1,9 +1,9 @@
-//! One incarnation of a view: it recovers, and then takes one event or message after the other.
+//! View cell: the event loop of one incarnation of a view. It recovers, then handles events and messages one at a time.
 //!
 //! Invariants
-//! - The number of the last event moves with the state: who goes on after it leaves nothing out and repeats nothing.
-//! - While an update is under way that is awaited, no message is handled.
-//! - Events, messages and the timer take turns: none keeps another waiting for ever.
+//! - The last sequence number advances together with the state, so resuming after it neither skips nor repeats an event.
+//! - No message is handled while an awaited update is in progress.
+//! - Events, messages and the timer are polled round-robin, so none starves the others.
 
 use std::ops::RangeBounds;
 use std::panic::AssertUnwindSafe;
@@ -17,16 +17,16 @@ use futures::FutureExt;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::context::Step;
-use super::feed::{Fed, Feed, Numbers, Running, Together, Waiting, by_number, each_alone};
+use super::feed::{EventGroup, EventGroups, Feed, FeedEvent, Running, Waiting, by_number, ungrouped};
 use super::kind::Shared;
-use super::reference::Letter;
+use super::reference::Request;
 use super::{AutoUpdate, Update, UpdateFailure, View, ViewContext, ViewIds, ViewKind, ViewRef};
 use crate::actor_ref::StopReason;
 use crate::format::FormatError;
-use crate::mailbox::{Asked, Taken};
+use crate::mailbox::{Control, Taken};
 use crate::restart_policy::{Failure, Restarts};
 use crate::signal::{Signal, SnapshotError};
-use crate::snapshot_loader::{Found, Search, TimeLimit, Unusables, source_of_snapshot};
+use crate::snapshot_loader::{Found, Search, TimeLimit, UnusableSnapshots, source_of_snapshot};
 use crate::stash::Stash;
 use crate::store::{Store, count_for_store};
 use crate::store_queue::{Maintenance, Origin, Stores};
@@ -51,44 +51,46 @@ pub(super) struct Cell<V: View> {
     context: ViewContext<V::Message>,
     stores: Stores,
     feed: Feed,
-    /// Why the journal does not push, as the view was told: it is told again when something has been pushed meanwhile, or why changes.
-    not_pushed: Option<UpdateFailure>,
-    /// To be done after the one that is under way.
+    /// The last reported reason why the journal does not push. It is reported again only if it changes or an event was pushed
+    /// since.
+    push_failure: Option<UpdateFailure>,
+    /// The update to run after the current one.
     next_update: Option<(Update, Waiting)>,
-    /// When the last awaited update of all events began: it has done, or tried, what was asked for before.
-    awaited_began: Option<Instant>,
-    /// The same of the last one that has succeeded: all is applied that was stored before.
+    /// When the last unlimited awaited update started. It attempted everything requested before then.
+    awaited_started_at: Option<Instant>,
+    /// When the last successful one started. Everything stored before then is applied.
     complete_at: Option<Instant>,
-    /// The snapshots in whose place events are replayed.
-    unusable: Unusables,
+    /// The snapshots whose events are replayed instead.
+    unusable: UnusableSnapshots,
     has_applied: bool,
-    /// Whether the next event is the first of its feed: in a replay a deletion leaves its gap there, a writer anywhere.
+    /// Whether the next event is the first of its feed. In a replay, a deletion leaves a gap only there, but a writer may leave
+    /// one anywhere.
     is_feed_new: bool,
-    /// Whether the state lacks deleted events that a snapshot may hold, which was not asked for or not used: then none is made of it.
+    /// The state lacks deleted events that an unused snapshot may cover, so it must not be snapshotted.
     is_partial: bool,
     timer: Option<Pin<Box<Sleep>>>,
-    stash: Stash<Letter<V::Message>>,
+    stash: Stash<Request<V::Message>>,
     maintenance: Maintenance<V::State>,
-    /// Which of feed, mailbox and timer is asked first.
-    turn: usize,
-    has_met_gap: bool,
-    /// Whether it has warned of an outage since an update last succeeded.
-    is_outage_told: bool,
+    /// The round-robin index of the next source to poll.
+    next_source: usize,
+    has_logged_gap: bool,
+    /// Whether an outage was logged since the last successful update.
+    has_logged_outage: bool,
     is_stopping: bool,
     ending: Option<Ending>,
 }
 
-/// What comes to a view.
+/// An input of the event loop.
 enum Input<V: View> {
-    Fed(Fed),
-    Letter(Letter<V::Message>),
+    FeedEvent(FeedEvent),
+    Request(Request<V::Message>),
     Signal(Signal<V::State>),
     Timer,
     Stop,
 }
 
 impl<V: View> Cell<V> {
-    /// Runs the incarnations of a view, one after the other.
+    /// Runs the incarnations of a view in sequence.
     pub(super) async fn supervise(system: ActorSystem, kind: ViewKind<V>, view: ViewRef<V::Message>) {
         let supervision = kind.shared().supervision;
         let mut restarts = Restarts::default();
@@ -96,20 +98,20 @@ impl<V: View> Cell<V> {
             let (mut recovered, began_stopping) = (None, view.mailbox().is_stopping());
             let incarnation = Self::incarnation(&system, &kind, &view, &mut recovered);
             let incarnation = AssertUnwindSafe(Box::pin(incarnation)).catch_unwind().await;
-            restarts.forget_if_stable(&supervision, recovered, began_stopping);
+            restarts.reset_if_stable(&supervision, recovered, began_stopping);
             let failure = match incarnation {
                 Ok(Ending::Stopped) => return view.mailbox().stop(StopReason::Done),
                 Ok(Ending::Failed(failure)) => failure,
                 Err(panic) => Failure::of_panic(panic.as_ref()),
             };
             if !restarts.wait("a view", &supervision, &failure, view.mailbox(), system.random()).await {
-                tracing::warn!(persistence_id = ?view.ids().view_id, reason = failure.reason, "a view is given up");
+                tracing::warn!(persistence_id = ?view.ids().view_id, reason = failure.reason, "a view will not be restarted");
                 return view.mailbox().stop(StopReason::Failed(failure.reason));
             }
         }
     }
 
-    /// Tells also when its first update was over.
+    /// Runs one incarnation, and records in `recovered` when its first update ended.
     async fn incarnation(
         system: &ActorSystem,
         kind: &ViewKind<V>,
@@ -122,19 +124,19 @@ impl<V: View> Cell<V> {
         }
     }
 
-    /// Tells a view that it has not come as far as its first update. Of what it asks for then, only a stop can be carried out.
+    /// Reports a failure before the first update. Of the steps that the hook requests, only a stop is honored.
     fn fail_to_start(view: &mut V, view_ref: &ViewRef<V::Message>, failure: &UpdateFailure) -> Ending {
         let mut context = ViewContext::new(view_ref.clone());
         view.update_failed(failure, &mut context);
         if context.steps.iter().any(|step| matches!(step, Step::Stop)) { Ending::Stopped } else { failure.into() }
     }
 
-    /// Takes the newest snapshot that can be used, as soon as one more may recover, and begins the first update.
+    /// Waits for a recovery permit, loads the latest usable snapshot, and starts the first update.
     async fn start(system: &ActorSystem, kind: &ViewKind<V>, view_ref: &ViewRef<V::Message>) -> Result<Box<Self>, Ending> {
         let permit = tokio::select! {
             biased;
             permit = system.view_permit() => permit,
-            () = std::future::poll_fn(|cx| view_ref.mailbox().poll_nothing_left(cx)) => return Err(Ending::Stopped),
+            () = std::future::poll_fn(|cx| view_ref.mailbox().poll_drained(cx)) => return Err(Ending::Stopped),
         };
         let ids = view_ref.ids();
         let mut view = kind.make(ids);
@@ -148,20 +150,20 @@ impl<V: View> Cell<V> {
             context: ViewContext::new(view_ref.clone()),
             stores,
             feed: Feed::Idle,
-            not_pushed: None,
+            push_failure: None,
             next_update: None,
-            awaited_began: None,
+            awaited_started_at: None,
             complete_at: None,
-            unusable: Unusables::default(),
+            unusable: UnusableSnapshots::default(),
             has_applied: false,
             is_feed_new: true,
             is_partial: false,
             timer: None,
             stash: Stash::new(view_ref.mailbox().clone()),
             maintenance: Maintenance::new(),
-            turn: 0,
-            has_met_gap: false,
-            is_outage_told: false,
+            next_source: 0,
+            has_logged_gap: false,
+            has_logged_outage: false,
             is_stopping: false,
             ending: None,
             kind,
@@ -178,7 +180,7 @@ impl<V: View> Cell<V> {
         Ok(cell)
     }
 
-    /// The newest snapshot that can be used.
+    /// Finds the latest usable snapshot.
     async fn find_snapshot(
         view: &mut V,
         kind: &Shared<V>,
@@ -187,7 +189,7 @@ impl<V: View> Cell<V> {
     ) -> Result<Found<V::State>, UpdateFailure> {
         let Some(codec) = &kind.snapshots else { return Ok(Found::default()) };
         let (recovery, time_limit) = (kind.recovery, TimeLimit::of(kind.update_idle));
-        check_is_no_journal(&**store, &ids.view_id, time_limit).await?;
+        check_view_id_has_no_events(&**store, &ids.view_id, time_limit).await?;
         let Some(criteria) = recovery.criteria else { return Ok(Found::default()) };
         let criteria = Criteria { sequence_number_max: criteria.sequence_number_max.min(recovery.to), ..criteria };
         let (journal, snapshots) = (&ids.persistence_id, &ids.view_id);
@@ -218,7 +220,7 @@ impl<V: View> Cell<V> {
             }
             let input = std::future::poll_fn(|cx| self.poll_input(cx)).await;
             self.on_input(input);
-            // A busy view lets others have their turn.
+            // Yield to other tasks when busy.
             tokio::task::coop::consume_budget().await;
         }
     }
@@ -230,10 +232,10 @@ impl<V: View> Cell<V> {
         if self.is_stopping {
             return Poll::Pending;
         }
-        let sources: [PollOne<V>; 3] = [Self::poll_feed, Self::poll_letter, Self::poll_timer];
+        let sources: [PollOne<V>; 3] = [Self::poll_feed, Self::poll_request, Self::poll_timer];
         for _ in 0..sources.len() {
-            let poll_one = sources[self.turn];
-            self.turn = (self.turn + 1) % sources.len();
+            let poll_one = sources[self.next_source];
+            self.next_source = (self.next_source + 1) % sources.len();
             if let Poll::Ready(input) = poll_one(self, cx) {
                 return Poll::Ready(input);
             }
@@ -242,10 +244,10 @@ impl<V: View> Cell<V> {
     }
 
     fn poll_feed(&mut self, cx: &mut Context<'_>) -> Poll<Input<V>> {
-        self.feed.poll(cx).map(Input::Fed)
+        self.feed.poll(cx).map(Input::FeedEvent)
     }
 
-    fn poll_letter(&mut self, cx: &mut Context<'_>) -> Poll<Input<V>> {
+    fn poll_request(&mut self, cx: &mut Context<'_>) -> Poll<Input<V>> {
         let (is_awaited, has_callers) = match &self.feed {
             Feed::Update(running) => (running.update.awaits || self.next_update.is_some(), !running.waiting.is_empty()),
             Feed::Idle | Feed::Follow(_) => (false, false),
@@ -254,9 +256,9 @@ impl<V: View> Cell<V> {
             return Poll::Pending;
         }
         match self.stash.poll_take(cx) {
-            Poll::Ready(Taken::Command(letter)) => Poll::Ready(Input::Letter(letter)),
-            Poll::Ready(Taken::Asked(Asked::Stop)) if !has_callers => Poll::Ready(Input::Stop),
-            Poll::Ready(Taken::Asked(_)) | Poll::Pending => Poll::Pending,
+            Poll::Ready(Taken::Command(request)) => Poll::Ready(Input::Request(request)),
+            Poll::Ready(Taken::Control(Control::Stop)) if !has_callers => Poll::Ready(Input::Stop),
+            Poll::Ready(Taken::Control(_)) | Poll::Pending => Poll::Pending,
         }
     }
 
@@ -267,35 +269,37 @@ impl<V: View> Cell<V> {
 
     fn on_input(&mut self, input: Input<V>) {
         match input {
-            Input::Fed(Fed::Events(stored)) => self.on_events(&stored),
-            Input::Fed(Fed::Over) => self.on_over(),
-            Input::Fed(Fed::Failed(failure)) => self.on_failed(failure),
-            Input::Letter(Letter::Message(message)) => {
+            Input::FeedEvent(FeedEvent::Events(stored)) => self.on_events(&stored),
+            Input::FeedEvent(FeedEvent::UpdateDone) => self.on_update_done(),
+            Input::FeedEvent(FeedEvent::Failed(failure)) => self.on_failed(failure),
+            Input::Request(Request::Message(message)) => {
                 self.view.handle(&mut self.state, message, &mut self.context);
-                self.carry_out();
+                self.execute();
             }
-            // In an outage each takes long, and thousands would wait for their turn.
-            Input::Letter(Letter::Update { asked, reply_to, .. })
-                if reply_to.is_given_up() && Some(asked) < self.awaited_began => {}
-            // One replay serves all who have asked before it: one for each would be too slow for a view that is read much.
-            Input::Letter(Letter::Update { update: Update::AWAITED, asked, reply_to }) if Some(asked) < self.complete_at => {
+            // Skip abandoned requests: during an outage each update takes long, and thousands would queue up.
+            Input::Request(Request::Update { requested_at, reply_to, .. })
+                if reply_to.is_given_up() && Some(requested_at) < self.awaited_started_at => {}
+            // One replay serves all earlier requests. A replay per request would be too slow for a heavily read view.
+            Input::Request(Request::Update { update: Update::AWAITED, requested_at, reply_to })
+                if Some(requested_at) < self.complete_at =>
+            {
                 reply_to.send(Ok(self.context.last_sequence_number));
             }
-            Input::Letter(Letter::Update { update, reply_to, .. }) => self.update(update, vec![reply_to]),
+            Input::Request(Request::Update { update, reply_to, .. }) => self.update(update, vec![reply_to]),
             Input::Signal(signal) => {
                 if let Signal::SnapshotSaved { number, .. } = signal {
                     self.context.last_snapshot_number = number;
                 }
                 self.view.on_signal(signal, &mut self.state, &mut self.context);
-                self.carry_out();
+                self.execute();
             }
             Input::Timer => self.on_timer(),
             Input::Stop => self.is_stopping = true,
         }
     }
 
-    /// Applies all that stands under one number.
-    fn on_events(&mut self, stored: &Together) {
+    /// Applies all events with one sequence number.
+    fn on_events(&mut self, stored: &EventGroup) {
         let number = stored.first.event.sequence_number;
         let last = self.context.last_sequence_number;
         if number <= last {
@@ -315,26 +319,26 @@ impl<V: View> Cell<V> {
         };
         (self.has_applied, self.is_feed_new) = (true, false);
         if matches!(self.feed, Feed::Follow(_)) {
-            self.not_pushed = None;
+            self.push_failure = None;
         }
         self.context.last_sequence_number = number;
         for event in events {
             self.view.apply(&mut self.state, &event, &mut self.context);
         }
-        // Only now: a snapshot between two of them would hold half of what its number stands for.
-        self.carry_out();
+        // Only after the whole group: a snapshot between two of its events would cover half of a sequence number.
+        self.execute();
     }
 
-    /// Of the first one alone: a foreign writer may leave any number of them.
+    /// Logs only the first gap, because a foreign writer may leave any number of them.
     fn warn_of_gap(&mut self, from: u64, to: u64) {
-        if !std::mem::replace(&mut self.has_met_gap, true) {
+        if !std::mem::replace(&mut self.has_logged_gap, true) {
             let view_id = self.context.view_id();
-            tracing::warn!(?view_id, from, to, "no events have these numbers: if they were deleted, the view lacks them");
+            tracing::warn!(?view_id, from, to, "gap in sequence numbers: if these events were deleted, the view lacks them");
         }
     }
 
-    /// The events that they stand for, in order.
-    fn read(&self, Together { first, rest }: &Together) -> Result<Vec<V::Event>, FormatError> {
+    /// Decodes a group into domain events, in order.
+    fn read(&self, EventGroup { first, rest }: &EventGroup) -> Result<Vec<V::Event>, FormatError> {
         let mut events = self.kind.events.from_journal(first)?;
         for stored in rest {
             events.append(&mut self.kind.events.from_journal(stored)?);
@@ -342,16 +346,16 @@ impl<V: View> Cell<V> {
         Ok(events)
     }
 
-    fn on_over(&mut self) {
+    fn on_update_done(&mut self) {
         let Feed::Update(running) = &self.feed else { return };
         let is_complete = running.update == Update::AWAITED;
         if running.update.max > 0 && !self.has_applied && self.is_snapshot_needed(..) {
             return;
         }
         let last = self.context.last_sequence_number;
-        self.is_outage_told = false;
+        self.has_logged_outage = false;
         if is_complete {
-            self.complete_at = self.awaited_began;
+            self.complete_at = self.awaited_started_at;
         }
         self.end_update(&Ok(last));
         if self.next_update.is_none() && matches!(self.kind.auto_update, AutoUpdate::Pushed { .. }) {
@@ -360,7 +364,7 @@ impl<V: View> Cell<V> {
         self.begin_next_update();
     }
 
-    /// Ends the incarnation if a snapshot that cannot be used stands for these numbers, which no events have: the state would have a hole.
+    /// Ends the incarnation if an unusable snapshot covers these missing numbers, because the state would be incomplete.
     fn is_snapshot_needed(&mut self, missing: impl RangeBounds<u64>) -> bool {
         let Some(needed) = self.unusable.needed_for(missing, !self.has_applied) else { return false };
         self.end_for(needed.into());
@@ -368,47 +372,48 @@ impl<V: View> Cell<V> {
     }
 
     fn on_failed(&mut self, failure: UpdateFailure) {
-        // Nothing else would bring it to its bounds, and nobody can wait for the first update to hear that it has failed.
+        // Nothing else would take the view to its recovery bounds, and no caller can await the first update to learn of its
+        // failure.
         if self.context.is_recovering && self.kind.auto_update == AutoUpdate::Off {
             self.end_for(failure);
         } else {
-            self.give_update_up(failure);
+            self.fail_update(failure);
         }
     }
 
     fn end_for(&mut self, failure: UpdateFailure) {
         let ending = Ending::from(&failure);
-        // Its restarts warn of that, over all incarnations.
-        self.is_outage_told = true;
-        self.give_update_up(failure);
+        // The restart policy logs the outage, once across incarnations.
+        self.has_logged_outage = true;
+        self.fail_update(failure);
         self.ending = (!self.is_stopping).then_some(ending);
     }
 
-    fn give_update_up(&mut self, failure: UpdateFailure) {
-        // A store that cannot push says so after each look at the journal.
-        let is_news =
-            !matches!(self.feed, Feed::Follow(_)) || self.not_pushed.replace(failure.clone()).as_ref() != Some(&failure);
-        if is_news {
+    fn fail_update(&mut self, failure: UpdateFailure) {
+        // A store that cannot push reports this again after every poll.
+        let is_new =
+            !matches!(self.feed, Feed::Follow(_)) || self.push_failure.replace(failure.clone()).as_ref() != Some(&failure);
+        if is_new {
             self.warn_of_outage(&failure);
             self.view.update_failed(&failure, &mut self.context);
         }
         self.end_update(&Err(failure));
-        self.carry_out();
+        self.execute();
         if let AutoUpdate::Pushed { retry } = self.kind.auto_update {
             self.wake_in(retry);
         }
         self.begin_next_update();
     }
 
-    /// Of its first failure alone: all views of a program fail again and again, and for the same reason.
+    /// Logs only the first failure of an outage, because all views fail repeatedly for the same reason.
     fn warn_of_outage(&mut self, failure: &UpdateFailure) {
-        if failure.is_outage() && !std::mem::replace(&mut self.is_outage_told, true) {
+        if failure.is_outage() && !std::mem::replace(&mut self.has_logged_outage, true) {
             let ids = self.context.ids();
-            tracing::warn!(persistence_id = ?ids.persistence_id, view_id = ?ids.view_id, %failure, "a view does not reach its store, and goes on with what it has");
+            tracing::warn!(persistence_id = ?ids.persistence_id, view_id = ?ids.view_id, %failure, "a view cannot reach its store and continues with its current state");
         }
     }
 
-    /// Tells those who wait for it.
+    /// Ends the update and replies to its callers.
     fn end_update(&mut self, outcome: &Result<SequenceNumber, UpdateFailure>) {
         self.context.is_recovering = false;
         if let Feed::Update(running) = std::mem::replace(&mut self.feed, Feed::Idle) {
@@ -427,7 +432,7 @@ impl<V: View> Cell<V> {
     }
 
     fn begin_next_update(&mut self) {
-        // A handler of the one that has ended may have begun another.
+        // A handler called for the previous update may already have started another.
         if matches!(self.feed, Feed::Idle)
             && let Some((update, waiting)) = self.next_update.take()
         {
@@ -438,26 +443,27 @@ impl<V: View> Cell<V> {
     fn begin(&mut self, update: Update, waiting: Waiting) {
         self.is_feed_new = true;
         if update == Update::AWAITED {
-            self.awaited_began = Some(Instant::now());
+            self.awaited_started_at = Some(Instant::now());
         }
         let events = self.replay(SequenceNumber::MAX, update.max);
         self.feed = Feed::Update(Box::new(Running::new(update, waiting, events, self.kind.update_idle, None)));
     }
 
-    fn replay(&self, to: SequenceNumber, max: u64) -> Numbers {
+    fn replay(&self, to: SequenceNumber, max: u64) -> EventGroups {
         let (store, persistence_id) = (&self.stores.store, self.context.persistence_id());
         let numbers = self.next_number()..=to.0;
         if !self.kind.filtering.is_set() {
-            return each_alone(store.replay(persistence_id, numbers, count_for_store(max)));
+            return ungrouped(store.replay(persistence_id, numbers, count_for_store(max)));
         }
-        // The store would count what the filter leaves out, and might end between two events of one number.
+        // Apply the limit here: the store would count events that the filter drops, and could stop between two events with one
+        // number.
         let events = store.replay(persistence_id, numbers, SequenceNumber::MAX.0);
         by_number(self.kind.filtering.filtered(persistence_id, events), max)
     }
 
     fn follow(&mut self) {
         let events = self.stores.store.follow(self.context.persistence_id(), SequenceNumber(self.next_number()));
-        self.feed = Feed::Follow(each_alone(events));
+        self.feed = Feed::Follow(ungrouped(events));
     }
 
     fn next_number(&self) -> u64 {
@@ -474,7 +480,7 @@ impl<V: View> Cell<V> {
                     self.begin(Update { awaits: false, max }, Waiting::new());
                 }
             }
-            // Following begins again after it: so a journal that does not push is looked at as often.
+            // The subscription is retried after this update, so a journal that cannot push is polled at this interval.
             AutoUpdate::Pushed { .. } if is_idle => self.begin(Update::default(), Waiting::new()),
             AutoUpdate::Pushed { .. } | AutoUpdate::Off => {}
         }
@@ -484,8 +490,8 @@ impl<V: View> Cell<V> {
         self.timer = Some(Box::pin(sleep(interval)));
     }
 
-    /// Does what a handler asked for.
-    fn carry_out(&mut self) {
+    /// Runs the steps that a handler requested.
+    fn execute(&mut self) {
         for step in std::mem::take(&mut self.context.steps) {
             self.step(step);
         }
@@ -494,8 +500,8 @@ impl<V: View> Cell<V> {
     fn step(&mut self, step: Step<V::Message>) {
         let stores = self.stores.clone();
         match step {
-            Step::Stash(message) => self.put_aside(message),
-            Step::Unstash(count) => self.stash.bring_back(count),
+            Step::Stash(message) => self.stash(message),
+            Step::Unstash(count) => self.stash.unstash(count),
             Step::Update(update) => self.update(update, Waiting::new()),
             Step::SaveSnapshot => {
                 let (payload, source) = (self.snapshot(), source_of_snapshot(&self.context.ids().persistence_id));
@@ -510,7 +516,8 @@ impl<V: View> Cell<V> {
         }
     }
 
-    /// Only the id of a view with snapshots was [checked](check_is_no_journal): under that of another one they may be an actor's.
+    /// Only a view with a snapshot codec has had its id [checked](check_view_id_has_no_events). Otherwise the snapshots may be an
+    /// actor's.
     fn for_deletions(&self, stores: Stores) -> Result<Stores, Error> {
         self.kind
             .snapshots
@@ -526,20 +533,24 @@ impl<V: View> Cell<V> {
         Ok(self.kind.snapshots.as_ref().ok_or(SnapshotError::NoFormat)?.encode(&self.state)?)
     }
 
-    fn put_aside(&mut self, message: V::Message) {
-        if self.stash.put_aside(Letter::Message(message), self.kind.stash_room).is_err() {
-            tracing::warn!(view_id = ?self.context.view_id(), "a message is dropped: the stash is full");
+    fn stash(&mut self, message: V::Message) {
+        if self.stash.stash(Request::Message(message), self.kind.stash_room).is_err() {
+            tracing::warn!(view_id = ?self.context.view_id(), "dropping a message: the stash is full");
         }
     }
 }
 
 type PollOne<V> = fn(&mut Cell<V>, &mut Context<'_>) -> Poll<Input<V>>;
 
-/// A view claims nothing, so that nothing would keep it from replacing and deleting the snapshots of an actor.
-async fn check_is_no_journal(store: &dyn Store, view_id: &PersistenceId, time_limit: TimeLimit) -> Result<(), UpdateFailure> {
-    let highest = time_limit.keep(store.highest(view_id)).await.map_err(UpdateFailure::TimedOut)??;
+/// A view does not claim its id, so nothing else would stop it from replacing or deleting an actor's snapshots.
+async fn check_view_id_has_no_events(
+    store: &dyn Store,
+    view_id: &PersistenceId,
+    time_limit: TimeLimit,
+) -> Result<(), UpdateFailure> {
+    let highest = time_limit.run(store.highest(view_id)).await.map_err(UpdateFailure::TimedOut)??;
     if highest == SequenceNumber(0) {
         return Ok(());
     }
-    Err(Error::Invalid { message: format!("a view needs an id of its own: {view_id:?} is that of a journal with events") }.into())
+    Err(Error::Invalid { message: format!("a view needs its own id, but {view_id:?} is a journal with events") }.into())
 }

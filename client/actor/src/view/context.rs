@@ -1,19 +1,19 @@
-//! What a view knows of itself while it handles something, and what it asks for.
+//! The context passed to a view's handlers.
 
 use cairn_client::{Criteria, PersistenceId, SequenceNumber};
 
 use super::{Update, ViewRef};
 
-/// Whom a view follows, and who it is.
+/// The ids of a view and its source journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewIds {
-    /// The journal that it follows.
+    /// The source journal.
     pub persistence_id: PersistenceId,
-    /// The id of its snapshots.
+    /// The id under which the view's snapshots are stored.
     pub view_id: PersistenceId,
 }
 
-/// What a view knows of itself, and asks for: that is done when its handler has returned, in order.
+/// The context passed to a view's handlers. Actions requested through it run in order after the handler returns.
 ///
 /// Akka: the members of `PersistentView`
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct ViewContext<M> {
     pub(super) steps: Vec<Step<M>>,
 }
 
-/// What a view asked for.
+/// An action requested by a handler.
 #[derive(Debug)]
 pub(super) enum Step<M> {
     Stash(M),
@@ -49,7 +49,7 @@ impl<M> ViewContext<M> {
         }
     }
 
-    /// The journal that it follows.
+    /// Returns the persistence id of the source journal.
     ///
     /// Akka: `PersistentView.persistenceId`, `PersistenceId`
     #[must_use]
@@ -57,7 +57,7 @@ impl<M> ViewContext<M> {
         &self.ids().persistence_id
     }
 
-    /// The id of its snapshots.
+    /// Returns the id under which the view's snapshots are stored.
     ///
     /// Akka: `PersistentView.viewId`, `ViewId`
     #[must_use]
@@ -69,13 +69,13 @@ impl<M> ViewContext<M> {
         self.view.ids()
     }
 
-    /// A reference to this view.
+    /// Returns a reference to this view.
     #[must_use]
     pub fn myself(&self) -> ViewRef<M> {
         self.view.clone()
     }
 
-    /// Whether its first update is not over yet.
+    /// Returns `true` until the first update has ended.
     ///
     /// Akka: `recoveryRunning`, `IsRecovering`
     #[must_use]
@@ -83,7 +83,7 @@ impl<M> ViewContext<M> {
         self.is_recovering
     }
 
-    /// The number of the event that was applied last, or is being applied.
+    /// Returns the sequence number of the event being applied, or else of the last one applied.
     ///
     /// Akka: `PersistentView.lastSequenceNr`, `LastSequenceNr`
     #[must_use]
@@ -91,7 +91,8 @@ impl<M> ViewContext<M> {
         self.last_sequence_number
     }
 
-    /// The number that a snapshot would have if it were saved now: that of the [last event](Self::last_sequence_number).
+    /// Returns the sequence number that a snapshot saved now would have, which is that of the [last
+    /// event](Self::last_sequence_number).
     ///
     /// Akka: `PersistentView.snapshotSequenceNr`, `SnapshotSequenceNr`
     #[must_use]
@@ -99,62 +100,62 @@ impl<M> ViewContext<M> {
         self.last_sequence_number
     }
 
-    /// The number of the snapshot that was taken at start or saved last; 0 if there is none.
+    /// Returns the sequence number of the snapshot that was recovered or last saved, or 0 if there is none.
     #[must_use]
     pub fn last_snapshot_number(&self) -> SequenceNumber {
         self.last_snapshot_number
     }
 
-    /// Puts a message aside until it is unstashed.
+    /// Stashes a message until it is unstashed.
     ///
     /// Akka: `Stash.stash`, `Stash.Stash`
     pub fn stash(&mut self, message: M) {
         self.steps.push(Step::Stash(message));
     }
 
-    /// Brings back the message that was put aside first: it is handled before any other.
+    /// Unstashes the oldest stashed message, which is handled before any other.
     ///
     /// Akka: `Stash.unstash`, `Stash.Unstash`
     pub fn unstash(&mut self) {
         self.steps.push(Step::Unstash(1));
     }
 
-    /// Brings back all that were put aside, in their order.
+    /// Unstashes all messages, in the order in which they were stashed.
     ///
     /// Akka: `Stash.unstashAll`, `Stash.UnstashAll`
     pub fn unstash_all(&mut self) {
         self.steps.push(Step::Unstash(usize::MAX));
     }
 
-    /// Begins an update.
+    /// Starts an update.
     ///
     /// Akka: `self ! Update`
     pub fn update(&mut self, update: Update) {
         self.steps.push(Step::Update(update));
     }
 
-    /// Saves the state as it then is as a snapshot at [`last_sequence_number`](Self::last_sequence_number).
+    /// Saves a snapshot at [`last_sequence_number`](Self::last_sequence_number), of the state as it is after the handler returns.
     ///
     /// Akka: `PersistentView.saveSnapshot`, `SaveSnapshot`
     pub fn save_snapshot(&mut self) {
         self.steps.push(Step::SaveSnapshot);
     }
 
-    /// Loads a snapshot: [`Signal::SnapshotLoaded`](crate::signal::Signal::SnapshotLoaded) brings it.
+    /// Loads a snapshot, which arrives as [`Signal::SnapshotLoaded`](crate::signal::Signal::SnapshotLoaded).
     ///
     /// Akka: `PersistentView.loadSnapshot`, `LoadSnapshot`
     pub fn load_snapshot(&mut self, criteria: Criteria) {
         self.steps.push(Step::LoadSnapshot(criteria));
     }
 
-    /// Deletes the snapshot at a number.
+    /// Deletes the view's snapshot with this sequence number.
     ///
     /// Akka: `PersistentView.deleteSnapshot`, `DeleteSnapshot`
     pub fn delete_snapshot(&mut self, number: SequenceNumber) {
         self.steps.push(Step::DeleteSnapshot(number));
     }
 
-    /// Deletes all its snapshots within the bounds.
+    /// Deletes all of the view's snapshots that match the criteria.
     ///
     /// Akka: `PersistentView.deleteSnapshots`, `DeleteSnapshots`
     pub fn delete_snapshots(&mut self, criteria: Criteria) {

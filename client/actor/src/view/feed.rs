@@ -1,6 +1,7 @@
-//! Where the events of a view come from at the moment.
+//! A view's current event source: a replay for an update, or a live subscription.
 //!
-//! Invariant: all that stands under one number comes together, as whoever goes on after a number asks for nothing of it again.
+//! Invariant: all events with one sequence number are delivered together, because a view that resumes after a number never reads
+//! it again.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -16,27 +17,27 @@ use crate::actor_ref::ReplyTo;
 use crate::store::Events;
 use crate::system::ViewPermit;
 
-/// Who waits for the end of an update.
+/// The callers waiting for an update.
 pub(super) type Waiting = Vec<ReplyTo<Result<SequenceNumber, UpdateFailure>>>;
 
-/// What stands under one number: one event, unless several writers wrote over each other.
+/// The events with one sequence number: a single event, unless writers overlapped.
 #[derive(Debug, PartialEq)]
-pub(super) struct Together {
+pub(super) struct EventGroup {
     pub(super) first: StoredEvent,
     pub(super) rest: Vec<StoredEvent>,
 }
 
-/// What stands under each number. Ends after its first error.
-pub(super) type Numbers = BoxStream<'static, Result<Together, Error>>;
+/// A stream of event groups. It ends after its first error.
+pub(super) type EventGroups = BoxStream<'static, Result<EventGroup, Error>>;
 
-/// Events of which each has a number of its own.
-pub(super) fn each_alone(events: Events) -> Numbers {
-    events.map_ok(|first| Together { first, rest: Vec::new() }).boxed()
+/// Wraps each event in its own group.
+pub(super) fn ungrouped(events: Events) -> EventGroups {
+    events.map_ok(|first| EventGroup { first, rest: Vec::new() }).boxed()
 }
 
-/// Events of which several may have one number: at least so many of them, if there are as many, up to the end of a number. The number at
-/// which an error came is left out, as there may be more of it.
-pub(super) fn by_number(events: Events, events_min: u64) -> Numbers {
+/// Groups events by sequence number, and stops at the first group boundary after `events_min` events. The group in which an error
+/// occurs is dropped, because it may be incomplete.
+pub(super) fn by_number(events: Events, events_min: u64) -> EventGroups {
     let numbers = stream::try_unfold((events.fuse(), None, events_min), |(mut events, held_back, left)| async move {
         if left == 0 {
             return Ok(None);
@@ -51,91 +52,94 @@ pub(super) fn by_number(events: Events, events_min: u64) -> Numbers {
             next = events.try_next().await?;
         }
         let left = left.saturating_sub(1 + rest.len() as u64);
-        Ok(Some((Together { first, rest }, (events, next, left))))
+        Ok(Some((EventGroup { first, rest }, (events, next, left))))
     });
     numbers.boxed()
 }
 
-/// Where events come from.
+/// The current event source.
 pub(super) enum Feed {
     Idle,
-    /// Those that are stored from now on.
-    Follow(Numbers),
+    /// A live subscription.
+    Follow(EventGroups),
     Update(Box<Running>),
 }
 
-/// An update that is under way.
+/// An update in progress.
 pub(super) struct Running {
     pub(super) update: Update,
     pub(super) waiting: Waiting,
-    events: Numbers,
-    silence: Silence,
-    /// For the first one.
+    events: EventGroups,
+    idle_timeout: IdleTimeout,
+    /// Held during the first update.
     _permit: Option<ViewPermit>,
 }
 
-/// What came.
-#[expect(clippy::large_enum_variant, reason = "nearly all are events, and none is kept")]
-pub(super) enum Fed {
-    Events(Together),
-    /// The update is over.
-    Over,
+/// The result of polling a feed.
+#[expect(clippy::large_enum_variant, reason = "almost all values are events, and none is stored")]
+pub(super) enum FeedEvent {
+    Events(EventGroup),
+    UpdateDone,
     Failed(UpdateFailure),
 }
 
 impl Feed {
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Fed> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<FeedEvent> {
         match self {
             Self::Idle => Poll::Pending,
-            Self::Follow(events) => events.as_mut().poll_next(cx).map(|next| fed(next, Fed::Failed(UpdateFailure::Ended))),
+            Self::Follow(events) => {
+                events.as_mut().poll_next(cx).map(|next| feed_event(next, FeedEvent::Failed(UpdateFailure::Ended)))
+            }
             Self::Update(running) => running.poll(cx),
         }
     }
 }
 
 impl Running {
-    pub(super) fn new(update: Update, waiting: Waiting, events: Numbers, idle: Duration, permit: Option<ViewPermit>) -> Self {
-        Self { update, waiting, events, silence: Silence::new(idle), _permit: permit }
+    pub(super) fn new(update: Update, waiting: Waiting, events: EventGroups, idle: Duration, permit: Option<ViewPermit>) -> Self {
+        Self { update, waiting, events, idle_timeout: IdleTimeout::new(idle), _permit: permit }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Fed> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<FeedEvent> {
         match self.events.as_mut().poll_next(cx) {
             Poll::Ready(next) => {
-                self.silence.is_broken = true;
-                Poll::Ready(fed(next, Fed::Over))
+                self.idle_timeout.has_progressed = true;
+                Poll::Ready(feed_event(next, FeedEvent::UpdateDone))
             }
-            Poll::Pending => self.silence.poll(cx).map(|()| Fed::Failed(UpdateFailure::TimedOut(self.silence.allowed))),
+            Poll::Pending => {
+                self.idle_timeout.poll(cx).map(|()| FeedEvent::Failed(UpdateFailure::TimedOut(self.idle_timeout.allowed)))
+            }
         }
     }
 }
 
-fn fed(next: Option<Result<Together, Error>>, end: Fed) -> Fed {
+fn feed_event(next: Option<Result<EventGroup, Error>>, end: FeedEvent) -> FeedEvent {
     match next {
-        Some(Ok(events)) => Fed::Events(events),
-        Some(Err(error)) => Fed::Failed(error.into()),
+        Some(Ok(events)) => FeedEvent::Events(events),
+        Some(Err(error)) => FeedEvent::Failed(error.into()),
         None => end,
     }
 }
 
-/// Tells when nothing came for long: looked at now and then, and not with each event (contract 3.4).
-struct Silence {
+/// An idle timeout that is checked once per period, instead of being reset on every event.
+struct IdleTimeout {
     allowed: Duration,
-    is_broken: bool,
-    look: Pin<Box<Sleep>>,
+    has_progressed: bool,
+    timer: Pin<Box<Sleep>>,
 }
 
-impl Silence {
+impl IdleTimeout {
     fn new(allowed: Duration) -> Self {
-        Self { allowed, is_broken: false, look: Box::pin(sleep(allowed)) }
+        Self { allowed, has_progressed: false, timer: Box::pin(sleep(allowed)) }
     }
 
-    /// Ready when it has lasted too long.
+    /// Ready once a whole period has passed without an event.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.look.as_mut().poll(cx).is_ready() {
-            if !std::mem::take(&mut self.is_broken) {
+        while self.timer.as_mut().poll(cx).is_ready() {
+            if !std::mem::take(&mut self.has_progressed) {
                 return Poll::Ready(());
             }
-            self.look.set(sleep(self.allowed));
+            self.timer.set(sleep(self.allowed));
         }
         Poll::Pending
     }

@@ -1,4 +1,4 @@
-//! What all views of one kind share: how they are made, how values become bytes, how they update themselves, their bounds and times.
+//! View kinds: the configuration shared by all views of one type, such as the factory, formats, update mode, limits and timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,33 +15,33 @@ use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
 use crate::supervisor::MailboxGuard;
 use crate::system::{ActorSystem, parse_persistence_id};
 
-/// Between looks at the journal, or tries to follow it again, by default (contract 3.8).
+/// The default interval between polls, or between attempts to subscribe.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 
-/// How a view updates itself.
+/// How a view keeps itself up to date.
 ///
 /// Akka: `view.auto-update`, `PersistentView.autoUpdate`, `IsAutoUpdate`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoUpdate {
-    /// Not: only at start, and when it is told to. Where the update at start fails, the view is started again, and messages wait.
+    /// Update only at start and on request. If the first update fails, the view restarts, and its messages stay queued.
     Off,
-    /// It looks for new events again and again.
+    /// Poll for new events.
     Every {
-        /// From one look to the next, the first one after the start.
+        /// The time between polls, and before the first.
         ///
         /// Akka: `view.auto-update-interval`, `autoUpdateInterval`, `AutoUpdateInterval`, `ScheduledUpdate`
         interval: Duration,
-        /// How many stored events to apply at most each time, also at start.
+        /// The maximum number of stored events to apply per poll, and at start.
         ///
         /// Akka: `view.auto-update-replay-max`, `autoUpdateReplayMax`, `AutoUpdateReplayMax`
         max: u64,
     },
-    /// The journal tells it of events as they are stored, where it can; while it does not, the view looks for them again and again.
+    /// Subscribe to the journal, which pushes events as they are stored. Falls back to polling while the journal does not push.
     ///
-    /// Each takes one of a node's places for follows (`limits.follows_max`, 8,192). A view that finds none asks again and again for the
-    /// client's deadline before it looks: with more views than places, raise that bound or let them look [every so often](Self::every).
+    /// Each view uses one of a node's subscriptions (`limits.follows_max`, 8,192 by default). If none is free, the view retries
+    /// for the client's deadline before it polls. With more views than that, raise the limit or use [polling](Self::every).
     Pushed {
-        /// How long to wait, after being told has failed, before it looks and asks to be told again.
+        /// How long to wait after the subscription fails before polling and subscribing again.
         retry: Duration,
     },
 }
@@ -53,13 +53,13 @@ impl Default for AutoUpdate {
 }
 
 impl AutoUpdate {
-    /// It looks for all new events every so often.
+    /// Polls for all new events at this interval.
     #[must_use]
     pub fn every(interval: Duration) -> Self {
         Self::Every { interval, max: u64::MAX }
     }
 
-    /// After which time it does something by itself.
+    /// The interval of the view's timer, if it has one.
     pub(super) fn interval(self) -> Option<Duration> {
         match self {
             Self::Off => None,
@@ -68,7 +68,7 @@ impl AutoUpdate {
         }
     }
 
-    /// How many stored events to apply at most in an update that it does by itself.
+    /// The maximum number of stored events per automatic update.
     pub(super) fn max(self) -> u64 {
         match self {
             Self::Every { max, .. } => max,
@@ -77,7 +77,7 @@ impl AutoUpdate {
     }
 }
 
-/// A kind of view. Cheap to clone.
+/// The factory and settings for views of one type. Cheap to clone.
 ///
 /// Akka: `Props` of a `PersistentView`, and `akka.persistence.view`
 #[derive(derive_more::Debug)]
@@ -118,7 +118,7 @@ impl<V: View> Clone for Shared<V> {
 }
 
 impl<V: View> ViewKind<V> {
-    /// A kind whose views are made anew by `make` for each incarnation.
+    /// Creates a kind with the given event format. `make` creates a new view for each incarnation.
     pub fn new(make: impl Fn(&ViewIds) -> V + Send + Sync + 'static, events: impl EventFormat<V::Event>) -> Self {
         let shared = Shared {
             make: Arc::new(make),
@@ -135,25 +135,29 @@ impl<V: View> ViewKind<V> {
         Self { shared: Arc::new(shared) }
     }
 
-    /// How states become snapshots. Without it no snapshot is saved, read or deleted.
+    /// Sets the snapshot codec. Without one, the view does not save, load or delete snapshots.
     #[must_use]
     pub fn snapshots(self, snapshots: impl Codec<V::State>) -> Self {
         self.with(|shared| shared.snapshots = Some(Arc::new(snapshots)))
     }
 
-    /// How a view updates itself; by default the journal pushes.
+    /// Sets how the view keeps itself up to date. By default the journal pushes events.
     ///
     /// # Panics
-    /// If there is no time between the looks, or the tries.
+    /// If the poll or retry interval is zero.
     #[must_use]
     pub fn auto_update(self, auto_update: AutoUpdate) -> Self {
-        assert!(auto_update.interval().is_none_or(|interval| !interval.is_zero()), "a view lets some time pass");
+        assert!(auto_update.interval().is_none_or(|interval| !interval.is_zero()), "the auto-update interval must not be zero");
         self.with(|shared| shared.auto_update = auto_update)
     }
 
-    /// What is recovered at start. Later updates have no bounds but their own, and go on behind the last event that was applied: what the
-    /// recovery has left out comes with the next one, after [`Recovery::none`] the whole journal. A view that may have passed over
-    /// a snapshot, by its bounds or as it could not be used, and that finds events deleted, or numbers left out where an update begins or while it follows, [saves none](crate::signal::SnapshotError::Partial).
+    /// Sets which snapshot and events are recovered at start.
+    ///
+    /// These bounds do not apply to later updates, which continue after the last applied event. Events that the recovery left out
+    /// arrive with the next update: after [`Recovery::none`], the whole journal.
+    ///
+    /// A view [cannot save snapshots](crate::signal::SnapshotError::Partial) if it may have skipped one, because of these bounds
+    /// or because it was unusable, and then finds a gap in the sequence numbers at the start of an update or among pushed events.
     ///
     /// Akka: `PersistentView.recovery`
     #[must_use]
@@ -161,10 +165,12 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.recovery = recovery)
     }
 
-    /// Filters what updates replay, where journals are followed that several writers may have written to at the same time. What is
-    /// pushed is not filtered: nothing may be held back there. Each update has a filter of its own, and begins behind the last event that was
-    /// applied: what a filter has left out behind that one comes again, and an update that begins where writers overlap may take the older one
-    /// for the newer. As for [actors](crate::ActorKind::replay_filter), it is not for journals of Cairn.
+    /// Enables the replay filter for updates, for journals that may have had overlapping writers. As for
+    /// [actors](crate::ActorKind::replay_filter), do not use it on Cairn.
+    ///
+    /// Pushed events are not filtered, because they cannot be held back. Each update has its own filter, and starts after the
+    /// last applied event. Events dropped after that one are therefore read again, and an update that starts within an overlap
+    /// may mistake the older writer for the newer.
     ///
     /// Akka: `replay-filter`
     #[must_use]
@@ -172,25 +178,26 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.filtering.set(settings))
     }
 
-    /// Sees each anomaly that the [replay filter](Self::replay_filter) finds, beside the log, with the journal's name: to count them, say.
+    /// Sets a callback for each anomaly that the [replay filter](Self::replay_filter) finds, for example to count them. This is
+    /// in addition to logging.
     #[must_use]
     pub fn watch_anomalies(self, watch: impl Fn(&PersistenceId, &Anomaly) + Send + Sync + 'static) -> Self {
         self.with(|shared| shared.filtering.watch(watch))
     }
 
-    /// How long the journal may be silent before an update has failed, at least, and twice as long at most; 30 s by default.
+    /// Sets the idle timeout of updates. An update fails after one to two times this long without an event. Defaults to 30 s.
     ///
     /// Akka: `recovery-event-timeout`
     ///
     /// # Panics
-    /// If it is no time at all.
+    /// If `update_idle` is zero.
     #[must_use]
     pub fn update_idle(self, update_idle: Duration) -> Self {
-        assert!(!update_idle.is_zero(), "a journal has some time");
+        assert!(!update_idle.is_zero(), "update_idle must not be zero");
         self.with(|shared| shared.update_idle = update_idle)
     }
 
-    /// How many messages may wait for a view; 4096 by default, 1 at least.
+    /// Sets the mailbox capacity. Defaults to 4096. The minimum is 1.
     ///
     /// Akka: `mailbox-capacity`
     #[must_use]
@@ -198,7 +205,7 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.mailbox_room = messages)
     }
 
-    /// How many messages a view may put aside; 4096 by default. One more is dropped, with a warning.
+    /// Sets the stash capacity. Defaults to 4096. Further messages are dropped with a warning.
     ///
     /// Akka: `stash-capacity`
     #[must_use]
@@ -206,8 +213,8 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.stash_room = messages)
     }
 
-    /// What becomes of a view that panicked, or could not load its snapshot. While the store cannot be reached it is not given up, unless it is never to be
-    /// restarted.
+    /// Sets the restart policy for a view that panics or cannot load its snapshot. During a store outage the view keeps retrying,
+    /// unless restarts are disabled.
     ///
     /// Akka: `SupervisorStrategy`
     #[must_use]
@@ -230,17 +237,19 @@ impl<V: View> ViewKind<V> {
 }
 
 impl ActorSystem {
-    /// Starts a view of the journal of `persistence_id`, which saves its snapshots under `view_id`.
+    /// Starts a view of the journal `persistence_id`, which stores its snapshots under `view_id`.
     ///
-    /// To drop all references does not stop it, as it may be there for its effects alone: [`ViewRef::stop`] does. One that
-    /// is pushed to holds one of a node's places for follows all the while.
+    /// Dropping all references does not stop the view, because it may exist only for its side effects. Use [`ViewRef::stop`]. A
+    /// view with pushed updates holds one of a node's subscriptions while it runs.
+    ///
+    /// A view with snapshots fails at start if `view_id` is a journal with events. It never recovers from a snapshot that a view
+    /// of another journal saved under the same id, provided that the store keeps snapshot metadata.
     ///
     /// Akka: `PersistentView.persistenceId`, `PersistentView.viewId`
     ///
     /// # Errors
-    /// [`Error::Invalid`] if an id is blank or longer than 1024 bytes, or if they are the same: the view's snapshots would be
-    /// those of the actor. A view with snapshots whose id is that of another journal with events fails when it starts.
-    /// None comes back from what a view of another journal has saved under its id, if the store keeps the metadata of snapshots.
+    /// [`Error::Invalid`] if an id is blank or longer than 1024 bytes, or if both are equal, because the view would then share
+    /// the actor's snapshots.
     pub fn spawn_view<V: View>(
         &self,
         kind: &ViewKind<V>,
@@ -250,7 +259,7 @@ impl ActorSystem {
         let persistence_id: PersistenceId = parse_persistence_id(persistence_id)?;
         let view_id = parse_persistence_id(view_id)?;
         if persistence_id == view_id {
-            let message = format!("the view of {persistence_id:?} needs an id of its own");
+            let message = format!("the view of {persistence_id:?} needs its own id");
             return Err(Error::Invalid { message });
         }
         let view = ViewRef::new(ViewIds { persistence_id, view_id }, kind.shared.mailbox_room);

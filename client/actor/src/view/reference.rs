@@ -1,4 +1,4 @@
-//! How messages reach a view.
+//! View references: sending messages and update requests to a view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use super::{Update, UpdateFailure, ViewIds};
 use crate::actor_ref::{ActorRef, AskError, ReplyTo, StopReason, TellError};
 use crate::mailbox::{Mailbox, MailboxBound};
 
-/// What comes to a view from others.
+/// An entry in a view's mailbox.
 #[derive(Debug)]
-pub(super) enum Letter<M> {
+pub(super) enum Request<M> {
     Message(M),
-    Update { update: Update, asked: Instant, reply_to: ReplyTo<Result<SequenceNumber, UpdateFailure>> },
+    Update { update: Update, requested_at: Instant, reply_to: ReplyTo<Result<SequenceNumber, UpdateFailure>> },
 }
 
-/// A reference to a view: cheap to clone, and valid while the view restarts or updates itself.
+/// A handle to a view. It is cheap to clone, and stays valid across restarts and updates.
 ///
 /// Akka: `ActorRef` of a `PersistentView`
 #[derive(derive_more::Debug)]
 #[debug("ViewRef({:?})", ids.view_id)]
 pub struct ViewRef<M> {
     ids: Arc<ViewIds>,
-    mailbox: Arc<Mailbox<Letter<M>>>,
+    mailbox: Arc<Mailbox<Request<M>>>,
 }
 
 impl<M> Clone for ViewRef<M> {
@@ -33,48 +33,48 @@ impl<M> Clone for ViewRef<M> {
     }
 }
 
-/// Why it is not known how far a view is.
+/// Error returned by [`ViewRef::update`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
-    /// It did not answer.
+    /// The view did not reply.
     #[error(transparent)]
     Ask(#[from] AskError),
-    /// It was not updated.
+    /// The update failed.
     #[error(transparent)]
     Failed(#[from] UpdateFailure),
 }
 
 impl<M> ViewRef<M> {
-    pub(super) fn new(ids: ViewIds, room: usize) -> Self {
-        let mailbox = Arc::new(Mailbox::active(ids.view_id.clone(), MailboxBound::waiting(room)));
+    pub(super) fn new(ids: ViewIds, capacity: usize) -> Self {
+        let mailbox = Arc::new(Mailbox::active(ids.view_id.clone(), MailboxBound::waiting(capacity)));
         Self { ids: Arc::new(ids), mailbox }
     }
 
-    /// Whom it follows, and who it is.
+    /// Returns the ids of the view and its source journal.
     #[must_use]
     pub fn ids(&self) -> &ViewIds {
         &self.ids
     }
 
-    /// Sends a message, as soon as the mailbox has room.
+    /// Sends a message, waiting for mailbox capacity if necessary.
     ///
     /// Akka: `tell`, `!`
     ///
     /// # Errors
-    /// [`TellError::Stopped`] if the view has stopped for good.
+    /// [`TellError::Stopped`] if the view has stopped permanently.
     pub async fn tell(&self, message: M) -> Result<(), TellError<M>> {
-        self.actor().tell(Letter::Message(message)).await.map_err(unsent)
+        self.actor().tell(Request::Message(message)).await.map_err(unsent)
     }
 
-    /// Sends a message, if the mailbox has room.
+    /// Sends a message without waiting for mailbox capacity.
     ///
     /// # Errors
-    /// [`TellError::Full`] if it has none, [`TellError::Stopped`] if the view has stopped for good.
+    /// [`TellError::Full`] if the mailbox is full, or [`TellError::Stopped`] if the view has stopped permanently.
     pub fn try_tell(&self, message: M) -> Result<(), TellError<M>> {
-        self.actor().try_tell(Letter::Message(message)).map_err(unsent)
+        self.actor().try_tell(Request::Message(message)).map_err(unsent)
     }
 
-    /// Sends a message that carries where to answer, and waits for the answer; for room in the mailbox, too.
+    /// Sends a message that carries a [`ReplyTo`], and waits for the reply. The deadline includes any wait for mailbox capacity.
     ///
     /// Akka: `ask`, `?`
     ///
@@ -82,56 +82,57 @@ impl<M> ViewRef<M> {
     /// See [`AskError`].
     ///
     /// # Panics
-    /// As [`ActorRef::ask`].
+    /// See [`ActorRef::ask`].
     pub async fn ask<R>(&self, deadline: Duration, message: impl FnOnce(ReplyTo<R>) -> M) -> Result<R, AskError> {
-        self.actor().ask(deadline, |reply_to| Letter::Message(message(reply_to))).await
+        self.actor().ask(deadline, |reply_to| Request::Message(message(reply_to))).await
     }
 
-    /// Updates the view, and gives the number of the event that was applied last. With [`Update::AWAITED`] all events are applied that
-    /// were stored before, and what is sent after it sees them; one that is not awaited may be answered by an update that is under way.
-    /// One replay answers all such awaited ones that were asked for before it began.
+    /// Updates the view, and returns the sequence number of the last applied event.
+    ///
+    /// With [`Update::AWAITED`], all events stored before the call are applied, and later messages see them. One replay serves
+    /// all such requests made before it started. An update that is not awaited may be served by one that is already running.
     ///
     /// Akka: `Update` as a message
     ///
     /// # Errors
-    /// See [`UpdateError`]. An update that has got into the mailbox is done also where nobody waits for it any more, unless
-    /// an awaited one of all events has begun since it was asked for.
+    /// See [`UpdateError`]. Once enqueued, an update runs even if its caller has stopped waiting, unless an unlimited awaited
+    /// update has started since the request.
     ///
     /// # Panics
-    /// As [`ActorRef::ask`].
+    /// See [`ActorRef::ask`].
     pub async fn update(&self, deadline: Duration, update: Update) -> Result<SequenceNumber, UpdateError> {
-        Ok(self.actor().ask(deadline, |reply_to| Letter::Update { update, asked: Instant::now(), reply_to }).await??)
+        Ok(self.actor().ask(deadline, |reply_to| Request::Update { update, requested_at: Instant::now(), reply_to }).await??)
     }
 
-    /// Asks the view to stop when it has handled what it was sent before; it takes nothing more.
+    /// Asks the view to stop after it has handled the messages already sent. Further messages are refused.
     ///
     /// Akka: `PoisonPill`
     pub fn stop(&self) {
         self.actor().stop();
     }
 
-    /// Waits until the view has stopped for good, and says why.
+    /// Waits until the view has stopped permanently, and returns the reason.
     ///
     /// Akka: `watch`, `Terminated`
     pub async fn stopped(&self) -> StopReason {
         self.actor().stopped().await
     }
 
-    fn actor(&self) -> ActorRef<Letter<M>> {
+    fn actor(&self) -> ActorRef<Request<M>> {
         ActorRef::new(self.mailbox.clone())
     }
 
-    pub(super) fn mailbox(&self) -> &Arc<Mailbox<Letter<M>>> {
+    pub(super) fn mailbox(&self) -> &Arc<Mailbox<Request<M>>> {
         &self.mailbox
     }
 }
 
-/// Only messages are sent where this is asked.
-fn unsent<M>(error: TellError<Letter<M>>) -> TellError<M> {
+/// Unwraps the message of a failed send. Never called for an update request.
+fn unsent<M>(error: TellError<Request<M>>) -> TellError<M> {
     let is_full = matches!(error, TellError::Full(_));
     match error.into_command() {
-        Letter::Message(message) if is_full => TellError::Full(message),
-        Letter::Message(message) => TellError::Stopped(message),
-        Letter::Update { .. } => unreachable!("a message was sent"),
+        Request::Message(message) if is_full => TellError::Full(message),
+        Request::Message(message) => TellError::Stopped(message),
+        Request::Update { .. } => unreachable!("a message was sent"),
     }
 }

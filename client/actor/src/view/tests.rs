@@ -1,11 +1,11 @@
-//! The cases of contract section 3.8, and what a view adds to them, over a cluster in memory with simulated time.
+//! View tests against an in-memory cluster, with simulated time.
 
-mod beside;
 mod bounded;
 mod busy;
 mod pushed;
+mod scripted_store;
 mod snapshots;
-mod troubled;
+mod system;
 
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use futures::StreamExt;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::feed::{Together, by_number};
+use super::feed::{EventGroup, by_number};
 use super::{AutoUpdate, Update, UpdateError, UpdateFailure, View, ViewContext, ViewKind, ViewRef};
 use crate::actor_ref::{ReplyTo, StopReason, TellError};
 use crate::adapter::Format;
@@ -30,11 +30,11 @@ use crate::replay_filter::{ReplayFilterMode, ReplayFilterSettings};
 use crate::signal::Signal;
 use crate::system::ActorSystem;
 
-use troubled::{Trouble, Troubled, away};
+use scripted_store::{ScriptedStore, StreamFault, unavailable};
 
 const JOURNAL: &str = "account-1";
 const VIEW: &str = "view-of-account-1";
-/// A probe stops at a failure that says so.
+/// A probe stops when a failure contains this text.
 const ENOUGH: &str = "enough of it";
 
 fn seconds(seconds: u64) -> Duration {
@@ -45,13 +45,13 @@ fn seconds(seconds: u64) -> Duration {
 enum Message {
     Say(&'static str),
     Do(fn(&mut ViewContext<Message>)),
-    /// Puts what is said aside until it opens again.
+    /// Stashes `Say` messages until `Open`.
     Close,
     Open,
     Read(ReplyTo<Vec<String>>),
 }
 
-/// Tells what it sees.
+/// A view that reports what it observes.
 struct Probe {
     seen: UnboundedSender<String>,
     /// Events at which it panics, once each.
@@ -62,7 +62,7 @@ struct Probe {
 
 impl Probe {
     fn tell(&self, text: impl Into<String>) {
-        // A test that has ended looks no more.
+        // The test may already have ended.
         let _ = self.seen.send(text.into());
     }
 }
@@ -127,10 +127,10 @@ impl View for Probe {
     }
 }
 
-/// A journal with its actor, and what views of it see.
-struct World {
+/// A journal with its writer, and the observations of its views.
+struct Fixture {
     memory: MemoryCairn,
-    store: Troubled,
+    store: ScriptedStore,
     system: ActorSystem,
     actor: JournalWriter,
     panics: Arc<Mutex<Vec<&'static str>>>,
@@ -138,23 +138,23 @@ struct World {
     tell: UnboundedSender<String>,
 }
 
-impl World {
+impl Fixture {
     async fn new(events: &[&'static str]) -> Self {
         let memory = MemoryCairn::with_nodes(3);
         let cairn = memory.client();
         let actor = cairn.journal(JOURNAL).unwrap().claim().await.unwrap();
-        let store = Troubled::new(cairn);
+        let store = ScriptedStore::new(cairn);
         let system = ActorSystem::builder(store.clone()).seed(1).recoveries_max(1).build();
         let (tell, seen) = unbounded_channel();
-        let mut world = Self { memory, store, system, actor, panics: Arc::default(), seen, tell };
-        world.persist(events).await;
-        world
+        let mut fixture = Self { memory, store, system, actor, panics: Arc::default(), seen, tell };
+        fixture.persist(events).await;
+        fixture
     }
 
-    /// What the actor does: it is never fenced by a view.
+    /// Appends as the actor, which a view must never fence.
     async fn persist(&mut self, events: &[&'static str]) {
         for event in events {
-            self.actor.append(Json.encode(&(*event).to_owned()).unwrap()).await.expect("a view fences nobody");
+            self.actor.append(Json.encode(&(*event).to_owned()).unwrap()).await.expect("a view does not fence the writer");
         }
     }
 
@@ -182,7 +182,7 @@ impl World {
         self.system.spawn_view(kind, JOURNAL, VIEW).unwrap()
     }
 
-    /// A view that updates itself in this way, or with the default.
+    /// Spawns a view with this update mode, or the default.
     fn view(&self, auto_update: impl Into<Option<AutoUpdate>>) -> ViewRef<Message> {
         let kind = self.kind();
         self.spawn(&match auto_update.into() {
@@ -191,22 +191,22 @@ impl World {
         })
     }
 
-    /// The next thing that is seen, whenever that is.
+    /// Waits for the next observation.
     async fn next(&mut self) -> String {
-        timeout(seconds(3600), self.seen.recv()).await.expect("something is seen").expect("the test can tell, too")
+        timeout(seconds(3600), self.seen.recv()).await.expect("an observation arrives").expect("the fixture holds a sender")
     }
 
-    /// The next things that are seen.
+    /// Checks the next observations.
     async fn expect(&mut self, expected: &[&str]) {
         for text in expected {
             assert_eq!(self.next().await, *text);
         }
     }
 
-    /// Nothing is seen for so long.
+    /// Checks that nothing is observed for `time`.
     async fn expect_nothing(&mut self, time: Duration) {
         if let Ok(seen) = timeout(time, self.seen.recv()).await {
-            panic!("nothing was to be seen: {seen:?}");
+            panic!("unexpected observation: {seen:?}");
         }
     }
 }
@@ -224,73 +224,73 @@ async fn tell(view: &ViewRef<Message>, message: Message) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_sees_what_is_there_when_it_starts() {
-    let mut world = World::new(&["a", "b"]).await;
-    let view = world.view(AutoUpdate::Off);
+async fn view_replays_existing_events_at_start() {
+    let mut fixture = Fixture::new(&["a", "b"]).await;
+    let view = fixture.view(AutoUpdate::Off);
     tell(&view, Message::Say("a message waits until the first update is over")).await;
-    world.expect(&["a-1 at start", "b-2 at start", "a message waits until the first update is over"]).await;
+    fixture.expect(&["a-1 at start", "b-2 at start", "a message waits until the first update is over"]).await;
     assert_eq!(state(&view).await, ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_of_nothing_waits_for_something() {
-    let mut world = World::new(&[]).await;
-    let view = world.view(None);
+async fn view_of_empty_journal_receives_first_event() {
+    let mut fixture = Fixture::new(&[]).await;
+    let view = fixture.view(None);
     assert_eq!(state(&view).await, [""; 0]);
-    world.persist(&["a"]).await;
-    world.expect(&["a-1"]).await;
+    fixture.persist(&["a"]).await;
+    fixture.expect(&["a-1"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_that_looks_at_intervals_sees_live_events_then_and_not_before() {
-    let mut world = World::new(&["a"]).await;
+async fn polling_view_sees_new_events_only_at_next_poll() {
+    let mut fixture = Fixture::new(&["a"]).await;
     let start = Instant::now();
-    let _view = world.view(AutoUpdate::every(seconds(3)));
-    world.expect(&["a-1 at start"]).await;
-    world.persist(&["b", "c"]).await;
-    world.expect_nothing(Duration::from_millis(2900)).await;
-    world.expect(&["b-2", "c-3"]).await;
+    let _view = fixture.view(AutoUpdate::every(seconds(3)));
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.persist(&["b", "c"]).await;
+    fixture.expect_nothing(Duration::from_millis(2900)).await;
+    fixture.expect(&["b-2", "c-3"]).await;
     assert!(start.elapsed() >= seconds(3) && start.elapsed() < seconds(4), "{:?}", start.elapsed());
-    world.persist(&["d"]).await;
-    world.expect_nothing(Duration::from_millis(2900)).await;
-    world.expect(&["d-4"]).await;
+    fixture.persist(&["d"]).await;
+    fixture.expect_nothing(Duration::from_millis(2900)).await;
+    fixture.expect(&["d-4"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_whose_interval_has_no_end_begins_as_any_other() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(AutoUpdate::every(Duration::MAX));
-    world.expect(&["a-1 at start"]).await;
-    world.persist(&["b"]).await;
-    world.expect_nothing(seconds(3600)).await;
+async fn view_with_interval_of_duration_max_starts_normally() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(AutoUpdate::every(Duration::MAX));
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.persist(&["b"]).await;
+    fixture.expect_nothing(seconds(3600)).await;
     assert_eq!(update(&view, Update::AWAITED).await, Ok(2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_updates_of_its_own_a_view_is_updated_on_request() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(AutoUpdate::Off);
-    world.expect(&["a-1 at start"]).await;
-    world.persist(&["b"]).await;
-    world.expect_nothing(seconds(60)).await;
+async fn view_without_auto_update_updates_on_request() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(AutoUpdate::Off);
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.persist(&["b"]).await;
+    fixture.expect_nothing(seconds(60)).await;
     assert_eq!(update(&view, Update::AWAITED).await, Ok(2));
-    world.expect(&["b-2"]).await;
+    fixture.expect(&["b-2"]).await;
     assert_eq!(update(&view, Update::AWAITED).await, Ok(2), "there is nothing new");
-    world.persist(&["c", "d", "e"]).await;
+    fixture.persist(&["c", "d", "e"]).await;
     assert_eq!(update(&view, Update { max: 2, ..Update::AWAITED }).await, Ok(4));
     assert_eq!(update(&view, Update { max: 0, ..Update::AWAITED }).await, Ok(4));
     tell(&view, Message::Do(|context| context.update(Update::default()))).await;
-    world.expect(&["c-3", "d-4", "e-5"]).await;
+    fixture.expect(&["c-3", "d-4", "e-5"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_wait_for_an_update_that_is_awaited_and_only_for_that() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(AutoUpdate::Off);
-    world.expect(&["a-1 at start"]).await;
+async fn messages_wait_only_for_awaited_updates() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(AutoUpdate::Off);
+    fixture.expect(&["a-1 at start"]).await;
     for (awaits, event, order) in [(true, "b", ["b-2", "said"]), (false, "c", ["said", "c-3"])] {
-        world.persist(&[event]).await;
-        world.store.next([Trouble::Delay(seconds(2))]);
+        fixture.persist(&[event]).await;
+        fixture.store.next([StreamFault::Delay(seconds(2))]);
         let updating = update(&view, Update { awaits, ..Update::AWAITED });
         let telling = async {
             // The update is in the mailbox by then.
@@ -298,27 +298,27 @@ async fn messages_wait_for_an_update_that_is_awaited_and_only_for_that() {
             tell(&view, Message::Say("said")).await;
         };
         assert!(tokio::join!(updating, telling).0.is_ok());
-        world.expect(&order).await;
+        fixture.expect(&order).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_update_that_falls_into_another_is_done_after_it_if_it_is_awaited_and_else_is_that_one() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(AutoUpdate::Off);
-    world.expect(&["a-1 at start"]).await;
-    world.store.replays();
+async fn overlapping_update_runs_afterwards_if_awaited_and_is_merged_otherwise() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(AutoUpdate::Off);
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.store.replays();
 
     let no_wait = Update::default();
-    world.store.next([Trouble::Delay(seconds(2))]);
+    fixture.store.next([StreamFault::Delay(seconds(2))]);
     let (first, second) = tokio::join!(update(&view, no_wait), update(&view, no_wait));
     assert_eq!((first, second), (Ok(1), Ok(1)));
-    assert_eq!(world.store.replays().len(), 1);
+    assert_eq!(fixture.store.replays().len(), 1);
 
-    world.store.next([Trouble::Delay(seconds(2))]);
+    fixture.store.next([StreamFault::Delay(seconds(2))]);
     let late = async {
         sleep(seconds(1)).await;
-        world.actor.append(Json.encode(&"b".to_owned()).unwrap()).await.unwrap();
+        fixture.actor.append(Json.encode(&"b".to_owned()).unwrap()).await.unwrap();
         let saying = async {
             sleep(Duration::from_millis(1)).await;
             tell(&view, Message::Say("said after it")).await;
@@ -327,125 +327,125 @@ async fn an_update_that_falls_into_another_is_done_after_it_if_it_is_awaited_and
     };
     let (_, (second, third, ())) = tokio::join!(update(&view, no_wait), late);
     assert_eq!((second, third), (Ok(2), Ok(2)));
-    assert_eq!(world.store.replays().len(), 2, "one more for both that are awaited");
-    world.expect(&["b-2", "said after it"]).await;
+    assert_eq!(fixture.store.replays().len(), 2, "one further replay serves both awaited updates");
+    fixture.expect(&["b-2", "said after it"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn updates_of_limited_size_come_to_the_end_one_after_the_other() {
-    let mut world = World::new(&["a", "b", "c", "d", "e"]).await;
-    let _view = world.view(AutoUpdate::Every { interval: seconds(3), max: 2 });
-    world.expect(&["a-1 at start", "b-2 at start"]).await;
-    world.expect_nothing(Duration::from_millis(2900)).await;
-    world.expect(&["c-3", "d-4"]).await;
-    world.expect_nothing(Duration::from_millis(2900)).await;
-    world.expect(&["e-5"]).await;
-    let ranges: Vec<_> = world.store.replays().into_iter().map(|(numbers, max)| (*numbers.start(), max)).collect();
+async fn limited_updates_catch_up_in_steps() {
+    let mut fixture = Fixture::new(&["a", "b", "c", "d", "e"]).await;
+    let _view = fixture.view(AutoUpdate::Every { interval: seconds(3), max: 2 });
+    fixture.expect(&["a-1 at start", "b-2 at start"]).await;
+    fixture.expect_nothing(Duration::from_millis(2900)).await;
+    fixture.expect(&["c-3", "d-4"]).await;
+    fixture.expect_nothing(Duration::from_millis(2900)).await;
+    fixture.expect(&["e-5"]).await;
+    let ranges: Vec<_> = fixture.store.replays().into_iter().map(|(numbers, max)| (*numbers.start(), max)).collect();
     assert_eq!(ranges, [(1, 2), (3, 2), (5, 2)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_journal_that_fails_does_not_stop_a_view() {
-    let mut world = World::new(&["a", "b"]).await;
-    world.store.next([Trouble::BreakAfter(1)]);
-    let view = world.view(AutoUpdate::every(seconds(3)));
-    let failed = format!("failed: {}", away());
-    world.expect(&["a-1 at start", &failed]).await;
+async fn journal_failure_does_not_stop_view() {
+    let mut fixture = Fixture::new(&["a", "b"]).await;
+    fixture.store.next([StreamFault::BreakAfter(1)]);
+    let view = fixture.view(AutoUpdate::every(seconds(3)));
+    let failed = format!("failed: {}", unavailable());
+    fixture.expect(&["a-1 at start", &failed]).await;
     tell(&view, Message::Say("it lives")).await;
-    world.expect(&["it lives", "b-2"]).await;
+    fixture.expect(&["it lives", "b-2"]).await;
 
-    world.store.next([Trouble::BreakAfter(0), Trouble::BreakAfter(0)]);
-    assert_eq!(update(&view, Update::AWAITED).await, Err(UpdateError::Failed(away().into())));
-    world.persist(&["c"]).await;
-    world.expect(&[&failed, &failed, "c-3"]).await;
+    fixture.store.next([StreamFault::BreakAfter(0), StreamFault::BreakAfter(0)]);
+    assert_eq!(update(&view, Update::AWAITED).await, Err(UpdateError::Failed(unavailable().into())));
+    fixture.persist(&["c"]).await;
+    fixture.expect(&[&failed, &failed, "c-3"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_panic_at_an_event_a_view_starts_again() {
-    let mut world = World::new(&["a", "b", "c"]).await;
-    world.panics.lock().unwrap().push("b");
-    let view = world.view(None);
+async fn view_restarts_after_panic_in_apply() {
+    let mut fixture = Fixture::new(&["a", "b", "c"]).await;
+    fixture.panics.lock().unwrap().push("b");
+    let view = fixture.view(None);
     tell(&view, Message::Say("kept")).await;
-    world.expect(&["a-1 at start", "a-1 at start", "b-2 at start", "c-3 at start", "kept"]).await;
+    fixture.expect(&["a-1 at start", "a-1 at start", "b-2 at start", "c-3 at start", "kept"]).await;
 
-    world.panics.lock().unwrap().push("d");
+    fixture.panics.lock().unwrap().push("d");
     tell(&view, Message::Close).await;
     tell(&view, Message::Say("put aside")).await;
     assert_eq!(state(&view).await.len(), 3);
-    world.persist(&["d"]).await;
-    world.expect(&["a-1 at start", "b-2 at start", "c-3 at start", "d-4 at start", "put aside"]).await;
+    fixture.persist(&["d"]).await;
+    fixture.expect(&["a-1 at start", "b-2 at start", "c-3 at start", "d-4 at start", "put aside"]).await;
     assert_eq!(state(&view).await, ["a", "b", "c", "d"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_that_panics_again_and_again_is_given_up() {
-    let mut world = World::new(&["a"]).await;
-    world.panics.lock().unwrap().extend(["a"; 4]);
-    let view = world.view(None);
+async fn view_stops_after_repeated_panics() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    fixture.panics.lock().unwrap().extend(["a"; 4]);
+    let view = fixture.view(None);
     assert_eq!(view.stopped().await, StopReason::Failed("at a".to_owned()));
     assert!(matches!(view.tell(Message::Open).await, Err(TellError::Stopped(Message::Open))));
-    world.expect_nothing(seconds(60)).await;
+    fixture.expect_nothing(seconds(60)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_are_put_aside_and_brought_back_in_order() {
-    let mut world = World::new(&[]).await;
-    let view = world.view(None);
+async fn stashed_messages_are_unstashed_in_order() {
+    let mut fixture = Fixture::new(&[]).await;
+    let view = fixture.view(None);
     for message in [Message::Close, Message::Say("1"), Message::Say("2"), Message::Say("3")] {
         tell(&view, message).await;
     }
-    world.expect_nothing(seconds(1)).await;
+    fixture.expect_nothing(seconds(1)).await;
     tell(&view, Message::Open).await;
     tell(&view, Message::Say("4")).await;
-    world.expect(&["1", "2", "3", "4"]).await;
+    fixture.expect(&["1", "2", "3", "4"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_message_can_be_brought_back_and_no_more_than_have_room_are_kept() {
-    let mut world = World::new(&[]).await;
-    let view = world.spawn(&world.kind().stash_room(2));
+async fn unstash_takes_one_message_and_stash_is_bounded() {
+    let mut fixture = Fixture::new(&[]).await;
+    let view = fixture.spawn(&fixture.kind().stash_room(2));
     for message in [Message::Close, Message::Say("1"), Message::Say("2"), Message::Say("dropped")] {
         tell(&view, message).await;
     }
     tell(&view, Message::Do(|context| context.unstash())).await;
     tell(&view, Message::Open).await;
-    world.expect(&["2", "1"]).await;
-    world.expect_nothing(seconds(1)).await;
+    fixture.expect(&["2", "1"]).await;
+    fixture.expect_nothing(seconds(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_journal_that_falls_silent_fails_the_update_after_one_to_two_times_what_is_allowed() {
-    let mut world = World::new(&["a", "b"]).await;
-    world.store.next([Trouble::HangAfter(1)]);
+async fn stalled_journal_fails_update_after_one_to_two_idle_timeouts() {
+    let mut fixture = Fixture::new(&["a", "b"]).await;
+    fixture.store.next([StreamFault::HangAfter(1)]);
     let start = Instant::now();
-    world.spawn(&world.kind().update_idle(seconds(10)).auto_update(AutoUpdate::every(seconds(100))));
-    world.expect(&["a-1 at start", "failed: nothing came for 10s"]).await;
+    fixture.spawn(&fixture.kind().update_idle(seconds(10)).auto_update(AutoUpdate::every(seconds(100))));
+    fixture.expect(&["a-1 at start", "failed: the update made no progress for 10s"]).await;
     assert!(
         start.elapsed() >= seconds(10) && start.elapsed() <= seconds(20) + Duration::from_millis(10),
         "{:?}",
         start.elapsed()
     );
-    world.expect(&["b-2"]).await;
+    fixture.expect(&["b-2"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_journal_that_is_slow_but_not_silent_fails_nothing() {
-    let mut world = World::new(&["a", "b", "c", "d"]).await;
-    world.store.next([Trouble::Slow(seconds(9))]);
-    world.spawn(&world.kind().update_idle(seconds(10)).auto_update(AutoUpdate::Off));
-    world.expect(&["a-1 at start", "b-2 at start", "c-3 at start", "d-4 at start"]).await;
+async fn slow_journal_does_not_time_out() {
+    let mut fixture = Fixture::new(&["a", "b", "c", "d"]).await;
+    fixture.store.next([StreamFault::Slow(seconds(9))]);
+    fixture.spawn(&fixture.kind().update_idle(seconds(10)).auto_update(AutoUpdate::Off));
+    fixture.expect(&["a-1 at start", "b-2 at start", "c-3 at start", "d-4 at start"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_so_many_recover_at_once() {
-    let mut world = World::new(&["a"]).await;
-    world.store.next([Trouble::HangAfter(0)]);
+async fn concurrent_recoveries_are_limited() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    fixture.store.next([StreamFault::HangAfter(0)]);
     let start = Instant::now();
-    let kind = world.kind().update_idle(seconds(10)).auto_update(AutoUpdate::Off);
-    world.system.spawn_view(&kind, JOURNAL, "first").unwrap();
-    world.expect_nothing(seconds(9)).await;
-    world.system.spawn_view(&kind, JOURNAL, "second").unwrap();
-    world.expect(&["failed: nothing came for 10s", "a-1 at start"]).await;
+    let kind = fixture.kind().update_idle(seconds(10)).auto_update(AutoUpdate::Off);
+    fixture.system.spawn_view(&kind, JOURNAL, "first").unwrap();
+    fixture.expect_nothing(seconds(9)).await;
+    fixture.system.spawn_view(&kind, JOURNAL, "second").unwrap();
+    fixture.expect(&["failed: the update made no progress for 10s", "a-1 at start"]).await;
     assert!(start.elapsed() >= seconds(10));
 }
 
@@ -463,92 +463,92 @@ fn stored(number: u64, writer: &'static str, event: &str) -> StoredEvent {
 
 #[tokio::test(start_paused = true)]
 async fn events_out_of_order_fail_the_update_and_are_not_applied() {
-    let mut world = World::new(&["a", "b", "c"]).await;
-    world.store.next([Trouble::Script(vec![stored(1, "w", "a"), stored(1, "w", "a")])]);
-    world.view(AutoUpdate::every(seconds(3)));
-    world.expect(&["a-1 at start", "failed: event 1 after 1", "b-2", "c-3"]).await;
+    let mut fixture = Fixture::new(&["a", "b", "c"]).await;
+    fixture.store.next([StreamFault::Script(vec![stored(1, "w", "a"), stored(1, "w", "a")])]);
+    fixture.view(AutoUpdate::every(seconds(3)));
+    fixture.expect(&["a-1 at start", "failed: unexpected event 1 after 1", "b-2", "c-3"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_that_does_not_read_fails_the_update_before_it_is_applied() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(AutoUpdate::Off);
+async fn undecodable_event_fails_update_before_it_is_applied() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(AutoUpdate::Off);
     assert_eq!(state(&view).await, ["a"]);
-    world.actor.append("no JSON").await.unwrap();
+    fixture.actor.append("no JSON").await.unwrap();
     assert!(matches!(update(&view, Update::AWAITED).await, Err(UpdateError::Failed(UpdateFailure::Format { .. }))));
-    assert_eq!(world.next().await, "a-1 at start");
-    assert!(world.next().await.starts_with("failed: event 2: "));
+    assert_eq!(fixture.next().await, "a-1 at start");
+    assert!(fixture.next().await.starts_with("failed: event 2: "));
     assert_eq!(state(&view).await, ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_several_writers_wrote_over_each_other_can_be_filtered() {
-    let mut world = World::new(&[]).await;
+async fn replay_filter_handles_overlapping_writers() {
+    let mut fixture = Fixture::new(&[]).await;
     let script = vec![stored(1, "old", "a"), stored(2, "old", "b"), stored(2, "new", "B"), stored(3, "new", "c")];
-    world.store.next([Trouble::Script(script.clone())]);
+    fixture.store.next([StreamFault::Script(script.clone())]);
     let filter = ReplayFilterSettings { window: NonZeroUsize::new(2).unwrap(), ..ReplayFilterSettings::default() };
-    let tell = world.tell.clone();
-    let kind = world.kind().replay_filter(filter).auto_update(AutoUpdate::Off);
-    // A test that has ended looks no more.
-    let first =
-        world.spawn(&kind.watch_anomalies(move |id, found| drop(tell.send(format!("{id}: {:?} {}", found.kind, found.number)))));
-    world.expect(&["account-1: Overwritten 2", "a-1 at start", "B-2 at start", "c-3 at start"]).await;
+    let tell = fixture.tell.clone();
+    let kind = fixture.kind().replay_filter(filter).auto_update(AutoUpdate::Off);
+    // The test may already have ended.
+    let first = fixture
+        .spawn(&kind.watch_anomalies(move |id, found| drop(tell.send(format!("{id}: {:?} {}", found.kind, found.number)))));
+    fixture.expect(&["account-1: Overwritten 2", "a-1 at start", "B-2 at start", "c-3 at start"]).await;
     first.stop();
 
-    world.store.next([Trouble::Script(script)]);
+    fixture.store.next([StreamFault::Script(script)]);
     let filter = ReplayFilterSettings { mode: ReplayFilterMode::Fail, ..filter };
-    world.spawn(&world.kind().replay_filter(filter).auto_update(AutoUpdate::Off));
-    let seen = world.next().await;
+    fixture.spawn(&fixture.kind().replay_filter(filter).auto_update(AutoUpdate::Off));
+    let seen = fixture.next().await;
     assert!(seen.contains("a newer writer wrote"), "{seen}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_update_ends_where_a_number_does_so_that_none_of_its_events_is_lost() {
-    let mut world = World::new(&[]).await;
+async fn limited_update_does_not_split_a_sequence_number() {
+    let mut fixture = Fixture::new(&[]).await;
     let script = [stored(1, "old", "a"), stored(2, "old", "b"), stored(2, "new", "B"), stored(3, "new", "c")];
-    world.store.next([Trouble::Script(script.to_vec()), Trouble::Script(script[3..].to_vec())]);
+    fixture.store.next([StreamFault::Script(script.to_vec()), StreamFault::Script(script[3..].to_vec())]);
     let filter = ReplayFilterSettings { mode: ReplayFilterMode::Warn, ..ReplayFilterSettings::default() };
     let recovery = Recovery { max: 2, ..Recovery::default() };
-    let view = world.spawn(&world.kind().replay_filter(filter).recovery(recovery).auto_update(AutoUpdate::Off));
-    world.expect(&["a-1 at start", "b-2 at start", "B-2 at start"]).await;
+    let view = fixture.spawn(&fixture.kind().replay_filter(filter).recovery(recovery).auto_update(AutoUpdate::Off));
+    fixture.expect(&["a-1 at start", "b-2 at start", "B-2 at start"]).await;
     assert_eq!(update(&view, Update::AWAITED).await, Ok(3));
-    world.expect(&["c-3"]).await;
+    fixture.expect(&["c-3"]).await;
 }
 
 #[tokio::test]
-async fn a_number_that_an_error_may_have_cut_short_is_left_to_the_next_update() {
-    let events = [Ok(stored(1, "old", "a")), Ok(stored(2, "old", "b")), Err(away())];
+async fn group_interrupted_by_error_is_left_to_next_update() {
+    let events = [Ok(stored(1, "old", "a")), Ok(stored(2, "old", "b")), Err(unavailable())];
     let numbers: Vec<_> = by_number(futures::stream::iter(events).boxed(), 9).collect().await;
-    assert_eq!(numbers, [Ok(Together { first: stored(1, "old", "a"), rest: Vec::new() }), Err(away())]);
+    assert_eq!(numbers, [Ok(EventGroup { first: stored(1, "old", "a"), rest: Vec::new() }), Err(unavailable())]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_has_an_id_of_its_own() {
-    let world = World::new(&[]).await;
-    let kind = world.kind();
+async fn view_id_must_be_valid_and_distinct() {
+    let fixture = Fixture::new(&[]).await;
+    let kind = fixture.kind();
     for (persistence_id, view_id) in [(JOURNAL, JOURNAL), (" ", VIEW), (JOURNAL, "")] {
-        let refused = world.system.spawn_view(&kind, persistence_id, view_id);
+        let refused = fixture.system.spawn_view(&kind, persistence_id, view_id);
         assert!(matches!(refused, Err(Error::Invalid { .. })), "{persistence_id:?} {view_id:?}");
     }
-    let view = world.view(None);
+    let view = fixture.view(None);
     assert_eq!((view.ids().persistence_id.as_str(), view.ids().view_id.as_str()), (JOURNAL, VIEW));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mailbox_has_its_bound_and_gives_back_what_it_does_not_take() {
-    let world = World::new(&[]).await;
-    world.store.next([Trouble::HangAfter(0)]);
-    let view = world.spawn(&world.kind().mailbox_room(1));
+async fn full_mailbox_returns_the_message() {
+    let fixture = Fixture::new(&[]).await;
+    fixture.store.next([StreamFault::HangAfter(0)]);
+    let view = fixture.spawn(&fixture.kind().mailbox_room(1));
     view.try_tell(Message::Say("first")).unwrap();
     assert!(matches!(view.try_tell(Message::Say("second")), Err(TellError::Full(Message::Say("second")))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_are_handled_between_events_that_do_not_end() {
-    let mut world = World::new(&[]).await;
+async fn messages_are_handled_during_a_long_update() {
+    let mut fixture = Fixture::new(&[]).await;
     let many = (1..=1000).map(|number| stored(number, "w", "event")).collect();
-    world.store.next([Trouble::None, Trouble::Script(many)]);
-    let view = world.view(AutoUpdate::Off);
+    fixture.store.next([StreamFault::None, StreamFault::Script(many)]);
+    let view = fixture.view(AutoUpdate::Off);
     assert_eq!(state(&view).await, [""; 0]);
     let updating = update(&view, Update::default());
     let asking = async {
@@ -557,20 +557,20 @@ async fn messages_are_handled_between_events_that_do_not_end() {
     };
     let (updated, seen) = tokio::join!(updating, asking);
     assert_eq!(updated, Ok(1000));
-    assert!(seen < 1000, "an answer does not wait for the last event: {seen}");
-    world.expect(&["event-1"]).await;
+    assert!(seen < 1000, "the reply does not wait for the last event: {seen}");
+    fixture.expect(&["event-1"]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_changes_does_not_disturb_a_view() {
-    let mut world = World::new(&["a"]).await;
-    world.view(None);
-    world.expect(&["a-1 at start"]).await;
+async fn leader_changes_do_not_affect_view() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    fixture.view(None);
+    fixture.expect(&["a-1 at start"]).await;
     for (leader, event) in [(1, "b"), (2, "c"), (0, "d")] {
-        world.memory.lead(leader);
-        world.memory.break_connections();
-        world.persist(&[event]).await;
+        fixture.memory.lead(leader);
+        fixture.memory.break_connections();
+        fixture.persist(&[event]).await;
     }
-    world.expect(&["b-2", "c-3", "d-4"]).await;
-    world.expect_nothing(seconds(60)).await;
+    fixture.expect(&["b-2", "c-3", "d-4"]).await;
+    fixture.expect_nothing(seconds(60)).await;
 }

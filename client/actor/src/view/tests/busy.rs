@@ -1,4 +1,4 @@
-//! A view that always has something to do.
+//! Tests of fairness and request coalescing in busy views.
 
 use cairn_client::memory::Fault;
 
@@ -10,58 +10,58 @@ fn again(context: &mut ViewContext<Message>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_that_is_never_without_a_message_updates_itself() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(AutoUpdate::Every { interval: seconds(5), max: u64::MAX });
-    world.expect(&["a-1 at start"]).await;
-    world.persist(&["b"]).await;
+async fn view_with_endless_messages_still_updates() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(AutoUpdate::Every { interval: seconds(5), max: u64::MAX });
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.persist(&["b"]).await;
     tell(&view, Message::Do(again)).await;
-    // The clock does not run by itself while anybody is busy.
+    // A paused clock does not auto-advance while a task is busy.
     for _ in 0..200 {
         tokio::time::advance(seconds(1) / 20).await;
     }
-    assert_eq!(world.seen.try_recv().as_deref(), Ok("b-2"));
+    assert_eq!(fixture.seen.try_recv().as_deref(), Ok("b-2"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_that_is_to_stop_takes_no_more_events_while_it_waits_for_a_request() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(None);
-    world.expect(&["a-1 at start"]).await;
+async fn stopping_view_applies_no_events_while_waiting_for_store_request() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(None);
+    fixture.expect(&["a-1 at start"]).await;
     let mut first = Some(Fault::Silence);
-    world.memory.inject(move |_| first.take().unwrap_or(Fault::None));
+    fixture.memory.inject(move |_| first.take().unwrap_or(Fault::None));
     tell(&view, Message::Do(ViewContext::save_snapshot)).await;
     view.stop();
     sleep(seconds(1)).await;
-    world.persist(&["b"]).await;
-    world.expect(&["saved 1, 1"]).await;
+    fixture.persist(&["b"]).await;
+    fixture.expect(&["saved 1, 1"]).await;
     assert_eq!(view.stopped().await, StopReason::Done);
 }
 
 #[tokio::test(start_paused = true)]
-async fn updates_that_are_given_up_in_an_outage_do_not_pile_up_and_the_last_one_is_done() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.spawn(&world.kind().update_idle(seconds(30)).auto_update(AutoUpdate::Off));
-    world.expect(&["a-1 at start"]).await;
-    world.store.replays();
-    world.store.next(vec![Trouble::HangAfter(0); 4]);
+async fn abandoned_updates_do_not_pile_up_during_outage_and_last_one_runs() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.spawn(&fixture.kind().update_idle(seconds(30)).auto_update(AutoUpdate::Off));
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.store.replays();
+    fixture.store.next(vec![StreamFault::HangAfter(0); 4]);
     for _ in 0..100 {
-        view.update(seconds(1), Update::AWAITED).await.expect_err("the journal is away");
+        view.update(seconds(1), Update::AWAITED).await.expect_err("the journal is unreachable");
     }
-    world.persist(&["b"]).await;
+    fixture.persist(&["b"]).await;
     assert_eq!(state(&view).await, ["a", "b"]);
-    assert_eq!(world.store.replays().len(), 4 + 1);
+    assert_eq!(fixture.store.replays().len(), 4 + 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn awaited_updates_that_come_faster_than_replays_are_all_answered_in_time_with_what_was_stored_before() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.view(AutoUpdate::Off);
-    world.expect(&["a-1 at start"]).await;
-    world.store.next(vec![Trouble::Delay(seconds(1)); 100]);
+async fn awaited_updates_faster_than_replays_complete_in_time_and_see_earlier_writes() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.view(AutoUpdate::Off);
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.store.next(vec![StreamFault::Delay(seconds(1)); 100]);
     let mut updates = Vec::new();
     for stored in 2..100 {
-        world.persist(&["b"]).await;
+        fixture.persist(&["b"]).await;
         let view = view.clone();
         updates.push((stored, tokio::spawn(async move { view.update(seconds(3), Update::AWAITED).await })));
         sleep(seconds(1) / 4).await;
@@ -72,12 +72,12 @@ async fn awaited_updates_that_come_faster_than_replays_are_all_answered_in_time_
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_awaited_update_that_fails_answers_for_no_other() {
-    let mut world = World::new(&["a"]).await;
-    let view = world.spawn(&world.kind().update_idle(seconds(30)).auto_update(AutoUpdate::Off));
-    world.expect(&["a-1 at start"]).await;
-    world.persist(&["b"]).await;
-    world.store.next(vec![Trouble::HangAfter(0); 2]);
+async fn failed_awaited_update_does_not_serve_other_requests() {
+    let mut fixture = Fixture::new(&["a"]).await;
+    let view = fixture.spawn(&fixture.kind().update_idle(seconds(30)).auto_update(AutoUpdate::Off));
+    fixture.expect(&["a-1 at start"]).await;
+    fixture.persist(&["b"]).await;
+    fixture.store.next(vec![StreamFault::HangAfter(0); 2]);
     let [_, second, third] =
         futures::future::join_all([(); 3].map(|()| update(&view, Update::AWAITED))).await.try_into().unwrap();
     assert_eq!((second.is_err(), third), (true, Ok(2)));

@@ -1,4 +1,4 @@
-//! A store whose streams of events do once what a test wants.
+//! A test store that applies scripted faults to its event streams.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -12,72 +12,72 @@ use futures::{FutureExt, StreamExt, stream};
 
 use crate::store::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovered, SnapshotStore};
 
-/// What becomes of a stream of events, or of a snapshot that is loaded.
+/// A fault for one event stream.
 #[derive(Clone, Debug)]
-pub(super) enum Trouble {
+pub(super) enum StreamFault {
     None,
-    /// It ends with an error after so many events.
+    /// Ends with an error after this many events.
     BreakAfter(usize),
-    /// It just ends after so many events.
+    /// Ends normally after this many events.
     EndAfter(usize),
-    /// Nothing comes after so many events.
+    /// Hangs after this many events.
     HangAfter(usize),
-    /// It takes so long.
+    /// Starts after this delay.
     Delay(Duration),
-    /// Each event takes so long.
+    /// Delays each event.
     Slow(Duration),
-    /// These events come instead.
+    /// Yields these events instead.
     Script(Vec<StoredEvent>),
 }
 
-/// Which numbers, and how many events at most.
+/// The range and limit of a replay.
 type Replay = (RangeInclusive<u64>, u64);
 
 #[derive(Clone)]
-pub(super) struct Troubled {
+pub(super) struct ScriptedStore {
     pub(super) cairn: Cairn,
-    streams: Arc<Mutex<VecDeque<Trouble>>>,
+    streams: Arc<Mutex<VecDeque<StreamFault>>>,
     loads: Arc<Mutex<VecDeque<Error>>>,
     replays: Arc<Mutex<Vec<Replay>>>,
 }
 
-pub(super) fn away() -> Error {
+pub(super) fn unavailable() -> Error {
     Error::Unavailable { message: "away".to_owned() }
 }
 
-impl Troubled {
+impl ScriptedStore {
     pub(super) fn new(cairn: Cairn) -> Self {
         Self { cairn, streams: Arc::default(), loads: Arc::default(), replays: Arc::default() }
     }
 
-    /// What becomes of the next streams.
-    pub(super) fn next(&self, troubles: impl IntoIterator<Item = Trouble>) {
-        self.streams.lock().unwrap().extend(troubles);
+    /// Queues faults for the next streams.
+    pub(super) fn next(&self, faults: impl IntoIterator<Item = StreamFault>) {
+        self.streams.lock().unwrap().extend(faults);
     }
 
     pub(super) fn fail_load(&self, error: Error) {
         self.loads.lock().unwrap().push_back(error);
     }
 
-    /// Which replays were asked for since this was asked last.
+    /// Takes the replays requested since the last call.
     pub(super) fn replays(&self) -> Vec<Replay> {
         std::mem::take(&mut self.replays.lock().unwrap())
     }
 
-    fn troubled(&self, events: Events) -> Events {
-        match self.streams.lock().unwrap().pop_front().unwrap_or(Trouble::None) {
-            Trouble::None => events,
-            Trouble::BreakAfter(count) => events.take(count).chain(stream::iter([Err(away())])).boxed(),
-            Trouble::EndAfter(count) => events.take(count).boxed(),
-            Trouble::HangAfter(count) => events.take(count).chain(stream::pending()).boxed(),
-            Trouble::Delay(time) => tokio::time::sleep(time).map(|()| events).flatten_stream().boxed(),
-            Trouble::Slow(time) => events.then(move |event| tokio::time::sleep(time).map(|()| event)).boxed(),
-            Trouble::Script(script) => stream::iter(script.into_iter().map(Ok)).boxed(),
+    fn with_fault(&self, events: Events) -> Events {
+        match self.streams.lock().unwrap().pop_front().unwrap_or(StreamFault::None) {
+            StreamFault::None => events,
+            StreamFault::BreakAfter(count) => events.take(count).chain(stream::iter([Err(unavailable())])).boxed(),
+            StreamFault::EndAfter(count) => events.take(count).boxed(),
+            StreamFault::HangAfter(count) => events.take(count).chain(stream::pending()).boxed(),
+            StreamFault::Delay(time) => tokio::time::sleep(time).map(|()| events).flatten_stream().boxed(),
+            StreamFault::Slow(time) => events.then(move |event| tokio::time::sleep(time).map(|()| event)).boxed(),
+            StreamFault::Script(script) => stream::iter(script.into_iter().map(Ok)).boxed(),
         }
     }
 }
 
-impl JournalStore for Troubled {
+impl JournalStore for ScriptedStore {
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered> {
         JournalStore::recover(&self.cairn, request)
     }
@@ -88,12 +88,12 @@ impl JournalStore for Troubled {
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {
         self.replays.lock().unwrap().push((numbers.clone(), max));
-        let events = self.troubled(self.cairn.replay(persistence_id, numbers, max));
+        let events = self.with_fault(self.cairn.replay(persistence_id, numbers, max));
         events.take(usize::try_from(max).unwrap_or(usize::MAX)).boxed()
     }
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {
-        self.troubled(self.cairn.follow(persistence_id, from))
+        self.with_fault(self.cairn.follow(persistence_id, from))
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
@@ -111,7 +111,7 @@ impl JournalStore for Troubled {
     }
 }
 
-impl SnapshotStore for Troubled {
+impl SnapshotStore for ScriptedStore {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
         match self.loads.lock().unwrap().pop_front() {
             Some(error) => Box::pin(std::future::ready(Err(error))),
@@ -120,7 +120,7 @@ impl SnapshotStore for Troubled {
     }
 
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {
-        assert_eq!(claim, None, "a view claims nothing");
+        assert_eq!(claim, None, "a view does not claim");
         self.cairn.save(persistence_id, snapshot, claim)
     }
 
