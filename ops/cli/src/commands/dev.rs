@@ -31,7 +31,7 @@ pub struct DevArguments {
     /// Number of shards in a new cluster.
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
-    /// Use free ports instead of 7101, 7201, 7301, ..
+    /// Use any free ports instead of the defaults.
     #[arg(long)]
     free_ports: bool,
 }
@@ -120,8 +120,8 @@ fn print_banner(cluster: &LocalCluster, shards: u32, persistent: bool, dir: &std
 /// The path of this binary, unless `cairn` resolves to it through `PATH`.
 fn not_on_path() -> Option<PathBuf> {
     let binary = std::env::current_exe().ok()?;
-    let folders = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&folders).map(|folder| folder.join("cairn")).find(|path| path.is_file());
+    let dirs = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&dirs).map(|dir| dir.join("cairn")).find(|path| path.is_file());
     let is_found = found.and_then(|path| path.canonicalize().ok()).is_some_and(|path| path == binary);
     (!is_found).then_some(binary)
 }

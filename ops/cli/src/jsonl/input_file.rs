@@ -61,11 +61,11 @@ mod tests {
             ImportError::Write { line: 1, persistence_id, source }
         };
         let unavailable = || without_response(Error::Unavailable { message: String::new() });
-        let says_so = |file, error: ImportError<Error>| stopped(Path::new(file), error).to_string().contains("again");
-        assert!(says_so("events.jsonl", unavailable()));
-        assert!(says_so("events.jsonl", without_response(Error::Unknown { message: String::new() })));
-        assert!(!says_so("-", unavailable()), "standard input is consumed");
-        assert!(!says_so("events.jsonl", without_response(Error::Invalid { message: String::new() })));
-        assert!(!says_so("events.jsonl", InputError::TooLong { line: 1, bytes_max: 1 }.into()));
+        let suggests_rerun = |file, error: ImportError<Error>| stopped(Path::new(file), error).to_string().contains("again");
+        assert!(suggests_rerun("events.jsonl", unavailable()));
+        assert!(suggests_rerun("events.jsonl", without_response(Error::Unknown { message: String::new() })));
+        assert!(!suggests_rerun("-", unavailable()), "standard input is consumed");
+        assert!(!suggests_rerun("events.jsonl", without_response(Error::Invalid { message: String::new() })));
+        assert!(!suggests_rerun("events.jsonl", InputError::TooLong { line: 1, bytes_max: 1 }.into()));
     }
 }

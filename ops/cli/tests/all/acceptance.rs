@@ -129,8 +129,8 @@ fn spawn_import(cluster: &Cluster, text: &str, allowed: Arc<AtomicUsize>) -> Chi
 fn wait_for_position(cluster: &Cluster, import: &mut Child, events: u64) {
     wait_for(&format!("{events} events are stored"), || {
         if let Some(ended) = import.try_wait().expect("wait for the child process") {
-            let said = import.stderr.take().map(read_to_end);
-            assert!(ended.success(), "the import failed: {said:?}");
+            let stderr = import.stderr.take().map(read_to_end);
+            assert!(ended.success(), "the import failed: {stderr:?}");
         }
         let status = cluster.status()?;
         let shards = status["shards"].as_array().expect("shards is a list");

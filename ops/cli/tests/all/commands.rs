@@ -277,7 +277,7 @@ fn status_shows_every_node_and_leadership_is_transferred() {
     let clients = cluster.endpoints.split(',').next().expect("there are endpoints");
     let wrong = cluster.run(&["cluster", "add", clients]);
     assert_eq!(wrong.code, 3, "{wrong:?}");
-    assert!(wrong.err.contains("does not speak to peers"), "{}", wrong.err);
+    assert!(wrong.err.contains("does not serve the peer protocol"), "{}", wrong.err);
 }
 
 #[test]

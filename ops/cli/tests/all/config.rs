@@ -133,7 +133,7 @@ fn secret_is_read_from_a_variable_and_never_printed() {
     // Without quotes, it parses as a number.
     let number = check("1234567890123456");
     assert_eq!(number.code, 3, "{number:?}");
-    assert!(number.err.contains("CAIRN_CLUSTER__SECRET: cluster.secret: must be a text in quotes"), "{}", number.err);
+    assert!(number.err.contains("CAIRN_CLUSTER__SECRET: cluster.secret: must be a quoted string"), "{}", number.err);
     assert!(!number.err.contains("1234567890"), "{}", number.err);
     // Too long for an integer, so the TOML parser itself rejects it.
     let file = write(dir.path(), &format!("{GOOD}[cluster.more]\nsecret = 12345678901234567890123456789012345678901234567890\n"));

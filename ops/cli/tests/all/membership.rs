@@ -120,7 +120,7 @@ fn node_with_a_different_secret_is_excluded_and_logs_why() {
         set_secret(&cluster, node, secret);
         cluster.start_node(node);
     }
-    wait_for("the node logs the mismatch", || cluster.log(3).contains("another secret").then_some(()));
+    wait_for("the node logs the mismatch", || cluster.log(3).contains("different cluster secret").then_some(()));
     assert_eq!(cluster.run(&["journal", "append", "a", "goes on without it"]).code, 0);
 
     cluster.stop_node(3);

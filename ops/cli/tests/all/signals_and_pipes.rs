@@ -84,7 +84,7 @@ fn starting_node_stops_gracefully_on_a_signal() {
     replace_with_fifo(&cluster.dir.join("node-1/tables/version"));
     std::fs::remove_file(cluster.log_file(1)).expect("it existed");
     cluster.start_node(1);
-    wait_for("startup is in progress", || cluster.log(1).contains("opened the log").then_some(()));
+    wait_for("startup is in progress", || cluster.log(1).contains("opened the WAL").then_some(()));
     assert_eq!(cluster.stop_node(1), Some(0));
     assert!(!cluster.log(1).contains(" started"));
 }
@@ -97,8 +97,9 @@ fn node_warns_about_a_nested_data_directory() {
     std::fs::copy(own.join("identity"), copy.join("identity")).expect("there is free space");
     cluster.start_node(1);
     cluster.ready();
-    let says_so = |lines: &String| lines.lines().any(|line| line.contains("is not used") && line.contains("node-1/copy"));
-    wait_for("the warning is logged", || Some(cluster.log(1)).filter(says_so));
+    let has_warning =
+        |lines: &String| lines.lines().any(|line| line.contains("which is ignored") && line.contains("node-1/copy"));
+    wait_for("the warning is logged", || Some(cluster.log(1)).filter(has_warning));
 }
 
 #[test]
@@ -233,8 +234,8 @@ fn node_stalled_on_opening_the_wal_serves_probes_and_exits_on_a_signal() {
     let mut probe = wait_for("it listens", || std::net::TcpStream::connect(address).ok());
     probe.set_read_timeout(Some(std::time::Duration::from_secs(30))).expect("it is open");
     probe.write_all(b"GET /livez HTTP/1.1\r\nhost: cairn\r\nconnection: close\r\n\r\n").expect("it is open");
-    let mut answer = String::new();
-    probe.read_to_string(&mut answer).expect("it responds");
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let mut response = String::new();
+    probe.read_to_string(&mut response).expect("it responds");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     assert_eq!(cluster.stop_node(1), Some(0));
 }

@@ -45,9 +45,9 @@ impl ClusterDir {
 impl Drop for ClusterDir {
     fn drop(&mut self) {
         if std::thread::panicking()
-            && let Some(folder) = self.0.take()
+            && let Some(root) = self.0.take()
         {
-            println!("the cluster's logs and files are kept in {}", folder.keep().display());
+            println!("the cluster's logs and files are kept in {}", root.keep().display());
         }
     }
 }
@@ -105,8 +105,8 @@ impl Load {
 #[test]
 fn no_acknowledged_write_is_lost_when_nodes_are_killed_or_paused() {
     let _serial = serialize_tests();
-    let folder = ClusterDir::new();
-    let mut cluster = laid_out(&folder.cluster());
+    let root = ClusterDir::new();
+    let mut cluster = laid_out(&root.cluster());
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.ready();
     let load = Load::start(&cluster, 1);
@@ -135,8 +135,8 @@ fn graceful_stop_transfers_leadership_without_client_errors() {
     /// Shorter than an election here (at least 4.5 s), and much longer than the few fsyncs of a transfer on a slow disk.
     const GAP_MAX: Duration = Duration::from_secs(3);
     let _serial = serialize_tests();
-    let folder = ClusterDir::new();
-    let mut cluster = laid_out(&folder.cluster());
+    let root = ClusterDir::new();
+    let mut cluster = laid_out(&root.cluster());
     start_with(&mut cluster, "[raft]\nelection_timeout_ms_min = 2000\nelection_timeout_ms_max = 2500\n");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let over = Arc::new(AtomicBool::new(false));
@@ -185,8 +185,8 @@ fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
     if !traces_or_skips() {
         return;
     }
-    let folder = ClusterDir::new();
-    let mut cluster = laid_out(&folder.cluster());
+    let root = ClusterDir::new();
+    let mut cluster = laid_out(&root.cluster());
     for node in [1, 2] {
         cluster.start_node(node);
     }
@@ -198,7 +198,7 @@ fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
     let code = wait_for("the node exits", || cluster.ended(3));
     assert_ne!(code, Some(0), "the node must exit with an error");
     let log = cluster.log(3);
-    assert!(log.contains("the log broke"), "{log}");
+    assert!(log.contains("the WAL failed"), "{log}");
     load.wait_for_progress(50);
     cluster.start_node(3);
     cluster.ready();
@@ -209,8 +209,8 @@ fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
 #[test]
 fn full_disks_make_the_cluster_read_only_until_space_is_freed() {
     let _serial = serialize_tests();
-    let folder = ClusterDir::new();
-    let mut cluster = laid_out(&folder.cluster());
+    let root = ClusterDir::new();
+    let mut cluster = laid_out(&root.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 512 * MIB) else {
         return skip(NO_MOUNT);
     };
@@ -225,8 +225,8 @@ fn full_disks_make_the_cluster_read_only_until_space_is_freed() {
     save(&cluster, "1").ok();
     for filled in [1, 2, 3] {
         mounts.fill(filled, 64 * MIB);
-        let says_so = |(node, state): &(u64, String)| *node == filled as u64 && state.starts_with("read_only");
-        wait_for("the node is read-only", || states(&cluster)?.iter().any(says_so).then_some(()));
+        let is_read_only = |(node, state): &(u64, String)| *node == filled as u64 && state.starts_with("read_only");
+        wait_for("the node is read-only", || states(&cluster)?.iter().any(is_read_only).then_some(()));
         if filled == 1 {
             load.wait_for_progress(50);
         }
@@ -248,11 +248,11 @@ fn full_disks_make_the_cluster_read_only_until_space_is_freed() {
 
 #[test]
 fn demo_rejects_a_small_disk_immediately() {
-    let folder = ClusterDir::new();
+    let root = ClusterDir::new();
     (1..=3).for_each(|node| {
-        std::fs::create_dir_all(folder.cluster().join(format!("node-{node}"))).expect("the directory is writable")
+        std::fs::create_dir_all(root.cluster().join(format!("node-{node}"))).expect("the directory is writable")
     });
-    let Some(mounts) = Mounts::over(&folder.cluster(), 256 * MIB) else {
+    let Some(mounts) = Mounts::over(&root.cluster(), 256 * MIB) else {
         return skip(NO_MOUNT);
     };
     let dir = mounts.dirs[0].join("new");
@@ -263,9 +263,9 @@ fn demo_rejects_a_small_disk_immediately() {
 #[test]
 fn nearly_full_wal_disk_makes_its_node_read_only() {
     let _serial = serialize_tests();
-    let folder = ClusterDir::new();
-    let mut cluster = laid_out(&folder.cluster());
-    let small = folder.cluster().join("small");
+    let root = ClusterDir::new();
+    let mut cluster = laid_out(&root.cluster());
+    let small = root.cluster().join("small");
     (1..=3).for_each(|node| std::fs::create_dir_all(small.join(format!("node-{node}"))).expect("the directory is writable"));
     let Some(mounts) = Mounts::over(&small, 128 * MIB) else {
         return skip(NO_MOUNT);
@@ -274,8 +274,8 @@ fn nearly_full_wal_disk_makes_its_node_read_only() {
     assert!(Command::new("mv").arg(&log).arg(&mounts.dirs[0]).status().expect("it runs").success());
     std::os::unix::fs::symlink(mounts.dirs[0].join("log"), log).expect("the directory is writable");
     (1..=3).for_each(|node| cluster.start_node(node));
-    let says_so = |(node, state): &(u64, String)| *node == 1 && state.starts_with("read_only");
-    wait_for("the node is read-only", || states(&cluster)?.iter().any(says_so).then_some(()));
+    let is_read_only = |(node, state): &(u64, String)| *node == 1 && state.starts_with("read_only");
+    wait_for("the node is read-only", || states(&cluster)?.iter().any(is_read_only).then_some(()));
     drop(cluster);
     drop(mounts);
 }
@@ -284,8 +284,8 @@ fn nearly_full_wal_disk_makes_its_node_read_only() {
 #[test]
 fn nodes_exit_on_enospc_and_recover_once_space_is_freed() {
     let _serial = serialize_tests();
-    let folder = ClusterDir::new();
-    let mut cluster = laid_out(&folder.cluster());
+    let root = ClusterDir::new();
+    let mut cluster = laid_out(&root.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 128 * MIB) else {
         return skip(NO_MOUNT);
     };

@@ -253,12 +253,12 @@ mod tests {
         let reply = WriteReply { highest: SequenceNumber(1), check: None, outcomes: Vec::new() };
         // The first burst completes without yielding. The second completes only partly, which leaves enough in flight.
         let cluster = async {
-            for answered in [BURST, BURST_ACKNOWLEDGED] {
+            for acknowledged in [BURST, BURST_ACKNOWLEDGED] {
                 for number in 0..BURST {
                     record.ready().await;
                     record.sent(&write(number));
                 }
-                for number in 0..answered {
+                for number in 0..acknowledged {
                     Observer::acknowledged(&record, write(number), &reply);
                 }
                 tokio::task::yield_now().await;

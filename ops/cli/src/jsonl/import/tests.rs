@@ -145,8 +145,8 @@ async fn concurrent_import_round_trips() {
 #[tokio::test]
 async fn repeated_import_stores_each_event_once() {
     let target = MemoryTarget::new(usize::MAX);
-    for answers in [0, 1, 7, 100] {
-        target.responses_left.set(answers);
+    for responses in [0, 1, 7, 100] {
+        target.responses_left.set(responses);
         run(&target, SAMPLE).await.expect_err("a response is lost");
     }
     target.responses_left.set(usize::MAX);
