@@ -1,4 +1,4 @@
-//! Generates the wire types and services from `proto/`, with a compiler written in Rust: no protoc is needed.
+//! Generates the wire types and services from `proto/`. Uses protox, so protoc is not required.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = ["common", "journal", "snapshot", "cluster"].map(|name| format!("cairn/v1/{name}.proto"));
@@ -9,12 +9,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .codec_path("crate::wire::bounded_codec::CountingCodec")
-        // Every result that may be a failure is as large as one.
+        // Boxed to keep every `Result<_, Failure>` small.
         .boxed(".cairn.v1.Failure.leader")
         .boxed(".cairn.v1.Failure.over_limit")
-        // Every outcome would be as large as one, and nearly all are stored.
+        // Boxed to keep `WriteOutcome` small: nearly all outcomes are `Stored`.
         .boxed(".cairn.v1.WriteOutcome.kind.refused")
-        // Written by hand: what is read of journals is made of the first three, and what clients send of the fourth.
+        // Hand-written zero-copy messages: the first three carry journal reads, the fourth carries client requests.
         .extern_path(".cairn.v1.FollowShardResponse", "crate::wire::shard_response::FollowShardResponse")
         .extern_path(".cairn.v1.ReplayResponse", "crate::wire::replay_response::ReplayResponse")
         .extern_path(".cairn.v1.StoredEvent", "crate::wire::stored_event::StoredEvent")

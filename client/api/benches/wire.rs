@@ -1,8 +1,8 @@
-//! The wire: what the server does with a request before the rules see it, and with their answers before they leave.
+//! Wire benchmarks: decoding and validating requests, and converting and encoding responses.
 //!
-//! A request is a message of the pipeline that holds one write of one atomic write. Of the services' codec only the stream around it
-//! is public: `receive` measures it so, with the framing; a message of 10,000 events is large enough to be counted before it is
-//! decoded. Bytes are those of the protobuf message.
+//! Each request is a pipeline message with one write of one atomic write. The services' codec is only reachable through a stream,
+//! so `receive` includes gRPC framing. A message of 10,000 events is large enough to trigger the codec's size estimate before
+//! decoding. Byte throughput refers to the protobuf message.
 
 #[path = "../../../raft/machine/benches/sample/mod.rs"]
 mod sample;
@@ -26,7 +26,7 @@ use tonic::codec::Codec;
 
 use sample::{events, persistence_id, throughput, writer};
 
-/// A write of one atomic write, as a client sends it.
+/// A request with one atomic write of `count` events.
 fn write_request(count: u64) -> v1::WriteRequest {
     v1::WriteRequest {
         persistence_id: persistence_id(1).as_str().to_owned(),
@@ -43,7 +43,7 @@ fn message(count: u64) -> Bytes {
     request.encode_to_vec().into()
 }
 
-/// The message behind its prefix: not compressed, and its length.
+/// Prepends the gRPC frame header: the compression flag and the length.
 fn framed(message: &Bytes) -> Bytes {
     let mut frame = BytesMut::with_capacity(5 + message.len());
     frame.put_u8(0);
@@ -55,7 +55,7 @@ fn framed(message: &Bytes) -> Bytes {
 fn receive(frame: &Bytes) -> v1::PipelineRequest {
     let decoder = CountingCodec::<v1::PipelineResponse, v1::PipelineRequest>::default().decoder();
     let mut stream = Streaming::new_request(decoder, Full::new(frame.clone()), None, Some(cairn_api::MESSAGE_BYTES_MAX));
-    let message = stream.message().now_or_never().expect("the whole body is there");
+    let message = stream.message().now_or_never().expect("the body is already buffered");
     message.expect("encoded just now").expect("one message")
 }
 
@@ -65,7 +65,7 @@ fn decoding(criterion: &mut Criterion) {
         let message = message(count);
         let frame = framed(&message);
         let decode = |message: &Bytes| v1::PipelineRequest::take(message.clone()).expect("encoded just now");
-        assert_eq!(receive(&frame), decode(&message), "both read the same");
+        assert_eq!(receive(&frame), decode(&message), "both decoders agree");
         group.throughput(throughput(count, message.len()));
         group.bench_function(BenchmarkId::new("decode", count), |bencher| bencher.iter(|| decode(black_box(&message))));
         group.bench_function(BenchmarkId::new("receive", count), |bencher| bencher.iter(|| receive(black_box(&frame))));
@@ -73,7 +73,7 @@ fn decoding(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// From the wire to the rules: the checks, and the one encoding of the atomic write.
+/// Wire type to state machine command: validation, and encoding the atomic write.
 fn converting(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("request");
     for count in [1, 100] {
@@ -91,8 +91,8 @@ fn converting(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// From the rules to the wire: the answers to so many writes of one atomic write each, in one message.
-fn answering(criterion: &mut Criterion) {
+/// State machine reply to wire type: one message with the responses to `count` writes of one atomic write each.
+fn responding(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("response");
     for count in [1, 100] {
         let stored = |number: u64| WriteOutcome::Stored {
@@ -104,14 +104,14 @@ fn answering(criterion: &mut Criterion) {
         let replies: Vec<WriteReply> = (1..=count).map(reply).collect();
         let to_wire = |replies: Vec<WriteReply>| {
             let responses = replies.into_iter().zip(0..).map(|(reply, request_id)| {
-                let response = write_response(reply).expect("it is stored");
+                let response = write_response(reply).expect("the write was stored");
                 let kind = Some(pipeline_response::response::Kind::Write(response));
                 pipeline_response::Response { request_id, kind }
             });
             v1::PipelineResponse { responses: responses.collect() }
         };
         let response = to_wire(replies.clone());
-        assert_eq!(response.responses.len(), replies.len(), "each is answered");
+        assert_eq!(response.responses.len(), replies.len(), "one response per reply");
         group.throughput(throughput(count, response.encoded_len()));
         group.bench_function(BenchmarkId::new("from_rules", count), |bencher| {
             bencher.iter_batched(|| replies.clone(), to_wire, BatchSize::SmallInput);
@@ -123,7 +123,7 @@ fn answering(criterion: &mut Criterion) {
         };
         let wire = encode(&response);
         let decode = || v1::PipelineResponse::take(black_box(wire.clone())).expect("encoded just now");
-        assert_eq!(decode(), response, "it comes back as it was");
+        assert_eq!(decode(), response, "the response round-trips");
         group.bench_function(BenchmarkId::new("encode", count), |bencher| bencher.iter(|| encode(black_box(&response))));
         group.bench_function(BenchmarkId::new("decode", count), |bencher| bencher.iter(decode));
     }
@@ -131,10 +131,10 @@ fn answering(criterion: &mut Criterion) {
 }
 
 fn from_wire(wire: Bytes) -> Vec<StoredEvent> {
-    v1::ReplayResponse::decode(wire).expect("is whole").events.decode().expect("is legal")
+    v1::ReplayResponse::decode(wire).expect("valid protobuf").events.decode().expect("valid events")
 }
 
-/// A page of a replay as a client asks for it: 100 events, in writes of one or of all, which go as they are stored.
+/// A replay page of 100 events as raw writes, which clients request by default: 100 writes of one event, or one write of 100.
 fn replaying_whole_writes(criterion: &mut Criterion) {
     const EVENTS: u64 = 100;
     let mut group = criterion.benchmark_group("replay_page_of_whole_writes");
@@ -153,11 +153,14 @@ fn replaying_whole_writes(criterion: &mut Criterion) {
         let writes: Vec<StoredWrite> = (1..=EVENTS).step_by(count as usize).map(stored).collect();
         let to_wire = || {
             let mut events = v1::EncodedEvents::expecting_whole_writes(EVENTS as usize);
-            assert!(writes.iter().all(|write| events.put_whole_write(write)), "they are taken whole");
+            assert!(writes.iter().all(|write| events.put_whole_write(write)), "every raw write is accepted");
             v1::ReplayResponse { events, ..Default::default() }
         };
         let wire = Bytes::from(to_wire().encode_to_vec());
-        assert!(from_wire(wire.clone()).into_iter().map(|stored| stored.event).eq(events(1..EVENTS + 1)), "they come back");
+        assert!(
+            from_wire(wire.clone()).into_iter().map(|stored| stored.event).eq(events(1..EVENTS + 1)),
+            "the events round-trip"
+        );
         group.throughput(throughput(EVENTS, wire.len()));
         group.bench_function(BenchmarkId::new("from_rules", count), |bencher| bencher.iter(to_wire));
         group.bench_function(BenchmarkId::new("to_rules", count), |bencher| bencher.iter(|| from_wire(black_box(wire.clone()))));
@@ -165,7 +168,7 @@ fn replaying_whole_writes(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// From the rules to the wire: a page of a replay, event by event.
+/// A replay page encoded event by event.
 fn replaying(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("replay_page");
     for count in [1, 100] {
@@ -183,7 +186,7 @@ fn replaying(criterion: &mut Criterion) {
         let page = to_wire(stored.clone());
         let wire = Bytes::from(page.encode_to_vec());
         let back = from_wire(wire.clone());
-        assert_eq!(back, stored, "it comes back as it was");
+        assert_eq!(back, stored, "the page round-trips");
         group.throughput(throughput(count, page.encoded_len()));
         group.bench_function(BenchmarkId::new("from_rules", count), |bencher| {
             bencher.iter_batched(|| stored.clone(), to_wire, BatchSize::SmallInput);
@@ -194,5 +197,5 @@ fn replaying(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, decoding, converting, answering, replaying, replaying_whole_writes);
+criterion_group!(benches, decoding, converting, responding, replaying, replaying_whole_writes);
 criterion_main!(benches);

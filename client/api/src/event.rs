@@ -1,4 +1,4 @@
-//! Events and payloads, and the names that stand in nearly every message.
+//! Wire conversions for events, payloads, persistence ids and writer ids.
 
 use cairn_machine::limits::{MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, PERSISTENCE_ID_BYTES_MAX, WRITER_ID_BYTES_MAX};
 use cairn_machine::{Event, Invalid, Payload, PersistenceId, WriterId, check_size};
@@ -15,7 +15,7 @@ pub fn persistence_id(text: impl AsRef<[u8]>) -> Result<PersistenceId, Invalid> 
     PersistenceId::new(text)
 }
 
-/// Parses a writer id; empty = unknown.
+/// Parses a writer id. An empty id means that the writer is unknown.
 ///
 /// # Errors
 /// [`Invalid::TooLarge`] with size and limit, or [`Invalid::WriterId`] if it is not UTF-8.

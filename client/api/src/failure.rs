@@ -1,12 +1,12 @@
-//! The one table from domain error to gRPC code and reason, and the way both travel in a gRPC status.
+//! Error mapping: domain errors to gRPC codes and reasons, and their encoding in a gRPC status.
 //!
-//! A status carries a `google.rpc.Status` with three details: our own [`v1::Failure`] with every fact, `google.rpc.ErrorInfo` with
-//! the reason's name for generic tools, and `google.rpc.RetryInfo` where trying again later makes sense.
+//! A status carries a `google.rpc.Status` with up to three details: [`v1::Failure`] with all fields, `google.rpc.ErrorInfo` with
+//! the reason's name for generic tools, and `google.rpc.RetryInfo` if a retry delay is suggested.
 //!
 //! Invariants
-//! - Every reason has exactly one code; the compiler refuses a reason without one.
-//! - Only reasons of [`v1::Reason::is_not_applied`] promise that the command took no effect. A status without our detail promises
-//!   nothing.
+//! - Every reason maps to exactly one code, enforced by an exhaustive match.
+//! - Only reasons for which [`v1::Reason::is_not_applied`] is true guarantee that the command had no effect. A status without a
+//!   `Failure` detail guarantees nothing.
 
 use std::time::Duration;
 
@@ -19,21 +19,21 @@ use crate::event::writer_id;
 use crate::number::signed;
 use crate::v1::{self, Failure, Member, Reason};
 
-/// The domain of [`pb::ErrorInfo`]: whose reasons they are.
+/// The `domain` field of [`pb::ErrorInfo`].
 const ERROR_DOMAIN: &str = "cairn";
-/// Longest message of a failure, in bytes: it travels twice in HTTP/2 trailers, which are bounded.
+/// Maximum length of a failure message. It is sent twice in the HTTP/2 trailers, whose size is limited.
 const MESSAGE_BYTES_MAX: usize = 1024;
-/// When to come again with a snapshot whose shard has too many uploads: those last for seconds, and each try brings a whole chunk.
+/// Retry delay when a shard has too many uploads. Uploads take seconds, and each attempt sends a full chunk.
 const UPLOADS_RETRY_AFTER_MILLIS: u64 = 1_000;
 
-/// The gRPC code of a reason.
+/// Returns the gRPC code for a reason.
 #[must_use]
 pub fn code_of(reason: Reason) -> Code {
     match reason {
         Reason::Unspecified => Code::Unknown,
-        // The caller must decide anew, on what is there by now.
+        // The caller must reread the current state before it retries.
         Reason::Conflict | Reason::EpochMoved | Reason::Overtaken => Code::Aborted,
-        // Trying again changes nothing.
+        // A retry cannot succeed.
         Reason::Fenced | Reason::Forgotten | Reason::UploadIncomplete | Reason::Unsafe => Code::FailedPrecondition,
         Reason::TooMany | Reason::Overloaded | Reason::ReadOnly => Code::ResourceExhausted,
         Reason::Invalid | Reason::TooLarge => Code::InvalidArgument,
@@ -46,12 +46,12 @@ pub fn code_of(reason: Reason) -> Code {
 }
 
 impl Reason {
-    /// Whether a command that failed for this reason certainly took no effect.
+    /// Whether this reason guarantees that the command had no effect.
     #[must_use]
     pub fn is_not_applied(self) -> bool {
         match self {
             Self::Unspecified | Self::Unknown | Self::Damaged => false,
-            // Refused by the rules. `Forgotten` was not executed now, but may have been before.
+            // Rejected by the state machine. With `Forgotten`, an earlier attempt may have been applied.
             Self::Conflict | Self::Fenced | Self::EpochMoved | Self::Overtaken | Self::UploadIncomplete | Self::TooMany => true,
             Self::Forgotten => false,
             Self::Invalid | Self::TooLarge => true,
@@ -62,7 +62,7 @@ impl Reason {
 }
 
 impl Failure {
-    /// A failure with a message for people, which is cut at 1024 bytes.
+    /// Creates a failure with a human-readable message, truncated to 1024 bytes.
     #[must_use]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         let mut message = message.into();
@@ -73,11 +73,11 @@ impl Failure {
         Self { reason: reason.into(), message, ..Self::default() }
     }
 
-    /// The node does not lead the shard; `leader` does, with its client address, if that is known.
+    /// This node does not lead the shard. `leader` is the leader's id and client address, if known.
     #[must_use]
     pub fn not_leader(leader: Option<(NodeId, String)>) -> Self {
         match leader {
-            None => Self::new(Reason::NoLeader, "the shard has no leader now"),
+            None => Self::new(Reason::NoLeader, "the shard has no leader"),
             Some((NodeId(node_id), client_address)) => {
                 let mut failure = Self::new(Reason::NotLeader, format!("the shard is led by node {node_id} at {client_address}"));
                 failure.leader = Some(Box::new(Member { node_id, client_address }));
@@ -86,27 +86,27 @@ impl Failure {
         }
     }
 
-    /// The node has as much in flight as it admits.
+    /// The node has reached its limit of in-flight `what`.
     #[must_use]
     pub fn overloaded(what: &str, retry_after: Duration) -> Self {
-        let mut failure = Self::new(Reason::Overloaded, format!("too much in flight: {what}"));
+        let mut failure = Self::new(Reason::Overloaded, format!("overloaded: too many {what}"));
         failure.retry_after_millis = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
         failure
     }
 
-    /// The command may have been applied, or may still be.
+    /// The command may have been applied, or may still be applied.
     #[must_use]
     pub fn unknown(message: impl Into<String>) -> Self {
         Self::new(Reason::Unknown, message)
     }
 
-    /// When to try again, if that makes sense.
+    /// The suggested delay before a retry, if any.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         (self.retry_after_millis > 0).then(|| Duration::from_millis(self.retry_after_millis))
     }
 
-    /// The refusal of the rules that this failure carries; none if it is of another kind.
+    /// The state machine rejection that this failure carries, or `None` for any other kind of failure.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
         let number = |number: i64| u64::try_from(number).unwrap_or(0);
@@ -129,8 +129,8 @@ impl Failure {
         })
     }
 
-    /// The failure that a status carries; none if the status is not from a Cairn node but from what lies between, such as a
-    /// broken connection.
+    /// Extracts the failure from a status. Returns `None` if the status did not come from a Cairn node, as with a broken
+    /// connection.
     #[must_use]
     pub fn from_status(status: &Status) -> Option<Self> {
         let details = pb::Status::decode(status.details()).ok()?.details;
@@ -166,7 +166,7 @@ impl From<Failure> for Status {
             let retry = pb::RetryInfo { retry_delay };
             details.push(any("type.googleapis.com/google.rpc.RetryInfo", retry.encode_to_vec()));
         }
-        // The message is not repeated in the details' status: trailers are bounded.
+        // The message is not repeated here because the size of trailers is limited.
         let encoded = pb::Status { code: code.into(), message: String::new(), details }.encode_to_vec();
         Self::with_details(code, failure.message, encoded.into())
     }
@@ -194,55 +194,54 @@ impl From<Refusal> for Failure {
                 writer_id: writer.as_str().to_owned(),
                 ..Self::new(
                     Reason::Conflict,
-                    format!("conflict: the journal's highest number is {highest}, its writer {writer:?}"),
+                    format!("conflict: the journal's highest sequence number is {highest} (writer {writer:?})"),
                 )
             },
             Refusal::Fenced { epoch, writer, highest } => Self {
                 highest: highest.to_wire(),
                 epoch: signed(epoch.0),
                 writer_id: writer.as_str().to_owned(),
-                ..Self::new(Reason::Fenced, format!("fenced: writer {writer:?} has the journal since epoch {epoch}"))
+                ..Self::new(Reason::Fenced, format!("fenced: writer {writer:?} holds the journal at epoch {epoch}"))
             },
             Refusal::EpochMoved { epoch, writer } => Self {
                 epoch: signed(epoch.0),
                 writer_id: writer.as_str().to_owned(),
-                ..Self::new(Reason::EpochMoved, format!("the journal's epoch is {epoch}, its writer {writer:?}"))
+                ..Self::new(Reason::EpochMoved, format!("epoch mismatch: the journal is at epoch {epoch} (writer {writer:?})"))
             },
-            Refusal::Forgotten => Self::new(
-                Reason::Forgotten,
-                "it may have been executed before, which is no longer known; it was not executed now",
-            ),
+            Refusal::Forgotten => {
+                Self::new(Reason::Forgotten, "the outcome of an earlier attempt is unknown, and this attempt was not applied")
+            }
             Refusal::Overtaken { saves } => Self {
                 saves: signed(saves.0),
                 ..Self::new(
                     Reason::Overtaken,
-                    format!("a snapshot was saved at this number after `saves_read`, which is {saves} by now"),
+                    format!("a snapshot was saved at this sequence number after `saves_read`; the save count is now {saves}"),
                 )
             },
             Refusal::UploadIncomplete { chunks } => Self {
                 chunks,
                 ..Self::new(
                     Reason::UploadIncomplete,
-                    format!(
-                        "the upload is incomplete, or not as `chunks` and `bytes_total` say: {chunks} chunks in order are there"
-                    ),
+                    format!("the upload is incomplete or does not match `chunks` and `bytes_total`: received {chunks} chunks"),
                 )
             },
             Refusal::TooMany { what } => {
                 let (what, message, retry_after_millis) = match what {
                     TooMany::Uploads => (
                         v1::TooMany::Uploads,
-                        "too many snapshot uploads are in progress: try again later",
+                        "too many snapshot uploads are in progress: retry later",
                         UPLOADS_RETRY_AFTER_MILLIS,
                     ),
-                    TooMany::Snapshots => (v1::TooMany::Snapshots, "the persistence id has too many snapshots: delete some", 0),
-                    TooMany::SnapshotBytes => (v1::TooMany::SnapshotBytes, "the snapshot has too many bytes", 0),
+                    TooMany::Snapshots => {
+                        (v1::TooMany::Snapshots, "the persistence id has too many snapshots: delete older ones", 0)
+                    }
+                    TooMany::SnapshotBytes => (v1::TooMany::SnapshotBytes, "the snapshot exceeds the size limit", 0),
                 };
                 Self { too_many: what.into(), retry_after_millis, ..Self::new(Reason::TooMany, message) }
             }
             Refusal::Invalid(invalid) => invalid.into(),
-            // `Refusal` may grow; a refusal that the wire does not know yet is still one: nothing was executed.
-            other => Self::new(Reason::Forgotten, format!("refused: {other:?}")),
+            // `Refusal` is non-exhaustive. A variant without a wire reason still means that this attempt was not applied.
+            other => Self::new(Reason::Forgotten, format!("rejected: {other:?}")),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Reads of the journal: freshness, highest number, replay, recover, follow and listing.
+//! Journal read requests and their wire conversions: freshness, highest sequence number, replay, recovery, subscriptions and
+//! listing.
 
 use cairn_machine::limits::{LIST_LIMIT_MAX, PERSISTENCE_ID_BYTES_MAX, TAG_BYTES_MAX};
 use cairn_machine::{
@@ -10,16 +11,16 @@ use crate::event::{persistence_id, writer_id};
 use crate::number::{epoch, position, save_number, sequence_number, signed, unsigned};
 use crate::v1;
 
-/// How fresh the answer to a read must be. A node that waits to be taken in answers none.
+/// The consistency level of a read. A node that is waiting to join a cluster serves no reads at any level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
-    /// Linearizable: every write acknowledged before the read began is seen.
+    /// Linearizable: the read reflects every write acknowledged before it began.
     #[default]
     Strong,
-    /// At least this far: the highest sequence number that the caller has seen already. A replica behind it
-    /// waits, within the deadline; one that is known to hold another history than the cluster refuses.
+    /// The read reflects at least this sequence number, the highest that the caller has already seen. A replica that is behind
+    /// waits until it has caught up or the deadline expires. A replica known to have diverged from the cluster rejects the read.
     AtLeast(u64),
-    /// Whatever the node that is asked has.
+    /// Reads the node's local state, which may be stale.
     Local,
 }
 
@@ -48,14 +49,15 @@ impl From<Freshness> for v1::Freshness {
     }
 }
 
-/// A read of what is known of a journal.
+/// A request for a journal's highest sequence number and other metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadHighest {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// How fresh the answer must be.
+    /// The consistency level.
     pub freshness: Freshness,
-    /// Whether it comes behind every write that the leader has taken in, committed or not. Only a strong one does.
+    /// Whether the read is ordered after every write that the leader has admitted, even if not yet committed. Only strong reads
+    /// can be.
     pub settles: bool,
 }
 
@@ -68,20 +70,20 @@ impl TryFrom<v1::HighestRequest> for ReadHighest {
     }
 }
 
-/// What is known of a journal; all zero and empty for one that was never written.
+/// A journal's metadata. All fields are zero or empty if the journal has never been written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HighestReply {
-    /// The greatest sequence number ever stored.
+    /// The highest sequence number ever stored.
     pub highest: SequenceNumber,
-    /// Events up to this are deleted.
+    /// Events up to this sequence number are deleted, at least logically.
     pub deleted_to: SequenceNumber,
-    /// Events up to this are deleted permanently.
+    /// Events up to this sequence number are permanently deleted.
     pub removed_to: SequenceNumber,
-    /// The writer's epoch.
+    /// The current writer's epoch.
     pub epoch: WriterEpoch,
-    /// The writer.
+    /// The current writer.
     pub writer: WriterId,
-    /// How many snapshots were ever saved.
+    /// The number of snapshots ever saved.
     pub saves: SaveNumber,
 }
 
@@ -126,22 +128,22 @@ impl TryFrom<v1::HighestResponse> for HighestReply {
     }
 }
 
-/// A replay.
+/// A request to read a range of a journal's events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// The first number, inclusive; at least 1.
+    /// The first sequence number, inclusive. At least 1.
     pub from: SequenceNumber,
-    /// The last number, inclusive; [`SequenceNumber::MAX`] = no bound.
+    /// The last sequence number, inclusive. [`SequenceNumber::MAX`] means no upper bound.
     pub to: SequenceNumber,
-    /// How many stored events at most.
+    /// The maximum number of stored events to return.
     pub max: u64,
-    /// Whether logically deleted events are delivered too.
+    /// Whether to also return logically deleted events.
     pub include_deleted: bool,
-    /// How fresh it must be.
+    /// The consistency level.
     pub freshness: Freshness,
-    /// Whether atomic writes may come as they are stored, in place of their events.
+    /// Whether the response may contain raw writes (atomic writes in their stored encoding) instead of individual events.
     pub whole_writes: bool,
 }
 
@@ -175,22 +177,22 @@ impl From<Replay> for v1::ReplayRequest {
     }
 }
 
-/// What an actor asks for at start.
+/// An actor's recovery request: claim, snapshot and events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recover {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// Who claims the journal; none recovers without a claim.
+    /// The writer that claims the journal. `None` recovers without a claim.
     pub writer: Option<WriterId>,
-    /// The epoch that the claim is to follow: refused if others have claimed since. None follows any.
+    /// If set, the claim is rejected if another writer has claimed the journal since this epoch.
     pub former_epoch: Option<WriterEpoch>,
-    /// Which snapshot may be offered, and none above `to`; without criteria all events are asked for.
+    /// Selects the snapshot. Snapshots above `to` never match. `None` replays all events without a snapshot.
     pub criteria: Option<Criteria>,
-    /// The last number of the state, inclusive.
+    /// The highest sequence number to recover, inclusive.
     pub to: SequenceNumber,
-    /// How many events at most.
+    /// The maximum number of events to return.
     pub max: u64,
-    /// As [`Replay::whole_writes`].
+    /// See [`Replay::whole_writes`].
     pub whole_writes: bool,
 }
 
@@ -202,7 +204,7 @@ impl TryFrom<v1::RecoverRequest> for Recover {
         let to = sequence_number("to", wire.to)?;
         let mut criteria = wire.criteria.map(Criteria::try_from).transpose()?;
         if let Some(criteria) = &mut criteria {
-            // A later snapshot would bring what was not asked for (contract 3.7).
+            // A snapshot above `to` would include the effects of events outside the requested range.
             criteria.sequence_number_max = criteria.sequence_number_max.min(to);
         }
         Ok(Self {
@@ -231,12 +233,12 @@ impl From<Recover> for v1::RecoverRequest {
     }
 }
 
-/// Following one journal.
+/// A subscription that tails one journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follow {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// The first number, inclusive; at least 1.
+    /// The first sequence number, inclusive. At least 1.
     pub from: SequenceNumber,
 }
 
@@ -251,32 +253,33 @@ impl TryFrom<v1::FollowRequest> for Follow {
     }
 }
 
-/// Following a shard.
+/// A subscription that tails a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FollowShard {
-    /// Which shard; whether there is such a shard is for the node to say.
+    /// The shard. The node checks that it exists.
     pub shard: ShardId,
-    /// Resume after this position.
+    /// The position to resume after.
     pub after: Position,
-    /// Only events with this tag.
+    /// Returns only events with this tag.
     pub tag: Option<String>,
-    /// Only events of these slices, both inclusive; none = all of the shard.
+    /// Returns only events in this inclusive slice range. `None` matches the whole shard.
     pub slices: Option<(u16, u16)>,
-    /// End at the state when the request came.
+    /// Ends the stream at the shard's state as of the request.
     pub current: bool,
-    /// Where journals begin, and no events.
+    /// Returns the first position of each journal instead of events.
     pub beginnings: bool,
 }
 
 impl FollowShard {
-    /// Where a current follow ends, in a shard whose newest position is this for certain; none if it has no end.
+    /// Returns the position at which a `current` subscription ends, or `None` for a live one. `newest` must be the shard's
+    /// up-to-date highest position.
     ///
     /// # Errors
-    /// [`Invalid`] if it begins beyond: its position is of another cluster, or of before this one went back to a copy. An empty answer,
-    /// or waiting, would hide that from a reader who is about to miss events.
+    /// [`Invalid`] if `after` is above `newest`. The offset then comes from another cluster, or from before this cluster was
+    /// restored from a backup. Waiting or returning nothing would make the reader miss events silently.
     pub fn end(&self, newest: Position) -> Result<Option<Position>, Invalid> {
         if self.after > newest {
-            return Err(Invalid::Field { field: "after", reason: "a position that this shard has not given out" });
+            return Err(Invalid::Field { field: "after", reason: "this shard has not assigned that position" });
         }
         Ok(self.current.then_some(newest))
     }
@@ -289,7 +292,7 @@ impl TryFrom<v1::FollowShardRequest> for FollowShard {
         check_size("tag bytes", wire.tag.len(), TAG_BYTES_MAX)?;
         let is_filtered = !wire.tag.is_empty() || wire.slice_min.is_some() || wire.slice_max.is_some();
         if wire.beginnings && is_filtered {
-            return Err(Invalid::Field { field: "beginnings", reason: "neither with a tag nor with slices" });
+            return Err(Invalid::Field { field: "beginnings", reason: "cannot be combined with a tag or a slice range" });
         }
         Ok(Self {
             shard: ShardId(u16::try_from(wire.shard).map_err(|_| Invalid::Field { field: "shard", reason: "no such shard" })?),
@@ -306,14 +309,14 @@ fn slices(min: Option<u32>, max: Option<u32>) -> Result<Option<(u16, u16)>, Inva
     let (min, max) = match (min, max) {
         (None, None) => return Ok(None),
         (Some(min), Some(max)) => (min, max),
-        (None, Some(_)) => return Err(Invalid::Field { field: "slice_min", reason: "is missing beside slice_max" }),
-        (Some(_), None) => return Err(Invalid::Field { field: "slice_max", reason: "is missing beside slice_min" }),
+        (None, Some(_)) => return Err(Invalid::Field { field: "slice_min", reason: "required when slice_max is set" }),
+        (Some(_), None) => return Err(Invalid::Field { field: "slice_max", reason: "required when slice_min is set" }),
     };
     if max >= u32::from(SLICES) {
         return Err(Invalid::Field { field: "slice_max", reason: "slices are numbered from 0 to 1023" });
     }
     if min > max {
-        return Err(Invalid::Field { field: "slice_min", reason: "above slice_max" });
+        return Err(Invalid::Field { field: "slice_min", reason: "must not exceed slice_max" });
     }
     let slice = |number: u32| u16::try_from(number).expect("below 1024");
     Ok(Some((slice(min), slice(max))))
@@ -347,16 +350,16 @@ impl TryFrom<v1::Beginning> for Beginning {
     }
 }
 
-/// A page of a listing of journals.
+/// A request for one page of journals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct List {
-    /// The beginning of their persistence ids; empty = all.
+    /// The persistence id prefix. Empty matches all journals.
     pub prefix: String,
-    /// Continue after this persistence id; empty = from the first.
+    /// Returns only persistence ids after this one. Empty starts from the first.
     pub after: String,
-    /// How many at most: 1 to [`LIST_LIMIT_MAX`].
+    /// The page size: 1 to [`LIST_LIMIT_MAX`].
     pub limit: u32,
-    /// How fresh it must be: strong, or local.
+    /// The consistency level: strong or local.
     pub freshness: Freshness,
 }
 
@@ -368,34 +371,34 @@ impl TryFrom<v1::ListRequest> for List {
         check_size("after bytes", wire.after.len(), PERSISTENCE_ID_BYTES_MAX)?;
         check_size("limit", wire.limit as usize, LIST_LIMIT_MAX as usize)?;
         if wire.limit == 0 {
-            return Err(Invalid::Field { field: "limit", reason: "at least 1" });
+            return Err(Invalid::Field { field: "limit", reason: "must be at least 1" });
         }
         let freshness = wire.freshness.try_into()?;
         if matches!(freshness, Freshness::AtLeast(_)) {
-            let reason = "at_least is a journal's number, and a listing spans all: ask for strong or local";
+            let reason = "at_least applies to a single journal; use strong or local for a listing";
             return Err(Invalid::Field { field: "freshness", reason });
         }
         Ok(Self { prefix: wire.prefix, after: wire.after, limit: wire.limit, freshness })
     }
 }
 
-/// One journal of a listing.
+/// One journal in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
-    /// Its name.
+    /// The journal's persistence id.
     pub persistence_id: PersistenceId,
-    /// What is known of it.
+    /// The journal's metadata.
     pub known: HighestReply,
-    /// How many snapshots there are now.
+    /// The number of snapshots currently stored.
     pub snapshots: u32,
-    /// The shard in which it lives.
+    /// The shard that holds the journal.
     pub shard: ShardId,
-    /// When its last event was stored.
+    /// When the last event was stored.
     pub timestamp: Timestamp,
 }
 
 impl Listing {
-    /// One journal of a shard, from its head.
+    /// Builds the listing entry from a journal's head.
     #[must_use]
     pub fn new(persistence_id: PersistenceId, head: &Head, shard: ShardId) -> Self {
         Self { persistence_id, known: head.into(), snapshots: head.snapshots, shard, timestamp: head.timestamp }

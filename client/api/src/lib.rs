@@ -1,15 +1,18 @@
-//! Cairn's public wire schema, and its conversion from and to the vocabulary of the rules.
+//! Cairn's public wire schema, and conversions between it and the state machine's types.
 //!
-//! Why a crate of its own: server and client must agree, so what both of them convert stands once, next to the schema.
-//! Input is parsed here: what comes out of a conversion is within every limit of [`cairn_machine::limits`], and what goes over one is
-//! refused with the name of the field, its size and the limit. A node has the rules check a command once more before it is proposed, as
-//! what is committed is applied. The bytes of a whole write are left to that check: they are those that it takes in the log.
+//! Server and client share this crate so that both use the same conversions. Conversions also validate input: the result is
+//! within every limit of [`cairn_machine::limits`], and a violation is rejected with the field name, its size and the limit. A
+//! node validates each command again before proposing it, because a committed command is always applied. The total size of a
+//! write is only checked then, since the limit applies to its encoding in the log.
 //!
-//! Where to start reading: [`v1`] is generated from `proto/cairn/v1/*.proto`, whose comments are the reference; [`failure`] is the
-//! one table from domain error to gRPC code; [`event`], [`write`](mod@write), [`journal`], [`snapshot`] and [`reply`] hold the
-//! conversions; [`v1::StoredEvent`], [`v1::ReplayResponse`], [`v1::FollowShardResponse`] and [`v1::PipelineRequest`] are not generated, so
-//! that [`wire::event`] writes and reads events without anything in between. [`wire::bounded_codec`] carries every message of a service, and reads
-//! the writes of a pipeline by hand, along the [`wire::field_numbers`]; their answers it also writes so.
+//! Where to start:
+//! - [`v1`] is generated from `proto/cairn/v1/*.proto`, whose comments are the API reference.
+//! - [`failure`] maps domain errors to gRPC codes.
+//! - [`event`], [`write`](mod@write), [`journal`], [`snapshot`] and [`reply`] hold the conversions.
+//! - [`v1::StoredEvent`], [`v1::ReplayResponse`], [`v1::FollowShardResponse`] and [`v1::PipelineRequest`] are hand-written, so
+//!   that [`wire::event`] can encode and decode events without intermediate copies.
+//! - [`wire::bounded_codec`] is the codec for all service messages. It has a hand-written fast path for pipelined writes and
+//!   their responses, based on [`wire::field_numbers`].
 
 pub mod event;
 pub mod failure;
@@ -44,16 +47,18 @@ pub mod v1 {
     tonic::include_proto!("cairn.v1");
 }
 
-/// The metadata by which a call names the cluster that it is meant for. A node of another one refuses it; without it every node answers.
+/// The gRPC metadata key for the expected cluster id. A node of a different cluster rejects the RPC. If the key is absent, there
+/// is no check.
 pub const CLUSTER_ID_METADATA: &str = "cairn-cluster-id";
 
-/// The same for the number of that cluster's shards, in decimal: one that was founded anew with another number may have kept the id.
+/// Like [`CLUSTER_ID_METADATA`], for the expected shard count in decimal. A cluster that is bootstrapped again with a different
+/// count may keep its id.
 pub const SHARDS_METADATA: &str = "cairn-shards";
 
-/// How often a node tells a follower how far it has come, where nothing else is to be told.
+/// How often a node sends a progress message on an idle subscription.
 pub const FOLLOW_PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Whether a text is `host:port`, as a node is called.
+/// Whether `text` is a node address of the form `host:port`.
 #[must_use]
 pub fn is_address(text: &str) -> bool {
     let authority = text.parse::<tonic::codegen::http::uri::Authority>();

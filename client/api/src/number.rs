@@ -1,15 +1,15 @@
-//! Numbers: signed on the wire, unsigned in the vocabulary, never negative. The field that is wrong is named.
+//! Integer conversions. Numbers are signed on the wire, unsigned in domain types, and never negative. Errors name the field.
 
 use cairn_machine::{Invalid, Position, SaveNumber, SequenceNumber, WriterEpoch};
 
-/// A number as it goes over the wire.
+/// Converts a number to its wire form.
 ///
-/// Every number of the vocabulary counts events, claims or saves from 1 or was parsed by [`unsigned`], so it fits.
+/// Every domain number either counts events, claims or saves from 1, or was parsed by [`unsigned`], so it fits.
 pub(crate) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// A number as it comes from the wire.
+/// Parses a number from its wire form.
 pub(crate) fn unsigned(field: &'static str, number: i64) -> Result<u64, Invalid> {
     u64::try_from(number).map_err(|_| Invalid::Negative { field, found: number })
 }
@@ -18,7 +18,7 @@ pub(crate) fn epoch(field: &'static str, number: i64) -> Result<WriterEpoch, Inv
     unsigned(field, number).map(WriterEpoch)
 }
 
-/// A sequence number, or a bound of a range of them, as it comes in a field of the wire.
+/// Parses a sequence number, or a bound on sequence numbers, from the wire field `field`.
 ///
 /// # Errors
 /// [`Invalid::Negative`].

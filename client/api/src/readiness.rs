@@ -1,6 +1,6 @@
-//! Whether a node is ready to serve, and if not, why: the same reasons for `/readyz`, gRPC health and the cluster's status.
+//! Readiness reasons, shared by `/readyz`, the gRPC health service and the cluster status.
 //!
-//! On the wire a reason is its text, which is therefore spelled here alone: for nodes, and for whoever stands in for one or reads them.
+//! Reasons are sent as text. That text is defined only here, so that nodes, test doubles and parsers agree on it.
 
 use std::fmt;
 
@@ -9,38 +9,39 @@ use cairn_machine::ShardId;
 /// One reason why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotReady {
-    /// It opens its log and tables, and is so many percent done with applying its log again.
+    /// The node is opening its WAL and state stores. Holds the progress of log replay in percent.
     Recovering(u8),
-    /// It is no member of a cluster yet: founders form it, or an operator adds this node.
+    /// The node is not a cluster member yet. It is waiting for bootstrap, or for an operator to add it.
     WaitingForCluster,
-    /// It was removed from every shard: an operator can stop it, and delete its files.
+    /// The node was removed from every shard. An operator can stop it and delete its files.
     Removed,
-    /// It was removed from a shard, and is needed in others yet.
+    /// The node was removed from this shard but is still needed in others.
     Leaving(ShardId),
-    /// A shard has no leader that this node knows.
+    /// The node knows no leader for this shard.
     NoLeader(ShardId),
-    /// Its replica of a shard has applied what the leader lacks, and takes no part: an operator decides which history counts.
+    /// Divergence: the node's replica of this shard has applied entries that the leader does not have, and has stopped
+    /// participating. An operator must decide which history to keep.
     ReplicasDiffer(ShardId),
-    /// This node reaches a shard's leader, and the leader does not reach it.
+    /// The node can reach this shard's leader, but the leader cannot reach the node.
     Unreached(ShardId),
-    /// A shard on this node is far behind its leader.
+    /// The node's replica of this shard is far behind the leader. Holds the lag in entries.
     Lagging(ShardId, u64),
-    /// Its syncs, applies or reads stand still.
+    /// Disk stall: syncs, applies or reads are making no progress.
     DiskHangs,
-    /// It takes no writes: its disk is nearly full, or too many of a shard's that it leads.
+    /// The node rejects writes because its disk is nearly full, or the disks of too many replicas of a shard that it leads are.
     ReadOnly,
-    /// The other members know it by another address, and look for it there.
+    /// The node's address differs from the one in the membership, which the other members use to reach it.
     WrongAddress {
-        /// Where it is.
+        /// The address that the node is configured with.
         set: String,
-        /// As the members know it.
+        /// The address recorded in the membership.
         known: String,
     },
-    /// It is stopping.
+    /// The node is shutting down.
     Stopping,
-    /// Something broke; the process is about to end.
+    /// The node hit a fatal error, and the process is about to exit.
     Failed,
-    /// Its tasks have ended without a stop: only whoever embeds a node sees that.
+    /// The node's tasks ended without a shutdown. Only an application that embeds a node can observe this.
     Ended,
 }
 
@@ -57,10 +58,12 @@ impl fmt::Display for NotReady {
             Self::Lagging(shard, entries) => write!(f, "lagging (shard {shard}, {entries} entries)"),
             Self::DiskHangs => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),
-            Self::WrongAddress { set, known } => write!(f, "wrong_address (set to {set}, the members know {known} for good)"),
+            Self::WrongAddress { set, known } => {
+                write!(f, "wrong_address (set to {set}, but the membership permanently records {known})")
+            }
             Self::Stopping => f.write_str("stopping"),
             Self::Failed => f.write_str("failed"),
-            Self::Ended => f.write_str("ended (as it does with the runtime that started it)"),
+            Self::Ended => f.write_str("ended (the runtime that started the node may have shut down)"),
         }
     }
 }

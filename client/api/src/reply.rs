@@ -1,4 +1,4 @@
-//! Answers of the rules: as they leave the server, and as they reach the client.
+//! Wire conversions for state machine replies, in both directions.
 
 use cairn_machine::{
     ClaimReply, DeleteReply, DeleteSnapshotsReply, Invalid, Refusal, SaveReply, Timestamp, WriteOutcome, WriteReply,
@@ -7,10 +7,10 @@ use cairn_machine::{
 use crate::number::{epoch, position, save_number, sequence_number, signed};
 use crate::v1::{self, Failure, write_outcome};
 
-/// The answer to a write as it goes over the wire: a failure only if the write as a whole was refused.
+/// Converts a write reply to its wire form. Rejected atomic writes become outcomes in the response.
 ///
 /// # Errors
-/// The failure for the caller of a check that did not hold.
+/// If the request was a check (a write without atomic writes) and the check failed.
 pub fn write_response(reply: WriteReply) -> Result<v1::WriteResponse, Failure> {
     if let Some(refusal) = reply.check {
         return Err(refusal.into());
@@ -37,7 +37,7 @@ impl TryFrom<v1::WriteOutcome> for WriteOutcome {
     type Error = Invalid;
 
     fn try_from(wire: v1::WriteOutcome) -> Result<Self, Invalid> {
-        match wire.kind.ok_or(Invalid::Field { field: "outcomes", reason: "neither stored nor refused" })? {
+        match wire.kind.ok_or(Invalid::Field { field: "outcomes", reason: "neither `stored` nor `refused` is set" })? {
             write_outcome::Kind::Stored(stored) => Ok(Self::Stored {
                 previous: sequence_number("previous", stored.previous)?,
                 position: position("position", stored.position)?,
@@ -45,7 +45,7 @@ impl TryFrom<v1::WriteOutcome> for WriteOutcome {
             }),
             write_outcome::Kind::Refused(failure) => match failure.refusal() {
                 Some(refusal) => Ok(Self::Refused(refusal)),
-                None => Err(Invalid::Field { field: "refused", reason: "not a refusal" }),
+                None => Err(Invalid::Field { field: "refused", reason: "the reason is not a state machine rejection" }),
             },
         }
     }
@@ -60,10 +60,10 @@ impl TryFrom<v1::WriteResponse> for WriteReply {
     }
 }
 
-/// Turns the rules' answer into the wire's.
+/// Converts a state machine reply to its wire response.
 ///
 /// # Errors
-/// The failure for the caller of a command that was refused.
+/// If the command was rejected.
 pub fn answer<Reply, Wire: From<Reply>>(reply: Result<Reply, Refusal>) -> Result<Wire, Failure> {
     Ok(reply?.into())
 }

@@ -1,4 +1,4 @@
-//! Snapshots: uploads, saves, criteria, deletions and what is known of a saved one.
+//! Wire conversions for snapshots: uploads, saves, criteria, deletions and descriptions.
 
 use bytes::Bytes;
 use cairn_machine::limits::{MANIFEST_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX};
@@ -19,8 +19,8 @@ use crate::wire::event::length_delimited_len;
 fn save_id(bytes: &Bytes) -> Result<SaveId, Invalid> {
     match Uuid::from_slice(bytes) {
         Ok(uuid) if !uuid.is_nil() => Ok(SaveId(uuid)),
-        Ok(_) => Err(Invalid::Field { field: "save_id", reason: "nil: it must name one save" }),
-        Err(_) => Err(Invalid::Field { field: "save_id", reason: "not a UUID of 16 bytes" }),
+        Ok(_) => Err(Invalid::Field { field: "save_id", reason: "must not be the nil UUID" }),
+        Err(_) => Err(Invalid::Field { field: "save_id", reason: "must be a 16-byte UUID" }),
     }
 }
 
@@ -34,7 +34,7 @@ impl TryFrom<v1::UploadRequest> for SnapshotChunk {
     fn try_from(wire: v1::UploadRequest) -> Result<Self, Invalid> {
         check_size("data bytes of a chunk", wire.data.len(), SNAPSHOT_CHUNK_BYTES_MAX)?;
         if wire.data.is_empty() {
-            return Err(Invalid::Field { field: "data", reason: "empty: a chunk brings at least one byte" });
+            return Err(Invalid::Field { field: "data", reason: "a chunk must not be empty" });
         }
         check_size("index of a chunk", wire.index as usize, SNAPSHOT_CHUNKS_MAX - 1)?;
         Ok(Self {
@@ -89,7 +89,7 @@ impl TryFrom<v1::save_request::Data> for SnapshotData {
                     });
                 }
                 if uploaded.chunks == 0 {
-                    return Err(Invalid::Field { field: "chunks", reason: "none: an empty snapshot is saved inline" });
+                    return Err(Invalid::Field { field: "chunks", reason: "must be at least 1; save an empty snapshot inline" });
                 }
                 Ok(Self::Uploaded { chunks: uploaded.chunks, bytes_total: uploaded.bytes_total })
             }
@@ -120,7 +120,10 @@ impl TryFrom<v1::SaveRequest> for SaveSnapshot {
             save_id: save_id(&wire.save_id)?,
             saves_read: save_number("saves_read", wire.saves_read)?,
             payload: Payload { serializer_id: wire.serializer_id, manifest: wire.manifest, bytes: Bytes::new() },
-            data: wire.data.ok_or(Invalid::Field { field: "data", reason: "neither inline nor uploaded" })?.try_into()?,
+            data: wire
+                .data
+                .ok_or(Invalid::Field { field: "data", reason: "neither `inline` nor `uploaded` is set" })?
+                .try_into()?,
             metadata,
             writer: writer_id(wire.writer_id)?,
             epoch: wire.epoch.map(|number| epoch("epoch", number)).transpose()?,
@@ -170,7 +173,7 @@ impl From<Criteria> for v1::SnapshotCriteria {
     }
 }
 
-/// Missing criteria are an error and not "all": a caller that forgot them must not delete everything.
+/// Missing criteria are an error instead of matching everything, so that omitting them cannot delete all snapshots.
 fn required(criteria: Option<v1::SnapshotCriteria>) -> Result<Criteria, Invalid> {
     criteria.ok_or(Invalid::Field { field: "criteria", reason: "missing" })?.try_into()
 }
@@ -182,7 +185,7 @@ impl TryFrom<v1::DeleteSnapshotRequest> for DeleteSnapshot {
         Ok(Self {
             persistence_id: persistence_id(wire.persistence_id)?,
             sequence_number: sequence_number("sequence_number", wire.sequence_number)?,
-            // 0 = any (contract 3.7).
+            // On the wire, 0 matches any timestamp.
             timestamp: (wire.timestamp != 0).then_some(wire.timestamp),
             saves_read: wire.saves_read.map(|number| save_number("saves_read", number)).transpose()?,
             writer: writer_id(wire.writer_id)?,
@@ -230,14 +233,14 @@ impl From<DeleteSnapshots> for v1::DeleteSnapshotsRequest {
     }
 }
 
-/// A request for the newest snapshot within bounds.
+/// A request for the newest snapshot that matches the criteria.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadSnapshot {
-    /// Whose.
+    /// The journal that the snapshot belongs to.
     pub persistence_id: PersistenceId,
-    /// The bounds.
+    /// The bounds that the snapshot must match.
     pub criteria: Criteria,
-    /// How fresh it must be.
+    /// The consistency level.
     pub freshness: Freshness,
 }
 
@@ -253,20 +256,20 @@ impl TryFrom<v1::LoadRequest> for LoadSnapshot {
     }
 }
 
-/// A request for what snapshots there are within bounds.
+/// A request to list the snapshots that match the criteria.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListSnapshots {
-    /// Whose.
+    /// The journal that the snapshots belong to.
     pub persistence_id: PersistenceId,
-    /// The bounds.
+    /// The bounds that the snapshots must match.
     pub criteria: Criteria,
-    /// How fresh it must be.
+    /// The consistency level.
     pub freshness: Freshness,
-    /// Whether the caller asks on where an answer says that there is more.
+    /// Whether the caller requests further pages when a response has `more` set.
     pub in_pages: bool,
 }
 
-/// An answer to [`ListSnapshots`] that grows until it is full. The records themselves are bounded, their number times their size is not.
+/// Builds a size-limited response to [`ListSnapshots`]. Each record is bounded, but all of them together can exceed a message.
 #[derive(Debug, Default)]
 pub struct SnapshotList {
     response: v1::ListSnapshotsResponse,
@@ -274,13 +277,13 @@ pub struct SnapshotList {
 }
 
 impl SnapshotList {
-    /// A page ends with the snapshot with which it reaches so many bytes: it stays within the 4 MiB that gRPC takes by default.
+    /// A page ends with the snapshot that reaches this size, which keeps it within gRPC's default limit of 4 MiB.
     const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 4;
 
-    /// Adds the next snapshot, and says whether there is room for another one.
+    /// Appends a snapshot and returns whether the page can take another.
     ///
     /// # Errors
-    /// [`Invalid::TooLarge`] if it does not fit a message, and the caller would not ask on.
+    /// [`Invalid::TooLarge`] if the list exceeds one message and the caller does not paginate.
     pub fn push(&mut self, list: &ListSnapshots, record: SnapshotRecord) -> Result<bool, Invalid> {
         let info = v1::SnapshotInfo::from(SnapshotInfo::new(list.persistence_id.clone(), record));
         self.bytes += length_delimited_len(info.encoded_len());
@@ -293,7 +296,7 @@ impl SnapshotList {
         Ok(!self.response.more)
     }
 
-    /// The answer.
+    /// Returns the finished response.
     #[must_use]
     pub fn into_response(self) -> v1::ListSnapshotsResponse {
         self.response
@@ -313,31 +316,31 @@ impl TryFrom<v1::ListSnapshotsRequest> for ListSnapshots {
     }
 }
 
-/// A snapshot without its bytes.
+/// Describes a snapshot, without its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// Whose.
+    /// The journal that the snapshot belongs to.
     pub persistence_id: PersistenceId,
-    /// The number of the last event that it covers.
+    /// The sequence number of the last event that the snapshot covers.
     pub sequence_number: SequenceNumber,
-    /// Its timestamp, in the unit of whoever saved it.
+    /// The timestamp, in the unit that was used to save the snapshot.
     pub timestamp: i64,
-    /// The id of its serializer.
+    /// The serializer's id.
     pub serializer_id: i32,
-    /// Its serializer's manifest.
+    /// The serializer's manifest.
     pub manifest: String,
     /// Optional metadata.
     pub metadata: Option<Payload>,
-    /// How many bytes it has.
+    /// The snapshot's size in bytes.
     pub bytes_total: u64,
-    /// Who saved it.
+    /// The writer that saved the snapshot.
     pub writer: WriterId,
-    /// Which save it was.
+    /// The ordinal of this save among all saves of the journal.
     pub save_number: SaveNumber,
 }
 
 impl SnapshotInfo {
-    /// What users may know of a stored snapshot.
+    /// Extracts the user-visible fields of a stored snapshot record.
     #[must_use]
     pub fn new(persistence_id: PersistenceId, record: SnapshotRecord) -> Self {
         Self {

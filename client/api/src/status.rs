@@ -1,10 +1,10 @@
-//! What a node says of the cluster.
+//! Helpers for a node's status response.
 
 use crate::v1::StatusResponse;
 
 impl StatusResponse {
-    /// How much the node knows to be committed, of all shards together. It grows for ever, and with each change of the members: a node that
-    /// was removed, or is cut off, still answers with the members of its time, and says less here.
+    /// The sum of the committed indexes of all shards, for comparing how recent two responses are. It only grows, and grows with
+    /// every membership change. A removed or partitioned node still reports its stale membership, but with a lower sum.
     #[must_use]
     pub fn committed_in_all(&self) -> u64 {
         self.shard_states.iter().map(|shard| shard.committed_index).fold(0, u64::saturating_add)

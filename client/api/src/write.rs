@@ -1,4 +1,4 @@
-//! Commands of the journal: write, claim and delete-to.
+//! Wire conversions for journal commands: write, claim and delete-to.
 
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
@@ -9,15 +9,15 @@ use crate::v1;
 use crate::wire::event::{atomic_write_len, take_events};
 use crate::wire::pipeline::PipelinedWrite;
 
-/// As our client sends it an atomic write is at most so many times as long as it has come. An event of two bytes or more gains two for a
-/// payload that was left out, and a negative serializer id that has come in six gains five.
+/// Upper bound on how much an atomic write grows when Cairn's client re-encodes it. An event of at least 2 bytes gains 2 for an
+/// omitted payload, and a negative serializer id encoded in 6 bytes gains 5.
 const GROWTH_MAX: usize = 2;
 
 impl TryFrom<v1::WriteRequest> for Write {
     type Error = Invalid;
 
     fn try_from(wire: v1::WriteRequest) -> Result<Self, Invalid> {
-        // Before each of them is encoded.
+        // Check before the atomic writes are encoded.
         check_count(wire.atomic_writes.len())?;
         PipelinedWrite::from(wire).try_into()
     }
@@ -37,14 +37,18 @@ impl TryFrom<PipelinedWrite> for Write {
         for wire in &wire.atomic_writes {
             check_bytes(wire.len())?;
             let events = take_events(wire)?;
-            // Also as our client would send it, which is more than is stored: what was taken once can be sent again, by an import.
+            // Also limit the size in the client's encoding, which is larger than the stored one, so that any accepted write can
+            // be exported and imported again.
             if wire.len() > ATOMIC_WRITE_BYTES_MAX / GROWTH_MAX {
                 check_bytes(atomic_write_len(&events))?;
             }
             let atomic_write = AtomicWrite::new(&events)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();
-                return Err(Invalid::SequenceNumber { found, reason: "numbers rise strictly over all atomic writes of a write" });
+                return Err(Invalid::SequenceNumber {
+                    found,
+                    reason: "sequence numbers must increase strictly across the atomic writes of a request",
+                });
             }
             last = atomic_write.last();
             atomic_writes.push(atomic_write);
@@ -71,7 +75,7 @@ impl TryFrom<v1::ClaimRequest> for Claim {
             epoch_read: epoch("epoch_read", wire.epoch_read)?,
         };
         if claim.writer.as_bytes().is_empty() {
-            return Err(Invalid::Field { field: "writer_id", reason: "empty: a claim names its writer" });
+            return Err(Invalid::Field { field: "writer_id", reason: "must not be empty in a claim" });
         }
         Ok(claim)
     }
@@ -120,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_events_that_gain_most_as_our_client_sends_them_stay_within_the_bound() {
+    fn worst_case_reencoding_stays_within_growth_max() {
         let empty: &[u8] = b"\x0a\x00";
         let with_a_short_negative_id: &[u8] = b"\x0a\x08\x22\x06\x08\xff\xff\xff\xff\x0f";
         for wire in [empty, with_a_short_negative_id] {

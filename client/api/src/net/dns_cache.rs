@@ -1,10 +1,11 @@
-//! What names have led to, for when the resolver is slow or away.
+//! DNS cache: falls back to the last result when the resolver is slow or down.
 //!
-//! A connection is given up after a second or two, and a resolver whose first server is silent answers after five: no try would ever come
-//! to its end, though no address has changed. So a look-up outlives the try that began it, and the next try has its answer.
+//! A connection attempt times out after 1-2 s, but a resolver whose first server is down takes 5 s to respond. Without a cache
+//! every attempt would fail although no address has changed. Lookups therefore run in a task that outlives the attempt, and the
+//! next attempt uses the result.
 //!
-//! Invariant: every try asks anew, and takes an earlier answer only where no new one comes soon. One that is out of date leads to a node
-//! that says who it is, and is left again.
+//! Invariant: every attempt starts a new lookup, and uses the cached result only if that lookup is slow or fails. A stale address
+//! is harmless: the node there identifies itself, and the caller disconnects.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,33 +13,33 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long a new answer is waited for where there is an earlier one.
-const NEW_ANSWER_MAX: Duration = Duration::from_millis(250);
+/// How long to wait for a lookup before falling back to the cached result.
+const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// The last answer for each name; clones share them.
+/// The last lookup result for each name. Clones share the cache.
 #[derive(Clone, Default)]
-pub(crate) struct Names(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
+pub(crate) struct DnsCache(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
 
-impl Names {
-    /// The addresses of `host:port`, which `look_up` asks for.
+impl DnsCache {
+    /// Resolves `name` (`host:port`) with `lookup`, falling back to the cache.
     pub(crate) async fn resolve(
         &self,
         name: String,
-        look_up: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
+        lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }
-        let earlier = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
-        let names = self.clone();
-        let asked = tokio::spawn(async move {
-            let addresses = look_up.await?;
-            names.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name, addresses.clone());
+        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
+        let cache = self.clone();
+        let task = tokio::spawn(async move {
+            let addresses = lookup.await?;
+            cache.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name, addresses.clone());
             Ok(addresses)
         });
-        let answer = async { asked.await? };
-        let Some(earlier) = earlier else { return answer.await };
-        Ok(tokio::time::timeout(NEW_ANSWER_MAX, answer).await.ok().and_then(Result::ok).unwrap_or(earlier))
+        let fresh = async { task.await? };
+        let Some(cached) = cached else { return fresh.await };
+        Ok(tokio::time::timeout(LOOKUP_WAIT_MAX, fresh).await.ok().and_then(Result::ok).unwrap_or(cached))
     }
 }
 
@@ -48,21 +49,21 @@ mod tests {
 
     use super::*;
 
-    /// The port that a try of a second finds, where the resolver answers with this one after so many seconds, or fails.
-    async fn found(names: &Names, seconds: u64, port: Option<u16>) -> Option<u16> {
-        let look_up = async move {
+    /// Resolves with a 1 s timeout and returns the port. The resolver takes `seconds`, then returns `port` or fails.
+    async fn resolved_port(cache: &DnsCache, seconds: u64, port: Option<u16>) -> Option<u16> {
+        let lookup = async move {
             sleep(Duration::from_secs(seconds)).await;
             Ok(vec![SocketAddr::from(([127, 0, 0, 1], port.ok_or(io::ErrorKind::NotFound)?))])
         };
-        Some(timeout(Duration::from_secs(1), names.resolve("node-1:1".to_owned(), look_up)).await.ok()?.ok()?[0].port())
+        Some(timeout(Duration::from_secs(1), cache.resolve("node-1:1".to_owned(), lookup)).await.ok()?.ok()?[0].port())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_comes_too_late_serves_later_tries_until_a_new_one_comes_in_time() {
-        let names = Names::default();
-        assert_eq!([found(&names, 0, None).await, found(&names, 5, Some(1)).await], [None; 2]);
+    async fn late_lookup_result_is_used_until_a_timely_one_replaces_it() {
+        let cache = DnsCache::default();
+        assert_eq!([resolved_port(&cache, 0, None).await, resolved_port(&cache, 5, Some(1)).await], [None; 2]);
         sleep(Duration::from_secs(5)).await;
-        assert_eq!([found(&names, 5, Some(2)).await, found(&names, 0, None).await], [Some(1); 2]);
-        assert_eq!(found(&names, 0, Some(3)).await, Some(3));
+        assert_eq!([resolved_port(&cache, 5, Some(2)).await, resolved_port(&cache, 0, None).await], [Some(1); 2]);
+        assert_eq!(resolved_port(&cache, 0, Some(3)).await, Some(3));
     }
 }

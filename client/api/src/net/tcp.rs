@@ -1,4 +1,4 @@
-//! How a node is reached over TCP, by clients and by its peers alike.
+//! TCP connect with Happy Eyeballs (RFC 8305), used by both clients and peers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,31 +9,31 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::net::{TcpStream, lookup_host};
 
-use crate::net::dns_cache::Names;
+use crate::net::dns_cache::DnsCache;
 
-/// For the whole process, as its resolver is.
-static NAMES: LazyLock<Names> = LazyLock::new(Names::default);
+/// Process-wide, like the system resolver.
+static DNS_CACHE: LazyLock<DnsCache> = LazyLock::new(DnsCache::default);
 
-/// Of a name with several addresses the next one is tried after the one before has said nothing for so long (RFC 8305).
+/// Delay before trying the next address while the previous attempt is still pending (RFC 8305).
 const CONNECT_STAGGER: Duration = Duration::from_millis(250);
 
-/// TCP without Nagle's delay: small requests leave at once. Of a name with several addresses the first that answers is taken. Where the
-/// resolver is slow or fails, what it said of the name last stands in.
+/// Connects with `TCP_NODELAY`, so that small requests are sent immediately. If the name has several addresses, the first to
+/// connect wins. If the resolver is slow or fails, the last lookup result is used.
 ///
 /// # Errors
-/// If the name has no address, or the last refusal where none answers.
+/// If the name does not resolve, or the last connection error if every address fails.
 pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
-    let addresses = NAMES.resolve(address.clone(), async { Ok(lookup_host(address).await?.collect()) }).await?;
-    let stream = first_connected(families_in_turn(addresses), TcpStream::connect).await?;
+    let addresses = DNS_CACHE.resolve(address.clone(), async { Ok(lookup_host(address).await?.collect()) }).await?;
+    let stream = first_connected(interleave_families(addresses), TcpStream::connect).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// IPv6 and IPv4 in turn, each in its order, the first address first (RFC 8305, section 4): a family that is not routed may have more addresses
-/// than there is time for.
-fn families_in_turn(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+/// Interleaves IPv6 and IPv4 addresses, keeping the order within each family and the first address first (RFC 8305, section 4).
+/// Otherwise an unroutable family with many addresses could use up the connect timeout.
+fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut counts = [0, 0];
-    let mut placed: Vec<_> = addresses
+    let mut ranked: Vec<_> = addresses
         .into_iter()
         .map(|address| {
             let count = &mut counts[usize::from(address.is_ipv4())];
@@ -41,12 +41,12 @@ fn families_in_turn(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
             (*count, address)
         })
         .collect();
-    placed.sort_by_key(|(place, _)| *place);
-    placed.into_iter().map(|(_, address)| address).collect()
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, address)| address).collect()
 }
 
-/// Tries addresses in their order, the next one when those before it have failed or said nothing for a while: one that is silent does
-/// not keep the others from being reached.
+/// Tries the addresses in order. The next attempt starts when an earlier one fails or after `CONNECT_STAGGER`, so an unresponsive
+/// address does not block the others.
 async fn first_connected<Connected, Stream>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> Connected,
@@ -54,16 +54,16 @@ async fn first_connected<Connected, Stream>(
 where
     Connected: Future<Output = io::Result<Stream>>,
 {
-    let mut left = addresses.into_iter();
-    let mut tries = FuturesUnordered::new();
-    let mut error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut remaining = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no addresses");
     loop {
-        let next = left.next();
+        let next = remaining.next();
         let is_last = next.is_none();
-        tries.extend(next.map(&connect));
+        attempts.extend(next.map(&connect));
         tokio::select! {
             biased;
-            tried = tries.next() => match tried {
+            result = attempts.next() => match result {
                 Some(Ok(stream)) => return Ok(stream),
                 Some(Err(failed)) => error = failed,
                 None => return Err(error),
@@ -79,7 +79,7 @@ mod tests {
 
     use super::*;
 
-    /// The port says what becomes of it: 1 is silent, 2 refuses, others answer.
+    /// Fake connect: port 1 hangs, port 2 is refused, other ports succeed.
     async fn connected(address: SocketAddr) -> io::Result<u16> {
         match address.port() {
             1 => std::future::pending().await,
@@ -89,20 +89,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_requests_do_not_wait_for_a_packet_to_fill() {
+    async fn connection_disables_nagle() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let stream = connect_tcp(listener.local_addr().expect("it has one").to_string()).await.expect("connects");
-        assert!(stream.nodelay().expect("it is told"));
+        let stream = connect_tcp(listener.local_addr().expect("has a local address").to_string()).await.expect("connects");
+        assert!(stream.nodelay().expect("the option is readable"));
     }
 
     async fn first(ports: &[u16]) -> (io::Result<u16>, Duration) {
-        let begun = Instant::now();
+        let start = Instant::now();
         let addresses = ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect();
-        (first_connected(addresses, connected).await, begun.elapsed())
+        (first_connected(addresses, connected).await, start.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_address_holds_up_the_next_one_for_a_moment_and_one_that_refuses_does_not() {
+    async fn only_an_unresponsive_address_delays_the_next_attempt() {
         let cases: [(&[u16], u32); 4] = [(&[3, 4], 0), (&[2, 2, 3], 0), (&[1, 3], 1), (&[1, 2, 1, 3], 2)];
         for (ports, staggers) in cases {
             let (connected, time) = first(ports).await;
@@ -111,13 +111,13 @@ mod tests {
     }
 
     #[test]
-    fn the_other_family_comes_second_however_many_addresses_the_first_one_has() {
+    fn second_address_family_is_tried_second() {
         let addresses = ["[::1]:1", "[::1]:2", "[::1]:3", "127.0.0.1:4"].map(|text| text.parse().expect("an address"));
-        assert_eq!(families_in_turn(addresses.into()).iter().map(SocketAddr::port).collect::<Vec<_>>(), [1, 4, 2, 3]);
+        assert_eq!(interleave_families(addresses.into()).iter().map(SocketAddr::port).collect::<Vec<_>>(), [1, 4, 2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn where_no_address_answers_the_last_refusal_is_told() {
+    async fn last_error_is_returned_if_all_addresses_fail() {
         assert_eq!(first(&[2, 2]).await.0.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         assert_eq!(first(&[]).await.0.unwrap_err().kind(), io::ErrorKind::NotFound);
     }

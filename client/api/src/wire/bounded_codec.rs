@@ -1,8 +1,8 @@
-//! The codec of all services: as prost's, but what a message would grow to is known before it is decoded.
+//! The gRPC codec of all services: prost's encoding, with a limit on the decoded size of a message.
 //!
-//! An empty event takes two bytes on the wire and some two hundred in memory: a message within its limit in bytes could be four
-//! million of them. So one that could hold too many is walked over first, along its framing, and one whose elements would take too much
-//! memory is refused without being decoded.
+//! An empty event takes 2 bytes on the wire and about 200 in memory, so a message within the byte limit could hold 4 million of
+//! them. A message that is long enough to exceed the limit is first scanned without allocating. If its elements would take too
+//! much memory, it is rejected without being decoded.
 
 use std::marker::PhantomData;
 
@@ -15,54 +15,54 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use crate::v1::{Failure, Reason};
 use crate::wire::fast_path;
 
-/// What the requests, atomic writes, events and tags of one message may take in memory beside their contents, in bytes: an atomic write
-/// of 10,000 events with 64 tags each is within it, and so are 250,000 events without tags.
+/// Limit on the in-memory overhead of one message's requests, atomic writes, events and tags, excluding their contents. It allows
+/// an atomic write of 10,000 events with 64 tags each, or 250,000 events without tags.
 pub const MESSAGE_ELEMENTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What an element takes on the wire at least, in bytes: its key and its length.
+/// The minimum wire size of an element: its key and its length.
 const ELEMENT_WIRE_BYTES_MIN: usize = 2;
 
-/// A request or a response of a service. It is written and read as by prost, if not always with its code.
+/// A service request or response. The wire format is standard protobuf, but the implementation may be hand-written.
 pub trait ServiceMessage: Message + Default {
-    /// The fields that may be repeated without end, in which elements are counted; none where the sender is trusted.
+    /// The unbounded repeated fields whose elements count toward the memory limit. Empty if the sender is trusted.
     const ELEMENTS: &'static [Repeated] = &[];
 
-    /// How many bytes [`put`](Self::put) writes.
+    /// The number of bytes that [`put`](Self::put) writes.
     fn wire_len(&self) -> usize {
         self.encoded_len()
     }
 
-    /// Writes it.
+    /// Encodes the message.
     fn put(&self, target: &mut impl BufMut) {
         self.encode_raw(target);
     }
 
-    /// Reads one, which shares the memory of these bytes.
+    /// Decodes a message. The result shares memory with `bytes`.
     ///
     /// # Errors
-    /// If they are no such message.
+    /// If `bytes` is not a valid encoding of this message.
     fn take(bytes: Bytes) -> Result<Self, DecodeError> {
         Self::decode(bytes)
     }
 }
 
-/// A field that holds messages or strings.
+/// Describes a field of messages or strings for the memory estimate.
 #[derive(Debug)]
 pub struct Repeated {
-    /// Its number.
+    /// The protobuf field number.
     field: u32,
-    /// What one takes in memory beside its contents, in bytes.
+    /// The in-memory size of one element, excluding its contents.
     bytes: usize,
-    /// The fields of what it holds.
+    /// The counted fields of the nested message.
     inside: &'static [Repeated],
 }
 
-/// A string, and the least that the allocator gives.
+/// A `String` plus the minimum heap allocation.
 const TAGS: Repeated = Repeated { field: 5, bytes: size_of::<String>() + 32, inside: &[] };
 const EVENTS: Repeated = Repeated { field: 1, bytes: size_of::<crate::v1::Event>() + 32, inside: &[TAGS] };
 const ATOMIC_WRITES: Repeated = Repeated { field: 5, bytes: size_of::<crate::v1::AtomicWrite>(), inside: &[EVENTS] };
-/// In a pipeline they are read one at a time, and their events do not stay. Each becomes a body for the log, and then an outcome that waits
-/// for its reader: no more than one with a single event takes elsewhere.
+/// Pipelined atomic writes are decoded one at a time, and their decoded events are not retained. Each becomes a log body and then
+/// a queued outcome, which costs no more than an atomic write with one event does in a unary request.
 const PIPELINED_ATOMIC_WRITES: Repeated = Repeated { field: 5, bytes: ATOMIC_WRITES.bytes + EVENTS.bytes, inside: &[] };
 const PIPELINED_WRITE: Repeated = Repeated { field: 2, bytes: 0, inside: &[PIPELINED_ATOMIC_WRITES] };
 const PIPELINED_RECOVERY: Repeated = Repeated { field: 6, bytes: size_of::<crate::v1::RecoverRequest>(), inside: &[] };
@@ -112,7 +112,7 @@ as_generated! {
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
 }
 
-/// Encodes as prost does, and decodes what has been counted.
+/// A protobuf codec that enforces [`MESSAGE_ELEMENTS_BYTES_MAX`] before decoding.
 #[derive(Clone, Debug)]
 pub struct CountingCodec<Sent, Received>(PhantomData<(Sent, Received)>);
 
@@ -141,7 +141,7 @@ where
     }
 }
 
-/// Makes room, then encodes: a buffer that grows with a message of many pages copies them again and again.
+/// Reserves the full message size before encoding, so that a large message is not copied each time the buffer grows.
 #[derive(Clone, Debug)]
 pub struct ReservingEncoder<Sent>(PhantomData<Sent>);
 
@@ -156,7 +156,7 @@ impl<Sent: ServiceMessage> Encoder for ReservingEncoder<Sent> {
     }
 }
 
-/// Counts, then decodes.
+/// Checks the memory estimate of a message, then decodes it.
 #[derive(Clone, Debug, Default)]
 pub struct CountingDecoder<Received>(PhantomData<Received>);
 
@@ -165,15 +165,15 @@ impl<Received: ServiceMessage> Decoder for CountingDecoder<Received> {
     type Error = Status;
 
     fn decode(&mut self, source: &mut DecodeBuf<'_>) -> Result<Option<Received>, Status> {
-        // The buffer is in one piece: nothing is copied.
+        // The buffer is contiguous, so this does not copy.
         read(source.copy_to_bytes(source.remaining())).map(Some)
     }
 }
 
 fn read<Received: ServiceMessage>(bytes: Bytes) -> Result<Received, Status> {
     if (bytes.len() / ELEMENT_WIRE_BYTES_MIN).saturating_mul(const { largest(Received::ELEMENTS) }) > MESSAGE_ELEMENTS_BYTES_MAX {
-        let mut left = MESSAGE_ELEMENTS_BYTES_MAX;
-        count(&bytes, Received::ELEMENTS, &mut left)?;
+        let mut budget = MESSAGE_ELEMENTS_BYTES_MAX;
+        count(&bytes, Received::ELEMENTS, &mut budget)?;
     }
     Received::take(bytes).map_err(|error| malformed(&error))
 }
@@ -182,19 +182,19 @@ pub(crate) fn malformed(error: &DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-/// What the largest of these elements takes in memory, in bytes.
+/// The in-memory size of the largest element, including nested ones.
 const fn largest(repeated: &[Repeated]) -> usize {
     let [first, others @ ..] = repeated else { return 0 };
     larger(larger(first.bytes, largest(first.inside)), largest(others))
 }
 
-/// `Ord::max` cannot be called for a constant.
+/// `Ord::max` is not `const`.
 const fn larger(one: usize, other: usize) -> usize {
     if one > other { one } else { other }
 }
 
-/// Takes what every element needs off `left`.
-fn count(mut message: &[u8], repeated: &[Repeated], left: &mut usize) -> Result<(), Status> {
+/// Subtracts the in-memory size of every counted element from `budget`.
+fn count(mut message: &[u8], repeated: &[Repeated], budget: &mut usize) -> Result<(), Status> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).map_err(|error| malformed(&error))?;
         let len = match wire_type {
@@ -205,18 +205,18 @@ fn count(mut message: &[u8], repeated: &[Repeated], left: &mut usize) -> Result<
             WireType::SixtyFourBit => 8,
             WireType::ThirtyTwoBit => 4,
             WireType::LengthDelimited => decode_varint(&mut message).map_err(|error| malformed(&error))?,
-            // Groups are not used, and prost skips them: what is inside is not part of a repeated field.
+            // The schema has no groups and prost skips them, so their contents never become elements.
             WireType::StartGroup | WireType::EndGroup => 0,
         };
-        let held = usize::try_from(len).ok().and_then(|len| message.split_at_checked(len));
-        let Some((held, rest)) = held else { return Err(Status::internal("a message ends within a field")) };
+        let contents = usize::try_from(len).ok().and_then(|len| message.split_at_checked(len));
+        let Some((contents, rest)) = contents else { return Err(Status::internal("the message is truncated inside a field")) };
         message = rest;
         let Some(found) = repeated.iter().find(|repeated| repeated.field == field) else { continue };
         if wire_type == WireType::LengthDelimited {
-            *left = left.checked_sub(found.bytes).ok_or_else(too_many)?;
-            // A string, or what holds nothing that is counted, is no message to walk over.
+            *budget = budget.checked_sub(found.bytes).ok_or_else(too_many)?;
+            // Only recurse into messages with counted fields. A string cannot be parsed as a message.
             if !found.inside.is_empty() {
-                count(held, found.inside, left)?;
+                count(contents, found.inside, budget)?;
             }
         }
     }
@@ -225,7 +225,8 @@ fn count(mut message: &[u8], repeated: &[Repeated], left: &mut usize) -> Result<
 
 fn too_many() -> Status {
     let text = format!(
-        "the requests, atomic writes, events and tags of a message take more than {MESSAGE_ELEMENTS_BYTES_MAX} bytes in memory"
+        "the message would exceed {MESSAGE_ELEMENTS_BYTES_MAX} bytes in memory: send fewer requests, atomic writes, \
+         events or tags per message"
     );
     Failure::new(Reason::TooLarge, text).into()
 }
@@ -242,8 +243,8 @@ mod tests {
     }
 
     fn needed(message: &impl Message, repeated: &[Repeated]) -> Option<usize> {
-        let mut left = MESSAGE_ELEMENTS_BYTES_MAX;
-        count(&message.encode_to_vec(), repeated, &mut left).ok().map(|()| MESSAGE_ELEMENTS_BYTES_MAX - left)
+        let mut budget = MESSAGE_ELEMENTS_BYTES_MAX;
+        count(&message.encode_to_vec(), repeated, &mut budget).ok().map(|()| MESSAGE_ELEMENTS_BYTES_MAX - budget)
     }
 
     #[test]
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_pipeline_requests_and_their_atomic_writes_are_counted_and_not_what_is_read_one_at_a_time() {
+    fn pipeline_counts_requests_and_atomic_writes_but_not_events() {
         let kind = Some(pipeline_request::request::Kind::Write(write(4, 2, 1).into()));
         let request = pipeline_request::Request { request_id: 7, kind };
         let expected = 3 * (REQUESTS.bytes + 4 * PIPELINED_ATOMIC_WRITES.bytes);
@@ -262,25 +263,25 @@ mod tests {
     }
 
     #[test]
-    fn a_pipelined_message_is_held_to_what_its_atomic_writes_become() {
+    fn pipeline_message_is_limited_by_its_atomic_write_count() {
         let kind = Some(pipeline_request::request::Kind::Write(write(1_000, 1, 0).into()));
         let request = pipeline_request::Request { request_id: 7, kind };
         let message = |requests| PipelineRequest { requests: vec![request.clone(); requests] };
         let (fitting, too_many) = (message(175), message(400));
-        assert!(fitting.encoded_len() > 1024 * 1024, "more of the smallest than our client puts into one message");
+        assert!(fitting.encoded_len() > 1024 * 1024, "holds more minimal writes than the client puts into one message");
         assert!(needed(&fitting, PipelineRequest::ELEMENTS).is_some());
         assert!(needed(&too_many, PipelineRequest::ELEMENTS).is_none());
     }
 
     #[test]
-    fn one_event_too_many_is_refused_and_one_less_is_not() {
+    fn event_count_limit_is_exact() {
         let full = (MESSAGE_ELEMENTS_BYTES_MAX - ATOMIC_WRITES.bytes) / EVENTS.bytes;
         assert!(needed(&write(1, full, 0), WriteRequest::ELEMENTS).is_some());
         assert!(needed(&write(1, full + 1, 0), WriteRequest::ELEMENTS).is_none());
     }
 
     #[test]
-    fn the_atomic_write_with_most_events_and_tags_is_within_the_bound() {
+    fn largest_legal_atomic_write_is_within_the_limit() {
         use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
         assert!(needed(&write(1, ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX), WriteRequest::ELEMENTS).is_some());
     }
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_messages_with_an_element_too_many_are_refused_and_those_with_one_less_are_read() {
+    fn limit_is_exact_for_the_shortest_encodings() {
         let events = (MESSAGE_ELEMENTS_BYTES_MAX - ATOMIC_WRITES.bytes) / EVENTS.bytes;
         let atomic_writes = (MESSAGE_ELEMENTS_BYTES_MAX - REQUESTS.bytes) / PIPELINED_ATOMIC_WRITES.bytes;
         for more in [0, 1] {
@@ -305,11 +306,11 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_are_counted_or_refused_without_a_panic() {
+    fn counting_arbitrary_bytes_does_not_panic() {
         proptest::proptest!(|(bytes: Vec<u8>)| {
-            let mut left = 1000;
-            let _ = count(&bytes, PipelineRequest::ELEMENTS, &mut left);
-            proptest::prop_assert!(left <= 1000);
+            let mut budget = 1000;
+            let _ = count(&bytes, PipelineRequest::ELEMENTS, &mut budget);
+            proptest::prop_assert!(budget <= 1000);
         });
     }
 }

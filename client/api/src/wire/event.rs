@@ -1,8 +1,9 @@
-//! `cairn.v1.Event` and what holds it, written from and read into the event of the rules.
+//! Hand-written protobuf codec for `cairn.v1.Event` and `cairn.v1.AtomicWrite`, working directly on the state machine's
+//! [`Event`].
 //!
 //! Invariants
-//! - The bytes are those that generated code writes, and any order and any unknown field is read that generated code reads.
-//! - The length of an event is counted before it is written, and is what is written.
+//! - Encoding produces the same bytes as generated code. Decoding accepts the same field orders and unknown fields.
+//! - The length computed for an event equals the number of bytes written.
 
 use bytes::{BufMut, Bytes};
 use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
@@ -12,7 +13,7 @@ use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint
 use crate::number::sequence_number;
 use crate::wire::field_numbers::EVENTS;
 
-// Numbers of fields, as the schema has them: of an event and of a payload.
+// Field numbers of `cairn.v1.Event`, then of `cairn.v1.Payload`.
 const SEQUENCE_NUMBER: u32 = 1;
 const PAYLOAD: u32 = 2;
 const ADAPTER_MANIFEST: u32 = 3;
@@ -23,25 +24,25 @@ const SERIALIZER: u32 = 1;
 const MANIFEST: u32 = 2;
 const DATA: u32 = 3;
 
-/// Writes an event as the field `field`, below 16, of a message.
+/// Encodes an event as field number `field` of a message. `field` must be below 16.
 pub fn encode_event(field: u32, event: &Event, buf: &mut impl BufMut) {
     let out = &mut Gathered::into(buf);
     put_length(out, field, event_len(event));
     put_event(out, event);
 }
 
-/// One field of a message that is read along its bytes.
+/// One decoded protobuf field.
 pub(crate) enum Field<'a> {
     Number(u32, i64),
     Bytes(u32, &'a [u8]),
-    /// Of a kind that no field of ours has.
+    /// A wire type that the schema does not use.
     Other(u32),
 }
 
 pub(crate) const MALFORMED: Invalid = Invalid::Field { field: "event", reason: "malformed" };
 
-/// Takes the next field off a message.
-// In line, what is matched never passes through memory.
+/// Consumes the next field of a message.
+// Inlined so that the returned `Field` stays in registers.
 #[inline(always)]
 pub(crate) fn field<'a>(message: &mut &'a [u8]) -> Result<Field<'a>, Invalid> {
     const NUMBER: u32 = WireType::Varint as u32;
@@ -52,28 +53,28 @@ pub(crate) fn field<'a>(message: &mut &'a [u8]) -> Result<Field<'a>, Invalid> {
         (tag, NUMBER) => varint(message).map(|number| Field::Number(tag, number.cast_signed())),
         (tag, BYTES) => delimited(message).map(|bytes| Field::Bytes(tag, bytes)),
         (tag, wire_type) => {
-            *message = behind_other(message, tag, wire_type).ok_or(MALFORMED)?;
+            *message = skip_other(message, tag, wire_type).ok_or(MALFORMED)?;
             Some(Field::Other(tag))
         }
     };
     field.ok_or(MALFORMED)
 }
 
-/// What follows a field that is neither a varint nor has a length.
+/// Skips a field that is neither a varint nor length-delimited, and returns the rest of the message.
 #[cold]
-fn behind_other(mut message: &[u8], tag: u32, wire_type: u32) -> Option<&[u8]> {
+fn skip_other(mut message: &[u8], tag: u32, wire_type: u32) -> Option<&[u8]> {
     skip_field(WireType::try_from(u64::from(wire_type)).ok()?, tag, &mut message, DecodeContext::default()).ok()?;
     Some(message)
 }
 
-/// Takes a length off a message, and so many bytes.
+/// Consumes a length prefix and that many bytes.
 #[inline(always)]
 pub(crate) fn delimited<'a>(message: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(varint(message)?).ok()?;
     message.split_off(..len)
 }
 
-/// Takes a varint off a message. Keys and nearly all lengths have one byte or two, for which a call is more than the work.
+/// Consumes a varint. Keys and nearly all lengths take one or two bytes, which are decoded inline to avoid a call.
 #[inline(always)]
 pub(crate) fn varint(message: &mut &[u8]) -> Option<u64> {
     let (value, rest) = match *message {
@@ -85,7 +86,7 @@ pub(crate) fn varint(message: &mut &[u8]) -> Option<u64> {
     Some(value)
 }
 
-/// How many bytes or messages a message has in one of its fields.
+/// Counts the length-delimited occurrences of field `tag`.
 fn count(mut message: &[u8], tag: u32) -> Result<usize, Invalid> {
     let mut count = 0;
     while !message.is_empty() {
@@ -94,12 +95,12 @@ fn count(mut message: &[u8], tag: u32) -> Result<usize, Invalid> {
     Ok(count)
 }
 
-/// Reads a `cairn.v1.AtomicWrite`, whose memory the payloads share.
+/// Decodes a `cairn.v1.AtomicWrite`. The payloads share memory with `atomic_write`.
 ///
 /// # Errors
-/// [`Invalid`] if these are no such bytes, or of too many events or tags.
+/// [`Invalid`] if the message is malformed, or has too many events or tags.
 pub fn take_events(atomic_write: &Bytes) -> Result<Vec<Event>, Invalid> {
-    // Counted before they are read, so that the work is bounded by the limit.
+    // Count before decoding, so that the limit bounds the work.
     let count = count(atomic_write, EVENTS)?;
     check_size("events of an atomic write", count, ATOMIC_WRITE_EVENTS_MAX)?;
     let mut events = Vec::with_capacity(count);
@@ -118,7 +119,7 @@ pub fn take_events(atomic_write: &Bytes) -> Result<Vec<Event>, Invalid> {
     Ok(events)
 }
 
-/// Reads an event along its fields, which lie within `message`: its payloads share the memory of that.
+/// Decodes an event from `fields`, which must be a subslice of `message`. The payloads share memory with `message`.
 pub(crate) fn take_event(event: &mut Event, message: &Bytes, fields: &[u8]) -> Result<(), Invalid> {
     let mut rest = fields;
     while !rest.is_empty() {
@@ -127,11 +128,11 @@ pub(crate) fn take_event(event: &mut Event, message: &Bytes, fields: &[u8]) -> R
             Field::Bytes(PAYLOAD, payload) => take_payload(&mut event.payload, message, payload)?,
             Field::Bytes(ADAPTER_MANIFEST, manifest) => event.adapter_manifest = text("adapter_manifest", manifest)?,
             Field::Bytes(METADATA, metadata) => take_payload(event.metadata.get_or_insert_default(), message, metadata)?,
-            // More than there may be are counted, not kept.
+            // Count the excess tags for the error, without storing them.
             Field::Bytes(TAG, _) if event.tags.len() == TAGS_MAX => {
                 check_size("tags of an event", TAGS_MAX + 1 + count(rest, TAG)?, TAGS_MAX)?;
             }
-            // An empty tag would mean "all" to a follower.
+            // In a subscription's filter, the empty tag means "all events".
             Field::Bytes(TAG, []) => return Err(Invalid::Field { field: "tags", reason: "a tag is empty" }),
             Field::Bytes(TAG, tag) => event.tags.push(text("tags", tag)?),
             Field::Number(PAYLOAD..=TAG, _) | Field::Bytes(SEQUENCE_NUMBER, _) | Field::Other(SEQUENCE_NUMBER..=TAG) => {
@@ -143,12 +144,12 @@ pub(crate) fn take_event(event: &mut Event, message: &Bytes, fields: &[u8]) -> R
     Ok(())
 }
 
-/// `payload` lies within `message`, whose memory its bytes share.
+/// `fields` must be a subslice of `message`. The payload shares memory with `message`.
 fn take_payload(payload: &mut Payload, message: &Bytes, fields: &[u8]) -> Result<(), Invalid> {
     let mut rest = fields;
     while !rest.is_empty() {
         match field(&mut rest)? {
-            // Cut down as generated code does.
+            // Truncates like generated code.
             Field::Number(SERIALIZER, id) => payload.serializer_id = id as i32,
             Field::Bytes(MANIFEST, manifest) => payload.manifest = text("manifest", manifest)?,
             Field::Bytes(DATA, data) => payload.bytes = message.slice_ref(data),
@@ -187,13 +188,13 @@ fn put_payload(out: &mut impl Sink, payload: &Payload) {
     put_bytes(out, DATA, &payload.bytes);
 }
 
-/// How many bytes these events take on the wire as an atomic write, its own key and length not counted.
+/// The wire size of these events as an atomic write, excluding its own key and length prefix.
 #[must_use]
 pub fn atomic_write_len(events: &[Event]) -> usize {
     events.iter().map(|event| length_delimited_len(event_len(event))).sum()
 }
 
-/// How many bytes an event takes on the wire, its own key and length not counted.
+/// The wire size of an event, excluding its own key and length prefix.
 #[must_use]
 pub fn event_len(event: &Event) -> usize {
     let tags: usize = event.tags.iter().map(|tag| length_delimited_len(tag.len())).sum();
@@ -209,42 +210,41 @@ fn payload_len(payload: &Payload) -> usize {
     number_len(i64::from(payload.serializer_id)) + bytes_len(payload.manifest.len()) + bytes_len(payload.bytes.len())
 }
 
-/// All numbers of fields here are below 16: a key is one byte.
+/// All field numbers here are below 16, so a key takes one byte.
 const KEY_BYTES: usize = 1;
 
-/// How many bytes [`put_number`] writes.
+/// The number of bytes that [`put_number`] writes.
 #[must_use]
 #[inline]
 pub fn number_len(number: i64) -> usize {
     if number == 0 { 0 } else { KEY_BYTES + encoded_len_varint(number.cast_unsigned()) }
 }
 
-/// Bytes or a text: left out if empty.
+/// The wire size of a bytes or string field, which is omitted if empty.
 #[inline]
 pub(crate) fn bytes_len(len: usize) -> usize {
     if len == 0 { 0 } else { length_delimited_len(len) }
 }
 
-/// How many bytes so many take on the wire together with a key and their length, if the number of their field is below 16.
+/// The wire size of a length-delimited field with `len` bytes of contents and a field number below 16.
 #[must_use]
 #[inline]
 pub fn length_delimited_len(len: usize) -> usize {
     KEY_BYTES + encoded_len_varint(len as u64) + len
 }
 
-/// Puts a field's key before what it holds.
 #[inline]
 fn put_key(out: &mut impl Sink, tag: u32, wire_type: WireType) {
     out.put_byte(key(tag, wire_type));
 }
 
-/// The one byte that opens a field whose number is below 16.
+/// The one-byte key of a field whose number is below 16.
 #[inline]
 pub(crate) fn key(tag: u32, wire_type: WireType) -> u8 {
     (tag << 3) as u8 | wire_type as u8
 }
 
-/// Writes a number as the field `tag`, below 16, of a message. One that is 0 is left out.
+/// Encodes an integer as field `tag`, which must be below 16. Zero is omitted.
 #[inline]
 pub fn put_number(out: &mut impl Sink, tag: u32, number: i64) {
     if number != 0 {
@@ -253,7 +253,7 @@ pub fn put_number(out: &mut impl Sink, tag: u32, number: i64) {
     }
 }
 
-/// Opens the field `tag`, below 16, of a message, whose contents take so many bytes.
+/// Encodes the key and length prefix of field `tag`, which must be below 16. The caller then writes `len` bytes of contents.
 #[inline]
 pub fn put_length(out: &mut impl Sink, tag: u32, len: usize) {
     put_key(out, tag, WireType::LengthDelimited);

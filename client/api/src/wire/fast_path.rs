@@ -1,11 +1,11 @@
-//! What nearly every message of a pipeline is made of: writes, and answers that one atomic write is stored.
+//! Fast path for the most common pipeline messages: write requests, and responses for a single stored atomic write.
 //!
-//! Generated code moves keys and numbers a byte at a time through a buffer of any kind, and counts each nested message again for every level
-//! above it: for such an answer that took more than the rules take to decide it. These two are read, and the answer is written, along one
-//! expected order of fields. Whatever differs from that is left to generated code (decision 73).
+//! Generated code moves keys and integers byte by byte through a generic buffer, and recomputes the length of a nested message at
+//! every enclosing level. For such a response that costs more than the state machine spends on the write. This module decodes
+//! both messages and encodes the response, assuming the canonical field order. Anything else falls back to generated code.
 //!
-//! Invariant: the bytes are those that generated code writes, and what is read here is what generated code reads; unknown groups may be nested
-//! one level deeper.
+//! Invariant: encoding and decoding give the same results as generated code, except that unknown groups may nest one level
+//! deeper.
 
 use bytes::{BufMut, Bytes};
 use cairn_machine::{Gathered, Sink};
@@ -19,11 +19,11 @@ use crate::v1::{PipelinedWrite, WriteOutcome, WriteResponse};
 use crate::wire::event::{delimited, key, length_delimited_len, number_len, put_length, put_number, varint};
 use crate::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, REQUEST_ID, REQUESTS, WRITE, WRITER_ID};
 
-// Numbers of fields, as the schema has them: of `cairn.v1.PipelineResponse` and what it repeats,
+// Field numbers of `cairn.v1.PipelineResponse` and its `Response`.
 const RESPONSES: u32 = 1;
-const ANSWERED_ID: u32 = 1;
+const RESPONSE_ID: u32 = 1;
 const WRITE_RESPONSE: u32 = 3;
-// of the answer to a write, of an outcome, and of one that is stored.
+// Field numbers of `cairn.v1.WriteResponse`, `WriteOutcome` and `WriteOutcome.Stored`.
 const HIGHEST: u32 = 1;
 const OUTCOMES: u32 = 2;
 const STORED: u32 = 1;
@@ -31,27 +31,27 @@ const PREVIOUS: u32 = 1;
 const POSITION: u32 = 2;
 const TIMESTAMP: u32 = 3;
 
-/// Reads a `cairn.v1.PipelineRequest`; none if it is malformed, or has fields of its own that are unknown.
+/// Decodes a `cairn.v1.PipelineRequest`. Returns `None` if it is malformed or has unknown top-level fields.
 pub(crate) fn take_requests(message: &Bytes) -> Option<Vec<Request>> {
     take_each(message, REQUESTS, |fields| take_write(message, fields))
 }
 
-/// The same of a `cairn.v1.PipelineResponse`.
+/// Like [`take_requests`], for a `cairn.v1.PipelineResponse`.
 pub(crate) fn take_responses(message: &Bytes) -> Option<Vec<Response>> {
-    take_each(message, RESPONSES, |fields| StoredAnswer::take(fields).map(Response::from))
+    take_each(message, RESPONSES, |fields| StoredResponse::take(fields).map(Response::from))
 }
 
-fn take_each<T: Message + Default>(message: &Bytes, field: u32, take_usual: impl Fn(Fields<'_>) -> Option<T>) -> Option<Vec<T>> {
+fn take_each<T: Message + Default>(message: &Bytes, field: u32, fast_path: impl Fn(Fields<'_>) -> Option<T>) -> Option<Vec<T>> {
     let mut ahead = Fields(message);
     let count = std::iter::from_fn(|| ahead.bytes(field)).count();
     let (mut taken, mut rest) = (Vec::with_capacity(ahead.end(count)?), Fields(message));
     while let Some(fields) = rest.bytes(field) {
-        taken.push(take_usual(Fields(fields)).or_else(|| T::decode(message.slice_ref(fields)).ok())?);
+        taken.push(fast_path(Fields(fields)).or_else(|| T::decode(message.slice_ref(fields)).ok())?);
     }
     Some(taken)
 }
 
-/// The fields lie within `message`, whose memory the write shares.
+/// `fields` must be a subslice of `message`. The write shares memory with `message`.
 fn take_write(message: &Bytes, mut fields: Fields<'_>) -> Option<Request> {
     let request_id = fields.number(REQUEST_ID).unwrap_or(0).cast_unsigned();
     let mut fields = fields.last(WRITE)?;
@@ -66,30 +66,30 @@ fn take_write(message: &Bytes, mut fields: Fields<'_>) -> Option<Request> {
     fields.end(Request { request_id, kind: Some(request::Kind::Write(write)) })
 }
 
-/// How many bytes [`put_responses`] writes.
+/// The number of bytes that [`put_responses`] writes.
 pub(crate) fn responses_len(responses: &[Response]) -> usize {
-    let len = |response| StoredAnswer::of(response).map_or_else(|| response.encoded_len(), |answer| answer.lengths().response);
+    let len = |response| StoredResponse::of(response).map_or_else(|| response.encoded_len(), |fast| fast.lengths().response);
     responses.iter().map(len).map(length_delimited_len).sum()
 }
 
-/// Writes a `cairn.v1.PipelineResponse`.
+/// Encodes a `cairn.v1.PipelineResponse`.
 pub(crate) fn put_responses(responses: &[Response], target: &mut impl BufMut) {
     for response in responses {
-        match StoredAnswer::of(response) {
-            Some(answer) => answer.put(&mut Gathered::into(target)),
+        match StoredResponse::of(response) {
+            Some(fast) => fast.put(&mut Gathered::into(target)),
             None => message::encode(RESPONSES, response, target),
         }
     }
 }
 
-/// The answer to a write of one atomic write, which is stored.
-struct StoredAnswer {
+/// The response to a write whose single atomic write was stored.
+struct StoredResponse {
     request_id: u64,
     highest: i64,
     stored: Stored,
 }
 
-/// What the messages of such an answer hold, from the innermost one, in bytes.
+/// The content lengths of a [`StoredResponse`]'s nested messages, innermost first.
 struct Lengths {
     stored: usize,
     outcome: usize,
@@ -97,7 +97,7 @@ struct Lengths {
     response: usize,
 }
 
-impl StoredAnswer {
+impl StoredResponse {
     fn of(response: &Response) -> Option<Self> {
         let Some(response::Kind::Write(WriteResponse { highest, outcomes })) = &response.kind else { return None };
         let [WriteOutcome { kind: Some(write_outcome::Kind::Stored(stored)) }] = outcomes[..] else { return None };
@@ -115,7 +115,7 @@ impl StoredAnswer {
     fn put(&self, out: &mut impl Sink) {
         let lengths = self.lengths();
         put_length(out, RESPONSES, lengths.response);
-        put_number(out, ANSWERED_ID, self.request_id.cast_signed());
+        put_number(out, RESPONSE_ID, self.request_id.cast_signed());
         put_length(out, WRITE_RESPONSE, lengths.write);
         put_number(out, HIGHEST, self.highest);
         put_length(out, OUTCOMES, lengths.outcome);
@@ -126,7 +126,7 @@ impl StoredAnswer {
     }
 
     fn take(mut fields: Fields<'_>) -> Option<Self> {
-        let request_id = fields.number(ANSWERED_ID).unwrap_or(0).cast_unsigned();
+        let request_id = fields.number(RESPONSE_ID).unwrap_or(0).cast_unsigned();
         let mut fields = fields.last(WRITE_RESPONSE)?;
         let highest = fields.number(HIGHEST).unwrap_or(0);
         let mut fields = fields.last(OUTCOMES)?.last(STORED)?;
@@ -136,44 +136,44 @@ impl StoredAnswer {
     }
 }
 
-impl From<StoredAnswer> for Response {
-    fn from(StoredAnswer { request_id, highest, stored }: StoredAnswer) -> Self {
+impl From<StoredResponse> for Response {
+    fn from(StoredResponse { request_id, highest, stored }: StoredResponse) -> Self {
         let outcomes = vec![WriteOutcome { kind: Some(write_outcome::Kind::Stored(stored)) }];
         Self { request_id, kind: Some(response::Kind::Write(WriteResponse { highest, outcomes })) }
     }
 }
 
-/// What is left of a message that is read in the order of its fields. What is not as expected is not taken, and so keeps it from its end.
+/// A cursor over fields in canonical order. An unexpected field is never consumed, so [`Self::end`] then fails.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    // Each is so short that a call is more than the work.
+    // These methods are so short that a call would cost more than their work.
     #[inline(always)]
     fn next<T>(&mut self, key: u8, take: impl FnOnce(&mut &'a [u8]) -> Option<T>) -> Option<T> {
         let mut rest = self.0.strip_prefix(&[key])?;
         take(&mut rest).inspect(|_| self.0 = rest)
     }
 
-    /// The next field, if it is this number.
+    /// Consumes the next field if it is the varint field `field`.
     #[inline(always)]
     fn number(&mut self, field: u32) -> Option<i64> {
         self.next(key(field, WireType::Varint), varint).map(u64::cast_signed)
     }
 
-    /// The next field, if it is these bytes.
+    /// Consumes the next field if it is the length-delimited field `field`.
     #[inline(always)]
     fn bytes(&mut self, field: u32) -> Option<&'a [u8]> {
         self.next(key(field, WireType::LengthDelimited), delimited)
     }
 
-    /// The fields of this message, if nothing else is left.
+    /// Descends into the nested message `field`, if it is the only remaining field.
     #[inline(always)]
     fn last(mut self, field: u32) -> Option<Self> {
         let inside = self.bytes(field)?;
         self.end(Self(inside))
     }
 
-    /// What was read, if nothing is left.
+    /// Returns `read` if all fields were consumed.
     #[inline(always)]
     fn end<T>(self, read: T) -> Option<T> {
         self.0.is_empty().then_some(read)
@@ -193,7 +193,7 @@ mod tests {
     use crate::v1::{ClaimRequest, Failure, PipelineRequest, PipelineResponse};
     use crate::wire::bounded_codec::ServiceMessage;
 
-    /// Of any length on the wire, and often left out.
+    /// An integer of any encoded length. Often 0, which is omitted on the wire.
     fn number() -> impl Strategy<Value = i64> {
         prop_oneof![Just(0), (any::<u64>(), 0..64u32).prop_map(|(bits, shift)| (bits >> shift).cast_signed())]
     }
@@ -235,18 +235,19 @@ mod tests {
         vec(response, 0..4).prop_map(|responses| PipelineResponse { responses })
     }
 
-    /// Each puts some bytes in the place of up to three. Small ones are keys and lengths: they make other messages, and not only malformed ones.
-    type Changes = Vec<(Index, usize, Vec<u8>)>;
+    /// Mutations, each replacing up to three bytes. Small byte values are valid keys and lengths, so some results are
+    /// well-formed.
+    type Mutations = Vec<(Index, usize, Vec<u8>)>;
 
-    fn changes() -> impl Strategy<Value = Changes> {
+    fn mutations() -> impl Strategy<Value = Mutations> {
         let byte = prop_oneof![3 => 0..0x30u8, 1 => Just(0x80), 1 => any::<u8>()];
         vec((any::<Index>(), 0..4usize, vec(byte, 0..4)), 0..3)
     }
 
-    fn assert_read_as_by_generated_code<M: ServiceMessage + PartialEq + Debug>(message: &M, changes: Changes) {
+    fn assert_decodes_like_generated_code<M: ServiceMessage + PartialEq + Debug>(message: &M, mutations: Mutations) {
         let mut bytes = message.encode_to_vec();
-        for (place, cut, put) in changes {
-            let from = place.index(bytes.len() + 1);
+        for (index, cut, put) in mutations {
+            let from = index.index(bytes.len() + 1);
             bytes.splice(from..bytes.len().min(from + cut), put);
         }
         let bytes = Bytes::from(bytes);
@@ -260,8 +261,8 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_comes_again_out_of_order_or_unknown_is_read_as_by_generated_code_at_every_level() {
-        // The numbers of fields 1 to 4 and 9, an empty field 1, 2, 3 and 5, and a number that is longer than it need be.
+    fn repeated_reordered_and_unknown_fields_decode_like_generated_code() {
+        // Varint fields 1 to 4 and 9, empty fields 1, 2, 3 and 5, and a non-minimal varint.
         let fields: [&[u8]; 10] =
             [&[8, 9], &[16, 9], &[24, 9], &[32, 9], &[72, 9], &[10, 0], &[18, 0], &[26, 0], &[42, 0], &[24, 0x89, 0]];
         let paths: [&[u32]; 2] = [&[REQUESTS, WRITE], &[RESPONSES, WRITE_RESPONSE, OUTCOMES, STORED]];
@@ -281,7 +282,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn answers_are_written_as_by_generated_code(message in responses()) {
+        fn responses_encode_like_generated_code(message in responses()) {
             let mut bytes = Vec::new();
             message.put(&mut bytes);
             prop_assert_eq!(message.wire_len(), bytes.len());
@@ -289,26 +290,26 @@ mod tests {
         }
 
         #[test]
-        fn requests_are_read_as_by_generated_code_whatever_is_changed_in_them(message in requests(), changes in changes()) {
-            assert_read_as_by_generated_code(&message, changes);
+        fn mutated_requests_decode_like_generated_code(message in requests(), mutations in mutations()) {
+            assert_decodes_like_generated_code(&message, mutations);
         }
 
         #[test]
-        fn answers_are_read_as_by_generated_code_whatever_is_changed_in_them(message in responses(), changes in changes()) {
-            assert_read_as_by_generated_code(&message, changes);
+        fn mutated_responses_decode_like_generated_code(message in responses(), mutations in mutations()) {
+            assert_decodes_like_generated_code(&message, mutations);
         }
 
         #[test]
-        fn no_write_and_no_answer_that_one_is_stored_is_left_to_generated_code(kind in write(), stored in stored(), highest in number()) {
+        fn writes_and_stored_responses_take_the_fast_path(kind in write(), stored in stored(), highest in number()) {
             let request = Request { request_id: 7, kind: Some(kind) };
             let bytes = Bytes::from(request.encode_to_vec());
             prop_assert!(take_write(&bytes, Fields(&bytes)).is_some());
             let message = PipelineRequest { requests: vec![request; 2] };
             prop_assert_eq!(take_requests(&message.encode_to_vec().into()), Some(message.requests));
 
-            let response = Response::from(StoredAnswer { request_id: 7, highest, stored });
-            prop_assert!(StoredAnswer::of(&response).is_some());
-            prop_assert!(StoredAnswer::take(Fields(&response.encode_to_vec())).is_some());
+            let response = Response::from(StoredResponse { request_id: 7, highest, stored });
+            prop_assert!(StoredResponse::of(&response).is_some());
+            prop_assert!(StoredResponse::take(Fields(&response.encode_to_vec())).is_some());
             let message = PipelineResponse { responses: vec![response; 2] };
             prop_assert_eq!(take_responses(&message.encode_to_vec().into()), Some(message.responses));
         }

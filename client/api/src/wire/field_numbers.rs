@@ -1,24 +1,24 @@
-//! The numbers of fields of what a client sends through a pipeline, as the schema has them: our client writes it by hand, and a node reads it so.
+//! Protobuf field numbers of pipelined writes, shared by the client's hand-written encoder and the node's hand-written decoder.
 //!
-//! Tests of both compare with generated code.
+//! Both are tested against generated code.
 
-/// Of `cairn.v1.PipelineRequest`.
+/// `cairn.v1.PipelineRequest.requests`.
 pub const REQUESTS: u32 = 1;
-/// Of one of its requests.
+/// `cairn.v1.PipelineRequest.Request.request_id`.
 pub const REQUEST_ID: u32 = 1;
-/// Of one that is a write.
+/// `cairn.v1.PipelineRequest.Request.write`.
 pub const WRITE: u32 = 2;
 
-/// Of `cairn.v1.WriteRequest`.
+/// `cairn.v1.WriteRequest.persistence_id`.
 pub const PERSISTENCE_ID: u32 = 1;
-/// Of the same.
+/// `cairn.v1.WriteRequest.writer_id`.
 pub const WRITER_ID: u32 = 2;
-/// Of the same.
+/// `cairn.v1.WriteRequest.epoch`.
 pub const EPOCH: u32 = 3;
-/// Of the same.
+/// `cairn.v1.WriteRequest.after`.
 pub const AFTER: u32 = 4;
-/// Of the same.
+/// `cairn.v1.WriteRequest.atomic_writes`.
 pub const ATOMIC_WRITES: u32 = 5;
 
-/// Of `cairn.v1.AtomicWrite`.
+/// `cairn.v1.AtomicWrite.events`.
 pub const EVENTS: u32 = 1;

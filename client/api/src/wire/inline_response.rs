@@ -1,4 +1,4 @@
-//! `cairn.v1.ShortAnswer`: all messages of a stream in one answer of a pipeline.
+//! Inline read responses (`cairn.v1.ShortAnswer`): all messages of a stream in one pipeline response.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,18 +7,18 @@ use tonic::Status;
 use crate::v1::ShortAnswer;
 use crate::wire::bounded_codec::malformed;
 
-/// What the messages of a short answer take together at most, in bytes. Beside more, a call of its own costs little.
+/// The maximum total size of the messages in an inline response. For larger reads, the overhead of a separate RPC is small.
 pub const SHORT_ANSWER_BYTES_MAX: usize = 128 * 1024;
 
-/// A stream is more than [`SHORT_ANSWER_BYTES_MAX`].
+/// The stream exceeds [`SHORT_ANSWER_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLong;
 
 impl ShortAnswer {
-    /// Adds the next message of the stream.
+    /// Appends the next message of the stream.
     ///
     /// # Errors
-    /// [`TooLong`]: the answer is to be [declined](Self::declined).
+    /// [`TooLong`] if the message does not fit. The inline read must then be [declined](Self::declined).
     pub fn push(&mut self, message: &impl Message) -> Result<(), TooLong> {
         if self.bytes() + message.encoded_len() > SHORT_ANSWER_BYTES_MAX {
             return Err(TooLong);
@@ -27,25 +27,25 @@ impl ShortAnswer {
         Ok(())
     }
 
-    /// Without its messages: who has asked makes the call itself.
+    /// Drops the messages, so that the caller falls back to the streaming RPC.
     #[must_use]
     pub fn declined(self) -> Self {
         Self { messages: Vec::new(), ..self }
     }
 
-    /// Whether it was [declined](Self::declined): a stream has one message at least.
+    /// Whether the inline read was [declined](Self::declined). A complete stream has at least one message.
     #[must_use]
     pub fn is_declined(&self) -> bool {
         self.messages.is_empty()
     }
 
-    /// What its messages take, in bytes.
+    /// The total size of the messages in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.messages.iter().map(Bytes::len).sum()
     }
 
-    /// The messages, as the call would have brought them; none if it was declined.
+    /// Decodes the messages that the streaming RPC would have returned. Returns `None` if the inline read was declined.
     #[must_use]
     pub fn into_messages<M: Message + Default>(self) -> Option<impl Iterator<Item = Result<M, Status>>> {
         let decode = |message| M::decode(message).map_err(|error| malformed(&error));

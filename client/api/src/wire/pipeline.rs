@@ -1,10 +1,10 @@
-//! The requests of a pipeline, whose writes are read straight into the form of the rules.
+//! Zero-copy pipeline requests, whose writes are decoded directly into state machine types.
 //!
-//! Nearly every request is a write. Generated code would make texts and events of it, only for them to be turned into what the rules
-//! take. So its names and atomic writes stay the bytes as which they came: on the wire a text, a message and bytes look the same. The types
-//! are laid out as generated ones, and the schema stays the reference.
+//! Nearly every request is a write. Generated code would allocate strings and events that are immediately converted again. These
+//! types keep ids and atomic writes as raw bytes instead, which works because strings, messages and bytes share one wire type.
+//! They mirror the layout of generated types, and the schema remains the reference.
 //!
-//! Invariant: what is wrong with a name or an atomic write is told when the write is converted, and concerns no other request of its
+//! Invariant: an invalid id or atomic write is reported when that write is converted, and does not affect other requests in the
 //! message.
 
 use bytes::Bytes;
@@ -20,73 +20,73 @@ pub struct PipelineRequest {
     pub requests: Vec<pipeline_request::Request>,
 }
 
-/// What a [`PipelineRequest`] holds.
+/// Nested types of [`PipelineRequest`].
 pub mod pipeline_request {
     /// `cairn.v1.PipelineRequest.Request`.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Request {
-        /// Chosen by the caller, unique among the requests in flight on its stream.
+        /// Chosen by the caller. Must be unique among the requests in flight on the stream.
         #[prost(uint64, tag = "1")]
         pub request_id: u64,
-        /// What is asked.
+        /// The operation.
         #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
         pub kind: Option<request::Kind>,
     }
 
-    /// What a [`Request`] holds.
+    /// Nested types of [`Request`].
     pub mod request {
         use crate::v1::{
             ClaimRequest, DeleteSnapshotsRequest, DeleteToRequest, HighestRequest, RecoverRequest, ReplayRequest, SaveRequest,
         };
         use crate::wire::pipeline::PipelinedWrite;
 
-        /// What is asked.
+        /// The operation of a pipeline request.
         #[derive(Clone, PartialEq, prost::Oneof)]
         pub enum Kind {
-            /// To store atomic writes.
+            /// Stores atomic writes.
             #[prost(message, tag = "2")]
             Write(PipelinedWrite),
-            /// To become a journal's writer.
+            /// Makes the caller a journal's writer.
             #[prost(message, tag = "3")]
             Claim(ClaimRequest),
-            /// What is known of a journal.
+            /// Reads a journal's highest sequence number and other metadata.
             #[prost(message, tag = "4")]
             Highest(HighestRequest),
-            /// The events of a journal, if they are few.
+            /// An inline read of a journal's events.
             #[prost(message, tag = "5")]
             Replay(ReplayRequest),
-            /// What an actor needs at start, if that is little. In a box: every request would be as large.
+            /// An inline recovery. Boxed to keep the enum small.
             #[prost(message, boxed, tag = "6")]
             Recover(Box<RecoverRequest>),
-            /// To delete events.
+            /// Deletes events.
             #[prost(message, tag = "7")]
             DeleteTo(DeleteToRequest),
-            /// To save a snapshot. In a box, too.
+            /// Saves a snapshot. Boxed to keep the enum small.
             #[prost(message, boxed, tag = "8")]
             Save(Box<SaveRequest>),
-            /// To delete snapshots.
+            /// Deletes snapshots.
             #[prost(message, tag = "9")]
             DeleteSnapshots(DeleteSnapshotsRequest),
         }
     }
 }
 
-/// `cairn.v1.WriteRequest`, as far as it is read with the message around it.
+/// `cairn.v1.WriteRequest`, with its strings and atomic writes left undecoded.
 #[derive(Clone, PartialEq, Message)]
 pub struct PipelinedWrite {
-    /// A text.
+    /// The persistence id, not yet validated as UTF-8.
     #[prost(bytes = "bytes", tag = "1")]
     pub persistence_id: Bytes,
-    /// A text.
+    /// The writer id, not yet validated as UTF-8.
     #[prost(bytes = "bytes", tag = "2")]
     pub writer_id: Bytes,
     /// The epoch of the writer's claim.
     #[prost(int64, optional, tag = "3")]
     pub epoch: Option<i64>,
-    /// The highest number that the journal must have.
+    /// The expected highest sequence number of the journal.
     #[prost(int64, optional, tag = "4")]
     pub after: Option<i64>,
-    /// Each a `cairn.v1.AtomicWrite`.
+    /// Encoded `cairn.v1.AtomicWrite` messages.
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub atomic_writes: Vec<Bytes>,
 }

@@ -1,13 +1,14 @@
-//! `cairn.v1.ReplayResponse`, whose events are bytes from where they are read until they are taken out.
+//! Zero-copy `cairn.v1.ReplayResponse`: events stay encoded from the storage read until the client decodes them.
 //!
-//! An event in memory is as large as a small one's payload. A list of them would be filled by one thread, copied, measured twice and written by
-//! another, each time from beyond the processor's cache. Here each is written while it is at hand, and the message is one copy. For who
-//! can read them, atomic writes are not even taken apart: they travel as they are stored (decision 51).
+//! The in-memory event struct is as large as a small payload. A list of them would be filled by one thread, then copied, measured
+//! twice and encoded by another, with cache misses each time. Instead each event is encoded while it is in cache, and sending the
+//! message is a single copy. For clients that accept raw writes, atomic writes are sent in their stored encoding without being
+//! decoded at all.
 //!
 //! Invariants
-//! - The bytes are those that generated code writes, but that events and whole writes stand in the order of their numbers, before all else. Any
-//!   order and any unknown field is read that generated code reads.
-//! - What is not a legal event is told when the events are taken out.
+//! - Encoding produces the same bytes as generated code, except that events and raw writes come first, interleaved in sequence
+//!   number order. Decoding accepts the same field orders and unknown fields.
+//! - An invalid event is reported by [`EncodedEvents::decode`], not when the message is received.
 
 use bytes::{Buf, BufMut, Bytes};
 use cairn_machine::{Invalid, ReplaySink, StoredEvent, StoredWrite, WriterId};
@@ -16,96 +17,96 @@ use prost::encoding::{DecodeContext, WireType, message, skip_field};
 
 use crate::v1::ReplayEnd;
 use crate::wire::event::{Field, MALFORMED, delimited, field, length_delimited_len, put_length};
-use crate::wire::raw_write::{count_told, put_whole_write, take_whole_write, whole_write_len};
+use crate::wire::raw_write::{declared_count, put_raw_write, raw_write_len, take_raw_write};
 use crate::wire::stored_event::{bytes, put_stored, stored_len, take_stored};
 
-// Numbers of fields, as the schema has them.
+// Field numbers of `cairn.v1.ReplayResponse`.
 const EVENTS: u32 = 1;
 const END: u32 = 2;
 const STATE: u32 = 3;
 const WRITES: u32 = 4;
 
-/// Most room that is made for events before they are there, in bytes: a node's page of small ones fits.
+/// Limit on preallocation for expected events. Large enough for a page of small events.
 const EXPECTED_BYTES_MAX: usize = 160 * 1024;
 
-/// Events are copied into their message in pieces of so many bytes. glibc 2.36 leaves larger ones to `rep movsb`, which on AMD's Zen 3 is twenty
-/// times slower if the target's address, modulo 4,096, is 1 to 31 above the source's. So it is here: both buffers are large, hence aligned alike,
-/// and a message of gRPC begins with five bytes.
-const COPIED_AT_ONCE_BYTES: usize = 2048;
+/// Events are copied into the message in chunks of this size. glibc 2.36 uses `rep movsb` for larger copies, which is 20 times
+/// slower on AMD Zen 3 when the destination address, modulo 4,096, is 1 to 31 above the source. That case applies here: both
+/// buffers are large and therefore aligned alike, and the gRPC frame header offsets the destination by 5 bytes.
+const COPY_CHUNK_BYTES: usize = 2048;
 
 /// One page of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReplayResponse {
-    /// In order.
+    /// The page's events, in order.
     pub events: EncodedEvents,
-    /// Only in the last message: the same as `state`.
+    /// Set only in the last message. Equal to `state`.
     pub end: Option<ReplayEnd>,
-    /// Only in the first message: the state of the journal that all events of the stream are of.
+    /// Set only in the first message: the journal state that the whole stream is read from.
     pub state: Option<ReplayEnd>,
 }
 
-/// The events of a [`ReplayResponse`], as they stand on the wire.
+/// The events of a [`ReplayResponse`] in their wire encoding.
 #[derive(Clone, Debug, Default)]
 pub struct EncodedEvents {
-    /// Events and whole writes, each with its key and its length.
+    /// Events and raw writes, each with its key and length prefix.
     fields: Vec<u8>,
     /// See [`Self::len`].
     count: usize,
-    /// How many events there will probably be.
+    /// The expected number of events, for preallocation.
     expected: usize,
-    /// Whose the last whole write is that was put in; none if they are not taken.
+    /// The writer of the last raw write added. `None` if raw writes are not accepted.
     writer: Option<WriterId>,
 }
 
 impl EncodedEvents {
-    /// None yet; the first one makes room for so many like it.
+    /// Creates an empty page. The first event added reserves space for `events` events of its size.
     #[must_use]
     pub fn expecting(events: usize) -> Self {
         Self { expected: events, ..Self::default() }
     }
 
-    /// The same for a reader who has asked for whole writes.
+    /// Like [`Self::expecting`], for a reader that accepts raw writes.
     #[must_use]
     pub fn expecting_whole_writes(events: usize) -> Self {
         Self { writer: Some(WriterId::default()), ..Self::expecting(events) }
     }
 
-    /// How many events there are; of those that were received, as their sender says.
+    /// The number of events. For a received message, this is the count that the sender declared.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there is none.
+    /// Whether there are no events.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Takes them out. Their payloads share one piece of memory.
+    /// Decodes the events. Their payloads share one buffer.
     ///
     /// # Errors
-    /// [`Invalid`] names the first thing that no event of ours has.
+    /// [`Invalid`] describes the first invalid field.
     pub fn decode(self) -> Result<Vec<StoredEvent>, Invalid> {
         let message = Bytes::from(self.fields);
         let mut rest = &message[..];
-        // Whoever sent them may have told of millions without contents.
+        // The declared count is untrusted: it could be millions with no contents.
         let mut events = Vec::with_capacity(self.count.min(EXPECTED_BYTES_MAX / size_of::<StoredEvent>()));
         let (mut writer, mut has_writes) = (WriterId::default(), false);
         while !rest.is_empty() {
             match field(&mut rest)? {
                 Field::Bytes(EVENTS, fields) => {
                     events.push(StoredEvent::default());
-                    take_stored(events.last_mut().expect("it was pushed"), &message, fields)?;
+                    take_stored(events.last_mut().expect("just pushed"), &message, fields)?;
                 }
                 Field::Bytes(WRITES, fields) => {
                     has_writes = true;
-                    take_whole_write(&mut events, &mut writer, &message, fields)?;
+                    take_raw_write(&mut events, &mut writer, &message, fields)?;
                 }
                 _ => return Err(MALFORMED),
             }
         }
-        // Nodes write them in order. Generated code, as of a proxy, writes one field after the other.
+        // Nodes interleave events and raw writes in order. Generated code, for example in a proxy, groups them by field.
         if has_writes && !events.is_sorted_by_key(|stored| stored.event.sequence_number) {
             events.sort_by_key(|stored| stored.event.sequence_number);
         }
@@ -115,17 +116,18 @@ impl EncodedEvents {
     fn push_encoded(&mut self, tag: u32, fields: &[u8]) {
         put_length(&mut self.fields, tag, fields.len());
         self.fields.extend_from_slice(fields);
-        self.count = self.count.saturating_add(if tag == WRITES { count_told(fields) } else { 1 });
+        self.count = self.count.saturating_add(if tag == WRITES { declared_count(fields) } else { 1 });
     }
 
-    /// Begins a field of `len` bytes, for so many events.
+    /// Starts a field of `len` bytes that holds `events` events.
     fn open(&mut self, tag: u32, len: usize, events: usize) {
         if self.is_empty() {
-            // Later ones have larger numbers.
+            // Leave slack because later events have longer varints.
             let each = length_delimited_len(len) + size_of::<u64>();
             self.fields.reserve(self.expected.div_ceil(events.max(1)).saturating_mul(each).min(EXPECTED_BYTES_MAX));
         }
-        // At once: a large payload would get room for itself alone, and as much again for the few bytes behind it.
+        // Reserve the whole field. Otherwise a large payload fills the buffer exactly, and the few bytes after it double the
+        // allocation.
         self.fields.reserve(length_delimited_len(len));
         put_length(&mut self.fields, tag, len);
         self.count += events;
@@ -140,12 +142,12 @@ impl ReplaySink for EncodedEvents {
 
     fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
         let Some(writer) = &mut self.writer else { return false };
-        let names_writer = *writer != write.writer;
-        if names_writer {
+        let include_writer = *writer != write.writer;
+        if include_writer {
             writer.clone_from(&write.writer);
         }
-        self.open(WRITES, whole_write_len(write, names_writer), write.count as usize);
-        put_whole_write(&mut self.fields, write, names_writer);
+        self.open(WRITES, raw_write_len(write, include_writer), write.count as usize);
+        put_raw_write(&mut self.fields, write, include_writer);
         true
     }
 }
@@ -174,7 +176,7 @@ impl std::hash::Hash for EncodedEvents {
 }
 
 impl ReplayResponse {
-    /// Those that it has, with the numbers of their fields.
+    /// The state fields that are set, with their field numbers.
     fn states(&self) -> impl Iterator<Item = (u32, &ReplayEnd)> {
         [(END, &self.end), (STATE, &self.state)].into_iter().filter_map(|(tag, state)| Some((tag, state.as_ref()?)))
     }
@@ -182,7 +184,7 @@ impl ReplayResponse {
 
 impl prost::Message for ReplayResponse {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        self.events.fields.chunks(COPIED_AT_ONCE_BYTES).for_each(|piece| buf.put_slice(piece));
+        self.events.fields.chunks(COPY_CHUNK_BYTES).for_each(|piece| buf.put_slice(piece));
         self.states().for_each(|(tag, state)| message::encode(tag, state, buf));
     }
 
@@ -200,10 +202,10 @@ impl prost::Message for ReplayResponse {
         match tag {
             EVENTS | WRITES => {
                 if self.events.is_empty() {
-                    // The rest of the message is nearly all events; this one's key is read already.
+                    // The rest of the message is nearly all events. Add 1 for this field's key, which is already consumed.
                     self.events.fields.reserve(1 + buf.remaining());
                 }
-                // Nearly always it lies in one piece, and needs no handle of its own to be copied.
+                // The field is nearly always contiguous, so it can be copied without creating a `Bytes` handle.
                 let mut rest = buf.chunk();
                 if wire_type == WireType::LengthDelimited
                     && let Some(fields) = delimited(&mut rest)
@@ -231,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_of_one_large_event_takes_no_more_memory_than_it_has_bytes() {
+    fn page_with_one_large_event_has_no_excess_capacity() {
         let mut event = StoredEvent::default();
         event.event.payload.bytes = vec![7; 4 * EXPECTED_BYTES_MAX].into();
         event.position.0 = 1;

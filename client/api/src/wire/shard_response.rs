@@ -1,8 +1,9 @@
-//! `cairn.v1.FollowShardResponse`, whose events are bytes from where they are read until they are taken out, as those of a replay are.
+//! Zero-copy `cairn.v1.FollowShardResponse`: as in a replay, events stay encoded from the storage read until the client decodes
+//! them.
 //!
-//! On the wire a message and bytes look the same. The type is laid out as a generated one, and the schema stays the reference.
+//! Messages and bytes share one wire type. The type mirrors the layout of a generated one, and the schema remains the reference.
 //!
-//! Invariant: what is not a legal event is told when the events are taken out.
+//! Invariant: an invalid event is reported when it is decoded, not when the message is received.
 
 use bytes::Bytes;
 use cairn_machine::{Invalid, PersistenceId, StoredEvent};
@@ -12,35 +13,35 @@ use crate::v1::Beginning;
 use crate::wire::event::{Field, MALFORMED, bytes_len, field, length_delimited_len, put_bytes, put_length};
 use crate::wire::stored_event::{put_stored, stored_len, take_stored};
 
-// Numbers of the fields of `cairn.v1.ShardEvent`.
+// Field numbers of `cairn.v1.ShardEvent`.
 const PERSISTENCE_ID: u32 = 1;
 const EVENT: u32 = 2;
 
-/// One page of a shard.
+/// One page of a shard subscription.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FollowShardResponse {
-    /// Each a `cairn.v1.ShardEvent`, in order: see [`EncodedShardEvents`] and [`Self::decoded_events`].
+    /// Encoded `cairn.v1.ShardEvent` messages, in order. See [`EncodedShardEvents`] and [`Self::decoded_events`].
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub events: Vec<Bytes>,
     /// The position to resume after.
     #[prost(int64, tag = "2")]
     pub followed_to: i64,
-    /// Only in the last message of a stream with `current`.
+    /// Set only in the last message of a `current` stream.
     #[prost(bool, tag = "3")]
     pub end: bool,
-    /// Only with `current`: the newest position of the state at which the stream ends.
+    /// Set only in a `current` stream: the highest position of the state at which the stream ends.
     #[prost(int64, optional, tag = "4")]
     pub state_to: Option<i64>,
-    /// Only with `beginnings`.
+    /// The first position of each journal. Only present if `beginnings` was requested.
     #[prost(message, repeated, tag = "5")]
     pub beginnings: Vec<Beginning>,
-    /// Only where the atomic write of the last event has more to show: the position of the first of that.
+    /// Set only if the last event's atomic write continues in a later message: the position of its next event.
     #[prost(int64, optional, tag = "6")]
     pub write_goes_on_at: Option<i64>,
 }
 
 impl FollowShardResponse {
-    /// Each event with its journal, or the first thing in it that no event of ours has. Payloads share the memory of the message.
+    /// Decodes each event with its persistence id, or yields its first invalid field. Payloads share memory with the message.
     pub fn decoded_events(&self) -> impl Iterator<Item = Result<(PersistenceId, StoredEvent), Invalid>> {
         self.events.iter().map(decode)
     }
@@ -61,11 +62,11 @@ fn decode(message: &Bytes) -> Result<(PersistenceId, StoredEvent), Invalid> {
     Ok((persistence_id(name)?, stored))
 }
 
-/// The events of a [`FollowShardResponse`] while they are written, one behind the other.
+/// Encodes the events of a [`FollowShardResponse`] into one contiguous buffer.
 #[derive(Debug, Default)]
 pub struct EncodedShardEvents {
     all: Vec<u8>,
-    /// Of each, in bytes.
+    /// The encoded length of each event.
     lengths: Vec<usize>,
 }
 
@@ -108,7 +109,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn events_are_the_bytes_that_generated_code_writes_and_come_back(
+        fn events_encode_like_generated_code_and_round_trip(
             events in prop::collection::vec(("[a-zä|]{1,200}", any::<Vec<u8>>(), 1_u32..).prop_map(event), 0..5),
         ) {
             let mut encoded = EncodedShardEvents::default();
@@ -118,14 +119,14 @@ mod tests {
                 let generated = ShardEvent { persistence_id: name.as_str().to_owned(), event: Some(stored.clone().into()) };
                 prop_assert_eq!(&generated.encode_to_vec()[..], &bytes[..]);
                 for cut in 0..=bytes_len(name.as_bytes().len()) {
-                    prop_assert!(decode(&bytes.slice(..cut)).is_err(), "without its event");
+                    prop_assert!(decode(&bytes.slice(..cut)).is_err(), "the event field is missing");
                 }
             }
             prop_assert_eq!(response.decoded_events().collect::<Result<Vec<_>, _>>(), Ok(events));
         }
 
         #[test]
-        fn no_bytes_make_the_reader_panic(bytes in prop::collection::vec(0_u8..24, 0..40)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(0_u8..24, 0..40)) {
             drop(decode(&bytes.into()));
         }
     }

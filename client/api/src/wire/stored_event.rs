@@ -1,13 +1,13 @@
-//! `cairn.v1.StoredEvent`, written and read without anything in between.
+//! Zero-copy `cairn.v1.StoredEvent`.
 //!
-//! Follows carry it, and pages of replays its fields: what one costs decides how fast an actor recovers. The generated type would be a second
-//! copy of every event on both sides, and would ask for the length of each nested message once for every level above it. This one is the
-//! event of the rules itself, with the same bytes on the wire as the schema says.
+//! Subscriptions and replay pages consist of this message, so its cost determines how fast an actor recovers. The generated type
+//! would add a copy of every event on both sides, and would recompute the length of each nested message at every enclosing level.
+//! This type wraps the state machine's event directly.
 //!
 //! Invariants
-//! - The bytes are those that generated code writes, and any order and any unknown field is read that generated code reads.
-//! - Payloads share the memory of the message that they came with.
-//! - What is not a legal event is told when the event is taken out, with the field's name; nothing is guessed.
+//! - Encoding produces the same bytes as generated code. Decoding accepts the same field orders and unknown fields.
+//! - Payloads share memory with the received message.
+//! - An invalid event is reported on conversion, with the name of the field.
 
 use bytes::{Buf, BufMut, Bytes};
 use cairn_machine::{Gathered, Invalid, Sink, StoredEvent as Stored, Timestamp};
@@ -21,18 +21,18 @@ use crate::wire::event::{
     put_number, take_event,
 };
 
-/// An event as it is stored, on its way.
+/// The wire form of a stored event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredEvent {
     stored: Stored,
     has_event: bool,
-    /// The first thing found that no event of ours has.
+    /// The first invalid field found while decoding.
     problem: Option<Box<Invalid>>,
 }
 
 const NO_EVENT: Invalid = Invalid::Field { field: "event", reason: "missing" };
 
-/// Generated messages that hold events want it. A shard's position names an event.
+/// Required by the generated messages that contain events. The position identifies an event within its shard.
 impl std::hash::Hash for StoredEvent {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         self.stored.position.hash(state);
@@ -57,7 +57,7 @@ impl TryFrom<StoredEvent> for Stored {
     }
 }
 
-// Numbers of fields, as the schema has them.
+// Field numbers of `cairn.v1.StoredEvent`.
 const EVENT: u32 = 1;
 const POSITION: u32 = 2;
 const TIMESTAMP: u32 = 3;
@@ -65,20 +65,20 @@ const WRITER: u32 = 4;
 const WRITE_FIRST: u32 = 5;
 const DELETED: u32 = 6;
 
-/// Writes the fields of an event.
+/// Encodes the fields of a stored event.
 pub(crate) fn put_stored(out: &mut impl Sink, stored: &Stored) {
     put_length(out, EVENT, event_len(&stored.event));
     put_event(out, &stored.event);
-    put_place(out, stored);
+    put_envelope(out, stored);
 }
 
-/// How many bytes the fields of an event take.
+/// The number of bytes that [`put_stored`] writes.
 pub(crate) fn stored_len(stored: &Stored) -> usize {
-    length_delimited_len(event_len(&stored.event)) + place_len(stored)
+    length_delimited_len(event_len(&stored.event)) + envelope_len(stored)
 }
 
-/// Writes all fields but what the writer sent.
-fn put_place(out: &mut impl Sink, stored: &Stored) {
+/// Encodes every field except `event`.
+fn put_envelope(out: &mut impl Sink, stored: &Stored) {
     put_number(out, POSITION, stored.position.to_wire());
     put_number(out, TIMESTAMP, stored.timestamp.0);
     put_bytes(out, WRITER, stored.writer.as_bytes());
@@ -86,7 +86,7 @@ fn put_place(out: &mut impl Sink, stored: &Stored) {
     put_number(out, DELETED, i64::from(stored.deleted));
 }
 
-fn place_len(stored: &Stored) -> usize {
+fn envelope_len(stored: &Stored) -> usize {
     number_len(stored.position.to_wire())
         + number_len(stored.timestamp.0)
         + bytes_len(stored.writer.as_bytes().len())
@@ -94,7 +94,7 @@ fn place_len(stored: &Stored) -> usize {
         + number_len(i64::from(stored.deleted))
 }
 
-/// Reads an event along its fields, which lie within `message`, into an empty one.
+/// Decodes `fields`, a subslice of `message`, into `stored`, which must be empty.
 pub(crate) fn take_stored(stored: &mut Stored, message: &Bytes, mut fields: &[u8]) -> Result<(), Invalid> {
     let mut has_event = false;
     while !fields.is_empty() {
@@ -125,11 +125,11 @@ fn take_field(stored: &mut Stored, message: &Bytes, field: Field<'_>) -> Result<
 impl prost::Message for StoredEvent {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         let out = &mut Gathered::into(buf);
-        if self.has_event { put_stored(out, &self.stored) } else { put_place(out, &self.stored) }
+        if self.has_event { put_stored(out, &self.stored) } else { put_envelope(out, &self.stored) }
     }
 
     fn encoded_len(&self) -> usize {
-        if self.has_event { stored_len(&self.stored) } else { place_len(&self.stored) }
+        if self.has_event { stored_len(&self.stored) } else { envelope_len(&self.stored) }
     }
 
     fn merge_field(

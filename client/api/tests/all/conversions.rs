@@ -1,4 +1,4 @@
-//! What goes over the wire comes back as it was, whatever it was.
+//! Round-trip property tests for the wire conversions.
 
 use bytes::Bytes;
 use cairn_api::v1::pipeline_request;
@@ -13,8 +13,8 @@ use proptest::option;
 use proptest::prelude::*;
 use prost::Message;
 
-/// Sends a message through its encoding.
-fn travel<M: Message + Default>(message: M) -> M {
+/// Encodes and decodes a message.
+fn round_trip<M: Message + Default>(message: M) -> M {
     M::decode(message.encode_to_vec().as_slice()).unwrap()
 }
 
@@ -50,7 +50,7 @@ fn event(sequence_number: u64) -> impl Strategy<Value = Event> {
     )
 }
 
-/// A write as it is sent, and what the rules are to get of it.
+/// A write request, and the command that it must convert to.
 fn write() -> impl Strategy<Value = (v1::WriteRequest, Write)> {
     let head = (persistence_id(), writer(), option::of(number()), option::of(number()));
     (head, event(1), event(2), event(7)).prop_map(|((persistence_id, writer, epoch, after), one, two, seven)| {
@@ -76,7 +76,7 @@ fn write() -> impl Strategy<Value = (v1::WriteRequest, Write)> {
     })
 }
 
-/// `cairn.v1.PipelineRequest.Request` as it is generated.
+/// `cairn.v1.PipelineRequest.Request` as prost would generate it.
 #[derive(Clone, PartialEq, Message)]
 struct Request {
     #[prost(uint64, tag = "1")]
@@ -95,7 +95,7 @@ enum Kind {
     Highest(v1::HighestRequest),
 }
 
-/// The write in the bytes of a pipelined request, if there is a good one.
+/// Decodes a pipelined request. Returns `None` unless it is a valid write.
 fn pipelined(request: &[u8]) -> Option<Write> {
     match pipeline_request::Request::decode(request).ok()?.kind? {
         pipeline_request::request::Kind::Write(write) => Write::try_from(write).ok(),
@@ -127,7 +127,7 @@ fn known() -> impl Strategy<Value = HighestReply> {
 
 proptest! {
     #[test]
-    fn events_travel(stored in (event(9), number(), any::<i64>(), writer(), number(), any::<bool>())) {
+    fn events_round_trip(stored in (event(9), number(), any::<i64>(), writer(), number(), any::<bool>())) {
         let (event, position, timestamp, writer, write_first, deleted) = stored;
         let stored = StoredEvent {
             event,
@@ -137,16 +137,16 @@ proptest! {
             write_first: SequenceNumber(write_first),
             deleted,
         };
-        prop_assert_eq!(&StoredEvent::try_from(travel(v1::StoredEvent::from(stored.clone()))).unwrap(), &stored);
+        prop_assert_eq!(&StoredEvent::try_from(round_trip(v1::StoredEvent::from(stored.clone()))).unwrap(), &stored);
     }
 
     #[test]
-    fn writes_travel((wire, write) in write()) {
-        prop_assert_eq!(Write::try_from(travel(wire)).unwrap(), write);
+    fn writes_round_trip((wire, write) in write()) {
+        prop_assert_eq!(Write::try_from(round_trip(wire)).unwrap(), write);
     }
 
     #[test]
-    fn pipelined_writes_are_read_as_generated_code_writes_them_whole_or_in_parts((wire, write) in write(), request_id in any::<u64>()) {
+    fn pipelined_writes_decode_from_whole_and_split_messages((wire, write) in write(), request_id in any::<u64>()) {
         let generated = |write| Request { request_id, kind: Some(Kind::Write(write)) }.encode_to_vec();
         let whole = generated(wire.clone());
         let request = pipeline_request::Request::decode(&whole[..]).unwrap();
@@ -160,7 +160,7 @@ proptest! {
     }
 
     #[test]
-    fn a_pipelined_write_is_read_of_damaged_bytes_only_where_generated_code_reads_the_same(
+    fn corrupt_pipelined_write_decodes_like_generated_code_or_fails(
         (wire, _) in write(),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
@@ -177,13 +177,13 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_pipelined_write_or_refused_without_a_panic(atomic_write in vec(any::<u8>(), 0..64)) {
+    fn converting_arbitrary_bytes_to_a_write_does_not_panic(atomic_write in vec(any::<u8>(), 0..64)) {
         let atomic_writes = vec![atomic_write.into()];
         let _ = Write::try_from(v1::PipelinedWrite { persistence_id: "p".into(), atomic_writes, ..Default::default() });
     }
 
     #[test]
-    fn journal_commands_travel(
+    fn journal_commands_round_trip(
         persistence_id in persistence_id(),
         writer in "[a-z]{1,9}",
         numbers in (number(), option::of(number())),
@@ -191,14 +191,14 @@ proptest! {
     ) {
         let writer = WriterId::new(writer).unwrap();
         let claim = Claim { persistence_id: persistence_id.clone(), writer: writer.clone(), epoch_read: WriterEpoch(numbers.0) };
-        prop_assert_eq!(Claim::try_from(travel(v1::ClaimRequest::from(claim.clone()))).unwrap(), claim);
+        prop_assert_eq!(Claim::try_from(round_trip(v1::ClaimRequest::from(claim.clone()))).unwrap(), claim);
         let to = SequenceNumber(numbers.0);
         let delete = DeleteTo { persistence_id, to, permanent, writer, epoch: numbers.1.map(WriterEpoch) };
-        prop_assert_eq!(DeleteTo::try_from(travel(v1::DeleteToRequest::from(delete.clone()))).unwrap(), delete);
+        prop_assert_eq!(DeleteTo::try_from(round_trip(v1::DeleteToRequest::from(delete.clone()))).unwrap(), delete);
     }
 
     #[test]
-    fn snapshot_commands_travel(
+    fn snapshot_commands_round_trip(
         head in (persistence_id(), writer(), option::of(number()), number(), number()),
         save_id in 1u128..,
         body in (payload(), option::of(payload()), option::of(any::<i64>()), criteria()),
@@ -210,9 +210,9 @@ proptest! {
         let save_id = SaveId(uuid::Uuid::from_u128(save_id));
         let bytes = if payload.bytes.is_empty() { Bytes::from_static(b"x") } else { payload.bytes.clone() };
         let chunk = SnapshotChunk { persistence_id: persistence_id.clone(), save_id, index: 3, bytes: bytes.clone() };
-        prop_assert_eq!(SnapshotChunk::try_from(travel(v1::UploadRequest::from(chunk.clone()))).unwrap(), chunk);
+        prop_assert_eq!(SnapshotChunk::try_from(round_trip(v1::UploadRequest::from(chunk.clone()))).unwrap(), chunk);
         let withdraw = WithdrawUpload { persistence_id: persistence_id.clone(), save_id };
-        prop_assert_eq!(WithdrawUpload::try_from(travel(v1::WithdrawRequest::from(withdraw.clone()))).unwrap(), withdraw);
+        prop_assert_eq!(WithdrawUpload::try_from(round_trip(v1::WithdrawRequest::from(withdraw.clone()))).unwrap(), withdraw);
         let save = SaveSnapshot {
             persistence_id: persistence_id.clone(),
             sequence_number,
@@ -225,7 +225,7 @@ proptest! {
             writer: writer.clone(),
             epoch,
         };
-        prop_assert_eq!(SaveSnapshot::try_from(travel(v1::SaveRequest::from(save.clone()))).unwrap(), save);
+        prop_assert_eq!(SaveSnapshot::try_from(round_trip(v1::SaveRequest::from(save.clone()))).unwrap(), save);
         let delete = DeleteSnapshot {
             persistence_id: persistence_id.clone(),
             sequence_number,
@@ -234,13 +234,13 @@ proptest! {
             writer: writer.clone(),
             epoch,
         };
-        prop_assert_eq!(DeleteSnapshot::try_from(travel(v1::DeleteSnapshotRequest::from(delete.clone()))).unwrap(), delete);
+        prop_assert_eq!(DeleteSnapshot::try_from(round_trip(v1::DeleteSnapshotRequest::from(delete.clone()))).unwrap(), delete);
         let delete = DeleteSnapshots { persistence_id, criteria, saves_read: None, writer, epoch };
-        prop_assert_eq!(DeleteSnapshots::try_from(travel(v1::DeleteSnapshotsRequest::from(delete.clone()))).unwrap(), delete);
+        prop_assert_eq!(DeleteSnapshots::try_from(round_trip(v1::DeleteSnapshotsRequest::from(delete.clone()))).unwrap(), delete);
     }
 
     #[test]
-    fn reads_travel(
+    fn read_requests_round_trip(
         persistence_id in persistence_id(),
         numbers in (1..=i64::MAX as u64, number(), number()),
         freshness in prop_oneof![Just(Freshness::Strong), Just(Freshness::Local), number().prop_map(Freshness::AtLeast)],
@@ -253,30 +253,30 @@ proptest! {
     ) {
         let (from, to, max) = (SequenceNumber(numbers.0), SequenceNumber(numbers.1), numbers.2);
         let replay = Replay { persistence_id: persistence_id.clone(), from, to, max, include_deleted, freshness, whole_writes };
-        prop_assert_eq!(Replay::try_from(travel(v1::ReplayRequest::from(replay.clone()))).unwrap(), replay);
+        prop_assert_eq!(Replay::try_from(round_trip(v1::ReplayRequest::from(replay.clone()))).unwrap(), replay);
         let writer = (!writer.is_empty()).then_some(writer);
-        // No snapshot above the last number is asked for.
+        // The conversion clamps the criteria to `to`.
         let within = |criteria: Criteria| Criteria { sequence_number_max: criteria.sequence_number_max.min(to), ..criteria };
         let criteria = criteria.map(within);
         let recover = Recover { persistence_id: persistence_id.clone(), writer, former_epoch, criteria, to, max, whole_writes };
-        prop_assert_eq!(Recover::try_from(travel(v1::RecoverRequest::from(recover.clone()))).unwrap(), recover);
+        prop_assert_eq!(Recover::try_from(round_trip(v1::RecoverRequest::from(recover.clone()))).unwrap(), recover);
         let follow = v1::FollowRequest { persistence_id: persistence_id.to_string(), from: from.to_wire() };
-        prop_assert_eq!(Follow::try_from(travel(follow)).unwrap(), Follow { persistence_id, from });
+        prop_assert_eq!(Follow::try_from(round_trip(follow)).unwrap(), Follow { persistence_id, from });
         let beginnings = tag.is_none() && slices.is_none() && include_deleted;
         let (shard, after, current) = (ShardId(3), Position(numbers.1), include_deleted);
         let follow = FollowShard { shard, after, tag, slices, current, beginnings };
-        prop_assert_eq!(FollowShard::try_from(travel(v1::FollowShardRequest::from(follow.clone()))).unwrap(), follow);
+        prop_assert_eq!(FollowShard::try_from(round_trip(v1::FollowShardRequest::from(follow.clone()))).unwrap(), follow);
     }
 
     #[test]
-    fn answers_travel(
+    fn responses_round_trip(
         known in known(),
         persistence_id in persistence_id(),
         numbers in (number(), number(), any::<i64>()),
         snapshots in any::<u32>(),
         metadata in option::of(payload()),
     ) {
-        prop_assert_eq!(&HighestReply::try_from(travel(v1::HighestResponse::from(known.clone()))).unwrap(), &known);
+        prop_assert_eq!(&HighestReply::try_from(round_trip(v1::HighestResponse::from(known.clone()))).unwrap(), &known);
         let listing = Listing {
             persistence_id: persistence_id.clone(),
             known: known.clone(),
@@ -284,9 +284,9 @@ proptest! {
             shard: ShardId(9),
             timestamp: Timestamp(numbers.2),
         };
-        prop_assert_eq!(Listing::try_from(travel(v1::JournalInfo::from(listing.clone()))).unwrap(), listing);
+        prop_assert_eq!(Listing::try_from(round_trip(v1::JournalInfo::from(listing.clone()))).unwrap(), listing);
         let beginning = Beginning { persistence_id: persistence_id.clone(), position: Position(numbers.0) };
-        prop_assert_eq!(Beginning::try_from(travel(v1::Beginning::from(beginning.clone()))).unwrap(), beginning);
+        prop_assert_eq!(Beginning::try_from(round_trip(v1::Beginning::from(beginning.clone()))).unwrap(), beginning);
         let info = SnapshotInfo {
             persistence_id,
             sequence_number: known.highest,
@@ -298,13 +298,13 @@ proptest! {
             writer: known.writer.clone(),
             save_number: known.saves,
         };
-        prop_assert_eq!(SnapshotInfo::try_from(travel(v1::SnapshotInfo::from(info.clone()))).unwrap(), info);
+        prop_assert_eq!(SnapshotInfo::try_from(round_trip(v1::SnapshotInfo::from(info.clone()))).unwrap(), info);
         let claimed = ClaimReply { epoch: known.epoch, highest: known.highest };
-        prop_assert_eq!(ClaimReply::try_from(travel(v1::ClaimResponse::from(claimed.clone()))).unwrap(), claimed);
+        prop_assert_eq!(ClaimReply::try_from(round_trip(v1::ClaimResponse::from(claimed.clone()))).unwrap(), claimed);
         let deleted = DeleteReply { deleted_to: known.deleted_to, highest: known.highest };
-        prop_assert_eq!(DeleteReply::try_from(travel(v1::DeleteToResponse::from(deleted.clone()))).unwrap(), deleted);
+        prop_assert_eq!(DeleteReply::try_from(round_trip(v1::DeleteToResponse::from(deleted.clone()))).unwrap(), deleted);
         let saved = SaveReply { timestamp: numbers.2, save_number: known.saves };
-        prop_assert_eq!(SaveReply::try_from(travel(v1::SaveResponse::from(saved.clone()))).unwrap(), saved);
+        prop_assert_eq!(SaveReply::try_from(round_trip(v1::SaveResponse::from(saved.clone()))).unwrap(), saved);
         let stored = WriteOutcome::Stored {
             previous: known.highest,
             position: Position(numbers.1),
@@ -313,7 +313,7 @@ proptest! {
         let refusal = Refusal::Conflict { highest: known.highest, writer: known.writer, epoch: known.epoch };
         let refused = WriteOutcome::Refused(refusal.clone());
         let written = WriteReply { highest: known.highest, check: None, outcomes: vec![stored, refused] };
-        let wire = travel(reply::write_response(written.clone()).unwrap());
+        let wire = round_trip(reply::write_response(written.clone()).unwrap());
         prop_assert_eq!(WriteReply::try_from(wire).unwrap(), written);
         let checked = WriteReply { highest: known.highest, check: Some(refusal.clone()), outcomes: Vec::new() };
         prop_assert_eq!(reply::write_response(checked).unwrap_err().refusal(), Some(refusal));

@@ -1,4 +1,4 @@
-//! The table of errors is total, and every fact survives the way through a gRPC status.
+//! Every reason maps to a gRPC code, and every field of a failure survives a round trip through a gRPC status.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn refusals() -> Vec<Refusal> {
 }
 
 #[test]
-fn every_reason_has_a_code_and_comes_back_from_a_status() {
+fn every_reason_has_a_code_and_round_trips() {
     assert_eq!(reasons().len(), 21, "20 and the unspecified one");
     for reason in reasons() {
         assert_ne!(code_of(reason), Code::Ok, "{reason:?}");
@@ -42,7 +42,7 @@ fn every_reason_has_a_code_and_comes_back_from_a_status() {
 }
 
 #[test]
-fn the_codes_that_other_clients_rely_on_stay() {
+fn codes_that_clients_rely_on_are_stable() {
     let table = [
         (Reason::Conflict, Code::Aborted),
         (Reason::Fenced, Code::FailedPrecondition),
@@ -60,13 +60,13 @@ fn the_codes_that_other_clients_rely_on_stay() {
 }
 
 #[test]
-fn only_what_is_certain_counts_as_not_applied() {
+fn only_certain_reasons_count_as_not_applied() {
     let uncertain: Vec<Reason> = reasons().into_iter().filter(|reason| !reason.is_not_applied()).collect();
     assert_eq!(uncertain, [Reason::Unspecified, Reason::Forgotten, Reason::Unknown, Reason::Damaged]);
 }
 
 #[test]
-fn every_refusal_comes_back_with_its_facts() {
+fn every_refusal_round_trips_with_its_fields() {
     for refusal in refusals() {
         let status = Status::from(Failure::from(refusal.clone()));
         let failure = Failure::from_status(&status).unwrap();
@@ -86,7 +86,7 @@ fn generic_tools_find_the_standard_details() {
 }
 
 #[test]
-fn a_leader_hint_comes_back() {
+fn leader_hint_round_trips() {
     let hint = Failure::not_leader(Some((NodeId(3), "127.0.0.1:7103".to_owned())));
     let leader = Failure::from_status(&hint.into()).unwrap().leader.unwrap();
     assert_eq!((leader.node_id, leader.client_address.as_str()), (3, "127.0.0.1:7103"));
@@ -94,7 +94,7 @@ fn a_leader_hint_comes_back() {
 }
 
 #[test]
-fn a_status_from_elsewhere_is_not_taken_for_ours() {
+fn foreign_status_is_not_a_failure() {
     assert_eq!(Failure::from_status(&Status::unavailable("connection reset")), None);
     assert_eq!(Failure::from_status(&Status::with_details(Code::Unknown, "", vec![0xff; 40].into())), None);
     let foreign = Failure::new(Reason::Conflict, "x").encode_to_vec();

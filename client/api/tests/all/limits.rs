@@ -1,5 +1,5 @@
-//! Every limit of what a user may send, one below it, at it and one above it: what is over it is refused as too large, with the
-//! name of what it is, what was found and the limit.
+//! Boundary tests for every input limit: one below, at, and one above. An excess is rejected as too large, with the name of the
+//! quantity, its value and the limit.
 
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{FollowShard, List, Replay};
@@ -10,17 +10,17 @@ use cairn_machine::limits::{
 };
 use cairn_machine::{AtomicWrite, Claim, Command, DeleteSnapshots, DeleteTo, Invalid, SaveSnapshot, SnapshotChunk, Write};
 
-/// Checks that `try_with` takes sizes up to `limit` and refuses the next one, as too large, by name.
+/// Checks that `try_with` accepts sizes up to `limit`, and rejects `limit + 1` with an error that names the quantity.
 fn check<T>(name: &str, limit: usize, try_with: impl Fn(usize) -> Result<T, Invalid>) {
     for size in [limit - 1, limit] {
-        if let Err(refused) = try_with(size) {
-            panic!("{name}: {size} is within the limit of {limit}, yet: {refused}");
+        if let Err(rejected) = try_with(size) {
+            panic!("{name}: {size} is within the limit of {limit} but was rejected: {rejected}");
         }
     }
-    let refused = try_with(limit + 1).err().unwrap_or_else(|| panic!("{name}: {} is over the limit of {limit}", limit + 1));
-    let Invalid::TooLarge { what, found, limit: named } = &refused else { panic!("{name}: {refused:?}") };
+    let rejected = try_with(limit + 1).err().unwrap_or_else(|| panic!("{name}: {} is over the limit of {limit}", limit + 1));
+    let Invalid::TooLarge { what, found, limit: named } = &rejected else { panic!("{name}: {rejected:?}") };
     assert_eq!((*found, *named), (limit as u64 + 1, limit as u64), "{name}: {what}");
-    let failure = Failure::from(refused.clone());
+    let failure = Failure::from(rejected.clone());
     assert_eq!(failure.reason(), Reason::TooLarge, "{name}");
     let over_limit = v1::OverLimit { what: (*what).to_owned(), found: *found, limit: *named };
     assert_eq!(failure.over_limit.as_deref(), Some(&over_limit), "{name}");
@@ -55,7 +55,7 @@ fn upload(bytes: usize) -> v1::UploadRequest {
 }
 
 #[test]
-fn names_are_within_their_limits() {
+fn id_prefix_and_tag_lengths_are_limited() {
     check("persistence_id", PERSISTENCE_ID_BYTES_MAX, |len| cairn_api::event::persistence_id("p".repeat(len)));
     check("writer_id", WRITER_ID_BYTES_MAX, |len| cairn_api::event::writer_id("w".repeat(len)));
     check("prefix", PERSISTENCE_ID_BYTES_MAX, |len| {
@@ -67,9 +67,9 @@ fn names_are_within_their_limits() {
 }
 
 #[test]
-fn every_message_that_names_a_journal_or_a_writer_parses_it() {
+fn every_request_validates_its_persistence_id() {
     let long = "p".repeat(PERSISTENCE_ID_BYTES_MAX + 1);
-    let refused = [
+    let rejected = [
         Write::try_from(v1::WriteRequest { persistence_id: long.clone(), ..Default::default() }).unwrap_err(),
         Claim::try_from(v1::ClaimRequest { persistence_id: long.clone(), ..Default::default() }).unwrap_err(),
         DeleteTo::try_from(v1::DeleteToRequest { persistence_id: long.clone(), ..Default::default() }).unwrap_err(),
@@ -77,17 +77,17 @@ fn every_message_that_names_a_journal_or_a_writer_parses_it() {
         SnapshotChunk::try_from(v1::UploadRequest { persistence_id: long.clone(), ..upload(1) }).unwrap_err(),
         SaveSnapshot::try_from(v1::SaveRequest { persistence_id: long, ..save() }).unwrap_err(),
     ];
-    for refused in refused {
-        assert!(matches!(refused, Invalid::TooLarge { what: "persistence_id bytes", .. }), "{refused}");
+    for rejected in rejected {
+        assert!(matches!(rejected, Invalid::TooLarge { what: "persistence_id bytes", .. }), "{rejected}");
     }
     for blank in ["", " ", "\t\n"] {
-        let refused = Write::try_from(v1::WriteRequest { persistence_id: blank.to_owned(), ..Default::default() }).unwrap_err();
-        assert!(matches!(refused, Invalid::PersistenceId { reason: "blank" }), "{blank:?}: {refused}");
+        let rejected = Write::try_from(v1::WriteRequest { persistence_id: blank.to_owned(), ..Default::default() }).unwrap_err();
+        assert!(matches!(rejected, Invalid::PersistenceId { reason: "blank" }), "{blank:?}: {rejected}");
     }
 }
 
 #[test]
-fn the_parts_of_an_event_are_within_their_limits() {
+fn event_fields_are_limited() {
     let with = |change: &dyn Fn(&mut v1::Event)| {
         let mut event = event(1);
         change(&mut event);
@@ -101,25 +101,25 @@ fn the_parts_of_an_event_are_within_their_limits() {
     check("bytes of metadata", METADATA_BYTES_MAX, |len| with(&|event| event.metadata = Some(data(len))));
     check("tags", TAGS_MAX, |count| with(&|event| event.tags = (0..count).map(|tag| tag.to_string()).collect()));
     check("bytes of a tag", TAG_BYTES_MAX, |len| with(&|event| event.tags = vec!["t".repeat(len)]));
-    let refused = with(&|event| event.tags = vec![String::new()]).unwrap_err();
-    assert!(matches!(refused, Invalid::Field { field: "tags", .. }), "{refused}");
+    let rejected = with(&|event| event.tags = vec![String::new()]).unwrap_err();
+    assert!(matches!(rejected, Invalid::Field { field: "tags", .. }), "{rejected}");
 }
 
 #[test]
-fn an_atomic_write_is_within_its_limits() {
+fn atomic_write_count_and_size_are_limited() {
     check("events", ATOMIC_WRITE_EVENTS_MAX, |count| atomic_write((1..=count).map(|number| event(number as i64)).collect()));
     let of_payload = |len| {
         let payload = Some(v1::Payload { data: vec![1; len].into(), ..Default::default() });
         v1::AtomicWrite { events: vec![v1::Event { payload, ..event(1) }] }
     };
-    // The limit is on the message, as our client has it: what that adds to a payload of this size is found out first.
+    // The limit applies to the encoded message, so first measure the encoding overhead for a payload of this size.
     let added = prost::Message::encoded_len(&of_payload(ATOMIC_WRITE_BYTES_MAX - 100)) - (ATOMIC_WRITE_BYTES_MAX - 100);
     check("bytes of an atomic write", ATOMIC_WRITE_BYTES_MAX, |len| atomic_write(of_payload(len - added).events));
     assert!(matches!(atomic_write(Vec::new()), Err(Invalid::Empty)));
 }
 
 #[test]
-fn a_payload_that_is_left_out_counts_as_the_empty_one_that_an_import_would_send() {
+fn omitted_payload_counts_as_an_empty_payload() {
     let events = |len, second_payload| {
         let payload = Some(v1::Payload { data: vec![1; len].into(), ..Default::default() });
         vec![v1::Event { payload, ..event(1) }, v1::Event { payload: second_payload, ..event(2) }]
@@ -130,7 +130,7 @@ fn a_payload_that_is_left_out_counts_as_the_empty_one_that_an_import_would_send(
 }
 
 #[test]
-fn a_write_is_within_its_limits() {
+fn write_count_and_size_are_limited() {
     let of_count = |count: usize| {
         let atomic_writes = (1..=count).map(|number| v1::AtomicWrite { events: vec![event(number as i64)] });
         Write::try_from(write(atomic_writes.collect()))
@@ -153,7 +153,7 @@ fn a_write_is_within_its_limits() {
 }
 
 #[test]
-fn numbers_rise_strictly_over_a_whole_write_and_are_never_negative() {
+fn sequence_numbers_must_increase_and_be_non_negative() {
     let of_numbers = |numbers: &[&[i64]]| {
         let atomic_writes =
             numbers.iter().map(|numbers| v1::AtomicWrite { events: numbers.iter().copied().map(event).collect() });
@@ -165,8 +165,8 @@ fn numbers_rise_strictly_over_a_whole_write_and_are_never_negative() {
     }
     let bad: [&[&[i64]]; 5] = [&[&[0]], &[&[2, 1]], &[&[1, 1]], &[&[1], &[1]], &[&[3], &[2]]];
     for numbers in bad {
-        let refused = of_numbers(numbers).expect_err(&format!("{numbers:?}"));
-        assert!(matches!(refused, Invalid::SequenceNumber { .. }), "{numbers:?}: {refused}");
+        let rejected = of_numbers(numbers).expect_err(&format!("{numbers:?}"));
+        assert!(matches!(rejected, Invalid::SequenceNumber { .. }), "{numbers:?}: {rejected}");
     }
     for found in [-1, i64::MIN] {
         assert_eq!(of_numbers(&[&[found]]), Err(Invalid::Negative { field: "sequence_number", found }));
@@ -182,7 +182,7 @@ fn numbers_rise_strictly_over_a_whole_write_and_are_never_negative() {
 }
 
 #[test]
-fn snapshots_are_within_their_limits() {
+fn snapshot_fields_are_limited() {
     check("data", SNAPSHOT_CHUNK_BYTES_MAX, |len| SnapshotChunk::try_from(upload(len)));
     check("index", SNAPSHOT_CHUNKS_MAX - 1, |index| {
         SnapshotChunk::try_from(v1::UploadRequest { index: u32::try_from(index).unwrap(), ..upload(1) })
@@ -201,20 +201,20 @@ fn snapshots_are_within_their_limits() {
     let metadata = |len: usize| Some(v1::Payload { data: vec![1; len].into(), ..Default::default() });
     check("metadata", METADATA_BYTES_MAX, |len| SaveSnapshot::try_from(v1::SaveRequest { metadata: metadata(len), ..save() }));
     for id in [vec![], vec![1; 15], vec![1; 17], vec![0; 16]] {
-        let refused = SaveSnapshot::try_from(v1::SaveRequest { save_id: id.clone().into(), ..save() }).unwrap_err();
-        assert!(matches!(refused, Invalid::Field { field: "save_id", .. }), "{id:?}: {refused}");
+        let rejected = SaveSnapshot::try_from(v1::SaveRequest { save_id: id.clone().into(), ..save() }).unwrap_err();
+        assert!(matches!(rejected, Invalid::Field { field: "save_id", .. }), "{id:?}: {rejected}");
     }
     assert!(SaveSnapshot::try_from(v1::SaveRequest { data: None, ..save() }).is_err());
     let forgotten = v1::DeleteSnapshotsRequest { persistence_id: "p".to_owned(), ..Default::default() };
-    assert!(DeleteSnapshots::try_from(forgotten).is_err(), "no criteria is not all snapshots");
+    assert!(DeleteSnapshots::try_from(forgotten).is_err(), "missing criteria must not match all snapshots");
 }
 
 #[test]
-fn listings_and_slices_are_within_their_limits() {
+fn list_limits_and_slice_ranges_are_validated() {
     check("limit", LIST_LIMIT_MAX as usize, |limit| {
         List::try_from(v1::ListRequest { limit: u32::try_from(limit).unwrap(), ..Default::default() })
     });
-    assert!(List::try_from(v1::ListRequest::default()).is_err(), "no limit is not all journals");
+    assert!(List::try_from(v1::ListRequest::default()).is_err(), "a missing limit must not mean unlimited");
     let slices = |slice_min, slice_max| {
         FollowShard::try_from(v1::FollowShardRequest { slice_min, slice_max, ..Default::default() }).map(|follow| follow.slices)
     };
@@ -237,7 +237,7 @@ fn listings_and_slices_are_within_their_limits() {
 }
 
 #[test]
-fn a_claim_names_its_writer() {
+fn claim_requires_a_writer_id() {
     let claim = v1::ClaimRequest { persistence_id: "p".to_owned(), ..Default::default() };
     assert!(matches!(Claim::try_from(claim), Err(Invalid::Field { field: "writer_id", .. })));
 }

@@ -1,7 +1,7 @@
-//! The tests of the wire schema and its conversions, in one program: each further one would compile and link gRPC anew.
+//! Tests of the wire schema and its conversions. They share one binary because each additional one would link gRPC again.
 
 mod conversions;
 mod failures;
 mod limits;
+mod raw_write;
 mod stored_event;
-mod whole_write;

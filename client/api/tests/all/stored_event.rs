@@ -1,4 +1,4 @@
-//! The event that is written by hand stands on the wire as the schema says: held against the code that would be generated for it.
+//! Differential tests of the hand-written stored event codec against generated code.
 
 use bytes::Bytes;
 use cairn_api::v1;
@@ -8,7 +8,7 @@ use proptest::option;
 use proptest::prelude::*;
 use prost::Message;
 
-/// `cairn.v1.StoredEvent` as it is generated.
+/// `cairn.v1.StoredEvent` as prost would generate it.
 #[derive(Clone, PartialEq, Message)]
 struct Generated {
     #[prost(message, optional, tag = "1")]
@@ -25,7 +25,7 @@ struct Generated {
     deleted: bool,
 }
 
-/// The same from a later version: fields that nobody knows yet, of every kind.
+/// A future version of the message, with unknown fields of every wire type.
 #[derive(Clone, PartialEq, Message)]
 struct Later {
     #[prost(message, optional, tag = "1")]
@@ -69,7 +69,7 @@ fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0u64..300, Just(i64::MAX as u64), 0..=i64::MAX as u64]
 }
 
-/// Around everything that is gathered before it is written, and every length of a length.
+/// Sizes around the encoder's staging buffer, and around the points where a length prefix gains a byte.
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![vec(any::<u8>(), 0..40), vec(any::<u8>(), 100..150), vec(any::<u8>(), 16_370..16_400)]
 }
@@ -104,18 +104,18 @@ fn stored() -> impl Strategy<Value = StoredEvent> {
     )
 }
 
-/// What the bytes of a message say.
+/// Decodes a stored event.
 fn read(bytes: impl Into<Bytes>) -> Result<StoredEvent, String> {
     let bytes = bytes.into();
     let wire = v1::StoredEvent::decode(bytes.clone()).map_err(|error| error.to_string());
     let alone = wire.and_then(|wire| StoredEvent::try_from(wire).map_err(|invalid| invalid.to_string()));
-    // Whatever a test holds of an event by itself holds of one in a page.
+    // Decoding the event inside a replay page must give the same result.
     let page = GeneratedPage { events: vec![bytes], ..GeneratedPage::default() };
     assert_eq!(read_page(page.encode_to_vec()).ok(), alone.clone().ok().map(|event| vec![event]));
     alone
 }
 
-/// `cairn.v1.ReplayResponse` as it is generated, but for its events, which may be any bytes.
+/// `cairn.v1.ReplayResponse` as prost would generate it, except that its events can be arbitrary bytes.
 #[derive(Clone, PartialEq, Message)]
 struct GeneratedPage {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -126,7 +126,7 @@ struct GeneratedPage {
     state: Option<v1::ReplayEnd>,
 }
 
-/// The events that the bytes of a page hold.
+/// Decodes the events of an encoded page.
 pub fn read_page(bytes: Vec<u8>) -> Result<Vec<StoredEvent>, String> {
     let page = v1::ReplayResponse::decode(Bytes::from(bytes)).map_err(|error| error.to_string())?;
     page.events.decode().map_err(|invalid| invalid.to_string())
@@ -136,7 +136,7 @@ fn state() -> impl Strategy<Value = Option<v1::ReplayEnd>> {
     option::of(any::<[i64; 3]>().prop_map(|[highest, deleted_to, removed_to]| v1::ReplayEnd { highest, deleted_to, removed_to }))
 }
 
-/// What generated code makes of them. An event always has a payload: one that is left out is an empty one.
+/// Decodes with generated code, and normalizes an omitted payload to an empty one.
 fn read_by_generated_code(bytes: &[u8]) -> Result<Generated, prost::DecodeError> {
     let mut generated = Generated::decode(bytes)?;
     if let Some(event) = &mut generated.event {
@@ -146,7 +146,7 @@ fn read_by_generated_code(bytes: &[u8]) -> Result<Generated, prost::DecodeError>
 }
 
 #[test]
-fn a_payload_that_is_left_out_is_an_empty_one() {
+fn omitted_payload_decodes_as_empty() {
     let event = v1::Event { sequence_number: 1, payload: None, ..v1::Event::default() };
     let bytes = Generated { event: Some(event), ..Generated::default() }.encode_to_vec();
     assert_eq!(Ok(Generated::from(read(bytes.clone()).unwrap())), read_by_generated_code(&bytes));
@@ -154,7 +154,7 @@ fn a_payload_that_is_left_out_is_an_empty_one() {
 
 proptest! {
     #[test]
-    fn the_bytes_are_those_of_generated_code_in_both_directions(stored in stored()) {
+    fn event_encodes_and_decodes_like_generated_code(stored in stored()) {
         let wire = v1::StoredEvent::from(stored.clone());
         let generated = Generated::from(stored.clone()).encode_to_vec();
         prop_assert_eq!(wire.encoded_len(), generated.len());
@@ -163,14 +163,14 @@ proptest! {
     }
 
     #[test]
-    fn a_page_is_the_bytes_of_generated_code_whole_and_in_parts(events in vec(stored(), 0..4), end in state(), state in state()) {
+    fn page_encodes_and_decodes_like_generated_code(events in vec(stored(), 0..4), end in state(), state in state()) {
         let page = v1::ReplayResponse { events: events.iter().cloned().collect(), end, state };
         let encoded = events.iter().map(|event| Generated::from(event.clone()).encode_to_vec().into());
         let generated = GeneratedPage { events: encoded.collect(), end, state }.encode_to_vec();
         prop_assert_eq!((page.events.len(), page.encoded_len()), (events.len(), generated.len()));
         prop_assert_eq!(&page.encode_to_vec(), &generated);
         prop_assert_eq!(v1::ReplayResponse::decode(&generated[..]), Ok(page));
-        // Events behind other fields, one of a later version among them.
+        // Events that follow other fields, including an unknown field.
         let twice = [&generated[..], &[0x78, 1], &generated].concat();
         prop_assert_eq!(read_page(twice), Ok([events.clone(), events].concat()));
     }
@@ -182,14 +182,14 @@ proptest! {
         let rest = Generated { event: None, ..generated }.encode_to_vec();
         let backwards: Vec<u8> = [rest.clone(), event.clone()].concat();
         prop_assert_eq!(read(backwards), Ok(stored));
-        // What comes twice is merged.
+        // Repeated occurrences of a field are merged.
         let twice = [Generated::from(other).encode_to_vec(), event, rest].concat();
         let expected = Generated::decode(&twice[..]).unwrap();
         prop_assert_eq!(Generated::from(read(twice).unwrap()), expected);
     }
 
     #[test]
-    fn fields_of_later_versions_are_passed_over(number in any::<u64>(), text in ".{0,200}") {
+    fn unknown_fields_are_skipped(number in any::<u64>(), text in ".{0,200}") {
         let event = LaterEvent { sequence_number: 7, eight_bytes: number, text: text.clone(), number };
         let later = Later { event: Some(event), eight_bytes: number, four_bytes: number as u32, text, number };
         let read = read(later.encode_to_vec()).unwrap();
@@ -197,7 +197,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_read_of_damaged_bytes_is_what_generated_code_reads(stored in stored(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn corrupt_event_decodes_like_generated_code_or_fails(stored in stored(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut bytes = v1::StoredEvent::from(stored).encode_to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
@@ -211,44 +211,44 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused_without_a_panic(bytes in vec(any::<u8>(), 0..64)) {
+    fn decoding_arbitrary_bytes_does_not_panic(bytes in vec(any::<u8>(), 0..64)) {
         let _ = read(bytes.clone());
         let _ = read_page(bytes);
     }
 }
 
 #[test]
-fn what_no_event_of_ours_has_is_named() {
+fn error_names_the_invalid_field() {
     let good = || Generated { event: Some(v1::Event { sequence_number: 1, ..v1::Event::default() }), ..Generated::default() };
-    let refused = |change: fn(&mut Generated)| {
+    let rejected = |change: fn(&mut Generated)| {
         let mut wire = good();
         change(&mut wire);
         read(wire.encode_to_vec()).unwrap_err()
     };
     let event = |wire: &mut Generated| wire.event.take().unwrap();
     assert!(read(good().encode_to_vec()).is_ok());
-    assert_eq!(refused(|wire| wire.event = None), Invalid::Field { field: "event", reason: "missing" }.to_string());
-    assert!(refused(|wire| wire.position = -1).contains("position"));
-    assert!(refused(|wire| wire.write_first = -1).contains("write_first: -1 is negative"));
-    assert!(refused(|wire| wire.writer_id = "w".repeat(1000)).contains("writer_id bytes"));
+    assert_eq!(rejected(|wire| wire.event = None), Invalid::Field { field: "event", reason: "missing" }.to_string());
+    assert!(rejected(|wire| wire.position = -1).contains("position"));
+    assert!(rejected(|wire| wire.write_first = -1).contains("write_first: -1 is negative"));
+    assert!(rejected(|wire| wire.writer_id = "w".repeat(1000)).contains("writer_id bytes"));
     let negative = v1::Event { sequence_number: -7, ..event(&mut good()) };
     assert!(read(Generated { event: Some(negative), ..good() }.encode_to_vec()).unwrap_err().contains("-7"));
     let tagged = v1::Event { tags: vec![String::new()], ..event(&mut good()) };
     assert!(read(Generated { event: Some(tagged), ..good() }.encode_to_vec()).unwrap_err().contains("tag"));
 }
 
-/// One damaged byte makes another kind of a known field: it is not passed over as one that nobody knows.
+/// One corrupt byte can change the wire type of a known field. That field must not be skipped as unknown.
 #[test]
-fn a_known_field_of_another_kind_is_refused() {
+fn known_field_with_wrong_wire_type_is_rejected() {
     let good = [0x0a, 0x09, 0x08, 1, 0x12, 0, 0x2a, 3, b'a', b'b', b'c'];
     assert_eq!(read(good.to_vec()).unwrap().event.tags, ["abc"]);
     let payload = [0x0a, 0x09, 0x08, 1, 0x12, 5, 0x1a, 3, b'a', b'b', b'c'];
     assert_eq!(&read(payload.to_vec()).unwrap().event.payload.bytes[..], b"abc");
     for (bytes, at, key) in [(good, 6, 0x2d), (good, 2, 0x09), (good, 6, 0x28), (payload, 6, 0x1d), (payload, 6, 0x18)] {
-        let mut damaged = bytes.to_vec();
-        damaged[at] = key;
-        assert!(Generated::decode(&damaged[..]).is_err(), "{damaged:x?}");
-        assert!(read(damaged.clone()).unwrap_err().contains("malformed"), "{damaged:x?}");
+        let mut corrupt = bytes.to_vec();
+        corrupt[at] = key;
+        assert!(Generated::decode(&corrupt[..]).is_err(), "{corrupt:x?}");
+        assert!(read(corrupt.clone()).unwrap_err().contains("malformed"), "{corrupt:x?}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Atomic writes that travel as they are stored stand on the wire as the schema says, and come to the same events.
+//! Raw writes match the schema on the wire, and decode to the same events as an event-by-event replay.
 
 use bytes::Bytes;
 use cairn_api::v1;
@@ -11,7 +11,7 @@ use prost::Message;
 
 use crate::stored_event::{event, read_page};
 
-/// `cairn.v1.ReplayResponse` as it is generated, as far as it holds events.
+/// The event-carrying fields of `cairn.v1.ReplayResponse`, as prost would generate them.
 #[derive(Clone, PartialEq, Message)]
 struct GeneratedPage {
     #[prost(message, repeated, tag = "1")]
@@ -35,12 +35,12 @@ fn stored_write(events: &[Event], writer: &str, timestamp: i64) -> StoredWrite {
     }
 }
 
-/// The writes of a journal with gaps between its numbers, by writers that come back, one of them without a name.
+/// A journal's writes, with gaps in the sequence numbers and recurring writers, including the empty writer id.
 fn writes() -> impl Strategy<Value = Vec<StoredWrite>> {
     vec((vec((event(), 1..3u64), 1..4), "[ab]?", any::<i64>()), 1..5).prop_map(|writes| {
         let mut last = 0;
-        let mut numbered = |(event, rise)| {
-            last += rise;
+        let mut numbered = |(event, delta)| {
+            last += delta;
             Event { sequence_number: SequenceNumber(last), ..event }
         };
         let stored = writes.into_iter().map(|(events, writer, timestamp)| {
@@ -65,11 +65,11 @@ fn generated(write: &StoredWrite, writer_before: &WriterId) -> v1::WholeWrite {
     }
 }
 
-/// With those writes whole whose bit is set.
-fn page(writes: &[StoredWrite], whole: u8) -> Vec<u8> {
+/// Encodes a page. Write `i` is sent raw if bit `i` of `raw_mask` is set.
+fn page(writes: &[StoredWrite], raw_mask: u8) -> Vec<u8> {
     let mut events = v1::EncodedEvents::expecting_whole_writes(0);
-    for (place, write) in writes.iter().enumerate() {
-        match whole >> place & 1 {
+    for (index, write) in writes.iter().enumerate() {
+        match raw_mask >> index & 1 {
             1 => assert!(events.put_whole_write(write)),
             _ => events_of(write).for_each(|event| events.put_event(&event)),
         }
@@ -83,20 +83,20 @@ fn two_events() -> StoredWrite {
 }
 
 #[test]
-fn who_has_not_asked_for_whole_writes_gets_none() {
+fn raw_writes_are_only_sent_on_request() {
     let mut events = v1::EncodedEvents::expecting(2);
     assert!(!events.put_whole_write(&two_events()));
     assert!(events.is_empty());
 }
 
 #[test]
-fn room_for_the_events_of_whole_writes_is_made_once() {
-    let received = v1::ReplayResponse::decode(&page(&[(); 3].map(|()| two_events()), 0b111)[..]).expect("is read");
-    assert_eq!(received.events.decode().expect("are legal").capacity(), 6);
+fn events_of_raw_writes_are_allocated_once() {
+    let received = v1::ReplayResponse::decode(&page(&[(); 3].map(|()| two_events()), 0b111)[..]).expect("valid protobuf");
+    assert_eq!(received.events.decode().expect("valid events").capacity(), 6);
 }
 
 #[test]
-fn a_write_whose_body_is_not_its_events_is_refused() {
+fn body_that_does_not_match_its_header_is_rejected() {
     let read = |write| read_page(GeneratedPage { events: Vec::new(), writes: vec![write] }.encode_to_vec());
     let good = generated(&two_events(), &WriterId::default());
     assert_eq!(read(good.clone()).map(|events| events.len()), Ok(2));
@@ -104,14 +104,14 @@ fn a_write_whose_body_is_not_its_events_is_refused() {
     let firsts = [0, i64::MAX].map(|first| v1::WholeWrite { first, ..good.clone() });
     let bodies = [Bytes::new(), good.body.slice(..good.body.len() - 1)].map(|body| v1::WholeWrite { body, ..good.clone() });
     for bad in counts.into_iter().chain(firsts).chain(bodies) {
-        assert_eq!(read(bad.clone()), Err("body: not so many events, from such a number on".to_owned()), "{bad:?}");
+        assert_eq!(read(bad.clone()), Err("body: does not match `first` and `count`".to_owned()), "{bad:?}");
     }
 }
 
 #[test]
-fn an_event_with_an_empty_tag_or_too_many_is_refused() {
+fn empty_tag_or_too_many_tags_are_rejected() {
     let read = |count: u8, tag: &[u8]| {
-        // The flags of the body; the event's rise, flags, serializer and payload; its tags.
+        // Body flags; the event's sequence number delta, flags, serializer id and payload; its tags.
         let body = [&[1, 0, 8, 0, 0, count][..], &tag.repeat(count.into())].concat().into();
         let writes = vec![v1::WholeWrite { first: 1, count: 1, body, ..Default::default() }];
         read_page(GeneratedPage { events: Vec::new(), writes }.encode_to_vec()).is_ok()
@@ -121,25 +121,25 @@ fn an_event_with_an_empty_tag_or_too_many_is_refused() {
 
 proptest! {
     #[test]
-    fn the_bytes_are_those_of_generated_code_and_a_writer_is_named_where_it_changes(writes in writes()) {
-        let nobody = WriterId::default();
-        let writers_before = std::iter::once(&nobody).chain(writes.iter().map(|write| &write.writer));
+    fn raw_writes_encode_like_generated_code_and_omit_a_repeated_writer(writes in writes()) {
+        let no_writer = WriterId::default();
+        let writers_before = std::iter::once(&no_writer).chain(writes.iter().map(|write| &write.writer));
         let expected = writes.iter().zip(writers_before).map(|(write, before)| generated(write, before)).collect();
         prop_assert_eq!(page(&writes, u8::MAX), GeneratedPage { events: Vec::new(), writes: expected }.encode_to_vec());
     }
 
     #[test]
-    fn whole_or_not_the_events_are_the_same_also_behind_generated_code(writes in writes(), whole in any::<u8>()) {
-        let (bytes, expected) = (page(&writes, whole), Vec::from_iter(writes.iter().flat_map(events_of)));
+    fn raw_and_decoded_writes_give_the_same_events_even_through_a_proxy(writes in writes(), raw_mask in any::<u8>()) {
+        let (bytes, expected) = (page(&writes, raw_mask), Vec::from_iter(writes.iter().flat_map(events_of)));
         let passed_on = GeneratedPage::decode(&bytes[..]).unwrap().encode_to_vec();
         prop_assert_eq!(read_page(bytes), Ok(expected.clone()));
         prop_assert_eq!(read_page(passed_on), Ok(expected));
     }
 
     #[test]
-    fn damaged_bytes_come_to_events_or_to_an_error(writes in writes(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn corrupt_page_decodes_to_bounded_events_or_fails(writes in writes(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut bytes = page(&writes, u8::MAX);
-        // Where the framing is, and not a large payload.
+        // Corrupt the framing instead of a large payload.
         let at = at.index(bytes.len().min(64));
         bytes[at] = byte;
         let len = bytes.len();
