@@ -1,6 +1,18 @@
-//! The small text files in a data directory: identity, peer hints and the quarantine marker.
+//! The layout of a data directory, and its small text files: identity, peer hints and the quarantine marker.
 
 pub(crate) mod checksummed_file;
 pub(crate) mod identity;
 pub(crate) mod peer_hints;
 pub(crate) mod quarantine;
+
+use std::path::{Path, PathBuf};
+
+/// The WAL directory.
+pub(crate) fn log_dir(dir: &Path) -> PathBuf {
+    dir.join("log")
+}
+
+/// The state store directory.
+pub(crate) fn store_dir(dir: &Path) -> PathBuf {
+    dir.join("tables")
+}

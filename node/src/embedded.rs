@@ -148,7 +148,7 @@ mod tests {
         let node = runtime.block_on(Node::embedded(None)).expect("starts");
         assert!(node.not_ready().is_empty());
         drop(runtime);
-        assert_eq!(node.not_ready(), ["ended (as it does with the runtime that started it)"]);
+        assert_eq!(node.not_ready(), ["ended (the runtime that started the node may have shut down)"]);
         assert_eq!(node.ready().now_or_never(), None);
     }
 

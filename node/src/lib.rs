@@ -35,8 +35,8 @@ pub use components::{Components, EngineFactory, FjallFactory, LogOpening, LogRun
 pub use data_dir::identity::IdentityError;
 pub use embedded::EmbeddedError;
 pub use error::{DigestError, Failed, StartError};
-pub use network::{DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
-pub use node::{Addresses, Node, ShardDigest};
+pub use network::{Addresses, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
+pub use node::{Node, ShardDigest};
 pub use settings::{
     AdvertiseSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, NodeSettings,
     Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings,

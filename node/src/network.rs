@@ -20,6 +20,17 @@ pub(crate) use tls::TlsNetwork;
 /// retries only after 1 s.
 const LISTEN_BACKLOG: u32 = 4096;
 
+/// The addresses that a node is bound to, with port 0 resolved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    /// The client port.
+    pub client: String,
+    /// The peer port.
+    pub peer: String,
+    /// The HTTP port for probes and metrics, if enabled.
+    pub http: Option<String>,
+}
+
 /// The transport between nodes and clients.
 #[async_trait]
 pub trait Network: Send + Sync + 'static {

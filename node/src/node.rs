@@ -25,9 +25,11 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::read_budget::ReadBudgets;
+use crate::admission::stream_permits::PermitPool;
 use crate::admission::{Admission, InFlight};
 use crate::components::Components;
-use crate::data_dir::{identity, quarantine};
+use crate::data_dir::{identity, log_dir, quarantine};
 use crate::error::{DigestError, Failed, StartError};
 use crate::health::disk_space::{DiskState, LocalDisk};
 use crate::lifecycle::recovery_progress::Recovery;
@@ -35,9 +37,8 @@ use crate::lifecycle::shutdown::{Resources, StartupGuard};
 use crate::lifecycle::startup;
 use crate::lifecycle::tasks::Background;
 use crate::network::connector::{CONNECT_MAX, NetworkConnector};
-use crate::network::{Acceptor, AcceptorSettings, Network, TlsNetwork};
+use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, TlsNetwork};
 use crate::server;
-use crate::service::{PermitPool, ReadBudgets};
 use crate::settings::Settings;
 use crate::shards::Core;
 use crate::telemetry::metrics::Metrics;
@@ -60,17 +61,6 @@ struct Inner {
     addresses: Addresses,
     resources: Arc<Resources>,
     stopped: OnceCell<()>,
-}
-
-/// The addresses that a node is bound to, with port 0 resolved.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Addresses {
-    /// The client port.
-    pub client: String,
-    /// The peer port.
-    pub peer: String,
-    /// The HTTP port for probes and metrics, if enabled.
-    pub http: Option<String>,
 }
 
 /// A hash of a shard's state store on one node.
@@ -393,7 +383,7 @@ async fn open_data_dir(
         identity::check_not_nested(&*components.fs, dir).await?;
     }
     // Creates the WAL first: an identity without a WAL means that votes and acknowledged entries were lost.
-    match Log::create(&*components.fs, &startup::log_dir(dir)).await {
+    match Log::create(&*components.fs, &log_dir(dir)).await {
         Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),
         created => created?,
     }

@@ -24,12 +24,9 @@ pub(crate) mod replay;
 mod snapshots;
 mod stream;
 
-pub(crate) use crate::admission::read_budget::ReadBudgets;
 pub(crate) use cluster::ClusterService;
 pub(crate) use journal::JournalService;
-pub(crate) use pipeline::Pipelined;
 pub(crate) use snapshots::SnapshotsService;
-pub(crate) use stream::{Permit, PermitPool};
 
 /// Counts an RPC and converts its result to a gRPC response.
 fn respond<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -> Result<Response<T>, Status> {

@@ -13,12 +13,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::pipeline_window::Pipelined;
+use crate::admission::read_budget::ReadBudgets;
+use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::admission::{Admission, InFlight};
 use crate::clock::Clock;
 use crate::health::disk_space::DiskState;
 use crate::proposer::{CommandPermits, Proposer, Submission};
 use crate::rpc_error::{self, RETRY_LATER, RETRY_SOON};
-use crate::service::{Permit, PermitPool, Pipelined, ReadBudgets};
 use crate::settings::Settings;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Process;

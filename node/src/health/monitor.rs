@@ -1,4 +1,4 @@
-//! Health monitor: computes readiness, samples metrics and watches for fatal errors.
+//! Health monitor: computes readiness and samples metrics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,17 +7,14 @@ use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
 use cairn_machine::{NodeId, Position};
-use cairn_raft::{Group, GroupMembers, GroupStatus, NodeInfo};
-use cairn_storage::log::Log;
+use cairn_raft::{GroupMembers, GroupStatus, NodeInfo};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::sync::{Notify, OnceCell, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::data_dir::quarantine;
 use crate::error::Failed;
 use crate::health::replica_lag::{CommitSample, LagTracker};
-use crate::lifecycle::startup::Opening;
 use crate::shards::{Core, Shard};
 use crate::telemetry::metrics::ShardMetrics;
 
@@ -33,9 +30,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// How long a node stays ready while its disk is stalled. A slow flush can stall all nodes for seconds, and must not take them
 /// out of service.
 const DISK_STALL_GRACE: Duration = Duration::from_secs(10);
-/// A node is `unreached` after this long without a heartbeat, plus [`Group::silent_max`].
+/// A node is `unreached` after this long without a heartbeat, plus `Group::silent_max`.
 const UNREACHED_MIN: Duration = Duration::from_secs(4);
-/// A replica is `lagging` if it lacks any entry committed this long ago, plus [`Group::silent_max`].
+/// A replica is `lagging` if it lacks any entry committed this long ago, plus `Group::silent_max`.
 const BEHIND_MIN: Duration = Duration::from_secs(10);
 /// Interval between removal checks while no leader responds.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
@@ -160,30 +157,6 @@ async fn detect_removal(own: NodeId, shard: Shard, health: Arc<[ShardHealth]>, i
     if health.iter().all(ShardHealth::is_removed) {
         tracing::warn!("this node was removed from the cluster: it can be stopped, and its files deleted");
     }
-}
-
-/// Reports a fatal error of a shard or the WAL, and quarantines the data directory if the error is permanent. Call this before
-/// the shard responds to peers: the leader that detects lost entries may be gone by the time the other shards are open. All
-/// shards of a node share `quarantined`.
-pub(crate) fn watch_for_failure(opening: &Opening<'_>, log: &Log, group: &Group, quarantined: Arc<OnceCell<()>>) {
-    let (log, mut shard) = (log.failed(), group.failed());
-    let fatal = async move { shard.wait_for(Option::is_some).await.ok()?.clone() };
-    let (fs, dir, failed) = (Arc::clone(&opening.components.fs), opening.dir.to_owned(), opening.resources.failed.clone());
-    let stop = opening.resources.stop.clone();
-    opening.resources.track(async move {
-        let failure = tokio::select! {
-            biased;
-            error = log => Failed::Log(error),
-            Some(fatal) = fatal => Failed::Shard(fatal),
-            () = stop.cancelled() => return,
-        };
-        if let Failed::Shard(fatal) = &failure
-            && fatal.is_lasting
-        {
-            quarantine::write_marker(&quarantined, &*fs, &dir, &fatal.reason).await;
-        }
-        failure.report(&failed);
-    });
 }
 
 /// The previous sample of a shard.

@@ -1,7 +1,7 @@
 //! Node startup: opens the WAL, the engine, and each shard's state store and Raft group.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,19 +16,16 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tracing::Instrument;
 
 use crate::components::{BLOCKING_THREADS, Components};
-use crate::data_dir::peer_hints;
+use crate::data_dir::{log_dir, peer_hints, quarantine, store_dir};
 use crate::error::{Failed, StartError};
 use crate::health::disk_space::LocalDisk;
-use crate::health::monitor::watch_for_failure;
 use crate::lifecycle::recovery_progress::Recovery;
 use crate::lifecycle::shutdown::Resources;
-use crate::lifecycle::tasks;
-use crate::network::Acceptor;
-use crate::node::Addresses;
+use crate::network::{Acceptor, Addresses};
 use crate::proposer::{Proposer, ProposerSettings, Target};
 use crate::rpc_error;
 use crate::server;
@@ -36,6 +33,13 @@ use crate::settings::Settings;
 use crate::shards::Shard;
 use crate::telemetry::fsync::SyncMeter;
 use crate::telemetry::metrics::Metrics;
+
+/// Slack in the number of old WAL segments that a shard may pin. The limit is this plus twice the segments that all shards retain
+/// for followers. Releasing copies the entries of idle shards forward; the factor of two ensures that at least as much new data
+/// is written before the next copy.
+const PINNED_SEGMENTS_SPARE: u32 = 4;
+/// Interval between checks for pinned segments.
+const PINS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Inputs for opening a node.
 pub(crate) struct Opening<'a> {
@@ -78,7 +82,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     let groups = Arc::clone(resources.groups.get_or_init(|| Arc::new(Groups::new(card(&opening), &logs))));
     opening.disk.poll(&groups).await;
     serve_peers(peer_port, &groups, resources);
-    tasks::release_log_pins(settings, &log, &groups, resources);
+    release_log_pins(settings, &log, &groups, resources);
 
     // A cold read by position can take seconds, so one thread is reserved for the lookups that writes wait for.
     let permits = StorePermits { flush: Arc::new(Semaphore::new(1)), position: Arc::new(Semaphore::new(BLOCKING_THREADS - 1)) };
@@ -112,14 +116,40 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     Ok(groups)
 }
 
-/// The WAL directory.
-pub(crate) fn log_dir(dir: &Path) -> PathBuf {
-    dir.join("log")
+/// Starts WAL segment GC. It starts first, because open shards accept entries while others are still opening.
+fn release_log_pins(settings: &Settings, log: &Log, groups: &Arc<Groups>, resources: &Resources) {
+    resources.spawn(cairn_raft::release_log_pins(log.clone(), Arc::clone(groups), segments_max(settings), PINS_INTERVAL).boxed());
 }
 
-/// The state store directory.
-pub(crate) fn store_dir(dir: &Path) -> PathBuf {
-    dir.join("tables")
+/// How many WAL segments a shard may pin. See [`PINNED_SEGMENTS_SPARE`].
+fn segments_max(settings: &Settings) -> u32 {
+    let bytes_kept = settings.raft.log_keep_bytes.saturating_mul(settings.cluster.shards.into());
+    let kept = u32::try_from(bytes_kept.div_ceil(settings.storage.segment_bytes.into())).unwrap_or(u32::MAX);
+    kept.saturating_mul(2).saturating_add(PINNED_SEGMENTS_SPARE)
+}
+
+/// Reports a fatal error of a shard or the WAL, and quarantines the data directory if the error is permanent. Call this before
+/// the shard responds to peers: the leader that detects lost entries may be gone by the time the other shards are open. All
+/// shards of a node share `quarantined`.
+fn watch_for_failure(opening: &Opening<'_>, log: &Log, group: &Group, quarantined: Arc<OnceCell<()>>) {
+    let (log, mut shard) = (log.failed(), group.failed());
+    let fatal = async move { shard.wait_for(Option::is_some).await.ok()?.clone() };
+    let (fs, dir, failed) = (Arc::clone(&opening.components.fs), opening.dir.to_owned(), opening.resources.failed.clone());
+    let stop = opening.resources.stop.clone();
+    opening.resources.track(async move {
+        let failure = tokio::select! {
+            biased;
+            error = log => Failed::Log(error),
+            Some(fatal) = fatal => Failed::Shard(fatal),
+            () = stop.cancelled() => return,
+        };
+        if let Failed::Shard(fatal) = &failure
+            && fatal.is_lasting
+        {
+            quarantine::write_marker(&quarantined, &*fs, &dir, &fatal.reason).await;
+        }
+        failure.report(&failed);
+    });
 }
 
 async fn open_engine(settings: &Settings, components: &Components, dir: &Path) -> Result<Arc<dyn Engine>, StartError> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
 use cairn_raft::{BalanceSettings, Groups};
-use cairn_storage::log::Log;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
@@ -22,13 +21,6 @@ use crate::health::monitor::Monitor;
 use crate::lifecycle::shutdown::Resources;
 use crate::settings::{Settings, is_loopback};
 use crate::shards::Core;
-
-/// Slack in the number of old WAL segments that a shard may pin. The limit is this plus twice the segments that all shards retain
-/// for followers. Releasing copies the entries of idle shards forward; the factor of two ensures that at least as much new data
-/// is written before the next copy.
-const PINNED_SEGMENTS_SPARE: u32 = 4;
-/// Interval between checks for pinned segments.
-const PINS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Inputs of the background tasks.
 pub(crate) struct Background<'a> {
@@ -65,18 +57,6 @@ impl Background<'_> {
         tasks.extend(Monitor::new(Arc::clone(core), self.readiness, failed.subscribe()).tasks());
         tasks
     }
-}
-
-/// Starts WAL segment GC. It starts first, because open shards accept entries while others are still opening.
-pub(crate) fn release_log_pins(settings: &Settings, log: &Log, groups: &Arc<Groups>, resources: &Resources) {
-    resources.spawn(cairn_raft::release_log_pins(log.clone(), Arc::clone(groups), segments_max(settings), PINS_INTERVAL).boxed());
-}
-
-/// How many WAL segments a shard may pin. See [`PINNED_SEGMENTS_SPARE`].
-fn segments_max(settings: &Settings) -> u32 {
-    let bytes_kept = settings.raft.log_keep_bytes.saturating_mul(settings.cluster.shards.into());
-    let kept = u32::try_from(bytes_kept.div_ceil(settings.storage.segment_bytes.into())).unwrap_or(u32::MAX);
-    kept.saturating_mul(2).saturating_add(PINNED_SEGMENTS_SPARE)
 }
 
 /// Runs cluster bootstrap, if this node has to.

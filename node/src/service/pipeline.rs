@@ -18,7 +18,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_api::reply::{answer, write_response};
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
@@ -26,12 +25,14 @@ use cairn_api::{Freshness, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
 use cairn_machine::{Claim, Command, Invalid, Reply, ShardId, Write};
 use futures::StreamExt;
 use futures::future::join_all;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use super::inline_read::InlineRead;
-use super::stream::{Permit, PermitPool, ResponseStream};
+use super::stream::ResponseStream;
+use crate::admission::pipeline_window::Window;
+use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::proposer::{Item, Responses, Submission, Ticket};
 use crate::rpc_error::{from_decode_status, unexpected};
 use crate::shards::{Awaits, Core, Shard};
@@ -74,57 +75,6 @@ pub(super) fn open(core: &Arc<Core>, requests: Streaming<v1::PipelineRequest>) -
     });
     let end = futures::stream::once(ended).filter_map(async |end| end.ok().map(|failure: Failure| Err(Status::from(failure))));
     Box::pin(responses.chain(end))
-}
-
-/// Outstanding outcomes of all pipelines on a node.
-#[derive(Default)]
-pub(crate) struct Pipelined {
-    /// Outcomes that the clients have not consumed yet.
-    outcomes: AtomicUsize,
-    shrunk: Notify,
-}
-
-/// The flow-control window of one stream: outcomes that were requested and not yet consumed, whether ready or not.
-struct Window {
-    outcomes: AtomicUsize,
-    of_node: Arc<Pipelined>,
-}
-
-impl Window {
-    fn within(of_node: &Arc<Pipelined>) -> Self {
-        Self { outcomes: AtomicUsize::new(0), of_node: Arc::clone(of_node) }
-    }
-
-    /// Waits until another message may be read.
-    async fn wait_below(&self, outcomes_max: usize, of_node_max: usize) {
-        loop {
-            let mut shrunk = std::pin::pin!(self.of_node.shrunk.notified());
-            shrunk.as_mut().enable();
-            let is_node_full = self.of_node.outcomes.load(Ordering::Relaxed) >= of_node_max;
-            let outcomes_max = if is_node_full { outcomes_max.min(PIPELINE_MESSAGE_REQUESTS_MAX) } else { outcomes_max };
-            if self.outcomes.load(Ordering::Relaxed) < outcomes_max {
-                return;
-            }
-            shrunk.await;
-        }
-    }
-
-    fn grow(&self, outcomes: usize) {
-        self.outcomes.fetch_add(outcomes, Ordering::Relaxed);
-        self.of_node.outcomes.fetch_add(outcomes, Ordering::Relaxed);
-    }
-
-    fn shrink(&self, outcomes: usize) {
-        self.outcomes.fetch_sub(outcomes, Ordering::Relaxed);
-        self.of_node.outcomes.fetch_sub(outcomes, Ordering::Relaxed);
-        self.of_node.shrunk.notify_waiters();
-    }
-}
-
-impl Drop for Window {
-    fn drop(&mut self) {
-        self.shrink(self.outcomes.load(Ordering::Relaxed));
-    }
 }
 
 /// Responses to reads, and to requests rejected before they reached a shard.
@@ -480,6 +430,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+    use crate::admission::pipeline_window::Pipelined;
 
     #[tokio::test]
     async fn message_limits_responses_and_outcomes_but_holds_at_least_one() {

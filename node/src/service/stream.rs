@@ -1,14 +1,15 @@
 //! Server streams with back-pressure: a task produces messages and the connection consumes them. A reader that stalls for too
 //! long loses its stream.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::Failure;
 use futures::{FutureExt, Stream, StreamExt};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::admission::stream_permits::Permit;
 use crate::rpc_error::RETRY_SOON;
 use crate::shards::Core;
 
@@ -20,40 +21,6 @@ const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The response of a streaming RPC.
 pub(crate) type ResponseStream<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// The permits for streams of one kind.
-pub(crate) struct PermitPool {
-    free: Arc<Semaphore>,
-    wanted: Arc<Notify>,
-    /// Its reference count is the number of unread messages, plus one.
-    unread: Arc<()>,
-}
-
-/// A permit for one stream, released on drop.
-pub(crate) struct Permit {
-    _permit: OwnedSemaphorePermit,
-    wanted: Arc<Notify>,
-    unread: Weak<()>,
-}
-
-impl PermitPool {
-    pub(crate) fn new(max: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(max)), wanted: Arc::default(), unread: Arc::default() }
-    }
-
-    /// Takes a permit. If none is free, signals one stalled reader to release its permit for a later request.
-    pub(crate) fn take(&self) -> Option<Permit> {
-        let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() else {
-            self.wanted.notify_one();
-            return None;
-        };
-        Some(Permit { _permit: permit, wanted: Arc::clone(&self.wanted), unread: Arc::downgrade(&self.unread) })
-    }
-
-    pub(crate) fn free(&self) -> usize {
-        self.free.available_permits()
-    }
-}
 
 /// A message, and its share of the unread count.
 type Ready<T> = (T, Option<Arc<()>>);
@@ -160,6 +127,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admission::stream_permits::PermitPool;
 
     #[tokio::test]
     async fn stream_fails_if_its_producer_panics() {

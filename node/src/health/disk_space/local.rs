@@ -14,7 +14,7 @@ use cairn_storage::log::LAST_NAME;
 use tokio::sync::watch;
 
 use super::DiskState;
-use crate::lifecycle::startup::{log_dir, store_dir};
+use crate::data_dir::{log_dir, store_dir};
 use crate::settings::DiskSettings;
 use crate::telemetry::metrics::Metrics;
 
