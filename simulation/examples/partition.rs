@@ -1,4 +1,4 @@
-//! A script: the leader is partitioned away in the middle of writes; nothing that was acknowledged is lost, and nothing is there twice.
+//! Scripted test. The leader is partitioned during a series of writes. No acknowledged write is lost or duplicated.
 //!
 //!     cargo run --profile simulation -p cairn-simulation --example partition
 
@@ -8,18 +8,19 @@ use cairn_client::Submitted;
 use cairn_simulation::{Cluster, Cut, Simulation, Who};
 
 const DEPOSITS: usize = 200;
-/// Between two deposits: less than one takes, so that some are acknowledged at the cut, some stored, and some on their way.
+/// Delay between deposits. It is shorter than a write's latency, so when the partition starts some deposits are acknowledged,
+/// some are only stored, and some are in flight.
 const PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) fn main() {
     let report = Simulation::new(7).nodes(3).client(follow).run(write);
     println!(
-        "{DEPOSITS} deposits acknowledged and found, each once; faults: {:?}; the world took {:?}",
+        "{DEPOSITS} deposits acknowledged and found exactly once; faults: {:?}; simulated time: {:?}",
         report.faults, report.elapsed
     );
 }
 
-/// Writes with many writes in flight, and cuts the leader off when half of them are submitted.
+/// Pipelines writes, and isolates the leader after half of them are submitted.
 async fn write(cluster: Cluster) -> Result<(), Box<dyn std::error::Error>> {
     let mut account = cluster.client().journal("account-1")?.claim().await?;
     let mut in_flight: Vec<Submitted> = Vec::new();
@@ -27,7 +28,7 @@ async fn write(cluster: Cluster) -> Result<(), Box<dyn std::error::Error>> {
         if number == DEPOSITS / 2 {
             in_flight.remove(0).await?;
             let leader = cluster.partition(Who::Leader(0), Cut::Isolate).await;
-            println!("node {leader} leads and is cut off, with {number} deposits submitted");
+            println!("isolated node {leader}, the leader, after {number} deposits were submitted");
         }
         in_flight.push(account.submit(format!("deposited {number}")).await?);
         tokio::time::sleep(PAUSE).await;
@@ -43,11 +44,11 @@ async fn write(cluster: Cluster) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Another client host follows the same journal meanwhile, without gap or repetition.
+/// Tails the same journal from another client host, and expects no gap or duplicate.
 async fn follow(cluster: Cluster) -> Result<(), Box<dyn std::error::Error>> {
     let mut events = cluster.client().journal("account-1")?.follow(1);
     for number in 0..DEPOSITS {
-        let stored = events.next().await?.expect("a follow goes on");
+        let stored = events.next().await?.expect("a follow stream never ends");
         assert_eq!(stored.event.payload.bytes, format!("deposited {number}").as_bytes());
     }
     Ok(())

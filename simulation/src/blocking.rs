@@ -1,5 +1,8 @@
-//! Blocking work inside a world: run on its thread, with a drawn time before and after it, so that a crash lands on either side. Once the node
-//! has died in a call of its disk nothing of it is done any more. Where the tables lie on the log's disk, it hangs with that.
+//! Simulated blocking pool. Jobs run on the simulation thread with a random delay before and after, so a crash can land on either
+//! side.
+//!
+//! No job runs after the node has crashed inside a disk call. If the state store shares the WAL's disk, jobs stall with that
+//! disk.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,28 +13,29 @@ use cairn_storage::blocking::{Blocking, Job};
 use crate::faults::disk::{Access, SimulatedDisk};
 use crate::rng::SimRng;
 
-/// Runs jobs on the world's thread, after and before a wait.
+/// Runs blocking jobs on the simulation thread, between two random delays.
 #[derive(Clone, Debug)]
 pub struct SimulatedBlocking {
     state: Arc<Mutex<State>>,
     disk: SimulatedDisk,
-    /// Whether the tables lie on that disk.
+    /// Whether the state store is on `disk`.
     is_on_disk: bool,
 }
 
 #[derive(Debug)]
 struct State {
-    dice: SimRng,
+    rng: SimRng,
     time_max: Duration,
-    /// How often a job waits at all.
+    /// Probability that a delay is nonzero.
     probability: f64,
 }
 
 impl SimulatedBlocking {
-    /// Jobs of a node with this disk wait `time_max` at most on either side, so often; and while it is stuck, if the tables lie on it.
+    /// Delays each job by up to `time_max` on either side, with the given probability. If `is_on_disk`, jobs also wait while
+    /// `disk` is stalled.
     #[must_use]
-    pub fn new(dice: SimRng, time_max: Duration, probability: f64, disk: SimulatedDisk, is_on_disk: bool) -> Self {
-        Self { state: Arc::new(Mutex::new(State { dice, time_max, probability })), disk, is_on_disk }
+    pub fn new(rng: SimRng, time_max: Duration, probability: f64, disk: SimulatedDisk, is_on_disk: bool) -> Self {
+        Self { state: Arc::new(Mutex::new(State { rng, time_max, probability })), disk, is_on_disk }
     }
 
     async fn run_here(self, job: Job) {
@@ -39,7 +43,7 @@ impl SimulatedBlocking {
         if self.is_on_disk {
             self.disk.wait_while_stuck(Access::Read).await;
         }
-        self.disk.outlive().await;
+        self.disk.halt_if_crashed().await;
         job();
         self.wait().await;
     }
@@ -48,7 +52,7 @@ impl SimulatedBlocking {
         let time = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             let (probability, time_max) = (state.probability, state.time_max);
-            if state.dice.chance(probability) { state.dice.time(Duration::ZERO, time_max) } else { Duration::ZERO }
+            if state.rng.chance(probability) { state.rng.time(Duration::ZERO, time_max) } else { Duration::ZERO }
         };
         if !time.is_zero() {
             tokio::time::sleep(time).await;
@@ -59,8 +63,8 @@ impl SimulatedBlocking {
 #[async_trait]
 impl Blocking for SimulatedBlocking {
     async fn run_boxed(&self, job: Job) {
-        // On a task of its own, as on a thread: a job goes on if its caller does not wait for it.
-        tokio::spawn(self.clone().run_here(job)).await.expect("a job hands its panic to its caller");
+        // Spawn a task so that, as on a real thread, the job continues when its caller is cancelled.
+        tokio::spawn(self.clone().run_here(job)).await.expect("a job's panic propagates to its caller");
     }
 }
 
@@ -71,21 +75,21 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::check::invariants::Watch;
+    use crate::check::invariants::InvariantChecker;
     use crate::faults::disk::DiskSpeed;
 
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
-    async fn work_hangs_with_the_disk_that_it_is_done_on_and_goes_on_after_though_nobody_waits_for_it() {
-        let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
+    async fn job_stalls_with_its_disk_and_completes_after_its_caller_is_cancelled() {
+        let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, InvariantChecker::default().tap(1));
         let [beside, on] =
             [false, true].map(|is_on| SimulatedBlocking::new(SimRng::new(1), Duration::ZERO, 0.0, disk.clone(), is_on));
         disk.set_stuck(true);
-        timeout(LONG, beside.run(|| ())).await.expect("that is another disk");
+        timeout(LONG, beside.run(|| ())).await.expect("this job uses another disk");
         let (done, is_done) = oneshot::channel();
-        timeout(LONG, on.run(move || done.send(()))).await.expect_err("it hangs");
+        timeout(LONG, on.run(move || done.send(()))).await.expect_err("the job stalls");
         disk.set_stuck(false);
-        is_done.await.expect("it was not given up");
+        is_done.await.expect("the job was not cancelled");
     }
 }

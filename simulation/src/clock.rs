@@ -1,4 +1,4 @@
-//! The time of day as one machine sees it: the world's, and what faults made of it.
+//! Simulated wall clock of one machine.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -7,14 +7,14 @@ use cairn_node::Clock;
 
 use crate::entropy;
 
-/// A machine's clock: the world's time and an offset that faults change.
+/// A machine's wall clock: simulated time plus an offset that clock faults change.
 #[derive(Debug, Default)]
 pub struct SimulatedClock {
     offset_micros: AtomicI64,
 }
 
 impl SimulatedClock {
-    /// Jumps by so many microseconds, forwards or back.
+    /// Moves the clock by `micros` microseconds, which may be negative.
     pub fn jump(&self, micros: i64) {
         self.offset_micros.fetch_add(micros, Ordering::Relaxed);
     }

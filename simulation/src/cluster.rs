@@ -1,8 +1,8 @@
-//! A simulated cluster as a user's closure sees it: where its clients come from, and where it says what goes wrong.
+//! The handle through which a user's closure creates clients and injects faults.
 //!
-//! Invariants
-//! - What is asked for happens between two moments of the world, and is in effect when the call has returned.
-//! - The clients and dice of one closure are drawn from streams of its own.
+//! Invariants:
+//! - Requests are executed between ticks, and have taken effect when the call returns.
+//! - Each closure's clients and RNGs use their own random streams.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,56 +11,56 @@ use std::time::Duration;
 use cairn_client::{Builder, Cairn, NodeId};
 use tokio::sync::oneshot;
 
-use crate::fault::{Cut, FOR_EVER, Fault, Who};
+use crate::fault::{Cut, Fault, INDEFINITE, Who};
 use crate::history;
 use crate::machine::client_address;
 use crate::network;
 use crate::plan::Plan;
 use crate::rng::SimRng;
 
-/// How long a call of a client may take, all its tries together; its owner may say otherwise.
+/// Default deadline of a client call, including retries.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// How long a try may take.
+/// Default timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a machine goes on before it loses its files: an older copy of them is older by that.
+/// How long a machine keeps running before it loses its files. A stale copy of them is this old.
 const BEFORE_LOSS: Duration = Duration::from_secs(1);
 
-/// A handle on the simulated cluster; clones share it.
+/// A handle to the simulated cluster. Clones refer to the same cluster.
 ///
-/// A fault that has no end of its own lasts until [`Cluster::heal`].
+/// A fault without a duration lasts until [`Cluster::heal`].
 #[derive(Clone, Debug)]
 pub struct Cluster {
     nodes: u64,
-    /// Whose closure's it is, counted from 1.
-    guest: u16,
+    /// The number of the closure that owns this handle, from 1.
+    user_client: u16,
     requests: Requests,
-    dice: Arc<Mutex<SimRng>>,
+    rng: Arc<Mutex<SimRng>>,
 }
 
 impl Cluster {
-    pub(crate) fn new(plan: &Plan, guest: u16, requests: Requests) -> Self {
-        let dice = SimRng::new(plan.seed).stream(&format!("guest-{guest}"));
-        Self { nodes: plan.nodes, guest, requests, dice: Arc::new(Mutex::new(dice)) }
+    pub(crate) fn new(plan: &Plan, user_client: u16, requests: Requests) -> Self {
+        let rng = SimRng::new(plan.seed).stream(&format!("guest-{user_client}"));
+        Self { nodes: plan.nodes, user_client, requests, rng: Arc::new(Mutex::new(rng)) }
     }
 
-    /// A new client of the cluster, with connections of its own.
+    /// Creates a client with its own connections.
     #[must_use]
     pub fn client(&self) -> Cairn {
         self.client_builder().build().expect("the addresses are well formed")
     }
 
-    /// A client of the cluster that is still to be built, for other settings.
+    /// Returns a client builder that is configured for this cluster, so that you can change other settings.
     #[must_use]
     pub fn client_builder(&self) -> Builder {
         let addresses = (1..=self.nodes).map(client_address);
-        let builder = Cairn::builder().endpoints(addresses).connector(network::connect).seed(self.lock_dice().any());
+        let builder = Cairn::builder().endpoints(addresses).connector(network::connect).seed(self.lock_rng().any());
         builder.deadline(DEADLINE).attempt_timeout(ATTEMPT_TIMEOUT)
     }
 
-    /// Dice for the closure's own choices, from the world's seed: another name, other dice.
+    /// Returns an RNG for the closure's own random choices, derived from the run's seed. Each name yields an independent stream.
     #[must_use]
     pub fn rng(&self, name: &str) -> SimRng {
-        self.lock_dice().stream(name)
+        self.lock_rng().stream(name)
     }
 
     /// Alias of [`Self::rng`].
@@ -69,157 +69,160 @@ impl Cluster {
         self.rng(name)
     }
 
-    /// How long the world has been going.
+    /// Simulated time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         history::now()
     }
 
-    /// Waits until every node is ready, and a rolling restart, a loss of files or a change of the members is over.
+    /// Waits until every node is ready and any rolling restart, file loss or membership change has finished.
     pub async fn ready(&self) {
         self.ask(Request::Ready).await;
     }
 
-    /// The node that leads a shard; waits until there is one that is not cut off, paused, stuck or stopping.
+    /// Returns the leader of a shard. Waits until there is one that is not partitioned, paused, stalled or stopping.
     pub async fn leader(&self, shard: u16) -> NodeId {
         NodeId(self.ask(Request::Leader(shard)).await)
     }
 
-    /// Cuts this closure's own host off from all nodes until [`Cluster::heal`]: a service whose network is gone, while others take over.
+    /// Disconnects this closure's host from all nodes until [`Cluster::heal`]. Use it to model a service instance that loses its
+    /// network while others take over.
     pub async fn cut_off_here(&self) {
-        self.cut_off_here_for(FOR_EVER).await;
+        self.cut_off_here_for(INDEFINITE).await;
     }
 
-    /// As [`Cluster::cut_off_here`], for a time.
+    /// Like [`Cluster::cut_off_here`], for the given duration.
     pub async fn cut_off_here_for(&self, lasts: Duration) {
-        self.begin_for(Fault::ClientCutOff { client: self.guest }, lasts).await;
+        self.begin_for(Fault::ClientCutOff { client: self.user_client }, lasts).await;
     }
 
-    /// Cuts links around a machine.
+    /// Partitions the network around a node.
     pub async fn partition(&self, who: Who, cut: Cut) -> NodeId {
         self.begin(Fault::Partition { who, cut }).await
     }
 
-    /// Kills a node; it stays down until [`Cluster::restart`] or [`Cluster::heal`].
+    /// Kills a node. It stays down until [`Cluster::restart`] or [`Cluster::heal`].
     pub async fn crash(&self, who: Who) -> NodeId {
         self.begin(Fault::Crash { who, power_cut: false }).await
     }
 
-    /// Cuts a machine's power: what its disk had not synced is lost in any subset. As [`Cluster::crash`] otherwise.
+    /// Like [`Cluster::crash`], but as a power failure: an arbitrary subset of the unsynced disk writes is lost.
     pub async fn cut_power(&self, who: Who) -> NodeId {
         self.begin(Fault::Crash { who, power_cut: true }).await
     }
 
-    /// Starts a node that was killed or stopped; one that runs or is paused goes on as it is.
+    /// Starts a node that was killed or stopped. Has no effect on a running or paused node.
     ///
     /// # Panics
-    /// If the cluster has no such node, but for one that a swarm has taken out.
+    /// If the node does not exist, unless a swarm removed it.
     pub async fn restart(&self, node: NodeId) {
         assert!(self.ask(Request::Restart(node.0)).await != 0, "there is no node {node} to start");
     }
 
-    /// Makes a node stand still, as a process that is stopped: nothing of its consensus moves, its disk answers nothing, and what is sent
-    /// to it or from it waits. It goes on where it stopped at [`Cluster::heal`], or by itself after [`Cluster::begin_for`].
+    /// Pauses a node, like `SIGSTOP`: its Raft groups and its disk make no progress, and its network traffic is held. It resumes
+    /// at [`Cluster::heal`]. For a timed pause, use [`Cluster::begin_for`].
     pub async fn pause(&self, who: Who) -> NodeId {
         self.begin(Fault::Pause { who }).await
     }
 
-    /// Makes a machine's disk slow: a sync takes up to this long.
+    /// Slows a node's disk, so that an fsync takes up to `sync_max`.
     pub async fn slow_disk(&self, who: Who, sync_max: Duration) -> NodeId {
         self.begin(Fault::SlowDisk { who, sync_max }).await
     }
 
-    /// Makes a machine's clock jump by so many microseconds, forwards or back; it does not jump back.
+    /// Moves a node's wall clock by `micros` microseconds, which may be negative. The jump is permanent.
     pub async fn clock_jump(&self, who: Who, micros: i64) -> NodeId {
         self.begin(Fault::ClockJump { who, micros }).await
     }
 
-    /// Begins any fault now, and says which machine it hit or takes in: one of them, if they are several; the first that is there, if it is about none.
+    /// Injects any fault now, and returns the node that it affects or adds. If it affects several, returns one of them. If it
+    /// concerns no node, returns the first member.
     ///
     /// # Panics
-    /// If there is nothing that it could hit, as for a node that there is none of, one that is to be killed and is down, a link from a node
-    /// to itself, a cut among too few nodes, or one that is
-    /// taken in where [none stands by](crate::Simulation::spares); or if it is about who is in the cluster, or about lost files, and one
-    /// before it is not over. In a [swarm](crate::Simulation::swarm) drawn faults bring that about, too: there, [try](Self::try_begin_for).
+    /// - If the fault has no possible target: the node does not exist, the node to kill is already down, a link leads from a node
+    ///   to itself, there are too few nodes for the partition, or there is no [spare node](crate::Simulation::spares) to add.
+    /// - If it is a membership change or a file loss, and an earlier one has not finished.
+    ///
+    /// In a [swarm](crate::Simulation::swarm), random faults can cause these conditions. Use [`Self::try_begin_for`] there.
     pub async fn begin(&self, fault: Fault) -> NodeId {
-        self.begin_for(fault, if matches!(fault, Fault::Loss { .. }) { BEFORE_LOSS } else { FOR_EVER }).await
+        self.begin_for(fault, if matches!(fault, Fault::Loss { .. }) { BEFORE_LOSS } else { INDEFINITE }).await
     }
 
-    /// As [`Cluster::begin`], for a time.
+    /// Like [`Cluster::begin`], for the given duration.
     ///
     /// # Panics
-    /// As there.
+    /// Under the same conditions as [`Cluster::begin`].
     pub async fn begin_for(&self, fault: Fault, lasts: Duration) -> NodeId {
         let hit = self.try_begin_for(fault, lasts).await;
-        hit.unwrap_or_else(|| panic!("it cannot begin now, or there is nothing that it could hit: {fault:?}"))
+        hit.unwrap_or_else(|| panic!("cannot inject {fault:?}: it has no possible target, or an earlier membership change or file loss has not finished"))
     }
 
-    /// As [`Cluster::begin_for`]; none where that would panic, and nothing has happened then.
+    /// Like [`Cluster::begin_for`], but returns `None` and changes nothing where that would panic.
     pub async fn try_begin_for(&self, fault: Fault, lasts: Duration) -> Option<NodeId> {
         Some(self.ask(Request::Begin { fault, lasts }).await).filter(|hit| *hit != 0).map(NodeId)
     }
 
-    /// Makes everything whole again: links, disks, and nodes that are down start. Faults that are planned or drawn for later still come.
+    /// Ends all active faults: repairs links and disks, and restarts nodes that are down. Faults scheduled for later still occur.
     pub async fn heal(&self) {
         self.ask(Request::Heal).await;
     }
 
-    /// As [`Cluster::heal`], and no [drawn](crate::Simulation::swarm) fault comes any more: for a check that needs a cluster which serves. A
-    /// script fails that has one [planned](crate::Simulation::fault_at) for later.
+    /// Like [`Cluster::heal`], and also cancels all future [random](crate::Simulation::swarm) faults. Use it before a check that
+    /// needs an available cluster. The run fails if a [scripted](crate::Simulation::fault_at) fault is still pending.
     pub async fn heal_for_good(&self) {
         self.ask(Request::HealForGood).await;
     }
 
-    /// Waits until the world is where closures begin: the cluster is up, or faults are about to come.
-    pub(crate) async fn begun(&self) {
-        self.ask(Request::Begun).await;
+    /// Waits until closures may start: the cluster is up, or the first faults are due.
+    pub(crate) async fn await_start(&self) {
+        self.ask(Request::AwaitStart).await;
     }
 
     async fn ask(&self, request: Request) -> u64 {
         let (answer, answered) = oneshot::channel();
-        self.requests.lock().push_back(Asked { request, answer });
-        answered.await.expect("the world outlives what lives in it")
+        self.requests.lock().push_back(PendingRequest { request, answer });
+        answered.await.expect("the simulator outlives its hosts")
     }
 
-    fn lock_dice(&self) -> MutexGuard<'_, SimRng> {
-        self.dice.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_rng(&self) -> MutexGuard<'_, SimRng> {
+        self.rng.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What a closure asks of the world.
+/// A request from a closure to the simulator.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request {
-    /// To begin a fault; the answer is the node that it hit, 0 if there was none to hit.
+    /// Injects a fault. The response is the affected node, or 0 if there was no target.
     Begin {
         fault: Fault,
         lasts: Duration,
     },
-    /// To start a node; the answer is that node, 0 if there is none.
+    /// Starts a node. The response is that node, or 0 if it does not exist.
     Restart(u64),
     Heal,
-    /// To heal, and to begin no planned fault any more.
+    /// Heals, and cancels all scheduled faults.
     HealForGood,
-    /// To be told when every node is ready.
+    /// Responds when every node is ready.
     Ready,
-    /// To be told who leads a shard, as soon as somebody does.
+    /// Responds with the shard's leader as soon as there is one.
     Leader(u16),
-    /// To be told when closures begin.
-    Begun,
+    /// Responds when closures may start.
+    AwaitStart,
 }
 
-/// A request with the place of its answer.
+/// A request and its response channel.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingRequest {
     pub request: Request,
     pub answer: oneshot::Sender<u64>,
 }
 
-/// What was asked and not answered yet, in order; clones share it.
+/// The queue of pending requests. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Requests(Arc<Mutex<VecDeque<Asked>>>);
+pub(crate) struct Requests(Arc<Mutex<VecDeque<PendingRequest>>>);
 
 impl Requests {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, VecDeque<Asked>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, VecDeque<PendingRequest>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

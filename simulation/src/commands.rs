@@ -1,4 +1,4 @@
-//! The commands.
+//! The subcommands of `cargo simulate`.
 
 mod determinism;
 mod harness;
@@ -19,41 +19,41 @@ use crate::progress::Progress;
 use crate::tally::Tally;
 use crate::workers;
 
-/// Where failing seeds are kept, from where the command is typed.
+/// The file of failing seeds, relative to the working directory.
 const FAILURES: &str = "target/simulation-failures";
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Runs worlds, each with another mixture of faults; first those that broke something before.
+    /// Runs a range of seeds, each with a different mix of faults. Previously failing seeds run first.
     Run(RunArguments),
-    /// Lists the named scenarios with their steps, and runs each of them in some worlds.
+    /// Lists the named scenarios with their steps, and runs each with several seeds.
     Scenarios(ScenariosArguments),
-    /// Runs one world again, to the letter.
+    /// Reproduces one run exactly.
     Replay(ReplayArguments),
-    /// Runs worlds twice, alone and behind many others in one process, and compares their whole traces.
+    /// Checks determinism: runs each seed in a fresh process and in a reused one, and compares the full traces.
     Determinism(DeterminismArguments),
-    /// Runs new worlds for a time, and keeps the seeds of those that break something.
+    /// Runs new seeds for a given time, and records those that fail.
     Soak(SoakArguments),
-    /// Runs the worlds that it reads.
+    /// Worker process: runs the jobs that it reads from standard input.
     #[command(hide = true)]
     Worker,
-    /// Runs worlds with a bug planted, until it is caught: all bugs in turn.
+    /// Tests the checkers: injects each known bug in turn, and runs seeds until it is caught.
     Harness(HarnessArguments),
 }
 
-/// Nothing is proved by nothing.
+/// Rejects 0, which would pass vacuously.
 fn at_least_one() -> RangedU64ValueParser {
     RangedU64ValueParser::new().range(1..=u64::from(u32::MAX))
 }
 
-/// So that those after it are seeds, too.
+/// Leaves room for the seeds that follow the first.
 fn first_seed() -> RangedU64ValueParser {
     RangedU64ValueParser::new().range(0..=u64::MAX - u64::from(u32::MAX))
 }
 
 #[derive(Args)]
 pub(crate) struct RunArguments {
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 200, value_parser = at_least_one())]
     seeds: u64,
     /// The first seed.
@@ -61,88 +61,89 @@ pub(crate) struct RunArguments {
     from: u64,
     #[command(flatten)]
     shape: Shape,
-    /// The file of seeds that are tried first; those that break nothing any more leave it.
+    /// File of previously failing seeds. They run first, and are removed from the file once they pass.
     #[arg(long, default_value = FAILURES)]
     failures: PathBuf,
 }
 
 #[derive(Args)]
 pub(crate) struct ScenariosArguments {
-    /// How many seeds of each, from the first.
+    /// Number of seeds per scenario, starting at 1.
     #[arg(long, default_value_t = 8, value_parser = at_least_one())]
     seeds: u64,
 }
 
 #[derive(Args)]
 pub(crate) struct ReplayArguments {
-    /// Which seed.
+    /// The seed to reproduce.
     #[arg(long)]
     seed: u64,
     #[command(flatten)]
     shape: Shape,
-    /// Prints every message and every answer.
+    /// Prints the full trace, including every request and response.
     #[arg(long)]
     trace: bool,
-    /// Writes what clients did, one operation a line, into this file.
+    /// Writes the client history to this file, one operation per line.
     #[arg(long)]
     history: Option<PathBuf>,
 }
 
 #[derive(Args)]
 pub(crate) struct DeterminismArguments {
-    /// How many seeds.
+    /// Number of seeds to check.
     #[arg(long, default_value_t = 20, value_parser = at_least_one())]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1, value_parser = first_seed())]
     from: u64,
-    /// How many short worlds are run before them in the same process, for about a second each.
+    /// Number of short warm-up runs in the reused process. Each takes about one second.
     #[arg(long, default_value_t = 32)]
     behind: u64,
-    /// Prints the traces behind the others, and nothing else.
+    /// Only prints the traces, after the warm-up runs.
     #[arg(long, hide = true)]
     print: bool,
 }
 
 #[derive(Args)]
 pub(crate) struct SoakArguments {
-    /// For how long.
+    /// How long to run, in minutes.
     #[arg(long, value_parser = at_least_one())]
     minutes: u64,
-    /// The first seed; drawn if it is not given.
+    /// The first seed. Random by default.
     #[arg(long, value_parser = first_seed())]
     from: Option<u64>,
     #[command(flatten)]
     shape: Shape,
-    /// The file that keeps failing seeds.
+    /// File in which failing seeds are recorded.
     #[arg(long, default_value = FAILURES)]
     failures: PathBuf,
 }
 
 #[derive(Args)]
 pub(crate) struct HarnessArguments {
-    /// Only these bugs, by name; may be repeated.
+    /// Tests only this bug, by name. May be repeated.
     #[arg(long)]
     bug: Vec<String>,
-    /// Only so many bugs, drawn from all of them.
+    /// Tests a random sample of this many bugs.
     #[arg(long, conflicts_with = "bug", value_parser = at_least_one())]
     sample: Option<u64>,
-    /// What the sample is drawn from, such as a date: the same words draw the same bugs; other ones each time if it is not given.
+    /// Any text that seeds the sample, such as a date. The same text selects the same bugs. Random by default.
     #[arg(long, requires = "sample")]
     drawn_from: Option<String>,
-    /// After this time a bug gets no further seed but its first. One that has not had its seeds by then is named, and is no failure.
+    /// Time limit in minutes. After it, each remaining bug gets only its first seed. Bugs that ran out of time are listed, and do
+    /// not count as failures.
     #[arg(long, value_parser = at_least_one())]
     minutes: Option<u64>,
-    /// A bug must be caught within so many seeds.
+    /// Each bug must be caught within this many seeds.
     #[arg(long, default_value_t = 200, value_parser = at_least_one())]
     seeds: u64,
 }
 
-/// Whether nothing broke.
+/// Runs a subcommand and returns whether it passed.
 pub(crate) fn run(command: Command) -> anyhow::Result<bool> {
-    // Else it would be told as something that a world has broken. For a worker whoever starts it has looked.
+    // Check early, or the failure would be reported as a violation. A worker's parent has already checked.
     if !matches!(command, Command::Worker) {
-        tempfile::tempdir().context("worlds need a temporary folder")?;
+        tempfile::tempdir().context("the simulation needs a writable temporary directory")?;
     }
     match command {
         Command::Run(arguments) => run_many(arguments),
@@ -160,11 +161,11 @@ fn run_many(RunArguments { seeds, from, shape, failures }: RunArguments) -> anyh
     let mut failures = Failures::open(&failures)?;
     let before: Vec<Job> = failures.jobs().cloned().collect();
     if !before.is_empty() {
-        println!("first {} that broke something before", before.len());
+        println!("running {} previously failing seeds first", before.len());
     }
     let progress = Progress::new(Some(seeds + before.len() as u64))?;
     let jobs = (from..from + seeds).map(|seed| Job { seed, shape: shape.clone() });
-    Course::new(progress, Box::new(move |job, is_broken| if is_broken { Ok(()) } else { failures.note(job, false) }))
+    Batch::new(progress, Box::new(move |job, has_failed| if has_failed { Ok(()) } else { failures.note(job, false) }))
         .run(before.clone().into_iter().chain(jobs.filter(|job| !before.contains(job))))
 }
 
@@ -176,11 +177,11 @@ fn run_scenarios(arguments: &ScenariosArguments) -> anyhow::Result<bool> {
         let shape = Shape { scenario: Some(scenario.name.to_owned()), ..Shape::default() };
         (1..=arguments.seeds).map(move |seed| Job { seed, shape: shape.clone() })
     });
-    // The same worlds each time: none has to be kept.
-    Course::new(Progress::new(Some(scenarios::ALL.len() as u64 * arguments.seeds))?, Box::new(|_, _| Ok(()))).run(jobs)
+    // Scenarios always use the same seeds, so failures need not be recorded.
+    Batch::new(Progress::new(Some(scenarios::ALL.len() as u64 * arguments.seeds))?, Box::new(|_, _| Ok(()))).run(jobs)
 }
 
-/// Says yes for so long from now.
+/// Returns a predicate that is true for the next `minutes` minutes.
 fn for_minutes(minutes: u64) -> impl Fn() -> bool {
     let end = Instant::now() + Duration::from_secs(60 * minutes);
     move || Instant::now() < end
@@ -189,61 +190,61 @@ fn for_minutes(minutes: u64) -> impl Fn() -> bool {
 fn soak(SoakArguments { minutes, from, shape, failures }: SoakArguments) -> anyhow::Result<bool> {
     let from = from.unwrap_or_else(|| u64::from(rand::random::<u32>()));
     Job { seed: from, shape: shape.clone() }.plan()?;
-    println!("from seed {from}");
+    println!("starting at seed {from}");
     let has_time = for_minutes(minutes);
     let jobs = (from..).map(|seed| Job { seed, shape: shape.clone() }).take_while(|_| has_time());
     let mut failures = Failures::open(&failures)?;
-    Course::new(Progress::new(None)?, Box::new(move |job, is_broken| failures.note(job, is_broken))).run(jobs)
+    Batch::new(Progress::new(None)?, Box::new(move |job, has_failed| failures.note(job, has_failed))).run(jobs)
 }
 
-/// Keeps the file of failures: is told of each world, and whether it broke something.
-type Keep = Box<dyn FnMut(&Job, bool) -> anyhow::Result<()> + Send>;
+/// Updates the failures file. Called for each run, with whether it failed.
+type RecordResult = Box<dyn FnMut(&Job, bool) -> anyhow::Result<()> + Send>;
 
-/// Many worlds under way.
-struct Course {
+/// A batch of runs in progress.
+struct Batch {
     progress: Progress,
     tally: Tally,
-    keep: Keep,
+    record_result: RecordResult,
     broken: Vec<Job>,
 }
 
-impl Course {
-    fn new(progress: Progress, keep: Keep) -> Self {
-        Self { progress, tally: Tally::default(), keep, broken: Vec::new() }
+impl Batch {
+    fn new(progress: Progress, record_result: RecordResult) -> Self {
+        Self { progress, tally: Tally::default(), record_result, broken: Vec::new() }
     }
 
-    /// Whether nothing broke.
+    /// Runs all jobs and returns whether all passed.
     fn run(self, jobs: impl Iterator<Item = Job> + Send) -> anyhow::Result<bool> {
         let this = Mutex::new((self, Ok(())));
         workers::run_all(jobs, |job, summary| {
-            let mut locked = this.lock().expect("nobody panics while holding it");
-            let (course, kept) = &mut *locked;
-            let noted = course.take(job, &summary);
-            if kept.is_ok() {
-                *kept = noted;
+            let mut locked = this.lock().expect("lock is not poisoned");
+            let (batch, recorded) = &mut *locked;
+            let noted = batch.take(job, &summary);
+            if recorded.is_ok() {
+                *recorded = noted;
             }
         })?;
-        let (course, kept) = this.into_inner().expect("nobody panicked");
-        course.progress.finish();
-        println!("{}", course.tally.table());
-        for job in &course.broken {
-            println!("broken: {}", job.replay_command());
+        let (batch, recorded) = this.into_inner().expect("lock is not poisoned");
+        batch.progress.finish();
+        println!("{}", batch.tally.table());
+        for job in &batch.broken {
+            println!("failed: {}", job.replay_command());
         }
-        kept?;
-        Ok(course.tally.is_whole())
+        recorded?;
+        Ok(batch.tally.all_passed())
     }
 
     fn take(&mut self, job: &Job, summary: &Summary) -> anyhow::Result<()> {
         self.tally.add(summary);
         self.progress.advance(self.tally.line());
-        let is_broken = summary.broken.is_some();
-        // Kept first: nobody may read what is printed.
-        let kept = (self.keep)(job, is_broken);
-        if is_broken {
+        let has_failed = summary.broken.is_some();
+        // Record the seed before printing, in case standard output is closed.
+        let recorded = (self.record_result)(job, has_failed);
+        if has_failed {
             self.progress.print(&summary.describe(&job.replay_command()));
             self.broken.push(job.clone());
         }
-        kept
+        recorded
     }
 }
 
@@ -251,7 +252,8 @@ fn replay(arguments: &ReplayArguments) -> anyhow::Result<bool> {
     let detail = if arguments.trace { Detail::TracePrinted } else { Detail::Lines };
     let job = Job { seed: arguments.seed, shape: arguments.shape.clone() };
     let report = cairn_simulation::run(job.plan()?, detail)?;
-    // Written first, as nobody may read what is printed; told last, so that a bad path hides no verdict.
+    // Write the file before printing, in case standard output is closed. Report its error last, so that a bad path does not hide
+    // the result.
     let written = arguments.history.as_ref().map_or(Ok(()), |file| {
         std::fs::write(file, history_lines(&report.history)).with_context(|| format!("write {}", file.display()))
     });
@@ -260,5 +262,5 @@ fn replay(arguments: &ReplayArguments) -> anyhow::Result<bool> {
     tally.add(&summary);
     println!("{}\n{}", tally.table(), summary.describe(&job.replay_command()));
     written?;
-    Ok(tally.is_whole())
+    Ok(tally.all_passed())
 }

@@ -1,91 +1,92 @@
-//! The last two things that a process asks the system for by itself: randomness and the time of day.
+//! Intercepts `getrandom` and `clock_gettime`, the last two sources of nondeterminism.
 //!
-//! Product code is handed both. What is left are libraries: the keys of std's hash maps, the jitter of a queue, the stamp of a log line.
-//! On a thread that belongs to a world, `getrandom` and `clock_gettime` are answered from that world; on every other thread they are
-//! the system's, so that fjall's threads, say, never draw from a world's generator.
+//! Cairn's own code gets randomness and time injected. Libraries do not: std's hash map keys, a queue's jitter, log timestamps.
+//! On a simulation thread, both calls are served from the simulation. On every other thread they go to the OS, so that fjall's
+//! threads, for example, never draw from the simulation's generator.
 //!
-//! Invariants
-//! - What a thread draws depends on its seed and on nothing that another thread does.
-//! - Time moves only where the world moves it.
+//! Invariants:
+//! - A thread's random bytes depend only on its seed, never on another thread.
+//! - Time advances only when the simulator advances it.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-/// 2026-01-01 UTC in seconds since 1970: when simulated worlds begin.
+/// Wall-clock time at the start of every run: 2026-01-01 UTC, in seconds since the Unix epoch.
 const EPOCH_SECONDS: u64 = 1_767_225_600;
 
 #[derive(Clone, Copy)]
-struct Held {
+struct Simulated {
     /// State of the generator (SplitMix64).
     random: u64,
-    /// Nanoseconds since the world began.
+    /// Nanoseconds since the start of the run.
     elapsed: u64,
 }
 
 thread_local! {
-    // Without a destructor and without allocation: it is read inside calls that the allocator may make.
-    static HELD: Cell<Option<Held>> = const { Cell::new(None) };
+    // No destructor and no allocation, because the allocator may make the intercepted calls.
+    static SIMULATED: Cell<Option<Simulated>> = const { Cell::new(None) };
 }
 
-/// The thread's randomness and time belong to a world while this is held.
+/// While this guard lives, the thread's randomness and time come from the simulation.
 pub(crate) struct Hold(());
 
 impl Hold {
-    /// Takes the thread.
+    /// Starts intercepting on the current thread.
     pub(crate) fn take(seed: u64) -> Self {
-        HELD.set(Some(Held { random: seed, elapsed: 0 }));
+        SIMULATED.set(Some(Simulated { random: seed, elapsed: 0 }));
         Self(())
     }
 
-    /// Sets how long the world has been going.
+    /// Sets the simulated time since the start of the run.
     pub(crate) fn set_elapsed(&self, elapsed: Duration) {
         let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
-        HELD.set(HELD.get().map(|held| Held { elapsed: nanos, ..held }));
+        SIMULATED.set(SIMULATED.get().map(|simulated| Simulated { elapsed: nanos, ..simulated }));
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        HELD.set(None);
+        SIMULATED.set(None);
     }
 }
 
-/// Why runs would not repeat in this program.
+/// The reason why this program cannot run deterministic simulations.
 #[derive(Debug, thiserror::Error)]
 pub enum NotDeterministic {
-    /// tokio draws its own dice.
+    /// tokio's scheduler is not seeded.
     #[error(
-        "this program was built without tokio's seeded scheduler, so no run repeats. Add to .cargo/config.toml:\n\n    \
-         [build]\n    rustflags = [\"--cfg\", \"tokio_unstable\"]\n\nand unset RUSTFLAGS, which overrides that file, as does a `rustflags` under [target]: there the flag has to be added"
+        "runs are not deterministic: this program was built without tokio's seeded scheduler. Add to .cargo/config.toml:\n\n    \
+         [build]\n    rustflags = [\"--cfg\", \"tokio_unstable\"]\n\nRUSTFLAGS and a `rustflags` under [target] override that \
+         setting: unset them, or add the flag there"
     )]
     Scheduler,
-    /// The system's randomness is not intercepted.
+    /// `getrandom` is not intercepted.
     #[error(
-        "hash maps draw their keys from the system although a world holds the thread, so no run repeats: the program's \
-         `getrandom` is not this library's. Link cairn-simulation statically (no `-C prefer-dynamic`) and define no `getrandom` of your own"
+        "runs are not deterministic: hash maps get their keys from the OS, because `getrandom` is not intercepted; link \
+         cairn-simulation statically (no `-C prefer-dynamic`) and do not define your own `getrandom`"
     )]
     Randomness,
-    /// The system's clock is not intercepted.
-    #[error("the system's clock is read although a world holds the thread, so no run repeats: link cairn-simulation statically")]
+    /// `clock_gettime` is not intercepted.
+    #[error("runs are not deterministic: the system clock is not intercepted; link cairn-simulation statically")]
     Clock,
 }
 
-/// Checks that this program can run worlds that repeat.
+/// Checks that this program can run deterministic simulations.
 ///
 /// # Errors
-/// [`NotDeterministic`], whose text holds the lines to add.
+/// [`NotDeterministic`], whose message says how to fix the build.
 pub fn check() -> Result<(), NotDeterministic> {
     if !cfg!(tokio_unstable) {
         return Err(NotDeterministic::Scheduler);
     }
-    // References keep the two functions in the program although nothing else names them.
+    // Keep the linker from discarding the two functions, which nothing else references.
     std::hint::black_box(getrandom as *const ());
     std::hint::black_box(clock_gettime as *const ());
     let keys = || in_fresh_thread(|| std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 7_u64));
     if keys() != keys() {
         return Err(NotDeterministic::Randomness);
     }
-    #[expect(clippy::disallowed_methods, reason = "whether it is intercepted is what is asked")]
+    #[expect(clippy::disallowed_methods, reason = "tests whether this call is intercepted")]
     let now = || in_fresh_thread(std::time::SystemTime::now);
     if now() != now() {
         return Err(NotDeterministic::Clock);
@@ -93,18 +94,18 @@ pub fn check() -> Result<(), NotDeterministic> {
     Ok(())
 }
 
-/// Brings tokio's counter of task ids to where every world begins.
+/// Advances tokio's task id counter to a multiple of 64, so that every run starts alike.
 ///
-/// A runtime that ends drops its tasks by the remainder of their ids, and ids are counted for the whole process: without this, the
-/// connections of a killed node would close in another order after other worlds than alone.
+/// A runtime drops its tasks in an order that depends on their ids modulo its number of task lists, and ids are process-wide.
+/// Without this, a killed node's connections would close in an order that depends on earlier runs.
 pub(crate) fn align_task_ids() {
-    /// A multiple of the number of lists that a runtime keeps its tasks in.
+    /// A multiple of the number of task lists in a runtime.
     const STEP: u64 = 64;
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without drivers needs nothing");
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without drivers always builds");
     runtime.block_on(async {
         loop {
             let id = tokio::spawn(async {}).id().to_string();
-            // If ids ever stop to be numbers, the check of determinism tells.
+            // If ids ever stop being numeric, the determinism check will fail.
             if id.parse::<u64>().map_or(true, |id| id % STEP == 0) {
                 return;
             }
@@ -112,7 +113,7 @@ pub(crate) fn align_task_ids() {
     });
 }
 
-/// Runs `work` on a thread of its own that a world with a fixed seed holds.
+/// Runs `work` on a new thread that is intercepted with a fixed seed.
 fn in_fresh_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -131,41 +132,41 @@ fn next(state: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// As the C library's function of this name, which it replaces in programs that link this crate.
+/// Replaces libc's `getrandom` in programs that link this crate.
 ///
 /// # Safety
 /// `buffer` must be valid for writes of `len` bytes.
 #[expect(unsafe_code, reason = "the C library's interface")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut libc::c_void, len: libc::size_t, flags: libc::c_uint) -> libc::ssize_t {
-    let Some(mut held) = HELD.get() else {
-        // SAFETY: the system's call with the caller's own arguments.
+    let Some(mut simulated) = SIMULATED.get() else {
+        // SAFETY: forwards the caller's arguments to the system call.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, len, flags) as libc::ssize_t };
     };
-    // SAFETY: the caller vouches for the buffer.
+    // SAFETY: the caller guarantees that the buffer is valid.
     let bytes = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), len) };
     for chunk in bytes.chunks_mut(8) {
-        let drawn = next(&mut held.random).to_le_bytes();
-        chunk.copy_from_slice(&drawn[..chunk.len()]);
+        let random_value = next(&mut simulated.random).to_le_bytes();
+        chunk.copy_from_slice(&random_value[..chunk.len()]);
     }
-    HELD.set(Some(held));
+    SIMULATED.set(Some(simulated));
     len.cast_signed()
 }
 
-/// As the C library's function of this name, which it replaces in programs that link this crate.
+/// Replaces libc's `clock_gettime` in programs that link this crate.
 ///
 /// # Safety
 /// `time` must be valid for a write.
 #[expect(unsafe_code, reason = "the C library's interface")]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
-    let held = HELD.get().filter(|_| clock != libc::CLOCK_THREAD_CPUTIME_ID && clock != libc::CLOCK_PROCESS_CPUTIME_ID);
-    let Some(held) = held else {
-        // SAFETY: the system's call with the caller's own arguments.
+    let simulated = SIMULATED.get().filter(|_| clock != libc::CLOCK_THREAD_CPUTIME_ID && clock != libc::CLOCK_PROCESS_CPUTIME_ID);
+    let Some(simulated) = simulated else {
+        // SAFETY: forwards the caller's arguments to the system call.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as libc::c_int };
     };
-    let elapsed = Duration::from_nanos(held.elapsed) + Duration::from_secs(EPOCH_SECONDS);
-    // SAFETY: the caller vouches for the pointer.
+    let elapsed = Duration::from_nanos(simulated.elapsed) + Duration::from_secs(EPOCH_SECONDS);
+    // SAFETY: the caller guarantees that the pointer is valid.
     unsafe {
         (*time).tv_sec = elapsed.as_secs().cast_signed();
         (*time).tv_nsec = i64::from(elapsed.subsec_nanos());
@@ -173,12 +174,12 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
     0
 }
 
-/// How long the world that holds this thread has been going.
+/// Simulated time since the start of this thread's run.
 pub(crate) fn elapsed() -> Duration {
-    Duration::from_nanos(HELD.get().map_or(0, |held| held.elapsed))
+    Duration::from_nanos(SIMULATED.get().map_or(0, |simulated| simulated.elapsed))
 }
 
-/// How long this thread has worked.
+/// CPU time used by this thread.
 #[expect(unsafe_code, reason = "the C library's interface")]
 pub(crate) fn thread_cpu() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
@@ -187,7 +188,7 @@ pub(crate) fn thread_cpu() -> Duration {
     Duration::new(time.tv_sec.cast_unsigned(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// When simulated worlds begin, in microseconds since 1970 UTC.
+/// Wall-clock time at the start of every run, in microseconds since the Unix epoch.
 pub(crate) fn epoch_micros() -> i64 {
     (EPOCH_SECONDS * 1_000_000).cast_signed()
 }
@@ -197,12 +198,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_program_can_run_worlds_that_repeat() {
+    fn this_program_is_deterministic() {
         assert!(check().is_ok());
     }
 
     #[test]
-    fn the_lines_to_add_are_those_of_our_own_settings() {
+    fn suggested_config_matches_the_workspace_config() {
         let (text, ours) = (NotDeterministic::Scheduler.to_string(), include_str!("../../.cargo/config.toml"));
         let shown: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("    ")).collect();
         assert_eq!(shown.len(), 2, "a table and a key: {text}");
@@ -210,21 +211,21 @@ mod tests {
     }
 
     #[test]
-    fn a_program_whose_system_calls_are_its_own_is_told_how_to_link() {
+    fn interception_errors_explain_how_to_link() {
         for error in [NotDeterministic::Randomness, NotDeterministic::Clock] {
             let text = error.to_string();
             assert!(
-                text.contains("no run repeats") && text.to_lowercase().contains("link cairn-simulation statically"),
+                text.contains("not deterministic") && text.to_lowercase().contains("link cairn-simulation statically"),
                 "{text}"
             );
         }
     }
 
     #[test]
-    fn a_held_thread_draws_the_same_and_stands_in_time_and_others_do_not() {
-        let drawn = || std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 7_u64);
-        assert_eq!(in_fresh_thread(drawn), in_fresh_thread(drawn));
-        let free = || std::thread::scope(|scope| scope.spawn(drawn).join().expect("nothing here panics"));
+    fn only_intercepted_threads_get_repeatable_randomness() {
+        let random_value = || std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 7_u64);
+        assert_eq!(in_fresh_thread(random_value), in_fresh_thread(random_value));
+        let free = || std::thread::scope(|scope| scope.spawn(random_value).join().expect("nothing here panics"));
         assert_ne!(free(), free());
     }
 }

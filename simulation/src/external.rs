@@ -1,6 +1,7 @@
-//! The workload and the judgement of a world, for a cluster outside of any: real processes, sockets, disks and time.
+//! Runs the simulation's workload and history checkers against a real cluster, with real processes, sockets, disks and time.
 //!
-//! What is found here has no seed that brings it back. It is for what a world does not have: threads, kernels, a disk that is really full.
+//! Failures found this way are not reproducible from a seed. It covers what the simulation lacks: threads, kernels, and disks
+//! that are really full.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use crate::plan::Plan;
 use crate::site::Site;
 use crate::workload::{self, Until};
 
-/// How late an answer may be: a busy machine lets whoever waits for a timer wait for a processor, too.
+/// Allowed lateness of a response. On a busy machine, a task whose timer has fired also waits for a CPU.
 const LATE_MAX: Duration = Duration::from_secs(2);
 
-/// A workload that runs against a cluster outside of any world.
+/// A workload and its history checker for a real, external cluster.
 #[derive(Debug)]
 pub struct Outside {
     plan: Plan,
@@ -25,22 +26,22 @@ pub struct Outside {
     until: Until,
 }
 
-/// What clients were told, counted.
+/// Counts of client operations by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Told {
     /// Operations of any kind.
     pub operations: usize,
-    /// Operations that stored or deleted something, and were acknowledged.
+    /// Acknowledged operations that stored or deleted something.
     pub acknowledged: usize,
     /// Operations whose outcome is unknown.
     pub unknown: usize,
-    /// Operations that were certainly not executed.
+    /// Operations that were definitely not applied.
     pub not_applied: usize,
 }
 
 impl Outside {
-    /// A workload that is drawn from `seed`, for the nodes at these client addresses, by node id from 1. Nobody else may ever have stored an
-    /// event there: every position is accounted for.
+    /// Generates a workload from `seed`. `addresses` are the nodes' client addresses, in node id order from 1. The cluster must
+    /// never have stored other events, because the checker accounts for every position.
     #[must_use]
     pub fn new(seed: u64, addresses: impl IntoIterator<Item = String>, shards: u16) -> Self {
         let addresses: Arc<[String]> = addresses.into_iter().collect();
@@ -48,26 +49,26 @@ impl Outside {
         Self { plan, site: Site::Outside(addresses), history: History::in_real_time(), until: Until::default() }
     }
 
-    /// Tells the clients to stop.
+    /// Returns the handle that stops the clients.
     #[must_use]
     pub fn until(&self) -> Until {
         self.until.clone()
     }
 
-    /// Runs all clients until they are told to stop and have ended what they began.
+    /// Runs all clients until they are stopped and have finished their operations in flight.
     pub async fn run(&self) {
         let clients = (1..=self.plan.load.clients)
             .map(|client| workload::run(client, &self.plan, &self.site, self.history.clone(), self.until.clone()));
         futures::future::join_all(clients).await;
     }
 
-    /// Everything that clients asked and were told, in the order in which it began: what a judgement names by number.
+    /// All operations in order of their start. Violations refer to them by index.
     #[must_use]
     pub fn history(&self) -> Vec<Operation> {
         self.history.operations()
     }
 
-    /// What clients have been told so far.
+    /// Counts the operations so far by outcome.
     #[must_use]
     pub fn told(&self) -> Told {
         let operations = self.history.operations();
@@ -80,21 +81,23 @@ impl Outside {
         }
     }
 
-    /// Writes to the first journals once more and reads those from every node, follows every shard, and follows one of its own, `(followed)`, while it writes to it,
-    /// and holds all that was ever told against every property that can be judged from it.
+    /// Performs the final reads, then checks the whole history against every history property.
+    ///
+    /// The final reads write to the first journals once more and read them from every node, follow every shard, and follow the
+    /// journal `(followed)` while writing to it.
     ///
     /// # Errors
-    /// The property that does not hold, and what breaks it.
+    /// The violated property and a description of the violation.
     pub async fn judge(&self) -> Result<(), String> {
         let nodes: Vec<u64> = (1..=self.plan.nodes).collect();
         final_reads::run(&self.plan, &self.site, &nodes, self.history.clone()).await;
-        self.judge_history()
+        self.check_history()
     }
 
-    fn judge_history(&self) -> Result<(), String> {
+    fn check_history(&self) -> Result<(), String> {
         let operations = self.history.operations();
         let evidence = Evidence::new(&operations, self.plan.shards);
-        history::judge(&evidence)
+        history::check_all(&evidence)
             .and_then(|()| history::check_served(&operations))
             .and_then(|()| history::check_deadlines(&operations, &self.plan.load, LATE_MAX))
             .map_err(|(property, what)| format!("{property}: {what}"))?;
@@ -103,7 +106,7 @@ impl Outside {
         };
         match evidence.journals.keys().find(not_linearizable) {
             None => Ok(()),
-            Some(name) => Err(format!("J6: {name:?} is not linearizable, says an independent checker")),
+            Some(name) => Err(format!("J6: {name:?} is not linearizable according to the independent checker")),
         }
     }
 }
@@ -114,17 +117,17 @@ mod tests {
     use crate::history::Call;
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_outlives_its_deadline_by_more_than_a_busy_machine_explains_breaks_l3() {
-        let judged = async |late| {
+    async fn call_that_exceeds_its_deadline_by_more_than_the_tolerance_violates_l3() {
+        let checked = async |late| {
             let outside = Outside::new(1, (1..=3).map(|node| format!("node-{node}")), 1);
             let call = Call::DeleteTo { to: 1, permanent: false, epoch: None };
             let id = outside.history.begin(1, "account-1", call);
             tokio::time::advance(outside.plan.load.deadline + late).await;
             outside.history.end(id, Outcome::Unknown("no answer".to_owned()));
-            outside.judge_history()
+            outside.check_history()
         };
-        assert_eq!(judged(LATE_MAX).await, Ok(()));
-        let broken = judged(LATE_MAX * 2).await.expect_err("it is too late");
+        assert_eq!(checked(LATE_MAX).await, Ok(()));
+        let broken = checked(LATE_MAX * 2).await.expect_err("it is too late");
         assert!(broken.starts_with("L3"), "{broken}");
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong in a world, as data: drawn by a plan or written by a user, carried out by the world.
+//! Faults as data. A plan generates them or a user scripts them, and the simulator injects them.
 
 use std::time::Duration;
 
@@ -6,49 +6,51 @@ use serde::{Deserialize, Serialize};
 
 use crate::faults::disk::{Access, Moment};
 
-/// A node takes no writes while its disk has fewer bytes left.
+/// A node rejects writes while its disk has fewer free bytes than this.
 pub(crate) const NEARLY_FULL_BYTES: u64 = 20_000;
-/// What a segment of a node's log takes: no less can be set, and of larger ones fewer worlds would fill any.
+/// WAL segment size. This is the smallest allowed; with larger segments, fewer runs would fill one.
 pub(crate) const SEGMENT_BYTES: u32 = 8 * 1024 * 1024;
-/// Longer than any world.
-pub(crate) const FOR_EVER: Duration = Duration::from_secs(100_000);
+/// Longer than any run.
+pub(crate) const INDEFINITE: Duration = Duration::from_secs(100_000);
 
-/// Which machine, found when the fault begins.
+/// Selects the node that a fault targets. It is resolved when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Who {
-    /// The one with this node id.
+    /// The node with this id.
     Node(u64),
-    /// The one that leads this shard; one that runs if nobody does. In a test of your own without a swarm, one that is cut off, paused, stuck
-    /// or stopping already counts as nobody: [wait for the next one](crate::Cluster::leader) to hit that.
+    /// The leader of this shard, or any running node if there is none. In a scripted test without a swarm, a leader that is
+    /// already partitioned, paused, stalled or stopping does not count: [wait for the next leader](crate::Cluster::leader) to
+    /// target that one.
     Leader(u16),
-    /// The first that runs and does not lead this shard; in a test of your own, one that is not cut off, paused, stuck or stopping already.
+    /// The first running node that does not lead this shard. A scripted test skips nodes that are already partitioned, paused,
+    /// stalled or stopping.
     Follower(u16),
 }
 
-/// How links are cut.
+/// The shape of a network partition around the target node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cut {
-    /// The machine reaches no other node and no client, and none of them reaches it.
+    /// The node is disconnected from all other nodes and clients, in both directions.
     Isolate,
-    /// The machine reaches nobody, but hears all.
+    /// The node can receive but not send.
     Mute,
-    /// The machine hears nobody, but reaches all.
+    /// The node can send but not receive.
     Deaf,
-    /// The machine and the one after it do not reach each other; everybody else does.
+    /// Only the link between the node and the next one is cut.
     Pair,
-    /// The machine and the one with this node id do not reach each other; everybody else does. Any partition is a sum of these.
+    /// Only the link between the node and the one with this id is cut. Any partition can be composed of these.
     Link(u64),
-    /// Two halves that only the machine reaches.
+    /// The other nodes are split into two halves, and only this node reaches both.
     Bridge,
-    /// The machine is isolated from the other nodes, but clients reach it.
+    /// The node is disconnected from the other nodes, but not from clients.
     FromNodes,
-    /// The machine and those after it, as many in all as a quorum can do without, reach each other and no other node: two of five, three
-    /// of seven. Clients reach both sides.
+    /// The largest possible minority, starting at this node, is disconnected from the other nodes: two of five, or three of
+    /// seven. Clients reach both sides.
     Minority,
 }
 
 impl Cut {
-    /// Among fewer nodes it would cut nothing, or not what it says.
+    /// The smallest cluster in which this partition has its intended effect.
     pub(crate) fn nodes_min(self) -> usize {
         match self {
             Self::Isolate | Self::Mute | Self::Deaf => 1,
@@ -58,223 +60,226 @@ impl Cut {
     }
 }
 
-/// What a machine comes back with.
+/// The kind of data loss with which a node restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Loss {
-    /// With nothing, under its old identity: it must not take part, and is replaced.
+    /// An empty disk, under the node's old id. The node must not participate, and is replaced.
     Wiped,
-    /// With what it kept some time before: if a leader remembers that it had more, it must stop and say so, and is replaced; if none
-    /// does, nothing tells it apart from a slow node, and it goes on as one.
+    /// A stale copy of all its files. If a leader remembers that the node had more, it must stop with an error, and is replaced.
+    /// Otherwise it is indistinguishable from a slow node and continues as one.
     Old,
-    /// With one file as it was some time before: it must say so or mend it, and is replaced.
+    /// A stale copy of one file. The node must report or repair the corruption, and is replaced.
     OldFile,
-    /// With another node's files: it must not start, until it has its own again.
+    /// Another node's files. The node must refuse to start until its own are restored.
     Foreign,
-    /// With its own log and without its tables: it must get them back, from the log or from the others.
+    /// Its WAL without its state store. The node must rebuild the store from the WAL or fetch it from a peer.
     Tables,
-    /// With one bit that is not as it was written: it must say so or mend it, and is replaced.
+    /// One flipped bit. The node must report or repair the corruption, and is replaced.
     Flipped,
-    /// With one file that lacks its end: as with a flipped bit.
+    /// One truncated file. The requirements are the same as for a flipped bit.
     Truncated,
 }
 
 impl Loss {
-    /// Whether another node may have to take its place.
+    /// Whether the node may have to be replaced.
     #[must_use]
     pub fn needs_replacement(self) -> bool {
         !matches!(self, Self::Foreign | Self::Tables)
     }
 
-    /// Whether some of the files are as they were left and some are not.
+    /// Whether the loss corrupts only some of the files.
     #[must_use]
     pub fn is_damage(self) -> bool {
         matches!(self, Self::OldFile | Self::Flipped | Self::Truncated | Self::Tables)
     }
 }
 
-/// One thing that goes wrong.
+/// A fault that the simulator can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// The node dies; with the power, what was not synced is lost in any subset.
+    /// The node is killed. A power failure also loses an arbitrary subset of its unsynced writes.
     Crash {
-        /// Whose.
+        /// The target node.
         who: Who,
         /// Whether its machine loses power.
         power_cut: bool,
     },
-    /// Every node dies at once.
+    /// All nodes are killed simultaneously.
     CrashAll {
         /// Whether the machines lose power.
         power_cut: bool,
     },
-    /// More than half of the nodes die at once, and the others go on without a quorum.
+    /// A majority of the nodes is killed simultaneously, leaving the rest without a quorum.
     CrashQuorum {
         /// Whether their machines lose power.
         power_cut: bool,
     },
-    /// The node stops in order, as for an upgrade. In a test of your own it stays down for as long as the fault lasts.
+    /// The node shuts down gracefully, as for an upgrade. In a scripted test it stays down for the duration of the fault.
     Stop {
-        /// Whose.
+        /// The target node.
         who: Who,
     },
-    /// Links lose everything: connections over them are dead afterwards.
+    /// The cut links drop all traffic. Their connections stay dead after the partition heals.
     Partition {
-        /// Around which machine.
+        /// The target node.
         who: Who,
-        /// Which links.
+        /// The links to cut.
         cut: Cut,
     },
-    /// A client reaches no node, and no node reaches it.
+    /// A client is disconnected from all nodes, in both directions.
     ClientCutOff {
-        /// Which, counted from 1: a closure of a user's test in the order in which it was added, the last one being that of `run`.
+        /// The client's number, from 1. In a user's test, closures are numbered in the order in which they were added, and the
+        /// one passed to `run` is last.
         client: u16,
     },
-    /// As a partition that comes and goes, half a second each.
+    /// A partition that turns on and off every 500 ms.
     Flap {
-        /// Around which machine.
+        /// The target node.
         who: Who,
-        /// Which links.
+        /// The links to cut.
         cut: Cut,
     },
-    /// Links hold everything back and deliver it at the end.
+    /// The node's links hold all traffic, and deliver it when the fault ends.
     Hold {
-        /// Around which machine.
+        /// The target node.
         who: Who,
     },
-    /// Messages of the machine take up to this long.
+    /// The node's links have high latency.
     SlowLinks {
-        /// Around which machine.
+        /// The target node.
         who: Who,
-        /// How long at most.
+        /// The maximum latency.
         latency_max: Duration,
     },
-    /// The next access of this kind fails, once.
+    /// The next disk access of this kind fails, once.
     DiskError {
-        /// Whose disk.
+        /// The target node.
         who: Who,
-        /// Which access.
+        /// The kind of access.
         access: Access,
     },
     /// The disk is slow.
     SlowDisk {
-        /// Whose.
+        /// The target node.
         who: Who,
-        /// How long a sync takes at most.
+        /// The maximum latency of an fsync.
         sync_max: Duration,
     },
-    /// The disk does not answer: that of the log, and in half of the machines the tables lie on it too.
+    /// The WAL's disk stalls. On half of the machines, the state store is on the same disk.
     StuckDisk {
-        /// Whose.
+        /// The target node.
         who: Who,
     },
-    /// The disk has so many bytes left: nearly none, so that the node takes no writes, or so many that some file meets the end.
+    /// The disk has limited free space: either so little that the node rejects writes, or enough that some file later runs out of
+    /// space.
     FullDisk {
-        /// Whose.
+        /// The target node.
         who: Who,
-        /// How many.
+        /// The free space, in bytes.
         bytes: u64,
     },
-    /// The machine loses its power, and its disk gives one place of the log back wrong as long as this lasts: the node must not start. It
-    /// is never the last thing in the log, of which nobody can tell damage from a write that a crash tore.
+    /// The machine loses power, and one location in its WAL reads as corrupt for the duration of the fault. The node must refuse
+    /// to start. The location is never in the last frame, where corruption is indistinguishable from a torn write.
     DamagedLog {
-        /// Whose.
+        /// The target node.
         who: Who,
-        /// Whether a file ends there, and not one bit is another.
+        /// Whether the file is truncated at that location. Otherwise one bit is flipped.
         is_cut: bool,
     },
-    /// The machine's clock jumps.
+    /// The node's wall clock jumps.
     ClockJump {
-        /// Whose.
+        /// The target node.
         who: Who,
-        /// By how many microseconds.
+        /// The size of the jump in microseconds, which may be negative.
         micros: i64,
     },
-    /// Leadership of every shard is handed over.
+    /// Leadership of every shard is transferred.
     HandOver,
-    /// A spare machine is taken in.
+    /// A spare node is added to the cluster.
     Add,
-    /// A node is taken out for good, if three are left, and two of the founders: clients know those alone at first.
+    /// A node is removed permanently, provided that three nodes remain, two of them initial members. Clients start out knowing
+    /// only the initial members.
     Remove {
-        /// Which.
+        /// The target node.
         who: Who,
     },
-    /// A spare machine takes a node's place, if two of the founders are left.
+    /// A spare node replaces a member, provided that two initial members remain.
     Replace {
-        /// Whose.
+        /// The node to replace.
         who: Who,
     },
-    /// Every node stops in order and starts again, one after the other. A script that heals or ends before that is over fails:
-    /// [`Cluster::ready`](crate::Cluster::ready) waits for it.
+    /// Every node shuts down gracefully and restarts, one at a time. A script fails if it heals or ends before this finishes. Use
+    /// [`Cluster::ready`](crate::Cluster::ready) to wait for it.
     RollingRestart,
-    /// A machine goes down and comes back with other files. It goes down when the fault's time is over, and loses them some seconds later, once
-    /// the others hold what it held: a script that heals or ends before that fails.
+    /// A node goes down and restarts with lost or corrupt files. It goes down when the fault's duration ends, and loses its files
+    /// a few seconds later, once the other nodes hold what it held. A script fails if it heals or ends before that.
     Loss {
-        /// Which.
+        /// The target node.
         who: Who,
-        /// With what.
+        /// The kind of loss.
         loss: Loss,
     },
-    /// The node stands still: neither its consensus nor its disk moves, and what is sent to it or by it waits.
+    /// The node is paused: its Raft groups and its disk make no progress, and its network traffic is held.
     Pause {
-        /// Which.
+        /// The target node.
         who: Who,
     },
-    /// The node's consensus lives too fast or too slowly.
+    /// The clock that drives the node's Raft timers runs fast or slow.
     ClockRate {
-        /// Whose.
+        /// The target node.
         who: Who,
-        /// How fast, in thousandths of the world's time.
+        /// The rate relative to simulated time, in thousandths.
         thousandths: u32,
     },
-    /// Every connection of the machine is reset in the middle of a message.
+    /// Every connection of the node is reset in the middle of a message.
     Reset {
-        /// Whose.
+        /// The target node.
         who: Who,
-        /// How many bytes of the message still travel at most.
+        /// The maximum number of bytes of the message that are still delivered.
         bytes_sent_max: usize,
     },
-    /// What the node answers to clients is lost.
+    /// The node's responses to clients are lost.
     LostAnswers {
-        /// Whose.
+        /// The target node.
         who: Who,
     },
-    /// Whoever has sent something to the node takes its connection for broken, and may send it again on another; what was sent on
-    /// the first one arrives all the same, when this is over.
+    /// Senders see their connections to the node fail, and may retry on new ones. The original requests are still delivered when
+    /// the fault ends.
     LateDelivery {
-        /// To which node.
+        /// The target node.
         who: Who,
     },
-    /// Messages of the machine take up to this long, half a second at a time.
+    /// The node's links have latency spikes that last 500 ms each.
     Spikes {
-        /// Around which machine.
+        /// The target node.
         who: Who,
-        /// How long at most.
+        /// The maximum latency.
         latency_max: Duration,
     },
-    /// The node dies inside an access of this kind: from that moment on nothing of it reaches its disk.
+    /// The node crashes during a disk access. Nothing that it does afterwards reaches the disk.
     DiesIn {
-        /// Whose disk.
+        /// The target node.
         who: Who,
-        /// Which access.
+        /// The kind of access.
         access: Access,
-        /// Before or after it took effect.
+        /// Whether it crashes before or after the access takes effect.
         moment: Moment,
-        /// How many of them it survives before.
+        /// The number of such accesses that succeed first.
         calls_before: u64,
         /// Whether its machine loses power.
         power_cut: bool,
     },
-    /// The node's tables take so many flushes more, and fail then as if the power were gone.
+    /// The node's state store accepts `flushes` more flushes, then fails as in a power failure.
     DiesInFlush {
-        /// Whose.
+        /// The target node.
         who: Who,
-        /// How many are taken still.
+        /// The number of flushes that succeed first.
         flushes: u64,
     },
 }
 
 impl Fault {
-    /// Which machine it hits; none if it is about no one in particular.
+    /// The target node, or `None` if the fault has no single target.
     #[must_use]
     pub fn who(&self) -> Option<Who> {
         match *self {
@@ -310,18 +315,18 @@ impl Fault {
         }
     }
 
-    /// Whether it is there for as long as it lasts, and not at one moment only.
+    /// Whether the fault is in effect for its whole duration, rather than at one instant.
     #[must_use]
     pub fn goes_on(&self) -> bool {
-        !self.is_moment() && self.is_sure()
+        !self.is_instantaneous() && self.is_sure()
     }
 
-    /// Whether it does something to a node that runs, and is over.
-    pub(crate) fn is_moment(&self) -> bool {
+    /// Whether it acts once on a running node.
+    pub(crate) fn is_instantaneous(&self) -> bool {
         matches!(self, Self::Crash { .. } | Self::Stop { .. } | Self::Reset { .. })
     }
 
-    /// Its kind, for tables.
+    /// The name of the fault's kind, as used in reports.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -367,7 +372,7 @@ impl Fault {
         }
     }
 
-    /// The kind of a loss, for tables.
+    /// The name of a loss's kind, as used in reports.
     #[must_use]
     pub fn kind_of_loss(loss: Loss) -> &'static str {
         match loss {
@@ -381,26 +386,26 @@ impl Fault {
         }
     }
 
-    /// Whether it strikes a cluster that is up, whatever went before: who may leave depends on who did already, a log is damaged where its
-    /// node runs, and the call that a fault waits for may never come.
+    /// Whether the fault always takes effect on a running cluster. Membership changes depend on earlier ones, WAL corruption
+    /// needs a running node, and the call that a deferred fault waits for may never happen.
     #[must_use]
     pub fn is_sure(&self) -> bool {
         !matches!(self, Self::Add | Self::Remove { .. } | Self::Replace { .. } | Self::DamagedLog { .. }) && !self.lies_in_wait()
     }
 
-    /// Whether it waits for a call, or for a state of the world, before it strikes.
+    /// Whether the fault is deferred: it waits for a call or a cluster state before it takes effect.
     #[must_use]
     pub fn lies_in_wait(&self) -> bool {
         matches!(self, Self::Loss { .. } | Self::DiskError { .. } | Self::DiesIn { .. } | Self::DiesInFlush { .. })
             || self.fills_disk()
     }
 
-    /// Whether it leaves so much room that nothing happens before some of it is written.
+    /// Whether it leaves enough free space that it has no effect until more is written.
     pub(crate) fn fills_disk(&self) -> bool {
         matches!(self, Self::FullDisk { bytes: NEARLY_FULL_BYTES.., .. })
     }
 
-    /// Whether it is about a disk.
+    /// Whether it affects a disk.
     #[must_use]
     pub fn is_of_disk(&self) -> bool {
         matches!(
@@ -420,13 +425,13 @@ impl Fault {
     }
 }
 
-/// A fault with its time.
+/// A fault with its start time and duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scheduled {
-    /// When it begins, since the world did.
+    /// The start time, since the start of the run.
     pub at: Duration,
-    /// For how long; a crashed node stays down so long.
+    /// The duration. A crashed node stays down this long.
     pub lasts: Duration,
-    /// What goes wrong.
+    /// The fault to inject.
     pub fault: Fault,
 }

@@ -1,9 +1,9 @@
-//! fjall in a world: on real files, merged by a thread of its own.
+//! Runs fjall deterministically, on real files and with its own compaction thread.
 //!
-//! How far that thread has come is for the system to decide and not for the seed, and nodes act upon it: they ask how large their tables
-//! are, what a compaction would give back, and whether merges lag. Here they are told what follows from what they wrote.
+//! The progress of that thread depends on the OS rather than the seed, and nodes act on it: they query the store's size, its
+//! reclaimable space and its compaction lag. This wrapper derives those values from what the node wrote.
 //!
-//! Invariant: nothing that a node hears of its tables depends on how far a merge has come.
+//! Invariant: nothing that a node learns about its store depends on the progress of background compaction.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,21 +19,21 @@ use tempfile::TempDir;
 
 /// Greater than every key.
 const END: [u8; 128] = [0xff; 128];
-/// So little that the tables of a world are compacted in both ways.
+/// Small enough that runs exercise both ways of performing a major compaction.
 const COMPACTED_AT_ONCE_BYTES_MAX: u64 = 16 * 1024;
 
-/// The files of one machine's tables, in a folder that goes with the world; clones are the same ones.
+/// One machine's fjall files, in a temporary directory that is removed after the run. Clones share it.
 #[derive(Clone)]
 pub struct FjallFiles {
     dir: Arc<TempDir>,
     sizes: Sizes,
 }
 
-/// What tables take, by name.
+/// Modeled sizes by keyspace name.
 #[derive(Clone, Default)]
 struct Sizes(Arc<Mutex<BTreeMap<String, Size>>>);
 
-/// What was written to a table since it was compacted, and what it held then.
+/// A keyspace's contents at its last major compaction, plus everything written since.
 #[derive(Clone, Copy, Default)]
 struct Size {
     bytes: u64,
@@ -56,12 +56,13 @@ impl Sizes {
 }
 
 impl FjallFiles {
-    /// In a folder of their own.
+    /// Creates an empty temporary directory.
     ///
     /// # Errors
-    /// If the system gives no folder.
+    /// If the directory cannot be created.
     pub fn new() -> io::Result<Self> {
-        // Where names are taken others are drawn, from the world's generator: what a killed process has left must not have the same.
+        // A name collision would draw again from the simulation's generator. The process id avoids collisions with leftovers of a
+        // killed process.
         let dir = tempfile::Builder::new().prefix(&format!("cairn-world-{}-", std::process::id())).tempdir()?;
         Ok(Self { dir: Arc::new(dir), sizes: Sizes::default() })
     }
@@ -70,7 +71,7 @@ impl FjallFiles {
 impl EngineFactory for FjallFiles {
     fn open(&self, _: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let settings = FjallSettings { compacted_at_once_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX, ..settings.of_fjall() };
-        // How full the system's disk is is nothing to a world.
+        // The host's real free space must not affect the run.
         let real = FjallEngine::open(self.dir.path(), settings)?.with_free_bytes(|_| Ok(u64::MAX));
         Ok(Arc::new(MeasuredEngine { real, sizes: self.sizes.clone() }))
     }
@@ -132,7 +133,7 @@ impl Table for MeasuredTable {
     }
 
     fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        // Which removed rows are left is for the merges to say.
+        // Skip tombstones: which of them remain depends on background compaction.
         let Some(start) = self.real.seek(from, to)? else { return Ok(None) };
         Ok(self.real.scan_keys(Scan::ascending(&start, to, 1, usize::MAX))?.pop())
     }
@@ -194,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_as_large_as_what_was_written_until_it_is_compacted_also_after_it_was_opened_again() {
+    fn modeled_size_survives_reopening_and_shrinks_on_compaction() {
         let files = FjallFiles::new().expect("a folder");
         let open = || files.open(Path::new(""), &StorageSettings::default()).expect("opens").open("rows").expect("opens");
         let key = |number: u8| Bytes::from(vec![number; 10]);

@@ -1,9 +1,9 @@
-//! What clients did and what they were told: the record that every property of journals and snapshots is checked against.
+//! The client history: every request and its outcome. All journal and snapshot properties are checked against it.
 //!
-//! Invariants
-//! - An operation begins before anything of it is sent, and ends after its answer arrived: its effect, if any, lies in between; that
-//!   of an operation with an unknown outcome lies anywhere after its beginning, or nowhere.
-//! - Nothing here knows how Cairn works: it holds what a user can see.
+//! Invariants:
+//! - An operation starts before its request is sent and ends after its response arrives. Any effect lies in between. An operation
+//!   with an unknown outcome takes effect at any time after its start, or never.
+//! - The history holds only what a user can observe, and nothing about Cairn's internals.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,262 +12,262 @@ use serde::{Deserialize, Serialize};
 
 use crate::workload::payload::Stamp;
 
-/// Which operation of a world: in the order in which they began.
+/// An operation's index in the history, in order of start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OperationId(pub usize);
 
-/// One call of a client, and what came of it.
+/// One client call and its outcome.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Who called.
+    /// The client's number.
     pub client: u16,
-    /// When it began, since the world did.
+    /// Start time, since the start of the run.
     pub began: Duration,
-    /// When it ended; none if the world ended first.
+    /// End time, or `None` if the run ended first.
     pub ended: Option<Duration>,
-    /// The journal; empty for those that are about a shard.
+    /// The journal. Empty for operations on a shard.
     pub persistence_id: String,
-    /// What was asked.
+    /// The request.
     pub call: Call,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
-/// A history as it is kept in a file, of a world or of real processes: a line for each operation, its number and then its JSON.
+/// Formats a history for a file: one line per operation, with its index followed by its JSON.
 #[must_use]
 pub fn history_lines(operations: &[Operation]) -> String {
     let line = |(id, operation)| format!("{id} {}\n", serde_json::to_string(operation).expect("an operation is plain data"));
     operations.iter().enumerate().map(line).collect()
 }
 
-/// A number with what stands there.
+/// An event's sequence number and stamp.
 pub type Numbered = (u64, Stamp);
 
-/// How fresh a read was asked to be.
+/// The requested consistency of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fresh {
     /// Linearizable.
     Strong,
-    /// At least this number.
+    /// The journal must have reached at least this sequence number.
     AtLeast(u64),
-    /// Whatever the node has.
+    /// The node's local state, which may be stale.
     Local,
 }
 
-/// Bounds of snapshots, inclusive.
+/// Inclusive bounds that select snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Least and greatest number.
+    /// Minimum and maximum sequence number.
     pub numbers: (u64, u64),
-    /// Least and greatest timestamp.
+    /// Minimum and maximum timestamp.
     pub timestamps: (i64, i64),
 }
 
 impl Bounds {
-    /// Whether a snapshot with this number may be within them.
+    /// Whether a sequence number is within the bounds.
     #[must_use]
     pub fn admit_number(&self, number: u64) -> bool {
         (self.numbers.0..=self.numbers.1).contains(&number)
     }
 
-    /// Whether a snapshot is within them.
+    /// Whether a snapshot is within the bounds.
     #[must_use]
     pub fn admit(&self, number: u64, timestamp: i64) -> bool {
         self.admit_number(number) && (self.timestamps.0..=self.timestamps.1).contains(&timestamp)
     }
 }
 
-/// Which events of a shard are asked for: those that meet both conditions.
+/// Selects the events of a shard that meet both conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// Those with this tag; none = whatever tags they have.
+    /// The required tag, if any.
     pub tag: Option<String>,
-    /// Those of journals in these slices, both inclusive; none = in all.
+    /// The required slice range, inclusive, if any.
     pub slices: Option<(u16, u16)>,
 }
 
-/// What a client asked.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Call {
     /// Claim the journal.
     Claim {
-        /// The caller's name: whoever asks again under it asks for the same claim. None: one that the client library drew.
+        /// The writer name. Repeating a claim under the same name is idempotent. `None` if the client generated one.
         writer: Option<String>,
-        /// Whether it is the head of a recovery: a node makes the claim then, for whichever epoch it finds.
+        /// Whether it is the first step of a recovery, in which the node claims whichever epoch is next.
         recovers: bool,
-        /// The epoch that it is to follow: refused if others have claimed since. None: it follows any.
+        /// The epoch that it is conditional on: it is rejected if another writer has claimed since. `None` if unconditional.
         former: Option<u64>,
     },
-    /// Write atomic writes.
+    /// Append one or more atomic writes.
     Write {
         /// The writer's name.
         writer: String,
-        /// Its epoch, if it claimed.
+        /// The writer's epoch, if it has claimed the journal.
         epoch: Option<u64>,
-        /// What it expects the highest number to be.
+        /// The expected highest sequence number.
         after: Option<u64>,
         /// The events of each atomic write.
         atomic_writes: Vec<Vec<Numbered>>,
     },
-    /// Read the highest number.
+    /// Read the highest sequence number.
     Highest {
-        /// How fresh.
+        /// The requested consistency.
         fresh: Fresh,
-        /// From which node; none = wherever.
+        /// The node to read from, or `None` for any.
         node: Option<u64>,
     },
     /// Replay events.
     Replay {
-        /// From this number.
+        /// The first sequence number, inclusive.
         from: u64,
-        /// To this one.
+        /// The last sequence number, inclusive.
         to: u64,
-        /// At most so many.
+        /// The maximum number of events.
         max: u64,
-        /// Deleted ones too.
+        /// Whether to include soft-deleted events.
         include_deleted: bool,
-        /// How fresh.
+        /// The requested consistency.
         fresh: Fresh,
-        /// From which node; none = wherever.
+        /// The node to read from, or `None` for any.
         node: Option<u64>,
-        /// The snapshot that came before them, in a recovery.
+        /// In a recovery, the snapshot that preceded the events.
         after: Option<ReadSnapshot>,
-        /// The highest number that the claim before them has seen, in a recovery.
+        /// In a recovery, the highest sequence number that its claim returned.
         claimed_at: Option<u64>,
     },
-    /// Delete events up to a number.
+    /// Delete events up to a sequence number.
     DeleteTo {
-        /// The number.
+        /// The last sequence number to delete.
         to: u64,
-        /// For ever.
+        /// Whether the deletion is permanent rather than soft.
         permanent: bool,
-        /// The epoch that it carries.
+        /// The writer epoch sent with the request.
         epoch: Option<u64>,
     },
     /// Save a snapshot.
     SaveSnapshot {
-        /// Its number.
+        /// Its sequence number.
         number: u64,
-        /// The timestamp that the caller gives.
+        /// The caller's timestamp, if any.
         timestamp: Option<i64>,
-        /// What it holds.
+        /// The stamp of its payload.
         stamp: Stamp,
-        /// The epoch that it carries.
+        /// The writer epoch sent with the request.
         epoch: Option<u64>,
     },
     /// Load the newest snapshot within bounds.
     LoadSnapshot(Bounds),
     /// Delete one snapshot.
     DeleteSnapshot {
-        /// Its number.
+        /// Its sequence number.
         number: u64,
-        /// Its timestamp; 0 = any.
+        /// Its timestamp, or 0 for any.
         timestamp: i64,
     },
     /// Delete snapshots within bounds.
     DeleteSnapshots(Bounds),
-    /// Follow a journal.
+    /// Follow (tail) a journal.
     Follow {
-        /// From this number.
+        /// The first sequence number.
         from: u64,
     },
-    /// Follow a shard's positions.
+    /// Follow a shard in position order.
     FollowShard {
-        /// Which.
+        /// The shard.
         shard: u16,
-        /// After this position.
+        /// Start after this position.
         after: u64,
-        /// Which of its events.
+        /// The events to return.
         filter: Filter,
     },
-    /// Follow the journals that begin in a shard.
+    /// Follow a shard's new journals, each at its first position.
     FollowBeginnings {
-        /// Which.
+        /// The shard.
         shard: u16,
-        /// After this position.
+        /// Start after this position.
         after: u64,
     },
 }
 
-/// What came of a call.
+/// The outcome of a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It is under way.
+    /// Still in flight.
     Pending,
-    /// It was answered.
+    /// It got a response.
     Ok(Answer),
-    /// It certainly had no effect; the reason in words.
+    /// It definitely had no effect. Holds the error.
     NotApplied(String),
-    /// It may have had its effect, or may still have it; the reason in words.
+    /// It may have taken effect, or may do so later. Holds the error.
     Unknown(String),
-    /// The answer cannot be right whatever happened: what is wrong with it.
+    /// The response is invalid under any history, such as a corrupt payload. Holds a description.
     Wrong(String),
 }
 
-/// What was answered.
+/// The response to a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// The journal is claimed.
     Claimed {
-        /// The epoch.
+        /// The new epoch.
         epoch: u64,
-        /// The highest number at that time.
+        /// The highest sequence number at that time.
         highest: u64,
     },
-    /// What became of each atomic write.
+    /// The result of each atomic write.
     Written(Vec<Written>),
-    /// The highest number.
+    /// The journal's highest sequence number and other counters.
     Highest {
-        /// The number.
+        /// The highest sequence number.
         highest: u64,
-        /// Deleted up to here.
+        /// The delete watermark.
         deleted_to: u64,
         /// The writer's epoch.
         epoch: u64,
         /// How many snapshots were ever saved.
         saves: u64,
     },
-    /// The events that were replayed.
+    /// The result of a replay.
     Replayed {
-        /// Them.
+        /// The events returned.
         events: Vec<ReadEvent>,
-        /// What came behind them.
+        /// How the replay ended.
         end: Ending,
-        /// How long the reader waited for what came next, at most.
+        /// The reader's longest wait for the next item.
         waited: Duration,
     },
-    /// Deleted up to here.
+    /// Events were deleted.
     Deleted {
-        /// The watermark.
+        /// The delete watermark.
         to: u64,
     },
     /// The snapshot is saved.
     Saved {
-        /// With this timestamp.
+        /// The snapshot's timestamp.
         timestamp: i64,
-        /// Which save of the journal it is, from 1.
+        /// The journal's save count after this save, starting at 1.
         save_number: u64,
     },
     /// The snapshot that was found.
     Loaded(Option<ReadSnapshot>),
     /// Snapshots were deleted.
     SnapshotsDeleted,
-    /// The events that were followed.
+    /// The result of following a journal or a shard.
     Followed {
-        /// Them, with their journals.
+        /// The events returned, each with its persistence id.
         events: Vec<(String, ReadEvent)>,
-        /// The position, or the number in a journal, up to which the stream said that it had come.
+        /// The offset that the stream reported: a position, or a sequence number for a journal.
         to: u64,
-        /// Whether it ended by itself, as one does that is asked for what is there now.
+        /// Whether the stream ran to its end, as a current query does.
         is_complete: bool,
     },
-    /// The journals that were said to begin.
+    /// The result of following a shard's new journals.
     Begun {
-        /// Them, each with the position of its first event.
+        /// The persistence ids, each with the position of its first event.
         journals: Vec<(String, u64)>,
-        /// The position up to which the stream said that it had come.
+        /// The position that the stream reported.
         to: u64,
-        /// Whether it ended by itself, as one does that is asked for what is there now.
+        /// Whether the stream ran to its end, as a current query does.
         is_complete: bool,
     },
 }
@@ -275,77 +275,77 @@ pub enum Answer {
 /// How a replay ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ending {
-    /// All of it came.
+    /// It completed.
     Whole {
-        /// The journal's highest number.
+        /// The journal's highest sequence number.
         highest: u64,
         /// Its delete watermark.
         deleted_to: u64,
     },
-    /// Its next events were said to be deleted.
+    /// It failed because its next events were deleted.
     Gone,
-    /// Its stream broke for another reason.
+    /// It failed for another reason.
     Broken,
 }
 
 impl Ending {
-    /// The highest number and the delete watermark, if they were told.
+    /// The highest sequence number and the delete watermark, if the replay completed.
     pub(crate) fn watermarks(self) -> Option<(u64, u64)> {
         let Self::Whole { highest, deleted_to } = self else { return None };
         Some((highest, deleted_to))
     }
 }
 
-/// What became of an atomic write.
+/// The result of one atomic write.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Written {
     /// It is stored.
     Stored {
-        /// The highest number before it.
+        /// The highest sequence number before it.
         previous: u64,
         /// The position of its first event.
         position: u64,
-        /// When, in microseconds since 1970.
+        /// Its timestamp, in microseconds since the Unix epoch.
         timestamp: i64,
     },
-    /// It is refused: why, in words.
+    /// It was rejected. Holds the reason.
     Refused(String),
-    /// Nobody knows any more whether an earlier try has stored it.
+    /// It is no longer known whether an earlier attempt stored it.
     Forgotten,
 }
 
 /// An event that was read back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadEvent {
-    /// Its number.
+    /// Its sequence number.
     pub number: u64,
-    /// What it holds.
+    /// The stamp of its payload.
     pub stamp: Stamp,
     /// Its position.
     pub position: u64,
-    /// The first number of its atomic write.
+    /// The first sequence number of its atomic write.
     pub write_first: u64,
-    /// Who wrote it.
+    /// The writer's name.
     pub writer: String,
-    /// When, in microseconds since 1970.
+    /// Its timestamp, in microseconds since the Unix epoch.
     pub timestamp: i64,
-    /// Whether it is logically deleted.
+    /// Whether it is soft-deleted.
     pub deleted: bool,
 }
 
 /// A snapshot that was loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadSnapshot {
-    /// Its number.
+    /// Its sequence number.
     pub number: u64,
     /// Its timestamp.
     pub timestamp: i64,
-    /// What it holds.
+    /// The stamp of its payload.
     pub stamp: Stamp,
 }
 
 impl Operation {
-    /// Whether its client was told that something is stored or deleted.
+    /// Whether it was acknowledged as storing or deleting something.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         let Outcome::Ok(answer) = &self.outcome else { return false };
@@ -359,7 +359,7 @@ impl Operation {
 
 #[cfg(test)]
 impl Operation {
-    /// On the one journal of a test, from one second to another, by a client that may have been told nothing.
+    /// A test operation on `account-1`, with times in seconds. Without a response, its outcome is unknown.
     pub(crate) fn of_test((began, ended): (u64, u64), call: Call, answer: Option<Answer>) -> Self {
         Self {
             client: 1,
@@ -372,33 +372,33 @@ impl Operation {
     }
 }
 
-/// The record; clones share it.
+/// Records operations. Clones share the history.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Arc<Mutex<Vec<Operation>>>,
-    /// When a record of what happens outside of any world began; none: time is the world's.
+    /// The start of a real-time history. `None` uses simulated time.
     began: Option<tokio::time::Instant>,
 }
 
 impl History {
-    /// A record in real time.
+    /// Creates a history that uses real time.
     #[must_use]
     pub fn in_real_time() -> Self {
         Self { began: Some(tokio::time::Instant::now()), ..Self::default() }
     }
 
-    /// Since the record began.
+    /// Time since the start of the history.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.began.map_or_else(now, |began| began.elapsed())
     }
 
-    /// An operation begins now.
+    /// Records the start of an operation.
     pub fn begin(&self, client: u16, persistence_id: &str, call: Call) -> OperationId {
         self.begin_at(self.now(), client, persistence_id, call)
     }
 
-    /// An operation began at a moment that is over: what it is was not known before.
+    /// Records an operation that started earlier, for calls whose parameters are only known afterwards.
     pub fn begin_at(&self, began: Duration, client: u16, persistence_id: &str, call: Call) -> OperationId {
         let mut operations = self.lock();
         operations.push(Operation {
@@ -412,7 +412,7 @@ impl History {
         OperationId(operations.len() - 1)
     }
 
-    /// It ends now.
+    /// Records the end of an operation.
     pub fn end(&self, id: OperationId, outcome: Outcome) {
         let ended = self.now();
         let mut operations = self.lock();
@@ -422,7 +422,7 @@ impl History {
         tracing::debug!(target: "history", id = id.0, ?operation, "ended");
     }
 
-    /// Everything, in the order in which it began.
+    /// All operations in order of start.
     #[must_use]
     pub fn operations(&self) -> Vec<Operation> {
         self.lock().clone()
@@ -433,7 +433,7 @@ impl History {
     }
 }
 
-/// Since the world began, as the host whose turn it is sees it.
+/// Simulated time since the start of the run, as seen by the current host.
 pub(crate) fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }

@@ -1,22 +1,22 @@
-//! Planted bugs: wrong parts around the real ones, to see that the properties catch them.
+//! Injected bugs (mutation testing): faulty wrappers around real components, to verify that the checkers catch them.
 //!
-//! A bug is switched on by [`crate::Plan::bug`] and by nothing else; the product does not know of it. Most are such that a node cannot
-//! see them by itself, so that a property must. One can see that a read of its log was short, and now and then that its end was not read:
-//! then it stops and calls its files damaged, and what catches the bug is R18, as nobody has damaged them.
+//! Only [`crate::Plan::bug`] enables a bug, and production code knows nothing about them. A node cannot detect most of them, so a
+//! checker must. A node can detect a short WAL read, and sometimes an unread WAL tail. It then stops and reports corruption, and
+//! R18 catches the bug because no corruption was injected.
 //!
-//! Where to start reading: [`Bug`] is the list, [`Broken`] puts the wrong part in its place, one file a family says how it is wrong.
+//! [`Bug`] lists the bugs, [`BugInjector`] installs the wrappers, and each submodule implements one family.
 //!
-//! Invariants
-//! - Without a bug nothing here is part of a world.
-//! - A wrong part draws nothing from the world's dice: the faults and the load stay those of the seed.
+//! Invariants:
+//! - Without a bug, nothing here takes part in a run.
+//! - Wrappers draw nothing from the simulation's RNG, so a seed's faults and workload stay the same.
 
 mod client;
+mod engine;
 mod files;
 mod log;
-mod pace;
 mod reads;
-mod rules;
-mod tables;
+mod state_machine;
+mod time_control;
 mod wire;
 
 use std::sync::Arc;
@@ -24,37 +24,37 @@ use std::sync::Arc;
 use cairn_node::{Components, LimitSettings, Settings};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use client::{freshness, shows, told};
+pub(crate) use client::{freshness, reported_outcome, shows};
 pub(crate) use wire::connect as connect_over_bad_wire;
 
-use tables::Ledger;
+use engine::UndoLog;
 
-/// Makes the list once: the variants, their names, the properties that each may break first, and what is wrong.
+/// Defines each bug once: its variant, its name, the properties that may catch it first, and its description.
 macro_rules! bugs {
     ($($variant:ident $name:literal [$($property:literal)+] $what:literal,)*) => {
-        /// A bug that a world can be run with.
+        /// A bug that can be injected into a run, to test the checkers.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Bug {
             $(#[doc = $what] $variant,)*
         }
 
         impl Bug {
-            /// Every one.
+            /// All bugs.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Its name.
+            /// The bug's name on the command line.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// What is wrong.
+            /// A description of the bug.
             #[must_use]
             pub fn what(self) -> &'static str {
                 match self { $(Self::$variant => $what,)* }
             }
 
-            /// Whether a property is one that this bug is to break. One that breaks besides shows nothing of the properties meant for it.
+            /// Whether `property` is one of those meant to catch this bug. A violation of any other says nothing about them.
             #[must_use]
             pub fn is_caught_by(self, property: &str) -> bool {
                 match self { $(Self::$variant => matches!(property, $($property)|+),)* }
@@ -65,31 +65,31 @@ macro_rules! bugs {
 
 bugs! {
     StaleEpochAccepted "stale-epoch-accepted" ["J11"]
-        "A writer that a newer one has superseded still writes.",
+        "A superseded writer can still write.",
     StaleDeletionDone "stale-deletion-done" ["J11"]
-        "A writer that a newer one has superseded still deletes events.",
+        "A superseded writer can still delete events.",
     StaleSaveDone "stale-save-done" ["J11"]
-        "A writer that a newer one has superseded still saves snapshots.",
+        "A superseded writer can still save snapshots.",
     FormerWriterAccepted "former-writer-accepted" ["J11"]
-        "A superseded writer that says no epoch takes the journal over again.",
+        "A superseded writer that sends no epoch takes over the journal again.",
     TakeoverKeepsEpoch "takeover-keeps-epoch" ["J11"]
-        "Whoever takes a journal over by a write does not fence its owner.",
+        "A takeover by a write does not fence the previous owner.",
     AfterIgnored "after-ignored" ["J4"]
-        "A write is stored whatever the highest number is that it expects.",
+        "A write's expected highest sequence number is ignored.",
     RetryAppliedTwice "retry-applied-twice" ["J6" "J10" "J15"]
-        "A write that is sent again is stored again, behind the first.",
+        "A retried write is stored a second time.",
     RetryAnsweredAnew "retry-answered-anew" ["J10" "J12" "positions"]
-        "A write that is sent again is told another position and time than the first time.",
+        "A retried write gets a different position and timestamp than the original.",
     RetryRefused "retry-refused" ["J9" "J10"]
-        "A write that is sent again is refused, although the first one was stored.",
+        "A retried write is rejected although the original was stored.",
     OwnerRefused "owner-refused" ["refusals"]
-        "The owner of a journal is refused now and then, as if it had lost it.",
+        "A journal's owner is occasionally rejected as fenced.",
     RefusalSpreads "refusal-spreads" ["J13"]
-        "Where the first atomic write of a request is refused, so are the others.",
+        "Rejecting the first atomic write of a request also rejects the others.",
     RefusedIsStored "refused-is-stored" ["J9"]
-        "A write is refused and stored all the same.",
+        "A write is rejected but stored anyway.",
     ConflictIsStored "conflict-answered-as-stored" ["J1" "J10" "J12"]
-        "A write at a number that is taken is told that it was stored.",
+        "A write at a sequence number that is already taken is acknowledged.",
     WriteSplit "atomic-write-split" ["J2"]
         "An atomic write is stored as two.",
     WriteCut "atomic-write-cut" ["J1" "J2" "J7"]
@@ -97,138 +97,138 @@ bugs! {
     MetadataDropped "metadata-dropped" ["J15"]
         "An event loses its tags and its metadata.",
     PreviousGuessed "previous-guessed" ["J4"]
-        "The number before a write is told as one less, whatever it is.",
+        "A write's previous sequence number is always reported as its first one minus 1.",
     LocalTimestamps "timestamps-from-the-local-clock" ["R14" "R17"]
-        "A replica takes an event's time from its own clock.",
+        "A replica takes an event's timestamp from its own clock.",
     ReplicaRefuses "replica-refuses-by-itself" ["R14" "R17"]
-        "A replica refuses what is larger than a limit of its own.",
+        "A replica rejects writes above a local size limit.",
     HashOrder "hash-order-in-changes" ["R14"]
-        "A replica makes the changes of one command in an order of its own.",
+        "A replica applies the changes of one command in its own order.",
     NamesCutAtNul "names-cut-at-nul" ["J1" "J5" "J15"]
-        "A persistence id ends at its first NUL.",
+        "A persistence id is truncated at its first NUL.",
     ClaimSharesEpoch "claim-shares-epoch" ["J11"]
-        "A claim that comes too late is granted the epoch of the other one.",
+        "A claim that loses a race is granted the winner's epoch.",
     ClaimKeepsEpoch "claim-keeps-epoch" ["J11"]
-        "A claim makes a new writer and does not raise the epoch.",
+        "A claim changes the writer without incrementing the epoch.",
     ClaimMadeTwice "claim-made-twice" ["J10"]
-        "A claim that is sent again is made again, and raises the epoch once more.",
+        "A retried claim is applied again and increments the epoch twice.",
     DeleteSwallowsLater "delete-swallows-later-events" ["J1" "J8" "J10"]
-        "A deletion of everything hides what is written next too.",
+        "A delete-all also hides the events that are written next.",
     DeleteOneMore "delete-takes-one-more" ["J1" "J8" "J10"]
-        "A deletion takes the event behind its bound too.",
+        "A deletion also deletes the event after its bound.",
     DeleteOneLess "delete-takes-one-less" ["J8"]
-        "A deletion leaves the event at its bound, and says so.",
+        "A deletion stops one event short of its bound, and reports that watermark.",
     DeleteNotDone "delete-not-done" ["J5" "J8"]
-        "A deletion is acknowledged and not done.",
+        "A deletion is acknowledged but not applied.",
     WatermarkGoesBack "watermark-goes-back" ["J5" "J8"]
-        "A deletion up to a lower number takes back one up to a higher one.",
+        "A deletion with a lower bound moves the delete watermark back.",
     DeleteTakesSnapshots "delete-takes-snapshots" ["S1" "S5"]
-        "A deletion of events deletes the snapshots there.",
+        "Deleting events also deletes the snapshots in that range.",
     HighestFromEvents "highest-from-events" ["J1" "J5" "R14" "R15" "R17"]
-        "A flush forgets the highest number of a journal whose events are all gone.",
+        "A flush loses the highest sequence number of a journal whose events are all deleted.",
     SaveLost "save-lost" ["J5" "J10" "S1"]
-        "A save of a snapshot is acknowledged and not done.",
+        "A snapshot save is acknowledged but not applied.",
     FirstSaveWins "first-save-wins" ["J5" "J10" "S2"]
-        "A second save at a number is acknowledged and not done.",
+        "A second save at a sequence number is acknowledged but not applied.",
     SaveMadeTwice "save-made-twice" ["J10" "S2" "S3" "S6"]
-        "A save that is sent again is made again, and gets the first answer all the same.",
+        "A retried save is applied again, but gets the original response.",
     LateSaveWins "late-save-wins" ["S2"]
-        "A save that was given up, and comes behind a later one at its number, replaces that.",
+        "A timed-out save that arrives late replaces a newer one at its sequence number.",
     LateDeletionTakesLater "late-deletion-takes-later" ["S1" "S5"]
-        "A deletion that was given up, and comes behind a later save, deletes that.",
+        "A timed-out deletion that arrives late deletes a newer snapshot.",
     LocalSaveTimestamps "save-timestamps-from-the-local-clock" ["R14" "R17"]
-        "A replica takes a snapshot's time from its own clock.",
+        "A replica takes a snapshot's timestamp from its own clock.",
     CriteriaIgnoreTime "criteria-ignore-time" ["S1" "S5"]
         "Deleting snapshots by criteria ignores their timestamps.",
     SnapshotDeleteNotDone "snapshot-delete-not-done" ["S3"]
-        "A deletion of snapshots is acknowledged and not done.",
+        "A snapshot deletion is acknowledged but not applied.",
     AppliedBeforeData "applied-before-its-data" ["J1" "J5" "J7" "R14" "R15" "R17"]
-        "A flush that a crash follows kept the applied entry and lost the data.",
+        "The last flush before a crash persists the applied index but not the data.",
     DataBeforeApplied "data-before-applied" ["R14" "R15" "R17"]
-        "A flush that a crash follows kept the data and lost the applied entry.",
+        "The last flush before a crash persists the data but not the applied index.",
     HeadRowsLost "head-rows-lost" ["J1" "J5" "R14" "R15" "R17"]
-        "A flush leaves out the heads of some journals.",
+        "A flush omits the head rows of some journals.",
     BeginningsLost "beginnings-lost" ["follows"]
-        "A flush leaves out where some journals begin.",
+        "A flush omits the first-position rows of some journals.",
     NewestRunUnseen "newest-run-unseen" ["R14" "R15" "R17" "S1" "S5"]
         "Reads do not see the snapshots of the last flush.",
     ReclaimTakesMore "reclaim-takes-more" ["R14" "R15" "R17" "S1" "S5"]
-        "Giving back the space of removed events takes the journal's snapshots.",
+        "Reclaiming the space of deleted events also deletes the journal's snapshots.",
     RowDamaged "row-damaged" ["J15"]
-        "A flush changes a bit of a snapshot.",
+        "A flush flips a bit in a snapshot.",
     CheckpointWithoutHeads "checkpoint-without-heads" ["J1" "J5" "J7" "R14" "R15" "R17"]
-        "A checkpoint leaves out the heads of journals.",
+        "A checkpoint omits the journals' head rows.",
     CheckpointForgetsDeletions "checkpoint-forgets-deletions" ["J5" "J8" "R14" "R15" "R17"]
-        "A checkpoint says that nothing was ever deleted.",
+        "A checkpoint resets the delete watermarks.",
     CheckpointWithoutSnapshots "checkpoint-without-snapshots" ["R14" "R15" "R17" "S1" "S5"]
-        "A checkpoint leaves out the snapshots.",
+        "A checkpoint omits the snapshots.",
     CheckpointBehindItsIndex "checkpoint-behind-its-index" ["J1" "J5" "J7" "R14" "R15" "R17"]
-        "A checkpoint names an entry whose effects it does not hold.",
+        "A checkpoint claims an applied index whose effects it lacks.",
     FlushesLost "flushes-lost" ["R12"]
-        "A crash takes back what was flushed, after the log was purged of it.",
+        "A crash loses flushed data that has already been purged from the log.",
     ReplayMixesStates "replay-mixes-states" ["J1" "J2" "J7" "J15"]
-        "A replay has its bounds from one state of the tables and its events from the one before.",
+        "A replay reads its bounds from one state of the store and its events from the previous one.",
     SyncsSkipped "syncs-skipped" ["R1" "R5" "R13"]
-        "The log's disk confirms syncs that it did not make.",
+        "The WAL's disk acknowledges fsyncs without performing them.",
     SyncsLate "syncs-late" ["R1" "R5" "R13"]
-        "The log's disk confirms each sync at once, and makes it then.",
+        "The WAL's disk acknowledges each fsync before performing it.",
     OneDiskLies "one-disk-lies" ["R13"]
-        "The log's disk of one node confirms syncs after a while and never makes them.",
+        "One node's WAL disk acknowledges fsyncs after a delay and never performs them.",
     VotesLost "votes-lost" ["R1" "R8" "R9"]
-        "The log keeps the first vote and none of the later ones.",
+        "The WAL persists only the first vote.",
     VoteBehindLog "vote-behind-log" ["R1"]
-        "A vote is confirmed at once and becomes durable with what is logged after it.",
+        "A vote is acknowledged immediately but only becomes durable with the next WAL write.",
     TornTailTaken "last-batch-taken-for-torn" ["R8" "R9" "R10" "R12" "R13" "R18"]
-        "Opening a log that was not closed takes its last batch for a torn one.",
+        "After an unclean shutdown, WAL recovery discards the last batch as torn.",
     SegmentReadInPart "segment-read-in-part" ["R8" "R9" "R10" "R12" "R13" "R18"]
-        "Opening a log that was not closed reads only a part of its last segment.",
+        "After an unclean shutdown, WAL recovery reads only part of the last segment.",
     ReadBackBlank "read-back-blank" ["R14" "R16" "R17"]
-        "The first range that a node reads back from its log ends with an entry without its commands.",
+        "The first range that a node reads from its log ends with an entry that lacks its commands.",
     ReadBackShort "read-back-short" ["R18"]
-        "What a node reads back from its log lacks its second half.",
+        "Reads from the log return only their first half.",
     DamagedSkipped "damaged-entry-skipped" ["R14"]
-        "A replica skips a command that it takes for damaged.",
+        "A replica skips a command that it considers corrupt.",
     LimitsIgnored "limits-ignored" ["L3"]
-        "A node lets in as many commands, replays and follows as come.",
+        "A node ignores its limits on commands, replays and follows in flight.",
     PaceStops "pace-never-wakes" ["L1" "L2" "giving up"]
-        "A node's consensus stands still after a while and is never woken.",
+        "A node's Raft groups pause after a while and never resume.",
     WireDamages "wire-damages" ["J15"]
-        "The way between clients and nodes changes a bit now and then.",
+        "The network between clients and nodes occasionally flips a bit.",
     FollowerSkips "follower-skips" ["follows"]
-        "A node passes over a position now and then where somebody follows a shard.",
+        "A node occasionally skips a position in a shard follow.",
     ClientSkips "client-skips" ["follows"]
-        "A client that follows a shard does not show every event.",
+        "A client drops some events of a shard follow.",
     DeposedRead "deposed-read" ["J1" "J5" "J6" "J8"]
-        "A leader replays journals without asking a quorum whether it still leads.",
+        "A leader serves replays without confirming its leadership with a quorum.",
     FreshnessDropped "freshness-dropped" ["J1" "J5" "J6" "J8"]
-        "A client asks for whatever a node has where a linearizable read is wanted.",
+        "A client sends a local read instead of a linearizable one.",
     AtLeastIgnored "at-least-ignored" ["freshness"]
-        "A client asks for whatever a node has where a state that has come to a number is wanted.",
+        "A client sends a local read instead of one with a minimum sequence number.",
     UnknownIsRefused "unknown-called-refused" ["J6" "J9" "J10" "S4"]
-        "An outcome that is not known is called a refusal.",
+        "An unknown outcome is reported as a rejection.",
 }
 
 impl Bug {
-    /// The bug of a name.
+    /// Looks up a bug by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 }
 
-/// The wrong part of one machine: what it remembers outlives the node.
+/// Injects a bug into one machine. Its state survives node restarts.
 #[derive(Clone)]
-pub(crate) struct Broken {
+pub(crate) struct BugInjector {
     bug: Bug,
-    ledger: Arc<Ledger>,
+    undo_log: Arc<UndoLog>,
 }
 
-impl Broken {
+impl BugInjector {
     pub(crate) fn new(bug: Bug) -> Self {
-        Self { bug, ledger: Arc::default() }
+        Self { bug, undo_log: Arc::default() }
     }
 
-    /// The settings that a node begins its life with.
+    /// Adjusts the settings with which a node starts.
     pub(crate) fn settings(&self, settings: Settings) -> Settings {
         match self.bug {
             Bug::LimitsIgnored => Settings { limits: LimitSettings::default(), ..settings },
@@ -236,18 +236,18 @@ impl Broken {
         }
     }
 
-    /// Puts the wrong part around the right one; all other parts stay as they are.
-    pub(crate) fn wrap(&self, node: u64, parts: Components) -> Components {
+    /// Wraps the component that the bug affects, and leaves the others unchanged.
+    pub(crate) fn wrap(&self, node: u64, components: Components) -> Components {
         let bug = self.bug;
-        let clock = parts.clock.clone();
-        let parts = reads::wrap(bug, node, parts);
+        let clock = components.clock.clone();
+        let components = reads::wrap(bug, node, components);
         Components {
-            rules: rules::wrap(bug, node, clock, parts.rules),
-            engine: tables::wrap(bug, parts.engine, self.ledger.clone()),
-            fs: files::wrap_reading(bug, parts.fs),
-            log_fs: files::wrap(bug, node, parts.log_fs),
-            pace: pace::wrap(bug, node, parts.pace),
-            ..parts
+            rules: state_machine::wrap(bug, node, clock, components.rules),
+            engine: engine::wrap(bug, components.engine, self.undo_log.clone()),
+            fs: files::wrap_reading(bug, components.fs),
+            log_fs: files::wrap(bug, node, components.log_fs),
+            pace: time_control::wrap(bug, node, components.pace),
+            ..components
         }
     }
 }
@@ -261,7 +261,7 @@ mod tests {
     use crate::{Detail, Plan};
 
     #[test]
-    fn at_least_thirty_bugs_have_names_of_their_own() {
+    fn at_least_thirty_bugs_exist_with_unique_names() {
         let names: BTreeSet<_> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         assert_eq!(names.len(), Bug::ALL.len());
         assert!(names.len() >= 30);
@@ -272,18 +272,18 @@ mod tests {
     }
 
     #[test]
-    fn a_bug_is_caught_by_its_own_properties_alone() {
+    fn bug_is_caught_only_by_its_listed_properties() {
         assert!(Bug::WriteSplit.is_caught_by("J2") && !Bug::WriteSplit.is_caught_by("R18"));
         assert!(Bug::PaceStops.is_caught_by("L1") && !Bug::PaceStops.is_caught_by("J1"));
         assert!(Bug::ALL.iter().all(|bug| !bug.is_caught_by("panic") && !bug.is_caught_by("H1")));
     }
 
     #[test]
-    fn what_is_wrong_is_caught() {
+    fn sample_bugs_are_caught() {
         for bug in [Bug::RetryAnsweredAnew, Bug::WriteSplit, Bug::DeleteNotDone] {
             let is_caught = |seed| {
                 let plan = Plan { bug: Some(bug), faults_end: Duration::from_secs(20), ..Plan::draw(seed) };
-                let violation = crate::run(plan, Detail::Lines).expect("worlds repeat here").violation;
+                let violation = crate::run(plan, Detail::Lines).expect("runs are deterministic").violation;
                 violation.is_some_and(|broken| bug.is_caught_by(broken.property))
             };
             assert!((1..=10).any(is_caught), "{}", bug.name());

@@ -1,4 +1,4 @@
-//! One world to run: what names it on the command line, to workers, and in the file of failures.
+//! A job identifies one run: on the command line, in messages to workers, and in the failures file.
 
 use anyhow::Context as _;
 use cairn_simulation::{Bug, Plan, scenarios};
@@ -6,28 +6,28 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde::{Deserialize, Serialize};
 
-/// A seed, and what else makes its plan.
+/// A seed and the options that determine its plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Job {
     /// The seed.
     pub seed: u64,
-    /// What else.
+    /// The options.
     #[serde(flatten)]
     pub shape: Shape,
 }
 
-/// What makes a plan out of a seed.
+/// Options that determine a seed's plan.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Shape {
-    /// Only worlds of so many nodes: 3, 5 or 7
+    /// Use this many nodes: 3, 5 or 7
     #[arg(long)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<u64>,
-    /// Worlds in which the steps of this scenario happen, in place of drawn faults
+    /// Run this scenario's steps instead of random faults
     #[arg(long, value_parser = PossibleValuesParser::new(scenarios::ALL.iter().map(|scenario| scenario.name)))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
-    /// Worlds with this bug planted
+    /// Inject this bug
     #[arg(long, hide = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bug: Option<String>,
@@ -38,15 +38,15 @@ impl Job {
         let plan = match self.shape.nodes {
             None => Plan::draw(self.seed),
             Some(nodes @ (3 | 5 | 7)) => Plan::draw_of(self.seed, nodes),
-            Some(nodes) => anyhow::bail!("--nodes {nodes}: a world has 3, 5 or 7 nodes"),
+            Some(nodes) => anyhow::bail!("--nodes {nodes}: a run must have 3, 5 or 7 nodes"),
         };
-        let named = |name: &String| Bug::named(name).with_context(|| format!("--bug {name}: there is no such bug"));
+        let named = |name: &String| Bug::named(name).with_context(|| format!("--bug {name}: no such bug"));
         let plan = Plan { bug: self.shape.bug.as_ref().map(named).transpose()?, ..plan };
         let Some(name) = &self.shape.scenario else { return Ok(plan) };
         let scenario = scenarios::ALL.iter().find(|scenario| scenario.name == name).with_context(|| {
             let names: Vec<_> =
                 scenarios::ALL.iter().map(|scenario| format!("  {}: {}", scenario.name, scenario.steps)).collect();
-            format!("--scenario {name}: there is no such scenario. There are\n{}", names.join("\n"))
+            format!("--scenario {name}: no such scenario; the scenarios are:\n{}", names.join("\n"))
         })?;
         let plan = scenario.plan(plan);
         match self.shape.nodes {
@@ -55,7 +55,7 @@ impl Job {
         }
     }
 
-    /// The command that runs it again.
+    /// The command that reproduces this run.
     pub(crate) fn replay_command(&self) -> String {
         let nodes = self.shape.nodes.map_or_else(String::new, |nodes| format!(" --nodes {nodes}"));
         let scenario = self.shape.scenario.as_ref().map_or_else(String::new, |name| format!(" --scenario {name}"));
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_reads_back_what_was_written_and_old_lines_need_name_no_shape() {
+    fn job_round_trips_and_its_options_are_optional() {
         let job = Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), bug: None } };
         let line = serde_json::to_string(&job).expect("serializes");
         assert_eq!(serde_json::from_str::<Job>(&line).expect("reads"), job);
@@ -77,13 +77,13 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_command_names_everything_that_makes_the_plan() {
+    fn replay_command_includes_every_option() {
         let job = Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), bug: None } };
         assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --nodes 5 --scenario all-down");
     }
 
     #[test]
-    fn an_unknown_scenario_and_an_impossible_number_of_nodes_are_errors() {
+    fn unknown_scenario_and_invalid_node_count_are_errors() {
         let plan = |shape: Shape| Job { seed: 1, shape }.plan().map_err(|error| error.to_string());
         let unknown = plan(Shape { scenario: Some("none".to_owned()), ..Shape::default() }).expect_err("is unknown");
         assert!(unknown.contains("leader-isolated"), "{unknown}");

@@ -1,19 +1,22 @@
-//! Cairn's simulated world: the real node, the real client and the real rules in one deterministic process, from one seed.
+//! Deterministic simulation testing for Cairn. The real node, client and state machine run in one process, in simulated time,
+//! reproducibly from one seed.
 //!
-//! For users: [`Simulation`] runs their own workload in such a world, within a plain `#[test]`; [`Cluster`] is what their closures hold.
-//! `examples/partition.rs` is a script, `examples/ledger.rs` a swarm, and `examples/accounts.rs` one with persistent actors.
+//! To test your own code, use [`Simulation`] in a plain `#[test]`. Your closures get a [`Cluster`], which creates clients and
+//! injects faults. `examples/partition.rs` scripts a fault. `examples/ledger.rs` runs a swarm (a random mix of faults), and
+//! `examples/accounts.rs` does so with persistent actors. See also `ops/docs/simulation.md`.
 //!
-//! Where to start reading the rest: [`Plan`] is everything that is drawn before a world begins, [`run`] runs one, [`Report`] is what came
-//! of it. `world` moves it along, `machine` is where a node lives, `disk`, `pace` and `fault` are what goes wrong, `workload` is what
-//! clients do, `history` what they were told, `watch` looks at every node meanwhile.
+//! Cairn's own tests use the lower-level API: a [`Plan`] holds everything that is generated before a run, [`run`] executes it,
+//! and a [`Report`] is the result. Internally, `world` is the simulator's main loop, `machine` hosts a node, `fault` and `faults`
+//! define and inject faults, `workload` drives the clients, `history` records their operations, and `check` verifies the
+//! properties.
 //!
-//! Invariants
-//! - The node is started by `Node::start`, the client built by its builder: what differs from production is parts.
-//! - A seed and a commit reproduce everything: no clock or generator of the system is used inside a world, and the one thread that is,
-//!   fjall's, decides nothing there.
+//! Invariants:
+//! - Nodes are started by `Node::start` and clients by their builder, as in production. Only the injected components differ.
+//! - A seed and a commit reproduce a run exactly. A run uses no OS clock or randomness, and the only other thread, fjall's, does
+//!   not influence it.
 
 #[cfg(not(target_os = "linux"))]
-compile_error!("the simulation needs Linux: it answers the calls for time and randomness that libraries make there");
+compile_error!("the simulation requires Linux, where it intercepts the `getrandom` and `clock_gettime` calls of libraries");
 
 mod blocking;
 mod check;

@@ -1,4 +1,4 @@
-//! One simulated machine: a disk, a clock, and the node that lives there, one life after another.
+//! A simulated machine: a disk, a clock, and successive incarnations of one node.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,33 +10,33 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::blocking::SimulatedBlocking;
-use crate::check::invariants::{Seen, Watch};
+use crate::check::invariants::{InvariantChecker, Seen};
 use crate::clock::SimulatedClock;
-use crate::faults::clock_rate::SimulatedPace;
+use crate::faults::clock_rate::SimulatedTimeControl;
 use crate::faults::disk::SimulatedDisk;
 use crate::faults::disk_full::OnDisk;
 use crate::fjall::FjallFiles;
-use crate::injected_bugs::Broken;
+use crate::injected_bugs::BugInjector;
 use crate::network::{CLIENT_PORT, PEER_PORT, SimulatedNetwork};
 use crate::plan::Plan;
 use crate::rng::SimRng;
 
-/// A stop in order ends so long after its deadline at most, whatever hangs: the node promises about three seconds.
+/// How long a graceful shutdown may exceed its deadline, whatever is stalled. The node promises about 3 s.
 const STOP_OVERDUE_MAX: Duration = Duration::from_secs(5);
 
-/// A call of the tables that waits does so before it and after it, this long at most each.
+/// Maximum delay before, and again after, a state store call.
 const TABLE_WAIT_MAX: Duration = Duration::from_millis(5);
 
-/// What keeps a machine's tables.
+/// The storage engine of a machine's state store.
 #[derive(Clone)]
 pub enum Backend {
-    /// In memory, durable at each ingestion.
+    /// In memory. Each ingestion is durable.
     Memory(MemoryDisk),
     /// fjall, on files.
     Fjall(FjallFiles),
 }
 
-/// A machine; clones are the same one.
+/// A simulated machine. Clones refer to the same one.
 #[derive(Clone)]
 pub struct Machine {
     inner: Arc<Inner>,
@@ -47,54 +47,54 @@ struct Inner {
     settings: Settings,
     disk: SimulatedDisk,
     tables: Backend,
-    /// Whether the tables are on the same disk as the log, so that one can fill it for the other.
+    /// Whether the state store shares the WAL's disk, so that either can fill it.
     has_one_disk: bool,
     /// See [`Machine::is_cured_by_power_cut`].
     is_cured_by_power_cut: bool,
     clock: Arc<SimulatedClock>,
-    pace: Arc<SimulatedPace>,
+    pace: Arc<SimulatedTimeControl>,
     network: SimulatedNetwork,
     blocking: SimulatedBlocking,
-    watch: Watch,
-    /// A wrong part, to see it caught.
-    broken: Option<Broken>,
+    checker: InvariantChecker,
+    /// The injected bug, if any.
+    injector: Option<BugInjector>,
     state: Mutex<State>,
 }
 
 struct State {
-    dice: SimRng,
+    rng: SimRng,
     /// How often the node was started.
-    lives: u64,
+    incarnations: u64,
     node: Option<Node>,
-    /// That node stops in order when this is dropped.
+    /// Dropping this shuts the node down gracefully.
     stop: Option<oneshot::Sender<()>>,
-    /// Why the last life ended, if it ended by itself.
-    ended: Option<Ended>,
+    /// Why the last incarnation exited, if it was not killed.
+    ended: Option<ExitReason>,
 }
 
-/// How a life ended that nobody took.
+/// How a node exited without being killed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// The node did not start.
+pub enum ExitReason {
+    /// The node failed to start.
     NotStarted(String),
-    /// The node said that it cannot go on.
+    /// The node reported a fatal error.
     Failed(String),
-    /// The node was stopped in order.
+    /// The node shut down gracefully.
     Stopped,
 }
 
 impl Machine {
-    /// A machine that is not running yet.
+    /// Creates a machine that is not running yet.
     #[must_use]
-    pub fn new(settings: Settings, tables: Backend, dice: &SimRng, watch: Watch, plan: &Plan) -> Self {
+    pub fn new(settings: Settings, tables: Backend, rng: &SimRng, checker: InvariantChecker, plan: &Plan) -> Self {
         let id = settings.node.id;
-        let dice = dice.stream(&format!("machine-{id}"));
-        let disk_dice = dice.stream("disk");
-        let is_cured_by_power_cut = !disk_dice.stream("after a power cut").chance(0.5);
-        let disk = SimulatedDisk::new(disk_dice, plan.disk_speed, watch.tap(id));
-        let has_one_disk = dice.stream("one disk").chance(0.5);
+        let rng = rng.stream(&format!("machine-{id}"));
+        let disk_rng = rng.stream("disk");
+        let is_cured_by_power_cut = !disk_rng.stream("after a power cut").chance(0.5);
+        let disk = SimulatedDisk::new(disk_rng, plan.disk_speed, checker.tap(id));
+        let has_one_disk = rng.stream("one disk").chance(0.5);
         let blocking =
-            SimulatedBlocking::new(dice.stream("blocking"), TABLE_WAIT_MAX, plan.table_waits, disk.clone(), has_one_disk);
+            SimulatedBlocking::new(rng.stream("blocking"), TABLE_WAIT_MAX, plan.table_waits, disk.clone(), has_one_disk);
         let inner = Inner {
             id,
             settings,
@@ -104,11 +104,11 @@ impl Machine {
             is_cured_by_power_cut,
             clock: Arc::default(),
             pace: Arc::default(),
-            network: SimulatedNetwork::heard_by(watch.peer_tap(id)),
+            network: SimulatedNetwork::with_tap(checker.peer_tap(id)),
             blocking,
-            watch,
-            broken: plan.bug.map(Broken::new),
-            state: Mutex::new(State { dice: dice.stream("lives"), lives: 0, node: None, stop: None, ended: None }),
+            checker,
+            injector: plan.bug.map(BugInjector::new),
+            state: Mutex::new(State { rng: rng.stream("lives"), incarnations: 0, node: None, stop: None, ended: None }),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -119,7 +119,7 @@ impl Machine {
         self.inner.id
     }
 
-    /// The machine's name in the world.
+    /// The machine's host name.
     #[must_use]
     pub fn host(&self) -> String {
         host_name(self.inner.id)
@@ -131,12 +131,12 @@ impl Machine {
         &self.inner.disk
     }
 
-    /// Whether a power cut ends what made its disk stuck or full, as it does on half of the machines.
+    /// Whether a power cycle clears a stalled or full disk. It does on half of the machines.
     pub(crate) fn is_cured_by_power_cut(&self) -> bool {
         self.inner.is_cured_by_power_cut
     }
 
-    /// Its tables.
+    /// Its storage engine.
     #[must_use]
     pub fn tables(&self) -> &Backend {
         &self.inner.tables
@@ -148,9 +148,9 @@ impl Machine {
         &self.inner.clock
     }
 
-    /// How its node's consensus lives through time.
+    /// The clock rate and pause control of its Raft groups.
     #[must_use]
-    pub fn pace(&self) -> &SimulatedPace {
+    pub fn pace(&self) -> &SimulatedTimeControl {
         &self.inner.pace
     }
 
@@ -168,66 +168,66 @@ impl Machine {
 
     /// How often the node was started.
     #[must_use]
-    pub fn lives(&self) -> u64 {
-        self.state().lives
+    pub fn incarnations(&self) -> u64 {
+        self.state().incarnations
     }
 
-    /// What the node says of itself, while it runs.
+    /// Samples the node's status, if it is running.
     #[must_use]
     pub(crate) fn seen(&self) -> Option<Seen> {
-        let (node, life) = (self.node()?, self.lives());
+        let (node, incarnation) = (self.node()?, self.incarnations());
         let limits = self.inner.settings.limits.clone();
-        Some(Seen { node: self.inner.id, life, in_flight: node.in_flight(), limits, shards: node.status() })
+        Some(Seen { node: self.inner.id, incarnation, in_flight: node.in_flight(), limits, shards: node.status() })
     }
 
-    /// Why the last life ended by itself; asked once.
+    /// Takes the reason for the node's last exit, if it was not killed.
     #[must_use]
-    pub fn take_ended(&self) -> Option<Ended> {
+    pub fn take_ended(&self) -> Option<ExitReason> {
         self.state().ended.take()
     }
 
-    /// Asks the node to stop in order, as a supervisor does before an upgrade. One that does not run is not asked later.
+    /// Asks the node to shut down gracefully. Has no effect if it is not running.
     pub fn ask_to_stop(&self) {
         self.state().stop = None;
     }
 
-    /// Whether the node runs, and was not asked to stop.
+    /// Whether the node is running and has not been asked to stop.
     #[must_use]
-    pub fn runs_on(&self) -> bool {
+    pub fn keeps_running(&self) -> bool {
         self.state().stop.is_some()
     }
 
-    /// The host's software: one life of the node. It never returns: the process ends when the world, which asks for
-    /// [`Machine::take_ended`], takes the host down, and its connections with it.
+    /// The host's main task: one incarnation of the node. It never returns. The simulator polls [`Machine::take_ended`] and then
+    /// crashes the host, which closes its connections.
     pub async fn live(self) {
-        let (settings, parts) = self.begin_life();
+        let (settings, components) = self.begin_incarnation();
         let stop_max = Duration::from_millis(settings.shutdown_deadline_ms) + STOP_OVERDUE_MAX;
-        let ended = match Node::start(settings, parts).await {
-            Err(error) => Ended::NotStarted(error.to_string()),
+        let ended = match Node::start(settings, components).await {
+            Err(error) => ExitReason::NotStarted(error.to_string()),
             Ok(node) => {
                 let (stop, asked_to_stop) = oneshot::channel();
                 self.state().node = Some(node.clone());
                 self.state().stop = Some(stop);
                 tokio::select! {
                     biased;
-                    failed = node.failed() => Ended::Failed(failed.to_string()),
+                    failed = node.failed() => ExitReason::Failed(failed.to_string()),
                     _ = asked_to_stop => match tokio::time::timeout(stop_max, node.shutdown()).await {
-                        Ok(()) => node.failed().now_or_never().map_or(Ended::Stopped, |failed| Ended::Failed(failed.to_string())),
-                        Err(_) => Ended::Failed(format!("its stop has not ended within {stop_max:?}")),
+                        Ok(()) => node.failed().now_or_never().map_or(ExitReason::Stopped, |failed| ExitReason::Failed(failed.to_string())),
+                        Err(_) => ExitReason::Failed(format!("shutdown did not finish within {stop_max:?}")),
                     },
                 }
             }
         };
-        tracing::info!(machine = self.inner.id, ?ended, "a life ended");
+        tracing::info!(machine = self.inner.id, ?ended, "node exited");
         self.state().ended = Some(ended);
         std::future::pending::<()>().await;
     }
 
-    /// The power goes, or the process is killed: to be called when the host's software has been dropped.
+    /// Kills the process or cuts the power. Call it after the host's tasks have been dropped.
     pub fn die(&self, power_cut: bool) {
         self.state().node = None;
         self.state().stop = None;
-        self.inner.disk.end_life();
+        self.inner.disk.end_incarnation();
         if power_cut {
             self.inner.disk.cut_power();
         }
@@ -236,38 +236,38 @@ impl Machine {
         }
     }
 
-    fn begin_life(&self) -> (Settings, Components) {
+    fn begin_incarnation(&self) -> (Settings, Components) {
         let settings = self.inner.settings.clone();
         let mut state = self.state();
-        state.lives += 1;
+        state.incarnations += 1;
         state.ended = None;
-        let seed = state.dice.seed();
+        let seed = state.rng.seed();
         drop(state);
-        self.inner.pace.begin_life();
-        self.inner.disk.begin_life();
+        self.inner.pace.begin_incarnation();
+        self.inner.disk.begin_incarnation();
         let disk = Arc::new(self.inner.disk.clone());
         let tables = self.inner.tables.clone();
         let tables: Arc<dyn EngineFactory> = match self.inner.has_one_disk {
             true => Arc::new(OnDisk { tables, disk: self.inner.disk.clone() }),
             false => Arc::new(tables),
         };
-        let parts = Components {
+        let components = Components {
             network: Arc::new(self.inner.network.clone()),
             clock: self.inner.clock.clone(),
             seed,
             fs: disk.clone(),
             log_fs: disk,
-            engine: self.inner.watch.engine(self.inner.id, tables),
+            engine: self.inner.checker.engine(self.inner.id, tables),
             blocking: Arc::new(self.inner.blocking.clone()),
             log_runner: Arc::new(OnRuntime),
             process: Arc::new(NoProcess),
             pace: Some(self.inner.pace.clone()),
             rules: Arc::new(CairnStateMachine),
-            applied: Some(self.inner.watch.observer(self.inner.id)),
+            applied: Some(self.inner.checker.observer(self.inner.id)),
         };
-        match &self.inner.broken {
-            None => (settings, parts),
-            Some(broken) => (broken.settings(settings), broken.wrap(self.inner.id, parts)),
+        match &self.inner.injector {
+            None => (settings, components),
+            Some(injector) => (injector.settings(settings), injector.wrap(self.inner.id, components)),
         }
     }
 
@@ -289,7 +289,7 @@ impl EngineFactory for Backend {
     }
 }
 
-/// A machine's process: it uses nothing that is counted.
+/// Reports zero resource usage.
 struct NoProcess;
 
 impl cairn_node::Process for NoProcess {
@@ -298,19 +298,19 @@ impl cairn_node::Process for NoProcess {
     }
 }
 
-/// The name of a node's host.
+/// A node's host name.
 #[must_use]
 pub fn host_name(id: u64) -> String {
     format!("node-{id}")
 }
 
-/// Where clients reach a node.
+/// A node's address for clients.
 #[must_use]
 pub fn client_address(id: u64) -> String {
     format!("{}:{CLIENT_PORT}", host_name(id))
 }
 
-/// Where nodes reach a node.
+/// A node's address for peers.
 #[must_use]
 pub fn peer_address(id: u64) -> String {
     format!("{}:{PEER_PORT}", host_name(id))

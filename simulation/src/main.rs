@@ -1,4 +1,4 @@
-//! `cargo simulate`: runs simulated worlds and says what came of them.
+//! `cargo simulate`: runs simulations and reports their results.
 
 mod commands;
 mod failures;
@@ -14,11 +14,12 @@ use clap::Parser;
 
 use commands::Command;
 
-/// A tenth of what a world does is to ask for memory and to give it back. No world goes another way for it: nothing depends on addresses.
+/// Allocation takes about a tenth of a run's time. The allocator cannot affect a run, because nothing depends on addresses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Simulated partition tests of a whole Cairn cluster: one process, one seed, the same run every time.
+/// Deterministic simulation tests of a whole Cairn cluster under faults. Each run uses one process and is reproducible from its
+/// seed.
 #[derive(Parser)]
 #[command(name = "cargo simulate", bin_name = "cargo simulate", version)]
 struct Arguments {
@@ -27,7 +28,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    end_when_nobody_reads();
+    exit_on_closed_stdout();
     match commands::run(Arguments::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
@@ -38,8 +39,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Ends the process once it cannot print, in silence if nobody reads, as behind `| head`: the standard library panics then, wherever it is.
-fn end_when_nobody_reads() {
+/// Exits when printing to standard output fails, which makes the standard library panic. A broken pipe, as with `| head`, exits
+/// silently.
+fn exit_on_closed_stdout() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |what| {
         if let Some(text) = what.payload().downcast_ref::<String>().filter(|text| text.starts_with("failed printing to stdout")) {

@@ -1,6 +1,6 @@
-//! turmoil's network as the node's network and the client's connector, with what goes wrong inside connections.
+//! Adapts turmoil's network for nodes and clients, and injects faults within connections.
 //!
-//! Invariant: a connection that was tampered with is dead afterwards: no byte follows one that was lost.
+//! Invariant: a connection that has lost a byte is dead. No later byte is delivered on it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,82 +17,81 @@ use tokio::time::Sleep;
 use turmoil::net::{TcpListener, TcpStream};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::check::invariants::{Conversation, PeerTap};
+use crate::check::invariants::{PeerConnection, PeerTap};
 
-/// The port of every node for clients.
+/// Every node's client port.
 pub const CLIENT_PORT: u16 = 7101;
-/// The port of every node for its peers.
+/// Every node's peer port.
 pub const PEER_PORT: u16 = 7201;
 
-/// So long a connection is silent before it looks closed to who sends on it.
+/// During a late delivery, how long a connection is silent before its sender sees it close.
 const SILENCE: Duration = Duration::from_millis(500);
-/// So long a connection whose messages came late stays open, for them to be acted upon.
+/// How long a connection stays open after a late delivery, so that the node can process the requests.
 const LINGER: Duration = Duration::from_millis(300);
 
-/// Listens and connects inside the world, as the host whose turn it is; clones share what goes wrong.
+/// One machine's network. Clones share their fault state.
 #[derive(Clone, Debug, Default)]
 pub struct SimulatedNetwork {
     state: Arc<Mutex<State>>,
-    /// Hears what peers ask and are answered.
+    /// Observes peer requests and responses.
     tap: Option<PeerTap>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     wires: Wires,
-    /// How many connections there were.
+    /// Number of connections so far.
     count: u64,
-    /// Who waits to read from which accepted connection.
+    /// Blocked readers of accepted connections, by connection number.
     readers: BTreeMap<u64, Waker>,
 }
 
-/// What goes wrong with the connections of a machine.
+/// The connection faults of a machine.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wires {
-    /// How often all connections were reset; one that was opened before breaks at its next write.
+    /// Number of resets so far. A connection opened before the latest one fails at its next write.
     resets: u64,
-    /// How many bytes of that write still travel at most.
+    /// Maximum number of bytes of that write that are still delivered.
     bytes_sent_max: usize,
-    /// Answers to clients do not travel.
-    answers_lost: bool,
-    /// How often what others sent was kept back; a connection that was accepted before is broken for its other end.
-    keeps: u64,
-    /// It is still kept back.
-    is_kept: bool,
+    /// Whether responses to clients are dropped.
+    responses_lost: bool,
+    /// Number of late deliveries so far. A connection accepted before the latest one appears closed to its sender.
+    holds: u64,
+    /// Whether requests are currently being held.
+    is_holding: bool,
 }
 
 impl SimulatedNetwork {
-    /// A network on which `tap` listens.
-    pub(crate) fn heard_by(tap: PeerTap) -> Self {
+    /// Creates a network whose peer traffic `tap` observes.
+    pub(crate) fn with_tap(tap: PeerTap) -> Self {
         Self { state: Arc::default(), tap: Some(tap) }
     }
 
-    /// Every connection that is open breaks in the middle of what is written to it next, after so many bytes at most.
+    /// Resets every open connection during its next write, after at most `bytes_sent_max` bytes.
     pub fn reset_all(&self, bytes_sent_max: usize) {
         let wires = &mut self.lock().wires;
         wires.resets += 1;
         wires.bytes_sent_max = bytes_sent_max;
     }
 
-    /// From now on what is answered to clients is lost, though the node believes that it was sent; or not any more: connections that
-    /// lost something are dead then.
-    pub fn lose_answers(&self, lost: bool) {
-        self.lock().wires.answers_lost = lost;
+    /// Starts or stops silently dropping responses to clients. When it stops, connections that lost data are reset.
+    pub fn lose_responses(&self, lost: bool) {
+        self.lock().wires.responses_lost = lost;
     }
 
-    /// Breaks every connection that was accepted for its other end, and keeps back what that has sent on it. Whoever sends it again on
-    /// another connection, sends it twice.
-    pub fn keep_back(&self) {
+    /// Makes every accepted connection appear closed to its sender, and holds the requests on it. A retry on a new connection
+    /// then becomes a duplicate.
+    pub fn hold_requests(&self) {
         let mut state = self.lock();
-        state.wires.keeps += 1;
-        state.wires.is_kept = true;
+        state.wires.holds += 1;
+        state.wires.is_holding = true;
         state.wake_readers();
     }
 
-    /// What was kept back arrives now, after all that was sent since.
+    /// Delivers the held requests, after everything that was sent since.
     pub fn deliver(&self) {
         let mut state = self.lock();
-        state.wires.is_kept = false;
+        state.wires.is_holding = false;
         state.wake_readers();
     }
 
@@ -114,7 +113,7 @@ impl SimulatedNetwork {
             silence: None,
             is_shut: false,
             lingers: None,
-            conversation: self.tap.as_ref().filter(|_| end == End::AcceptedFromPeer).map(PeerTap::accepted),
+            tapped: self.tap.as_ref().filter(|_| end == End::AcceptedFromPeer).map(PeerTap::accepted),
         }
     }
 }
@@ -162,33 +161,33 @@ impl Listener for Bound {
 /// Which end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// That of who opened it.
+    /// The end that connected.
     Opened,
-    /// That of who was asked by a peer.
+    /// The end that accepted a peer.
     AcceptedFromPeer,
-    /// That of who was asked by a client: what is written here are answers.
+    /// The end that accepted a client, and writes responses.
     AcceptedFromClient,
 }
 
 /// One end of a connection.
 struct Wire {
     number: u64,
-    /// None: it was reset.
+    /// `None` after a reset.
     stream: Option<TcpStream>,
     network: SimulatedNetwork,
-    /// What had gone wrong before there was this connection.
+    /// The machine's fault state when this connection was opened.
     before: Wires,
     end: End,
-    /// Something that was written did not travel.
+    /// Whether written bytes were dropped.
     is_mute: bool,
-    /// Until when the other end is not told that nothing comes any more: what it sends meanwhile is kept back as well.
+    /// Timer until the sender sees the connection close. Requests sent until then are held too.
     silence: Option<Pin<Box<Sleep>>>,
-    /// It was told.
+    /// Whether the write side has been shut down.
     is_shut: bool,
-    /// Until when it stays open though the other end has closed it.
+    /// Timer that keeps this end open after the sender has closed it.
     lingers: Option<Pin<Box<Sleep>>>,
-    /// What is said on it, if somebody listens.
-    conversation: Option<Conversation>,
+    /// The tap's decoder, for a peer connection.
+    tapped: Option<PeerConnection>,
 }
 
 impl Wire {
@@ -197,34 +196,34 @@ impl Wire {
     }
 
     fn stream(&mut self) -> io::Result<Pin<&mut TcpStream>> {
-        if self.is_mute && !self.wires().answers_lost {
+        if self.is_mute && !self.wires().responses_lost {
             self.stream = None;
         }
         self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::ConnectionReset.into())
     }
 
-    /// Every connection has a node at one end, so that a trace depends on every byte that a node says or hears.
+    /// Every connection has a node at one end, so the trace covers every byte that a node sends or receives.
     fn trace(&self, what: &str, bytes: &[u8]) {
         tracing::debug!(target: "world", wire = self.number, bytes = bytes.len(), hash = %format_args!("{:016x}", xxh3_64(bytes)), "{what}");
     }
 
-    /// Whether what the other end has sent comes late, and what is written here not at all.
+    /// Whether this connection is subject to a late delivery: reads are delayed and writes are dropped.
     fn is_late(&self) -> bool {
-        self.end != End::Opened && self.wires().keeps > self.before.keeps
+        self.end != End::Opened && self.wires().holds > self.before.holds
     }
 
-    /// Reads what was kept back, when it is there; then waits a while, as whoever reads the end gives up what it has read.
+    /// Reads the held bytes once they are released. Delays the end of the stream, which would cancel the pending requests.
     fn poll_read_late(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let is_kept = self.wires().is_kept;
+        let is_holding = self.wires().is_holding;
         if !self.is_shut {
             let silence = self.silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(SILENCE)));
-            if silence.as_mut().poll(context).is_ready() || !is_kept {
+            if silence.as_mut().poll(context).is_ready() || !is_holding {
                 self.is_shut = true;
-                // The other end may have closed it meanwhile.
+                // The other end may already have closed it.
                 let _ = self.stream()?.poll_shutdown(context);
             }
         }
-        if is_kept {
+        if is_holding {
             return Poll::Pending;
         }
         if let Some(lingers) = &mut self.lingers {
@@ -234,7 +233,7 @@ impl Wire {
         ready!(self.stream()?.poll_read(context, buffer))?;
         let bytes = buffer.filled().len() - before;
         if bytes > 0 {
-            tracing::debug!(target: "world", bytes, end = ?self.end, "what was kept back arrives");
+            tracing::debug!(target: "world", bytes, end = ?self.end, "held bytes delivered");
             return Poll::Ready(Ok(()));
         }
         self.lingers.insert(Box::pin(tokio::time::sleep(LINGER))).as_mut().poll(context).map(Ok)
@@ -257,8 +256,8 @@ impl AsyncRead for Wire {
             ready!(self.poll_read_late(context, buffer))?;
         } else {
             ready!(self.stream()?.poll_read(context, buffer))?;
-            if let Some(conversation) = &mut self.conversation {
-                conversation.asks(&buffer.filled()[before..]);
+            if let Some(tapped) = &mut self.tapped {
+                tapped.on_request_bytes(&buffer.filled()[before..]);
             }
         }
         self.trace("read", &buffer.filled()[before..]);
@@ -268,26 +267,26 @@ impl AsyncRead for Wire {
 
 impl AsyncWrite for Wire {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.trace("to be written", bytes);
+        self.trace("write", bytes);
         let wires = self.wires();
         if self.is_late() {
             return Poll::Ready(Ok(bytes.len()));
         }
-        if self.end == End::AcceptedFromClient && wires.answers_lost {
+        if self.end == End::AcceptedFromClient && wires.responses_lost {
             self.is_mute = true;
             return Poll::Ready(Ok(bytes.len()));
         }
         if wires.resets == self.before.resets {
             let written = ready!(self.stream()?.poll_write(context, bytes))?;
-            if let Some(conversation) = &mut self.conversation {
-                conversation.answers(&bytes[..written]);
+            if let Some(tapped) = &mut self.tapped {
+                tapped.on_response_bytes(&bytes[..written]);
             }
             return Poll::Ready(Ok(written));
         }
-        // Never all of it: the message must break in its middle.
+        // Send at most half, so that the message is cut off.
         let sent = wires.bytes_sent_max.min(bytes.len() / 2);
         let written = if sent == 0 { 0 } else { ready!(self.stream()?.poll_write(context, &bytes[..sent]))? };
-        tracing::debug!(target: "world", written, of = bytes.len(), "a connection is reset in the middle of a message");
+        tracing::debug!(target: "world", written, of = bytes.len(), "connection reset in the middle of a message");
         self.stream = None;
         Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
     }
@@ -304,10 +303,10 @@ impl AsyncWrite for Wire {
     }
 }
 
-/// Connects to `host:port` in the world: the connector of a client there.
+/// The connector of simulated clients. Connects to `host:port`.
 ///
 /// # Errors
-/// If nobody listens there, or the world keeps the two apart.
+/// If nothing listens there, or the hosts are partitioned.
 pub async fn connect(address: String) -> io::Result<TcpStream> {
     TcpStream::connect(address).await
 }
@@ -320,27 +319,27 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::trace::{Chronicle, Detail};
+    use crate::trace::{Detail, LogCapture};
 
-    /// Reads `here`'s connections to their ends, and writes down what came in which order.
-    async fn serve(here: SimulatedNetwork, came: Rc<RefCell<Vec<String>>>) -> turmoil::Result {
-        let mut listener = here.listen("server:7201").await?;
+    /// Reads each accepted connection to its end, and records the data in arrival order.
+    async fn serve(network: SimulatedNetwork, received: Rc<RefCell<Vec<String>>>) -> turmoil::Result {
+        let mut listener = network.listen("server:7201").await?;
         loop {
             let mut connection = listener.accept().await?;
-            let came = came.clone();
+            let received = received.clone();
             tokio::task::spawn_local(async move {
                 let mut bytes = [0; 100];
                 while let Ok(count @ 1..) = connection.read(&mut bytes).await {
-                    came.borrow_mut().push(String::from_utf8_lossy(&bytes[..count]).into_owned());
+                    received.borrow_mut().push(String::from_utf8_lossy(&bytes[..count]).into_owned());
                 }
             });
         }
     }
 
     #[test]
-    fn a_trace_depends_on_the_last_byte_of_a_long_message() {
+    fn trace_depends_on_the_last_byte_of_a_long_message() {
         let trace = |last: u8| {
-            let chronicle = Chronicle::new(Detail::TraceHash, Vec::new());
+            let chronicle = LogCapture::new(Detail::TraceHash, Vec::new());
             chronicle.record(|| {
                 let mut sim = turmoil::Builder::new().rng_seed(1).build();
                 sim.host("server", || serve(SimulatedNetwork::default(), Rc::default()));
@@ -359,26 +358,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_back_comes_after_what_was_sent_on_another_connection_since() {
-        let (here, came) = (SimulatedNetwork::default(), Rc::new(RefCell::new(Vec::new())));
+    fn held_bytes_arrive_after_those_sent_later_on_another_connection() {
+        let (network, received) = (SimulatedNetwork::default(), Rc::new(RefCell::new(Vec::new())));
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
-        let (serving, seen) = (here.clone(), came.clone());
+        let (serving, seen) = (network.clone(), received.clone());
         sim.host("server", move || serve(serving.clone(), seen.clone()));
         sim.client("client", async move {
             let mut first = connect("server:7201".to_owned()).await?;
             first.write_all(b"at once").await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
             first.write_all(b"late").await?;
-            here.keep_back();
-            assert_eq!(first.read(&mut [0; 100]).await?, 0, "it looks closed from here");
+            network.hold_requests();
+            assert_eq!(first.read(&mut [0; 100]).await?, 0, "the sender sees the connection close");
             let mut second = connect("server:7201".to_owned()).await?;
             second.write_all(b"again").await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
-            here.deliver();
+            network.deliver();
             tokio::time::sleep(Duration::from_secs(1)).await;
             Ok(())
         });
         sim.run().expect("the client is done");
-        assert_eq!(*came.borrow(), ["at once", "again", "late"]);
+        assert_eq!(*received.borrow(), ["at once", "again", "late"]);
     }
 }

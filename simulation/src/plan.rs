@@ -1,6 +1,7 @@
-//! A plan: everything about a world that is drawn before it begins.
+//! The plan of a run: everything that is generated from the seed before the run starts.
 //!
-//! Each seed draws another mixture: a swarm covers more with many unlike worlds than with one that does everything.
+//! Swarm testing: each seed enables a different subset of the fault kinds. Many different runs cover more than one that enables
+//! everything.
 
 mod kinds;
 
@@ -14,151 +15,154 @@ use crate::injected_bugs::Bug;
 use crate::rng::SimRng;
 use kinds::{KINDS, Kind};
 
-/// When faults begin: by then the cluster is born.
+/// When faults start. The cluster has bootstrapped by then.
 pub(crate) const FAULTS_FROM: Duration = Duration::from_secs(3);
-/// For how long there are faults.
+/// Length of the fault phase.
 const FAULTS_FOR: Duration = Duration::from_secs(57);
-/// Padding that fills several segments of the log.
+/// Payload padding that is large enough to fill several WAL segments.
 pub(crate) const PADDING_LARGE: u32 = 100_000;
-/// The longest that a fault goes on.
+/// Maximum duration of a fault.
 const LASTS_MAX: Duration = Duration::from_secs(30);
-/// An aftershock comes so soon after the planned begin or end of another fault.
+/// Maximum delay of an aftershock after the scheduled start or end of another fault.
 const AFTERSHOCK_WITHIN: Duration = Duration::from_millis(500);
-/// How long the busiest clients pause at most.
+/// Maximum pause of the busiest clients.
 pub(crate) const PAUSE_SHORT: Duration = Duration::from_millis(200);
-/// How long the idlest clients pause at most.
+/// Maximum pause of the least busy clients.
 const PAUSE_LONG: Duration = Duration::from_secs(2);
-/// Of fewer nodes a minority is one machine.
+/// In a smaller cluster, a minority is a single node.
 const MINORITY_FROM_NODES: u64 = 5;
-/// A plan has so many kinds of faults at least, and they must strike.
+/// Minimum number of fault kinds in a plan that must take effect.
 pub(crate) const KINDS_MIN: usize = 4;
 
-/// How often a kind of fault comes among the others.
+/// A fault kind and its relative frequency.
 type Weighted = (u32, Kind);
 
-/// A world before it begins.
+/// The cluster configuration, workload and fault schedule of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Where everything comes from.
+    /// The seed of all randomness in the run.
     pub seed: u64,
-    /// How many nodes.
+    /// Number of initial members.
     pub nodes: u64,
-    /// How many machines stand by that can be taken in.
+    /// Number of spare nodes that can be added.
     pub spares: u64,
-    /// How many shards.
+    /// Number of shards.
     pub shards: u16,
-    /// How much time passes at once.
+    /// Simulated time per step.
     pub tick: Duration,
-    /// How long a message takes at most.
+    /// Maximum network latency.
     pub latency_max: Duration,
-    /// How many times slower than the default consensus is timed.
+    /// Factor by which Raft's timeouts exceed their defaults.
     pub timing_factor: u32,
-    /// Whether followers may trail for as long as a heartbeat: by the default bound no commit of a simulated world is quick.
+    /// Whether appends to followers may be coalesced for up to a heartbeat interval. With the default limit, no simulated commit
+    /// is fast enough to trigger coalescing.
     #[serde(default)]
     pub trailing: bool,
-    /// How long disks take.
+    /// Disk latency.
     pub disk_speed: DiskSpeed,
-    /// How many of the calls of tables take time.
+    /// Probability that a state store call is delayed.
     pub table_waits: f64,
-    /// Whether tables are fjall's, on files.
+    /// Whether the state store uses fjall on real files instead of memory.
     pub fjall: bool,
-    /// Size at which tables are flushed, in bytes.
+    /// Memtable size that triggers a flush, in bytes.
     pub memtable_bytes: usize,
-    /// Heads of journals that a shard keeps after their flush; the others are looked up in its tables. None: the default.
+    /// Number of flushed journal heads that a shard caches. `None` uses the default.
     pub heads_cached: Option<usize>,
-    /// Entries that stay in the log.
+    /// Number of entries that log compaction retains.
     pub log_keep_entries: u64,
-    /// Bytes of them at most, in each shard.
+    /// Maximum size of the retained entries per shard, in bytes.
     pub log_keep_bytes: u64,
-    /// Bytes of recent entries that a node has in memory; older ones are read back from its disk.
+    /// Size of a node's cache of recent entries, in bytes. Older entries are read from disk.
     pub log_cache_bytes: usize,
-    /// How many commands a node takes at the same time, and how many replays and follows; it refuses what is more. None: the default.
+    /// A node's limit on concurrent commands, and on replays and follows. It rejects the excess. `None` uses the defaults.
     pub places: Option<usize>,
     /// The workload.
     pub load: Load,
-    /// What goes wrong, in the order of its time.
+    /// The faults, in order of start time.
     pub faults: Vec<Scheduled>,
-    /// When faults end.
+    /// When the fault phase ends.
     pub faults_end: Duration,
-    /// What goes on then while a quorum is healed and must serve, where no machine is out of action anyway; the rest is healed after that.
+    /// Faults that are active after the fault phase, while a healed quorum must serve requests. They apply only if no machine is
+    /// out of action already. Everything is healed afterwards.
     pub remainder: Vec<Fault>,
-    /// A wrong part; none outside the tests of the simulation itself.
+    /// The injected bug. Only the simulation's own tests set it.
     pub bug: Option<Bug>,
 }
 
-/// What clients do.
+/// The parameters of the workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Load {
-    /// How many clients, each on a machine of its own.
+    /// Number of clients, each on its own host.
     pub clients: u16,
-    /// How many things a client does at the same time.
+    /// Number of concurrent sessions per client.
     pub sessions: u16,
-    /// How many journals there are.
+    /// Number of journals.
     pub journals: usize,
-    /// How long a client pauses between two things at most.
+    /// Maximum pause between two operations of a session.
     pub pause_max: Duration,
-    /// How long a call may take.
+    /// Deadline of a call, including retries.
     pub deadline: Duration,
-    /// How long a try may take.
+    /// Timeout of one attempt.
     pub attempt_timeout: Duration,
-    /// Padding of a payload at most, in bytes.
+    /// Maximum payload padding, in bytes.
     pub padding_max: u32,
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Generates the plan of a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        let dice = SimRng::new(seed).stream("plan");
-        let nodes = *dice.stream("nodes").weighted(&[(7, 3), (2, 5), (1, 7)]);
+        let rng = SimRng::new(seed).stream("plan");
+        let nodes = *rng.stream("nodes").weighted(&[(7, 3), (2, 5), (1, 7)]);
         Self::draw_of(seed, nodes)
     }
 
-    /// The plan of a seed, of so many nodes.
+    /// Generates the plan of a seed for the given number of nodes.
     #[must_use]
     pub fn draw_of(seed: u64, nodes: u64) -> Self {
         Self::draw_shaped(seed, nodes, None, 0)
     }
 
-    /// As [`Plan::draw_of`], of so many shards if that is said: its faults aim at all of them, and at no other. They may use the spares.
+    /// Like [`Plan::draw_of`], with an optional shard count and a minimum number of spares. The faults target exactly those
+    /// shards.
     pub(crate) fn draw_shaped(seed: u64, nodes: u64, shards: Option<u16>, spares_min: u64) -> Self {
-        let dice = SimRng::new(seed).stream("plan");
-        let mut shape = dice.stream("shape");
-        // Drawn in any case, so that the rest of the shape is the seed's.
+        let rng = SimRng::new(seed).stream("plan");
+        let mut shape = rng.stream("shape");
+        // Always draw, so that overriding the shard count does not shift the later draws.
         let shards = shards.unwrap_or(*shape.weighted(&[(3, 1), (4, 2), (1, 4)]));
         let disk_speed = match shape.number(0, 2) {
             0 => disk_speed(1, 0, 2),
             1 => disk_speed(1, 1, 3),
             _ => disk_speed(2, 1, 12),
         };
-        let load = Load::draw(&mut dice.stream("load"));
-        let mut log = dice.stream("log");
+        let load = Load::draw(&mut rng.stream("load"));
+        let mut log = rng.stream("log");
         let mut plan = Self {
             seed,
             nodes,
-            spares: dice.stream("spares").number(0, 3).min(2).max(spares_min),
+            spares: rng.stream("spares").number(0, 3).min(2).max(spares_min),
             shards,
             tick: Duration::from_millis(*shape.pick(&[2, 5, 10])),
             latency_max: Duration::from_millis(*shape.pick(&[2, 10, 40])),
             timing_factor: *shape.pick(&[1, 2, 4]),
-            trailing: dice.stream("trailing").chance(0.5),
+            trailing: rng.stream("trailing").chance(0.5),
             disk_speed,
-            table_waits: *dice.stream("table waits").weighted(&[(2, 0.1), (1, 1.0)]),
+            table_waits: *rng.stream("table waits").weighted(&[(2, 0.1), (1, 1.0)]),
             fjall: shape.chance(0.1),
             memtable_bytes: *shape.pick(&[64 * 1024, 256 * 1024, 8 * 1024 * 1024]),
-            heads_cached: *dice.stream("heads").weighted(&[(1, Some(1)), (2, None)]),
+            heads_cached: *rng.stream("heads").weighted(&[(1, Some(1)), (2, None)]),
             log_keep_entries: *shape.pick(&[20, 200, 20_000]),
             log_keep_bytes: *log.pick(&[64 * 1024, 1024 * 1024, 64 * 1024 * 1024]),
             log_cache_bytes: *log.pick(&[32 * 1024, 8 * 1024 * 1024]),
-            places: *dice.stream("places").weighted(&[(1, Some(1)), (3, None)]),
+            places: *rng.stream("places").weighted(&[(1, Some(1)), (3, None)]),
             faults: Vec::new(),
             faults_end: FAULTS_FROM + FAULTS_FOR,
-            remainder: draw_remainder(&mut dice.stream("remainder"), nodes, shards, load.attempt_timeout),
+            remainder: draw_remainder(&mut rng.stream("remainder"), nodes, shards, load.attempt_timeout),
             load,
             bug: None,
         };
-        plan.faults = draw_faults(&dice, &plan);
-        plan.faults.extend(draw_damaged_logs(&mut dice.stream("damaged logs"), nodes));
+        plan.faults = draw_faults(&rng, &plan);
+        plan.faults.extend(draw_damaged_logs(&mut rng.stream("damaged logs"), nodes));
         plan.faults.sort_by_key(|scheduled| scheduled.at);
         plan
     }
@@ -170,34 +174,34 @@ fn disk_speed(access_max: u64, sync_min: u64, sync_max: u64) -> DiskSpeed {
 }
 
 impl Load {
-    fn draw(dice: &mut SimRng) -> Self {
+    fn draw(rng: &mut SimRng) -> Self {
         Self {
-            clients: u16::try_from(dice.number(2, 4)).expect("is small"),
-            sessions: u16::try_from(dice.number(2, 4)).expect("is small"),
-            journals: if dice.chance(0.1) { dice.count(200, 400) } else { dice.count(4, 24) },
-            pause_max: *dice.pick(&[PAUSE_SHORT, Duration::from_millis(800), PAUSE_LONG]),
-            deadline: Duration::from_millis(*dice.pick(&[1_500, 4_000, 10_000])),
-            attempt_timeout: Duration::from_millis(*dice.pick(&[400, 1_000, 3_000])),
-            padding_max: *dice.weighted(&[(3, 16), (3, 300), (3, 4_000), (1, PADDING_LARGE)]),
+            clients: u16::try_from(rng.number(2, 4)).expect("the number is small"),
+            sessions: u16::try_from(rng.number(2, 4)).expect("the number is small"),
+            journals: if rng.chance(0.1) { rng.count(200, 400) } else { rng.count(4, 24) },
+            pause_max: *rng.pick(&[PAUSE_SHORT, Duration::from_millis(800), PAUSE_LONG]),
+            deadline: Duration::from_millis(*rng.pick(&[1_500, 4_000, 10_000])),
+            attempt_timeout: Duration::from_millis(*rng.pick(&[400, 1_000, 3_000])),
+            padding_max: *rng.weighted(&[(3, 16), (3, 300), (3, 4_000), (1, PADDING_LARGE)]),
         }
     }
 }
 
-/// The faults of a world's own mixture.
+/// Generates the fault schedule.
 fn draw_faults(of_plan: &SimRng, plan: &Plan) -> Vec<Scheduled> {
-    let dice = &mut of_plan.stream("faults");
-    let weights = draw_weights(dice, plan);
-    let mut faults = draw_sequence(dice, &weights, plan);
+    let rng = &mut of_plan.stream("faults");
+    let weights = draw_weights(rng, plan);
+    let mut faults = draw_sequence(rng, &weights, plan);
     faults.extend(draw_aftershocks(&mut of_plan.stream("aftershocks"), &weights, &faults, plan));
     faults
 }
 
-/// The kinds of faults, each with its weight; a plan keeps some of them.
-fn draw_weights(dice: &mut SimRng, plan: &Plan) -> Vec<Weighted> {
-    let mut weights = KINDS.map(|kind| (*dice.weighted(&[(2, 0), (2, 1), (1, 4)]) * (kind.factor)(plan), kind));
-    // Too narrow a world proves little: kinds that it lacks come in.
+/// Draws a weight for each fault kind. A weight of 0 disables it.
+fn draw_weights(rng: &mut SimRng, plan: &Plan) -> Vec<Weighted> {
+    let mut weights = KINDS.map(|kind| (*rng.weighted(&[(2, 0), (2, 1), (1, 4)]) * (kind.factor)(plan), kind));
+    // Enable more kinds until there are enough for a meaningful run.
     while sure(&weights).len() < KINDS_MIN {
-        let at = dice.count(0, weights.len() - 1);
+        let at = rng.count(0, weights.len() - 1);
         if weights[at].1.is_sure {
             weights[at].0 = weights[at].0.max(1);
         }
@@ -205,92 +209,92 @@ fn draw_weights(dice: &mut SimRng, plan: &Plan) -> Vec<Weighted> {
     weights.into()
 }
 
-/// The kinds of a mixture that strike for certain.
+/// The enabled kinds that always take effect.
 fn sure(weights: &[Weighted]) -> Vec<Kind> {
     weights.iter().filter(|(weight, kind)| *weight > 0 && kind.is_sure).map(|(_, kind)| *kind).collect()
 }
 
-/// One fault after the other, every few seconds.
-fn draw_sequence(dice: &mut SimRng, weights: &[Weighted], plan: &Plan) -> Vec<Scheduled> {
+/// Schedules faults 0.5 to 6 s apart.
+fn draw_sequence(rng: &mut SimRng, weights: &[Weighted], plan: &Plan) -> Vec<Scheduled> {
     let mut unused = sure(weights);
     let mut faults = Vec::new();
     let mut at = FAULTS_FROM;
     while at < FAULTS_FROM + FAULTS_FOR {
-        let lasts = dice.time(Duration::from_millis(300), Duration::from_secs(4));
-        // Some kinds come for certain, and early; then it is as the weights have it.
+        let lasts = rng.time(Duration::from_millis(300), Duration::from_secs(4));
+        // The first faults are of distinct kinds that always take effect. The rest follow the weights.
         let is_certain = faults.len() < KINDS_MIN;
-        let kind = if is_certain { unused.swap_remove(dice.count(0, unused.len() - 1)) } else { *dice.weighted(weights) };
-        faults.push(Scheduled { at, lasts, fault: kind.draw(dice, plan) });
-        at += dice.time(Duration::from_millis(500), Duration::from_secs(6));
+        let kind = if is_certain { unused.swap_remove(rng.count(0, unused.len() - 1)) } else { *rng.weighted(weights) };
+        faults.push(Scheduled { at, lasts, fault: kind.draw(rng, plan) });
+        at += rng.time(Duration::from_millis(500), Duration::from_secs(6));
     }
-    if dice.chance(0.5) {
-        // One of them goes on for long, of those that leave a quorum: peers give up connections, and logs are purged of what somebody
-        // lacks.
+    if rng.chance(0.5) {
+        // Prolong one single-node fault, so that peers time out their connections and logs are purged past the lagging node.
         let of_one: Vec<&mut Scheduled> = faults.iter_mut().filter(|it| it.fault.goes_on() && it.fault.who().is_some()).collect();
         let count = of_one.len();
-        if let Some(one) = of_one.into_iter().nth(dice.count(0, count.max(1) - 1)) {
-            one.lasts = dice.time(Duration::from_secs(5), LASTS_MAX);
+        if let Some(one) = of_one.into_iter().nth(rng.count(0, count.max(1) - 1)) {
+            one.lasts = rng.time(Duration::from_secs(5), LASTS_MAX);
         }
     }
     faults
 }
 
-/// Short faults that come hard on the begin or the end of another: during the election, the recovery or the catching up that it has set off,
-/// which faults that are seconds apart seldom meet. None where our own clients do so little that the world might be void for them.
-fn draw_aftershocks(dice: &mut SimRng, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
-    let share = if plan.load.pause_max < PAUSE_LONG { *dice.pick(&[0.3, 1.0]) } else { 0.0 };
+/// Schedules short faults right after the start or end of others, to hit the resulting election, recovery or catch-up. Faults
+/// that are seconds apart rarely do. Omitted if the clients are so idle that the run might become vacuous.
+fn draw_aftershocks(rng: &mut SimRng, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
+    let share = if plan.load.pause_max < PAUSE_LONG { *rng.pick(&[0.3, 1.0]) } else { 0.0 };
     let mut aftershocks = Vec::new();
-    // Those that come for certain begin undisturbed.
+    // Leave the first, guaranteed faults undisturbed.
     for first in sequence.iter().skip(KINDS_MIN) {
-        let moment = *dice.pick(&[first.at, first.at + first.lasts]);
-        let at = moment + dice.time(Duration::ZERO, AFTERSHOCK_WITHIN);
-        if dice.chance(share) && at < plan.faults_end {
-            let (lasts, kind) = (dice.time(Duration::from_millis(100), Duration::from_secs(1)), *dice.weighted(weights));
-            aftershocks.push(Scheduled { at, lasts, fault: kind.draw(dice, plan) });
+        let moment = *rng.pick(&[first.at, first.at + first.lasts]);
+        let at = moment + rng.time(Duration::ZERO, AFTERSHOCK_WITHIN);
+        if rng.chance(share) && at < plan.faults_end {
+            let (lasts, kind) = (rng.time(Duration::from_millis(100), Duration::from_secs(1)), *rng.weighted(weights));
+            aftershocks.push(Scheduled { at, lasts, fault: kind.draw(rng, plan) });
         }
     }
     aftershocks
 }
 
-/// In some worlds logs are damaged at once: of a minority, or of one more, so that nobody is served meanwhile. By then they hold something.
-fn draw_damaged_logs(dice: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
-    let at = dice.time(FAULTS_FROM + FAULTS_FOR / 2, FAULTS_FROM + FAULTS_FOR * 3 / 4);
-    let lasts = dice.time(Duration::from_secs(2), Duration::from_secs(8));
-    let first = dice.number(0, nodes - 1);
-    let count = if dice.chance(0.3) { dice.number(1, nodes / 2 + 1) } else { 0 };
+/// In some runs, corrupts several WALs simultaneously: a minority, or one more, which makes the cluster unavailable. It happens
+/// late enough that the WALs hold data.
+fn draw_damaged_logs(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
+    let at = rng.time(FAULTS_FROM + FAULTS_FOR / 2, FAULTS_FROM + FAULTS_FOR * 3 / 4);
+    let lasts = rng.time(Duration::from_secs(2), Duration::from_secs(8));
+    let first = rng.number(0, nodes - 1);
+    let count = if rng.chance(0.3) { rng.number(1, nodes / 2 + 1) } else { 0 };
     let damaged = (first..first + count).map(|node| Who::Node(node % nodes + 1));
-    damaged.map(|who| Scheduled { at, lasts, fault: Fault::DamagedLog { who, is_cut: dice.chance(0.3) } }).collect()
+    damaged.map(|who| Scheduled { at, lasts, fault: Fault::DamagedLog { who, is_cut: rng.chance(0.3) } }).collect()
 }
 
-/// Trouble that leaves a connected quorum: links between some machines, or anything of fewer than half of them.
-fn draw_remainder(dice: &mut SimRng, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
-    let shard = u16::try_from(dice.number(0, u64::from(shards) - 1)).expect("is small");
-    let first = if dice.chance(0.6) { Who::Leader(shard) } else { Who::Node(dice.number(1, nodes)) };
-    let mut apart = dice.aside("minority");
+/// Generates faults that leave a connected quorum: a partial partition, or any faults on a minority of the nodes.
+fn draw_remainder(rng: &mut SimRng, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
+    let shard = u16::try_from(rng.number(0, u64::from(shards) - 1)).expect("the number is small");
+    let first = if rng.chance(0.6) { Who::Leader(shard) } else { Who::Node(rng.number(1, nodes)) };
+    let mut apart = rng.aside("minority");
     if nodes >= MINORITY_FROM_NODES && apart.chance(0.2) {
         let (who, cut) = (first, Cut::Minority);
         return vec![*apart.pick(&[Fault::Partition { who, cut }, Fault::Flap { who, cut }])];
     }
-    if dice.chance(0.3) {
-        return vec![Fault::Partition { who: first, cut: *dice.pick(&[Cut::Pair, Cut::Bridge]) }];
+    if rng.chance(0.3) {
+        return vec![Fault::Partition { who: first, cut: *rng.pick(&[Cut::Pair, Cut::Bridge]) }];
     }
-    let count = dice.number(1, (nodes - 1) / 2);
+    let count = rng.number(1, (nodes - 1) / 2);
     let hit = |index| {
-        let who = if index == 0 { first } else { Who::Node(dice.number(1, nodes)) };
-        // A write has four ways to go: where they take longer than a try may, nobody is served.
-        let latency_max = dice.time(Duration::from_millis(30), (attempt_timeout / 5).min(Duration::from_millis(400)));
-        match dice.number(0, 11) {
+        let who = if index == 0 { first } else { Who::Node(rng.number(1, nodes)) };
+        // A write crosses the network four times, which must fit within the attempt timeout.
+        let latency_max = rng.time(Duration::from_millis(30), (attempt_timeout / 5).min(Duration::from_millis(400)));
+        match rng.number(0, 11) {
             0 | 1 => Fault::Crash { who, power_cut: true },
             2 => Fault::Pause { who },
             3 => Fault::StuckDisk { who },
             4 => Fault::Hold { who },
-            5 => Fault::FullDisk { who, bytes: dice.number(0, NEARLY_FULL_BYTES - 1) },
-            6 => Fault::SlowDisk { who, sync_max: dice.time(Duration::from_millis(20), Duration::from_millis(300)) },
-            7 => Fault::ClockRate { who, thousandths: *dice.pick(&[800, 1_200]) },
-            8 => Fault::Flap { who, cut: *dice.pick(&[Cut::Isolate, Cut::Mute, Cut::Deaf, Cut::FromNodes]) },
+            5 => Fault::FullDisk { who, bytes: rng.number(0, NEARLY_FULL_BYTES - 1) },
+            6 => Fault::SlowDisk { who, sync_max: rng.time(Duration::from_millis(20), Duration::from_millis(300)) },
+            7 => Fault::ClockRate { who, thousandths: *rng.pick(&[800, 1_200]) },
+            8 => Fault::Flap { who, cut: *rng.pick(&[Cut::Isolate, Cut::Mute, Cut::Deaf, Cut::FromNodes]) },
             9 => Fault::SlowLinks { who, latency_max },
             10 => Fault::Spikes { who, latency_max },
-            _ => Fault::Partition { who, cut: *dice.pick(&[Cut::Isolate, Cut::Mute, Cut::Deaf, Cut::FromNodes]) },
+            _ => Fault::Partition { who, cut: *rng.pick(&[Cut::Isolate, Cut::Mute, Cut::Deaf, Cut::FromNodes]) },
         }
     };
     (0..count).map(hit).collect()
@@ -303,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_plan_begins_with_four_kinds_of_faults_that_strike_for_certain_and_a_fifth_of_them_hits_disks() {
+    fn every_plan_starts_with_four_certain_fault_kinds_and_a_fifth_have_disk_faults() {
         let plans: Vec<_> = (1..=200).map(Plan::draw).collect();
         for plan in &plans {
             let first = plan.faults.iter().take(KINDS_MIN).map(|scheduled| scheduled.fault);
@@ -316,14 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn in_half_of_the_worlds_a_fault_begins_within_a_moment_of_another() {
-        let is_hard_on = |pair: &[Scheduled]| pair[0].at < pair[1].at && pair[1].at - pair[0].at < AFTERSHOCK_WITHIN;
-        let count = (1..=200).map(Plan::draw).filter(|plan| plan.faults.windows(2).any(is_hard_on)).count();
+    fn half_of_the_plans_have_an_aftershock() {
+        let is_aftershock = |pair: &[Scheduled]| pair[0].at < pair[1].at && pair[1].at - pair[0].at < AFTERSHOCK_WITHIN;
+        let count = (1..=200).map(Plan::draw).filter(|plan| plan.faults.windows(2).any(is_aftershock)).count();
         assert!(count >= 100, "{count} of 200");
     }
 
     #[test]
-    fn in_some_worlds_a_minority_has_damaged_logs_at_once_and_in_some_a_majority() {
+    fn plans_corrupt_the_wal_of_up_to_a_bare_majority() {
         for nodes in [3, 5, 7] {
             let damaged = |seed| {
                 let faults = Plan::draw_of(seed, nodes).faults;
@@ -335,18 +339,19 @@ mod tests {
     }
 
     #[test]
-    fn in_some_worlds_of_five_and_of_seven_a_minority_is_apart_amid_other_faults_and_in_some_while_a_quorum_must_serve() {
-        let parts = |fault: &Fault| matches!(fault, Fault::Partition { cut: Cut::Minority, .. });
+    fn plans_with_five_or_seven_nodes_partition_a_minority_in_both_phases() {
+        let splits_minority = |fault: &Fault| matches!(fault, Fault::Partition { cut: Cut::Minority, .. });
         for nodes in [5, 7] {
             let plans: Vec<_> = (1..=200).map(|seed| Plan::draw_of(seed, nodes)).collect();
-            let amid = plans.iter().filter(|plan| plan.faults.iter().any(|scheduled| parts(&scheduled.fault))).count();
-            let at_last = plans.iter().filter(|plan| plan.remainder.iter().any(parts)).count();
-            assert!(amid >= 20 && at_last >= 10, "of {nodes} nodes: {amid} and {at_last} of 200");
+            let in_fault_phase =
+                plans.iter().filter(|plan| plan.faults.iter().any(|scheduled| splits_minority(&scheduled.fault))).count();
+            let in_remainder = plans.iter().filter(|plan| plan.remainder.iter().any(splits_minority)).count();
+            assert!(in_fault_phase >= 20 && in_remainder >= 10, "of {nodes} nodes: {in_fault_phase} and {in_remainder} of 200");
         }
     }
 
     #[test]
-    fn no_plan_fails_flushes_or_loses_files_that_the_world_cannot_damage_or_replace() {
+    fn no_plan_has_flush_or_file_faults_that_it_cannot_inject_or_repair() {
         let fails_flushes = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::DiesInFlush { .. }));
         assert!(!(1..=400).map(Plan::draw).any(|plan| plan.fjall && fails_flushes(&plan)));
         let loses = |plan: &Plan| plan.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Loss { .. }));

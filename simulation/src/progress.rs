@@ -1,4 +1,4 @@
-//! One line of progress: a bar on a terminal, a plain line now and then elsewhere.
+//! Progress display: a bar on a terminal, and a periodic plain line otherwise.
 
 use std::time::Duration;
 
@@ -9,34 +9,34 @@ use quanta::Instant;
 /// How often a plain line is printed.
 const PLAIN_EVERY: Duration = Duration::from_secs(30);
 
-/// Shows how far many worlds are.
+/// Shows the progress of a batch of runs.
 pub(crate) struct Progress {
     bar: ProgressBar,
-    said: Instant,
+    last_printed: Instant,
 }
 
 impl Progress {
-    /// Of so many seeds; none if nobody knows how many there will be.
+    /// `seeds` is the total number of runs, if it is known.
     pub(crate) fn new(seeds: Option<u64>) -> anyhow::Result<Self> {
         let (bar, template) = match seeds {
             Some(seeds) => (ProgressBar::new(seeds), "{bar:30} {pos}/{len} seeds, {elapsed} of {duration}, {msg}"),
             None => (ProgressBar::no_length(), "{pos} seeds, {elapsed}, {msg}"),
         };
         let bar = bar.with_style(ProgressStyle::with_template(template).context("the bar's template")?);
-        Ok(Self { bar, said: Instant::now() })
+        Ok(Self { bar, last_printed: Instant::now() })
     }
 
-    /// One more world; `line` says how it stands.
+    /// Counts one finished run. `line` summarizes the results so far.
     pub(crate) fn advance(&mut self, line: String) {
         self.bar.inc(1);
-        if self.bar.is_hidden() && self.said.elapsed() >= PLAIN_EVERY {
-            self.said = Instant::now();
+        if self.bar.is_hidden() && self.last_printed.elapsed() >= PLAIN_EVERY {
+            self.last_printed = Instant::now();
             eprintln!("{} seeds, {line}", self.bar.position());
         }
         self.bar.set_message(line);
     }
 
-    /// Prints above the line.
+    /// Prints above the progress bar.
     pub(crate) fn print(&self, text: &str) {
         self.bar.suspend(|| println!("{text}"));
     }

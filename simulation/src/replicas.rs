@@ -1,4 +1,5 @@
-//! After a user's closures have ended and everything is healed: the cluster serves, and every node shows the same journals.
+//! Final check of a user's test, after its closures have ended and all faults are healed: the cluster is available, and every
+//! node has the same journals.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,19 +11,19 @@ use crate::plan::Plan;
 use crate::rng::SimRng;
 use crate::site::Site;
 
-/// A healed cluster answers within this.
+/// A healed cluster must respond within this time.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Journals that are written to, so that every shard has its part.
+/// Number of journals to write, so that the writes spread over the shards.
 const JOURNALS: usize = 10;
 
-/// Why a cluster is not whole: the property, and what was seen.
-pub(crate) type NotWhole = (&'static str, String);
+/// The violated property and a description.
+pub(crate) type ReplicaViolation = (&'static str, String);
 
-/// Writes to journals of its own, then compares every journal on every node; counts those that it has compared.
-pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) -> Result<(), NotWhole> {
-    let mut dice = SimRng::new(plan.seed).stream("replicas");
-    let cairn = Site::World.connect(plan, &mut dice).with_deadline(DEADLINE);
-    let not_served = |error: Error| ("L1", format!("a healed cluster does not serve: {error}"));
+/// Writes to its own journals, then compares every journal across all nodes. Counts the journals in `compared`.
+pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) -> Result<(), ReplicaViolation> {
+    let mut rng = SimRng::new(plan.seed).stream("replicas");
+    let cairn = Site::World.connect(plan, &mut rng).with_deadline(DEADLINE);
+    let not_served = |error: Error| ("L1", format!("a healed cluster failed to serve a request: {error}"));
     for number in 0..JOURNALS {
         write(&cairn, &format!("(auditor) {number}")).await.map_err(not_served)?;
     }

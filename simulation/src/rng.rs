@@ -1,7 +1,7 @@
-//! Everything drawn at random in a world, from one seed.
+//! The seeded RNG behind all randomness in a run.
 //!
-//! Each part of a world draws from a stream of its own, named once: what one part draws moves no other, so that a changed workload
-//! leaves the faults where they were.
+//! Each component draws from its own named stream, so its draws do not affect any other. For example, changing the workload does
+//! not move the faults.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, RngCore, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// One stream of draws.
+/// A deterministic random number generator that can derive independent named streams.
 #[derive(Clone, Debug)]
 pub struct SimRng {
     seed: u64,
@@ -18,26 +18,26 @@ pub struct SimRng {
 }
 
 impl SimRng {
-    /// The stream of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { seed, random: StdRng::seed_from_u64(seed) }
     }
 
-    /// The stream of this name below this one: the same however much was drawn here.
+    /// Derives a named stream from this generator's seed. The result does not depend on how much has been drawn.
     #[must_use]
     pub fn stream(&self, name: &str) -> Self {
         Self::new(xxh3_64_with_seed(name.as_bytes(), self.seed))
     }
 
-    /// The stream of this name at this point, which is another one after the next draw: what comes of it moves nothing that is drawn here, and
-    /// says nothing of it.
+    /// Derives a named stream from this generator's current state, without advancing it. The result changes after each draw, and
+    /// is independent of the next one.
     #[must_use]
     pub fn aside(&self, name: &str) -> Self {
         Self::new(self.clone().any()).stream(name)
     }
 
-    /// True so often, from 0 to 1.
+    /// Returns true with the given probability, from 0 to 1.
     pub fn chance(&mut self, probability: f64) -> bool {
         self.random.random_bool(probability.clamp(0.0, 1.0))
     }
@@ -47,26 +47,26 @@ impl SimRng {
         self.random.random_range(least..=most.max(least))
     }
 
-    /// As [`SimRng::number`], for counts.
+    /// Like [`SimRng::number`], for `usize`.
     pub fn count(&mut self, least: usize, most: usize) -> usize {
         self.random.random_range(least..=most.max(least))
     }
 
-    /// A time from `least` to `most`, in whole milliseconds.
+    /// A duration from `least` to `most`, both inclusive, in whole milliseconds.
     pub fn time(&mut self, least: Duration, most: Duration) -> Duration {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Duration::from_millis(self.number(millis(least), millis(most)))
     }
 
-    /// One of several.
+    /// Picks one element uniformly.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `from` is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        from.choose(&mut self.random).expect("there is something to pick from")
+        from.choose(&mut self.random).expect("the slice is not empty")
     }
 
-    /// One of several, each as likely as its weight says.
+    /// Picks one element with a probability proportional to its weight.
     ///
     /// # Panics
     /// If all weights are zero.
@@ -79,15 +79,15 @@ impl SimRng {
             }
             drawn -= weight;
         }
-        unreachable!("what was drawn is below the sum of the weights")
+        unreachable!("the random value is below the sum of the weights")
     }
 
-    /// Any number.
+    /// A uniformly random `u64`.
     pub fn any(&mut self) -> u64 {
         self.random.next_u64()
     }
 
-    /// A seed for a part that draws by itself.
+    /// A seed for a component that has its own generator.
     pub fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         self.random.fill_bytes(&mut seed);
@@ -102,26 +102,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_is_the_same_however_much_was_drawn_beside_it() {
-        let mut dice = SimRng::new(7);
-        let before = dice.stream("disk").any();
-        dice.any();
-        assert_eq!(before, dice.stream("disk").any());
-        assert_ne!(before, dice.stream("network").any());
+    fn stream_is_independent_of_earlier_draws() {
+        let mut rng = SimRng::new(7);
+        let before = rng.stream("disk").any();
+        rng.any();
+        assert_eq!(before, rng.stream("disk").any());
+        assert_ne!(before, rng.stream("network").any());
     }
 
     #[test]
-    fn what_is_decided_aside_says_nothing_of_what_is_drawn_next() {
-        let mut dice = SimRng::new(7);
-        let found: BTreeSet<_> = (0..100).map(|_| (dice.aside("restart").chance(0.3), dice.chance(0.3))).collect();
-        assert_eq!(found.len(), 4, "both come with both");
+    fn aside_is_independent_of_the_next_draw() {
+        let mut rng = SimRng::new(7);
+        let found: BTreeSet<_> = (0..100).map(|_| (rng.aside("restart").chance(0.3), rng.chance(0.3))).collect();
+        assert_eq!(found.len(), 4, "all four combinations occur");
     }
 
     #[test]
     fn weights_of_zero_are_never_picked() {
-        let mut dice = SimRng::new(1);
+        let mut rng = SimRng::new(1);
         for _ in 0..100 {
-            assert_eq!(*dice.weighted(&[(0, "never"), (1, "always")]), "always");
+            assert_eq!(*rng.weighted(&[(0, "never"), (1, "always")]), "always");
         }
     }
 }

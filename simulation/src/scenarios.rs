@@ -1,15 +1,12 @@
-//! Named scenarios: exact steps in place of drawn faults, one file each.
+//! Named scenarios: fixed fault schedules instead of random ones, one per file.
 //!
-//! Nothing else goes wrong, but that a quorum is to serve at the end: without the leader of shard 0, unless the scenario leaves other
-//! trouble. The shape of the world and what clients do still come from the seed, as far as the steps need no certain one. Node 1 leads
-//! shard 0 until something happens to it.
+//! A scenario injects no other faults, except in the final phase where a quorum must serve requests. That phase runs without the
+//! leader of shard 0, unless the scenario specifies other faults for it. The cluster configuration and the workload still come
+//! from the seed, unless the scenario overrides them. Node 1 leads shard 0 until a fault hits it.
 //!
-//! A bug that the swarm found in the product leaves a scenario here, which must break with the mend taken out, in some of its first eight
-//! seeds. Where that needs steps which a plan does not have, a test takes them:
-//! - a write at a certain moment, in `tests/scripted`: `writers_leave_a_leader_whose_disk_is_nearly_full_and_hangs` and
-//!   `a_quorum_with_room_takes_writes_as_soon_as_it_is_one_again`;
-//! - one call of consensus before another, in `raft/src/tests`: `a_leader_that_is_replaced_by_half_is_replaced_once` and
-//!   `entries_that_a_broken_log_refused_are_an_error_and_not_the_end_of_the_log`.
+//! Every product bug that the swarm finds gets a scenario here, which must fail on one of its first eight seeds when the fix is
+//! removed. If a plan cannot express the steps, a test covers the bug instead: in `tests/scripted` for a write at a specific
+//! moment, or in `raft/src/tests` for a specific order of Raft calls.
 
 mod all_down;
 mod broken_replays;
@@ -32,26 +29,26 @@ use std::time::Duration;
 use crate::fault::{Fault, Scheduled};
 use crate::plan::{Load, PADDING_LARGE, PAUSE_SHORT, Plan};
 
-/// A scenario.
+/// A named, fixed fault schedule.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
     /// Its name on the command line.
     pub name: &'static str,
-    /// What happens, in a sentence.
+    /// A one-sentence description.
     pub steps: &'static str,
-    /// Lays the steps into a plan in which nothing goes wrong.
+    /// Adds the steps to a plan without faults.
     shape: fn(Plan) -> Plan,
 }
 
 impl Scenario {
-    /// The plan with the steps of this scenario in place of its faults.
+    /// Replaces the plan's faults with this scenario's steps.
     #[must_use]
     pub fn plan(&self, plan: Plan) -> Plan {
         (self.shape)(Plan { faults: Vec::new(), remainder: Vec::new(), ..plan })
     }
 }
 
-/// All of them.
+/// All scenarios.
 pub const ALL: &[Scenario] = &[
     leader_isolated::SCENARIO,
     all_down::SCENARIO,
@@ -70,22 +67,22 @@ pub const ALL: &[Scenario] = &[
     broken_replays::SCENARIO,
 ];
 
-/// A step at this second, for so many seconds.
+/// A fault with its start time and duration in seconds.
 fn step(at: u64, lasts: u64, fault: Fault) -> Scheduled {
     step_millis(1_000 * at, 1_000 * lasts, fault)
 }
 
-/// A step at this millisecond, for so many milliseconds.
+/// A fault with its start time and duration in milliseconds.
 fn step_millis(at: u64, lasts: u64, fault: Fault) -> Scheduled {
     Scheduled { at: Duration::from_millis(at), lasts: Duration::from_millis(lasts), fault }
 }
 
-/// The same clients, and never idle for long.
+/// The same workload with short pauses.
 fn busy(load: Load) -> Load {
     Load { pause_max: PAUSE_SHORT, ..load }
 }
 
-/// The same clients, busy with large events.
+/// The same workload with short pauses and large events.
 fn large(load: Load) -> Load {
     Load { padding_max: PADDING_LARGE, ..busy(load) }
 }
@@ -94,9 +91,9 @@ fn large(load: Load) -> Load {
 mod tests {
     use super::*;
 
-    /// A world waits for the next step, and takes none once its faults have ended.
+    /// The simulator injects steps in list order, and none after the fault phase has ended.
     #[test]
-    fn the_steps_of_every_scenario_are_in_the_order_of_their_time_and_before_the_end() {
+    fn scenario_steps_are_sorted_and_within_the_fault_phase() {
         for scenario in ALL {
             let plan = scenario.plan(Plan::draw(1));
             assert!(plan.faults.is_sorted_by_key(|step| step.at), "{}", scenario.name);

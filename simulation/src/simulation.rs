@@ -1,4 +1,4 @@
-//! The front door for users: their own workload against a simulated cluster, in a plain `#[test]`.
+//! The entry point for users: runs their own workload against a simulated cluster, in a plain `#[test]`.
 
 use std::future::Future;
 use std::time::Duration;
@@ -12,22 +12,24 @@ use crate::plan::Plan;
 use crate::rng::SimRng;
 use crate::summary::Summary;
 use crate::trace::Detail;
-use crate::world::{self, Ended, GuestList, Report};
+use crate::world::{self, ClientResult, Report, UserTest};
 
-/// How long closures may take, in the world's time.
+/// Default limit on the closures' simulated running time.
 const TIME_MAX: Duration = Duration::from_secs(300);
 
-/// A simulated cluster and what is to happen in it.
+/// Builds and runs a simulation of a cluster with your own workload.
 ///
-/// Closures are asynchronous programs with the real client, each on a host of its own. They begin when the cluster is up, and
-/// use tokio for time and tasks. A closure that has returned is a process that is gone: what it spawned stands still. To kill a part of it,
-/// abort that task. When all of them have ended, everything is healed; every node must become ready, the cluster must serve, and every node
-/// must show the same journals.
+/// The workload is one or more async closures that use the real client, each on its own host. They start when the cluster is up,
+/// and use tokio for time and tasks. Returning from a closure is like exiting a process: the tasks that it spawned stop running.
+/// To kill only part of it, abort that task. After all closures have returned, all faults are healed. Every node must then become
+/// ready, the cluster must serve requests, and all nodes must have the same journals.
 ///
-/// The same seed and the same program give the same run, to the letter, if nothing else in the process uses tokio meanwhile, as tests
-/// beside it may: give simulated tests a file of their own under `tests`. Draw from [`Cluster::dice`]: threads of your own escape the seed,
-/// and so does what asks the kernel for randomness past the C library, as `rand` 0.8 and `getrandom` 0.2 do. The order of a hash map is the
-/// seed's only if it was made within a closure.
+/// # Determinism
+/// The same seed and the same program reproduce a run exactly, provided that:
+/// - Nothing else in the process uses tokio at the same time. Put simulated tests in their own file under `tests/`.
+/// - Your code takes its randomness from [`Cluster::rng`]. The seed does not control your own threads, or libraries that bypass
+///   libc to get randomness from the kernel, such as `rand` 0.8 and `getrandom` 0.2.
+/// - Hash maps whose iteration order matters are created inside a closure.
 pub struct Simulation {
     seed: u64,
     nodes: u64,
@@ -36,12 +38,12 @@ pub struct Simulation {
     places: Option<usize>,
     swarm: bool,
     detail: Detail,
-    guests: GuestList,
+    user_clients: UserTest,
 }
 
 impl Simulation {
-    /// A world of three nodes and one shard in which nothing goes wrong yet. How fast its links and disks are comes from the seed, and so
-    /// does how consensus is timed: up to four times slower than by default.
+    /// Creates a simulation with three nodes, one shard and no faults. The seed determines network and disk latency, and Raft's
+    /// timeouts, which are up to four times their defaults.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -52,98 +54,108 @@ impl Simulation {
             places: None,
             swarm: false,
             detail: Detail::Lines,
-            guests: GuestList { time_max: TIME_MAX, ..GuestList::default() },
+            user_clients: UserTest { time_max: TIME_MAX, ..UserTest::default() },
         }
     }
 
-    /// Of so many nodes: 1 to 7.
+    /// Sets the number of nodes.
     ///
     /// # Panics
-    /// If it is another number.
+    /// If `nodes` is not between 1 and 7.
     #[must_use]
     pub fn nodes(mut self, nodes: u64) -> Self {
-        assert!((1..=7).contains(&nodes), "a world has 1 to 7 nodes, not {nodes}");
+        assert!((1..=7).contains(&nodes), "a simulation needs 1 to 7 nodes, not {nodes}");
         self.nodes = nodes;
         self
     }
 
-    /// With so many machines that stand by, for faults that take one in. A swarm may have more.
+    /// Sets the number of spare nodes, for faults that add or replace a node. A swarm may have more.
     #[must_use]
     pub fn spares(mut self, spares: u64) -> Self {
         self.spares = spares;
         self
     }
 
-    /// Of so many shards: a power of two, 64 at most.
+    /// Sets the number of shards.
     ///
     /// # Panics
-    /// If it is another number.
+    /// If `shards` is not a power of two up to 64.
     #[must_use]
     pub fn shards(mut self, shards: u16) -> Self {
-        assert!(shards.is_power_of_two() && shards <= SHARDS_MAX, "a power of two up to {SHARDS_MAX} shards, not {shards}");
+        assert!(
+            shards.is_power_of_two() && shards <= SHARDS_MAX,
+            "the number of shards must be a power of two up to {SHARDS_MAX}, not {shards}"
+        );
         self.shards = shards;
         self
     }
 
-    /// Whose nodes take so many commands, replays and follows at a time, and refuse more: to see what a client does then. As many as by
-    /// default, if it is not said.
+    /// Limits each node to this many concurrent commands, replays and follows, to test how a client handles back-pressure. Nodes
+    /// reject the excess. Without this call, they use their default limits.
     #[must_use]
     pub fn places(mut self, places: usize) -> Self {
         self.places = Some(places);
         self
     }
 
-    /// Faults drawn from the seed, as in the cluster's own tests: crashes, power cuts, partitions, failing disks and whatever else
-    /// there is, for a minute of the world's time or until all closures have ended. The run fails if that is before four kinds of them
-    /// struck, as it would prove little: let closures work for most of that minute. Which kinds is drawn, too, and many a seed has no
-    /// partition: run several, and look into [`Report::faults`].
+    /// Injects random faults generated from the seed, as in Cairn's own tests: crashes, power failures, partitions, disk errors
+    /// and more. They continue for one simulated minute, or until all closures have returned.
     ///
-    /// Whether they achieved anything only you can tell. A cluster that serves nobody loses nothing either: count what was acknowledged,
-    /// and assert after the run that it is enough, as `simulation/examples/ledger.rs` does.
+    /// The run fails if it ends before four kinds of faults have taken effect, so keep the closures working for most of that
+    /// minute. The seed also selects the kinds, and many seeds have no partition. Run several seeds and check [`Report::faults`].
+    ///
+    /// A cluster that accepts no writes also loses none. Count the acknowledged writes and assert after the run that there were
+    /// enough, as `simulation/examples/ledger.rs` does.
     #[must_use]
     pub fn swarm(mut self) -> Self {
         self.swarm = true;
         self
     }
 
-    /// A fault at a moment, counted from the beginning of the world; the cluster is up after some two seconds, and not before all its nodes
-    /// have met: closures do not wait for one that an early fault keeps from being born. The run fails if no machine
-    /// is there then that it could hit, if it is over before the closures begin or all have ended before it, unless faults are [drawn](Self::swarm) as well. What goes on
-    /// for a time hits a node that is down when it comes up. When the minute of drawn faults ends, all that go on then are healed, yours too.
+    /// Schedules a fault at time `at` after the start of the run, for the duration `lasts`.
+    ///
+    /// The cluster is up after about 2 s, once all its nodes have connected to each other. Closures do not wait for a cluster
+    /// whose bootstrap is blocked by an early fault. If the target of a lasting fault is down, the fault applies when it
+    /// restarts.
+    ///
+    /// Without a [swarm](Self::swarm), the run fails if the fault has no possible target, ends before the closures start, or
+    /// starts after they have all returned. With a swarm, all active faults, including scheduled ones, are healed when its minute
+    /// ends.
     #[must_use]
     pub fn fault_at(mut self, at: Duration, lasts: Duration, fault: Fault) -> Self {
-        self.guests.written.push(Scheduled { at, lasts, fault });
+        self.user_clients.written.push(Scheduled { at, lasts, fault });
         self
     }
 
-    /// How long closures may take, in the world's time; five minutes by default, half an hour at most.
+    /// Limits the closures' simulated running time. The default is 5 minutes, and the maximum is 30.
     #[must_use]
     pub fn time_max(mut self, time_max: Duration) -> Self {
-        self.guests.time_max = time_max.min(6 * TIME_MAX);
+        self.user_clients.time_max = time_max.min(6 * TIME_MAX);
         self
     }
 
-    /// Keeps log lines of your own for the text of a failure: those from INFO up whose target begins with this, as the name of your crate.
+    /// Includes your own log lines in failure reports: those at level INFO or higher whose target starts with `target`, such as
+    /// your crate's name.
     #[must_use]
     pub fn lines_of(mut self, target: impl Into<String>) -> Self {
-        self.guests.lines_of.push(target.into());
+        self.user_clients.lines_of.push(target.into());
         self
     }
 
-    /// Lets a panic pass that somebody catches, as the supervisor of an actor does: for tests of supervision. Else it fails the run, as it may be
-    /// an assertion of yours. One that ends a task of your own fails the run in any case.
+    /// Tolerates panics that are caught, for example by an actor's supervisor. Use it to test supervision. By default any panic
+    /// fails the run, because it may be one of your assertions. A panic that ends one of your own tasks always fails the run.
     #[must_use]
     pub fn tolerating_panics(mut self) -> Self {
-        self.guests.tolerates_panics = true;
+        self.user_clients.tolerates_panics = true;
         self
     }
 
-    /// Lets it pass that no fault of some kind that you began ever strikes: one that waits for a call which does not come, for a node that
-    /// stays down, or a hand-over that fails. Else that fails the run, as it has not tested what it was meant to. In a
-    /// [swarm](Self::swarm) it always passes: drawn faults may be in the way of yours.
+    /// Tolerates a kind of scripted fault never taking effect: for example, it waits for a call that never happens or a node that
+    /// stays down, or a leadership transfer fails. By default that fails the run, which has not tested what it was meant to. A
+    /// [swarm](Self::swarm) always tolerates it, because random faults can preempt yours.
     #[must_use]
     pub fn tolerating_ineffective_faults(mut self) -> Self {
-        self.guests.tolerates_faults_in_vain = true;
+        self.user_clients.tolerates_ineffective_faults = true;
         self
     }
 
@@ -153,41 +165,45 @@ impl Simulation {
         self.tolerating_ineffective_faults()
     }
 
-    /// How much is written down; [`Detail::TracePrinted`] prints every message.
+    /// Sets how much is recorded. [`Detail::TracePrinted`] prints every message.
     #[must_use]
     pub fn detail(mut self, detail: Detail) -> Self {
         self.detail = detail;
         self
     }
 
-    /// Adds a closure with a client host of its own.
+    /// Adds a closure that runs on its own client host.
     #[must_use]
     pub fn client<Run, Running>(mut self, run: Run) -> Self
     where
         Run: FnOnce(Cluster) -> Running + Send + 'static,
-        Running: Future<Output = Ended> + 'static,
+        Running: Future<Output = ClientResult> + 'static,
     {
-        self.guests.guests.push(Box::new(move |cluster| run(cluster).boxed_local()));
+        self.user_clients.user_clients.push(Box::new(move |cluster| run(cluster).boxed_local()));
         self
     }
 
-    /// Runs the world with this last closure, and says what it came to.
+    /// Adds a last closure, runs the simulation, and returns its report.
     ///
     /// # Panics
-    /// If a closure panics, ends with an error or does not end; if anything else panics, an actor too; if the cluster breaks a promise; if this program cannot run worlds
-    /// that repeat. The text has the seed, what happened last, and how to run it again.
+    /// - If a closure panics, returns an error or exceeds the time limit.
+    /// - If anything else panics, including an actor.
+    /// - If the cluster violates a property.
+    /// - If this program cannot run deterministically; see [`check`](crate::check()).
+    ///
+    /// The message for a failed run includes the seed, the last log lines, and how to reproduce it.
     pub fn run<Run, Running>(self, run: Run) -> Report
     where
         Run: FnOnce(Cluster) -> Running + Send + 'static,
-        Running: Future<Output = Ended> + 'static,
+        Running: Future<Output = ClientResult> + 'static,
     {
         let mut this = self.client(run);
-        this.guests.is_scripted = !this.swarm;
+        this.user_clients.is_scripted = !this.swarm;
         let (plan, detail) = (this.plan(), this.detail);
-        let report = world::run_with(plan, detail, this.guests).unwrap_or_else(|error| panic!("{error}"));
+        let report = world::run_with(plan, detail, this.user_clients).unwrap_or_else(|error| panic!("{error}"));
         if report.violation.is_some() {
             let again = format!(
-                "this test with Simulation::new({}) alone; .detail(Detail::TracePrinted) prints every message",
+                "run only this test, with Simulation::new({}); .detail(Detail::TracePrinted) prints every message",
                 report.plan.seed
             );
             panic!("{}", Summary::of(&report).describe(&again));
@@ -198,21 +214,21 @@ impl Simulation {
     fn plan(&self) -> Plan {
         let mut plan = Plan::draw_shaped(self.seed, self.nodes, Some(self.shards), self.spares);
         plan.places = self.places;
-        plan.load.clients = u16::try_from(self.guests.guests.len()).expect("fewer closures than that");
+        plan.load.clients = u16::try_from(self.user_clients.user_clients.len()).expect("the number of closures fits in u16");
         if !self.swarm {
             plan.spares = self.spares;
             plan.fjall = false;
             plan.faults.clear();
-            plan.faults_end = self.guests.time_max;
+            plan.faults_end = self.user_clients.time_max;
         }
-        // They were drawn for as many clients as our own worlds have.
-        let mut dice = SimRng::new(self.seed).stream("closures that are cut off");
+        // These faults were generated for the built-in workload's number of clients. Retarget them at the closures.
+        let mut rng = SimRng::new(self.seed).stream("closures that are cut off");
         for scheduled in &mut plan.faults {
             if let Fault::ClientCutOff { client } = &mut scheduled.fault {
-                *client = u16::try_from(dice.number(1, plan.load.clients.into())).expect("one of them");
+                *client = u16::try_from(rng.number(1, plan.load.clients.into())).expect("the client number fits in u16");
             }
         }
-        plan.faults.extend(&self.guests.written);
+        plan.faults.extend(&self.user_clients.written);
         plan.faults.sort_by_key(|fault| fault.at);
         plan
     }
@@ -226,28 +242,28 @@ mod tests {
     use crate::fault::Who;
 
     #[test]
-    fn a_swarm_aims_at_the_shards_that_there_are() {
+    fn swarm_targets_exactly_the_configured_shards() {
         for shards in [1, 8] {
             let plan = |seed| Simulation::new(seed).shards(shards).swarm().client(async |_| Ok(())).plan();
             let shard_of = |scheduled: Scheduled| match scheduled.fault.who()? {
                 Who::Leader(shard) | Who::Follower(shard) => Some(shard),
                 Who::Node(_) => None,
             };
-            let aimed_at: BTreeSet<_> = (1..=20).flat_map(|seed| plan(seed).faults).filter_map(shard_of).collect();
-            assert_eq!(aimed_at, (0..shards).collect());
+            let targeted: BTreeSet<_> = (1..=20).flat_map(|seed| plan(seed).faults).filter_map(shard_of).collect();
+            assert_eq!(targeted, (0..shards).collect());
         }
     }
 
     #[test]
-    fn a_swarm_takes_in_spares_that_its_seed_would_not_have() {
+    fn swarm_adds_spares_that_the_seed_alone_would_not_have() {
         let plan = |seed| Simulation::new(seed).spares(1).swarm().client(async |_| Ok(())).plan();
         let mut faults = (1..=100).filter(|seed| Plan::draw(*seed).spares == 0).flat_map(|seed| plan(seed).faults);
         assert!(faults.any(|scheduled| scheduled.fault == Fault::Add));
     }
 
     #[test]
-    #[should_panic = "there is nothing that it could hit"]
-    fn the_leader_of_a_shard_that_is_not_there_is_nobody() {
+    #[should_panic = "it has no possible target"]
+    fn targeting_the_leader_of_a_missing_shard_panics() {
         Simulation::new(1).run(|cluster| async move {
             cluster.crash(Who::Leader(1)).await;
             Ok(())
@@ -255,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swarm_cuts_off_each_of_the_clients_that_there_are() {
+    fn swarm_disconnects_every_client() {
         for clients in [1, 9] {
             let with_clients = |swarm| (0..clients).fold(swarm, |swarm: Simulation, _| swarm.client(async |_| Ok(())));
             let faults = (1..=100).flat_map(|seed| with_clients(Simulation::new(seed).swarm()).plan().faults);

@@ -1,4 +1,4 @@
-//! Where the cluster is that a workload runs against: in a world, or outside, as processes on sockets and disks.
+//! The cluster that a workload runs against: simulated, or external with real processes, sockets and disks.
 
 use std::sync::Arc;
 
@@ -11,42 +11,42 @@ use crate::network;
 use crate::plan::Plan;
 use crate::rng::SimRng;
 
-/// The way to a cluster's nodes.
+/// How clients reach the cluster's nodes.
 #[derive(Clone, Debug)]
 pub(crate) enum Site {
-    /// The world's nodes, over its network.
+    /// Simulated nodes, over the simulated network.
     World,
-    /// Nodes outside of any world, at these client addresses, by node id from 1.
+    /// External nodes at these client addresses, in node id order from 1.
     Outside(Arc<[String]>),
 }
 
 impl Site {
-    /// Where a node listens for clients.
+    /// A node's client address.
     pub(crate) fn address(&self, node: u64) -> String {
         match self {
             Self::World => client_address(node),
             Self::Outside(addresses) => {
-                let index = usize::try_from(node - 1).expect("few nodes");
+                let index = usize::try_from(node - 1).expect("the node id is small");
                 addresses[index].clone()
             }
         }
     }
 
-    /// A client that knows all nodes of the plan.
-    pub(crate) fn connect(&self, plan: &Plan, dice: &mut SimRng) -> Cairn {
-        self.connect_over(self.connector(plan), plan, dice)
+    /// Creates a client that knows all nodes of the plan.
+    pub(crate) fn connect(&self, plan: &Plan, rng: &mut SimRng) -> Cairn {
+        self.connect_over(self.connector(plan), plan, rng)
     }
 
-    /// The same, behind a gate.
-    pub(crate) fn connect_behind(&self, gate: &Gate, plan: &Plan, dice: &mut SimRng) -> Cairn {
-        self.connect_over(gate.clone().before(self.connector(plan)), plan, dice)
+    /// Like `connect`, with all connections passing through `gate`.
+    pub(crate) fn connect_behind(&self, gate: &Gate, plan: &Plan, rng: &mut SimRng) -> Cairn {
+        self.connect_over(gate.clone().before(self.connector(plan)), plan, rng)
     }
 
-    fn connect_over(&self, connector: impl Connector, plan: &Plan, dice: &mut SimRng) -> Cairn {
+    fn connect_over(&self, connector: impl Connector, plan: &Plan, rng: &mut SimRng) -> Cairn {
         let builder = Cairn::builder()
             .endpoints((1..=plan.nodes).map(|node| self.address(node)))
             .connector(connector)
-            .seed(dice.any())
+            .seed(rng.any())
             .deadline(plan.load.deadline)
             .attempt_timeout(plan.load.attempt_timeout);
         builder.build().expect("the addresses are well formed")

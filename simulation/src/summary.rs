@@ -1,4 +1,4 @@
-//! What came of a world, in short: what travels between processes, is summed up, and is shown to people.
+//! The summary of a run, which is passed between processes, aggregated, and printed.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,45 +10,45 @@ use crate::history::Outcome;
 use crate::plan::Plan;
 use crate::world::Report;
 
-/// Lines that a world said last, kept if it broke something.
+/// Number of final log lines kept for a failed run.
 const LINES_SHOWN: usize = 60;
 
-/// A report without its history.
+/// A [`Report`] without its history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// What the world was.
+    /// The run's plan.
     pub plan: Plan,
-    /// What broke, if anything did.
+    /// The violation, if any.
     pub broken: Option<Broken>,
-    /// Operations of clients by outcome.
+    /// Number of client operations by outcome.
     pub operations: BTreeMap<String, u64>,
-    /// Faults by kind.
+    /// Number of faults by kind.
     pub faults: BTreeMap<String, u64>,
-    /// How often the run came by each mark.
+    /// Coverage counters: how often the run reached each mark.
     pub marks: BTreeMap<String, u64>,
-    /// How long the world went on, in its own time.
+    /// Simulated duration.
     pub elapsed: Duration,
-    /// What it cost: time of the thread that ran it.
+    /// CPU time of the simulation thread.
     pub cpu: Duration,
 }
 
-/// A promise that was broken, and what led to it.
+/// A property violation, with the log lines that led up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Broken {
-    /// Which one.
+    /// The name of the property.
     pub property: String,
-    /// When it was seen.
+    /// The simulated time at which it was detected.
     pub at: Duration,
-    /// What was seen.
+    /// A description of the violation.
     pub what: String,
-    /// What the independent checker says of what clients saw, if there were any.
+    /// The result of the independent linearizability checker, if there was a client history.
     pub second_opinion: Option<String>,
-    /// What was said last.
+    /// The last log lines.
     pub timeline: Vec<String>,
 }
 
 impl Summary {
-    /// The short form of a report.
+    /// Summarizes a report.
     #[must_use]
     pub fn of(report: &Report) -> Self {
         let mut operations = BTreeMap::<_, u64>::new();
@@ -75,11 +75,11 @@ impl Summary {
         }
     }
 
-    /// A world that took its process with it, or did not end, and what it had said.
+    /// The summary of a run that crashed its process or hung. `log_lines` holds its log lines.
     #[must_use]
-    pub fn of_lost(plan: Plan, what: String, said: &[String]) -> Self {
+    pub fn of_lost(plan: Plan, what: String, log_lines: &[String]) -> Self {
         let property = "panic".to_owned();
-        let timeline = said[said.len().saturating_sub(LINES_SHOWN)..].to_vec();
+        let timeline = log_lines[log_lines.len().saturating_sub(LINES_SHOWN)..].to_vec();
         let broken = Broken { property, at: Duration::ZERO, what, second_opinion: None, timeline };
         Self {
             plan,
@@ -92,23 +92,22 @@ impl Summary {
         }
     }
 
-    /// Everything that a person needs to go on with a world that broke something; empty if it broke nothing. `again` says how to
-    /// run it again.
+    /// Formats the failure report, or returns an empty string if the run passed. `again` says how to reproduce the run.
     #[must_use]
     pub fn describe(&self, again: &str) -> String {
         let mut text = String::new();
         let Some(broken) = &self.broken else { return text };
         let plan = serde_json::to_string(&self.plan).expect("a plan serializes");
         // Writing to a string does not fail.
-        let _ = writeln!(text, "seed {}: {} broken at {:?}\n  {}", self.plan.seed, broken.property, broken.at, broken.what);
+        let _ = writeln!(text, "seed {}: {} violated at {:?}\n  {}", self.plan.seed, broken.property, broken.at, broken.what);
         if let Some(opinion) = &broken.second_opinion {
             let _ = writeln!(text, "  {opinion}");
         }
-        let _ = writeln!(text, "  plan: {plan}\n  the last lines:");
+        let _ = writeln!(text, "  plan: {plan}\n  last log lines:");
         for line in &broken.timeline {
             let _ = writeln!(text, "    {line}");
         }
-        let _ = writeln!(text, "  again: {again}");
+        let _ = writeln!(text, "  to reproduce: {again}");
         text
     }
 }
@@ -130,12 +129,12 @@ mod tests {
     use crate::world::Violation;
 
     #[test]
-    fn whatever_broke_the_independent_checker_says_what_it_thinks_of_the_history() {
+    fn every_failure_report_includes_the_linearizability_result() {
         let read = |times, epoch| {
             let answer = Answer::Highest { highest: 0, deleted_to: epoch, epoch, saves: 0 };
             Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
         };
-        let told = |property, history| {
+        let described = |property, history| {
             let violation = Violation { property, at: Duration::ZERO, what: "something".to_owned() };
             let (faults, chronicle) = (BTreeMap::new(), crate::trace::Chronicled::default());
             let (elapsed, cpu) = (Duration::ZERO, Duration::ZERO);
@@ -143,9 +142,12 @@ mod tests {
             Summary::of(&report).describe("again")
         };
         for property in ["R1", "L1", "R15", "panic"] {
-            assert!(told(property, vec![read((0, 1), 0)]).contains("1 journals linearizable, not []"));
-            assert!(told(property, vec![read((0, 1), 1)]).contains(r#"not ["account-1"]"#), "nobody deleted anything");
-            assert!(!told(property, Vec::new()).contains("independent checker"), "there is nothing to judge");
+            assert!(described(property, vec![read((0, 1), 0)]).contains("1 journals linearizable, not linearizable: []"));
+            assert!(
+                described(property, vec![read((0, 1), 1)]).contains(r#"not linearizable: ["account-1"]"#),
+                "nothing was deleted"
+            );
+            assert!(!described(property, Vec::new()).contains("independent checker"), "the history is empty");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What many worlds came to, as a table.
+//! Aggregates the results of many runs into a table.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use cairn_simulation::Summary;
 use comfy_table::{ContentArrangement, Table};
 
-/// How wide a table is.
+/// Table width, in characters.
 const COLUMNS: u16 = 120;
 
-/// Sums over worlds.
+/// Totals over many runs.
 #[derive(Default)]
 pub(crate) struct Tally {
     seeds: u64,
@@ -32,11 +32,11 @@ impl Tally {
         add(&mut self.marks, &summary.marks);
     }
 
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn all_passed(&self) -> bool {
         self.broken == 0
     }
 
-    /// How far it is, in a line.
+    /// A one-line summary of the results so far.
     pub(crate) fn line(&self) -> String {
         let operations: u64 = self.operations.values().sum();
         let faults: u64 = self.faults.values().sum();
@@ -58,7 +58,7 @@ impl Tally {
         row("faults", format!("{faults}: {}", listed(&self.faults)));
         row("marks", listed(&self.marks));
         row(
-            "a CPU minute",
+            "per CPU minute",
             format!(
                 "{:.2} simulated hours, {:.0} operations, {:.0} faults",
                 self.simulated.as_secs_f64() / 3600.0 / minutes,

@@ -1,8 +1,8 @@
-//! What everybody in a world says while it goes on: the log lines of nodes and clients, kept for people, counted as marks, and, where a
-//! whole trace is wanted, every message on the network too.
+//! Log capture: keeps the latest log lines of a run for failure reports, counts coverage marks, and optionally traces every
+//! network message.
 //!
-//! A mark is a place in the product that a run came by, known by a line that the product writes there anyway. A swarm that never comes by
-//! proves nothing about it.
+//! A mark is a code path in the product, recognized by a line that it logs anyway. A swarm that never reaches a mark has not
+//! tested that path.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -18,46 +18,46 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::entropy;
 
-/// Lines that are kept for people.
+/// Number of log lines kept.
 const LINES_KEPT_MAX: usize = 400;
 
-/// The mark of a node that starts with tables which lack what has left its log.
+/// The mark of a node that starts with a state store that lacks purged log entries.
 pub(crate) const TABLES_LOST: &str = "tables lost";
 
-/// Marks: their name, and what the line of the product contains.
+/// Each mark's name, and the substring that identifies its log line.
 const MARKS: &[(&str, &str)] = &[
     ("cluster born", "the cluster is born"),
     ("checkpoint installed", "installed a checkpoint"),
     (TABLES_LOST, "tables are lost"),
     ("tables fetched", "fetched the tables from a peer"),
     ("torn tail cut", "torn_tail: Some"),
-    ("damage named", "has named the damage of its log"),
+    ("damage named", "reported its WAL corruption"),
     ("log opened after a crash", "closed: false"),
     ("leadership balanced", "handed leadership to the preferred node"),
-    ("handed over by a full disk", "handed over: the disk is nearly full"),
+    ("handed over by a full disk", "transferred leadership: the disk is nearly full"),
     ("handed over by a disk that hangs", "handed over: the disk hangs"),
     ("silent behind slow links", "so that a nearer one can be elected"),
     ("silent beside a fickle quorum", "so that a steadier one can be elected"),
-    ("disk nearly full", "the disk's state has changed nearly_full=true"),
+    ("disk nearly full", "disk space state changed nearly_full=true"),
     ("no room for a segment", "no room for the log's next segment"),
-    ("node gave up", "the node cannot go on"),
+    ("node gave up", "fatal error; the node must stop"),
     ("core stopped", "a shard's core has stopped"),
     ("stopped in order", "ended: Stopped"),
-    ("some out of action while a quorum served", "out of action as before"),
-    ("clients made way for the witness", "the other clients make way"),
+    ("some out of action while a quorum served", "nodes that stay faulty"),
+    ("clients made way for the witness", "stopping the other clients"),
     ("checked as linearizable", "linearizable: "),
-    ("beginning checked as linearizable", "begins linearizably: "),
-    ("not decided in time", "not decided in time: "),
+    ("beginning checked as linearizable", "linearizable prefix: "),
+    ("not decided in time", "linearizability undecided: "),
 ];
 
-/// One line of somebody.
+/// A captured log line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// When, since the world began.
+    /// Simulated time since the start of the run.
     pub at: Duration,
-    /// On which host; empty for the world itself.
+    /// The host that logged it. Empty for the simulator itself.
     pub host: String,
-    /// What was said.
+    /// The message and its fields.
     pub text: String,
 }
 
@@ -67,17 +67,17 @@ impl std::fmt::Display for Line {
     }
 }
 
-/// How much of a world is written down.
+/// How much of a run is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Detail {
-    /// What nodes say to operators.
+    /// Log lines at level INFO or higher.
     #[default]
     Lines,
-    /// The same, printed as it happens: for who looks on from another process.
+    /// Like `Lines`, and prints them as they occur, for a parent process to read.
     LinesPrinted,
-    /// Every message on the network and every answer too, as a hash.
+    /// Also hashes the full trace, with every network message and every response.
     TraceHash,
-    /// The same, printed as it happens.
+    /// Like `TraceHash`, and prints the trace as it occurs.
     TracePrinted,
 }
 
@@ -87,12 +87,12 @@ impl Detail {
     }
 }
 
-/// The record; clones share it.
+/// Captures the log of a run. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct Chronicle {
+pub(crate) struct LogCapture {
     state: Arc<Mutex<State>>,
     detail: Detail,
-    /// What the targets begin with whose lines are kept as well. They are part of no trace.
+    /// Additional target prefixes to capture. Their lines are not part of the trace.
     lines_of: Arc<[String]>,
 }
 
@@ -104,32 +104,32 @@ struct State {
     traced: u64,
 }
 
-/// What was written down.
+/// The captured log of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chronicled {
-    /// The last lines.
+    /// The last log lines.
     pub lines: Vec<Line>,
-    /// How often a run came by each mark.
+    /// Coverage counters: how often the run reached each mark.
     pub marks: BTreeMap<&'static str, u64>,
-    /// A hash of the whole trace, and how many lines it has; zero if none was wanted.
+    /// The hash and the line count of the full trace. Both are zero if tracing was off.
     pub trace: (u128, u64),
 }
 
-impl Chronicle {
+impl LogCapture {
     pub(crate) fn new(detail: Detail, lines_of: Vec<String>) -> Self {
         Self { state: Arc::default(), detail, lines_of: lines_of.into() }
     }
 
-    /// Makes what this thread says part of the record while `work` runs.
+    /// Captures this thread's log events while `work` runs.
     pub(crate) fn record<T>(&self, work: impl FnOnce() -> T) -> T {
-        let listener = Listener { chronicle: self.clone(), hosts: Mutex::default(), turn: AtomicU64::new(0) };
+        let listener = Listener { chronicle: self.clone(), hosts: Mutex::default(), current_host: AtomicU64::new(0) };
         tracing::subscriber::with_default(listener, work)
     }
 
     pub(crate) fn take(&self) -> Chronicled {
         let mut state = self.lock();
         let mut marks = std::mem::take(&mut state.marks);
-        // Those that a run did not come by are told, too.
+        // Also report the marks that were never reached.
         for (mark, _) in MARKS {
             marks.entry(mark).or_default();
         }
@@ -149,22 +149,22 @@ impl Chronicle {
     }
 }
 
-/// Whose lines are part of a trace: those of the program itself and of the network, not those of libraries, whose wording may depend on
-/// addresses in memory.
+/// The trace covers Cairn, turmoil and the simulator. Other libraries are excluded because their output may depend on memory
+/// addresses.
 fn is_traced(metadata: &Metadata<'_>) -> bool {
     let target = metadata.target();
     target.starts_with("cairn") || target.starts_with("turmoil") || target == "world" || target == "history"
 }
 
-/// Hears what a world's thread says, and on whose turn.
+/// A subscriber that attributes each event to the current host.
 ///
-/// The world puts a span around each turn of each host, a hundred thousand in a world and more, so this is no registry of spans: a host
-/// is remembered once, a span of it is its number, and no other spans are kept.
+/// turmoil opens a span for every step of every host, over 100,000 per run, so this keeps no span registry. Each host name is
+/// stored once, its number serves as the span id, and all other spans are ignored.
 struct Listener {
-    chronicle: Chronicle,
+    chronicle: LogCapture,
     hosts: Mutex<Vec<String>>,
-    /// The number of the host whose turn it is, from 1; 0: nobody's.
-    turn: AtomicU64,
+    /// The number of the current host, from 1. It is 0 between hosts.
+    current_host: AtomicU64,
 }
 
 impl Listener {
@@ -173,20 +173,20 @@ impl Listener {
     }
 
     fn host(&self) -> String {
-        let turn = usize::try_from(self.turn.load(Ordering::Relaxed)).expect("hosts are few");
-        turn.checked_sub(1).and_then(|at| self.lock_hosts().get(at).cloned()).unwrap_or_default()
+        let current_host = usize::try_from(self.current_host.load(Ordering::Relaxed)).expect("the host number is small");
+        current_host.checked_sub(1).and_then(|at| self.lock_hosts().get(at).cloned()).unwrap_or_default()
     }
 }
 
-/// Whether it is the world's span around a host.
-fn is_turn(metadata: &Metadata<'_>) -> bool {
+/// Whether this is turmoil's span around a host's step.
+fn is_host_span(metadata: &Metadata<'_>) -> bool {
     metadata.name() == "node" && metadata.target().starts_with("turmoil")
 }
 
 impl Subscriber for Listener {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         if metadata.is_span() {
-            return is_turn(metadata);
+            return is_host_span(metadata);
         }
         if is_traced(metadata) {
             return *metadata.level() <= self.chronicle.level();
@@ -201,7 +201,7 @@ impl Subscriber for Listener {
     fn new_span(&self, attributes: &Attributes<'_>) -> Id {
         let mut number = HostNumber { hosts: self.lock_hosts(), number: None };
         attributes.record(&mut number);
-        Id::from_u64(number.number.expect("the world names its hosts"))
+        Id::from_u64(number.number.expect("turmoil's spans name their host"))
     }
 
     fn record(&self, _: &Id, _: &Record<'_>) {}
@@ -209,19 +209,19 @@ impl Subscriber for Listener {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn enter(&self, host: &Id) {
-        self.turn.store(host.into_u64(), Ordering::Relaxed);
+        self.current_host.store(host.into_u64(), Ordering::Relaxed);
     }
 
     fn exit(&self, _: &Id) {
-        self.turn.store(0, Ordering::Relaxed);
+        self.current_host.store(0, Ordering::Relaxed);
     }
 
     fn event(&self, event: &Event<'_>) {
-        self.chronicle.hear(event, self.host());
+        self.chronicle.capture_event(event, self.host());
     }
 }
 
-/// Finds a host's number by the name in its span, or gives it one.
+/// Looks up or assigns a host's number from the name in its span.
 struct HostNumber<'a> {
     hosts: MutexGuard<'a, Vec<String>>,
     number: Option<u64>,
@@ -245,13 +245,13 @@ impl Visit for HostNumber<'_> {
     }
 }
 
-impl Chronicle {
-    fn hear(&self, event: &Event<'_>, host: String) {
-        let mut words = Words::default();
-        event.record(&mut words);
-        // Between two ticks nobody's turn it is, but the thread is the world's.
+impl LogCapture {
+    fn capture_event(&self, event: &Event<'_>, host: String) {
+        let mut fields = Fields::default();
+        event.record(&mut fields);
+        // Between ticks no host is current, so fall back to the thread's simulated clock.
         let at = turmoil::sim_elapsed().unwrap_or_else(entropy::elapsed);
-        let text = format!("{}{}", words.message, words.rest);
+        let text = format!("{}{}", fields.message, fields.rest);
         let mut state = self.lock();
         if self.detail.is_trace() && is_traced(event.metadata()) {
             let line = format!("{:>12} {host} {} {text}", at.as_micros(), event.metadata().target());
@@ -280,22 +280,23 @@ impl Chronicle {
     }
 }
 
-/// So many bytes of a line show what a segment of the network begins with: the head of an HTTP/2 frame, and a little more.
+/// Maximum length of a traced TCP segment's text: enough for an HTTP/2 frame header and a few more bytes.
 const SEGMENT_TEXT_MAX: usize = 100;
 
-/// The fields of an event as words.
+/// An event's fields as text.
 #[derive(Default)]
-struct Words {
+struct Fields {
     message: String,
     rest: String,
 }
 
-impl Visit for Words {
+impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
-            // turmoil spells out a segment byte by byte, at each step of its way. The node's end of the wire says its hash once.
-            "protocol" => write!(Clipped { text: &mut self.rest, room: SEGMENT_TEXT_MAX }, " protocol={value:?}"),
+            // turmoil logs every byte of a segment at each hop. Truncate it: the node's end of the connection already logs its
+            // hash.
+            "protocol" => write!(Clipped { text: &mut self.rest, remaining: SEGMENT_TEXT_MAX }, " protocol={value:?}"),
             name => write!(self.rest, " {name}={value:?}"),
         };
     }
@@ -305,20 +306,20 @@ impl Visit for Words {
     }
 }
 
-/// Takes what is written to it as long as there is room, and then ends the writing with an error.
+/// A writer that accepts a limited number of bytes and then fails.
 struct Clipped<'a> {
     text: &'a mut String,
-    /// In bytes.
-    room: usize,
+    /// Remaining bytes.
+    remaining: usize,
 }
 
 impl std::fmt::Write for Clipped<'_> {
     fn write_str(&mut self, part: &str) -> std::fmt::Result {
-        let Some(room) = self.room.checked_sub(part.len()) else {
+        let Some(remaining) = self.remaining.checked_sub(part.len()) else {
             self.text.push('…');
             return Err(std::fmt::Error);
         };
-        self.room = room;
+        self.remaining = remaining;
         self.text.write_str(part)
     }
 }
@@ -328,8 +329,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_names_the_host_whose_turn_it_was_and_between_turns_nobody() {
-        let chronicle = Chronicle::new(Detail::Lines, vec!["mine".to_owned()]);
+    fn line_names_the_current_host_or_none_between_steps() {
+        let chronicle = LogCapture::new(Detail::Lines, vec!["mine".to_owned()]);
         chronicle.record(|| {
             let mut sim = turmoil::Builder::new().rng_seed(1).build();
             for host in ["first", "second"] {
@@ -347,10 +348,10 @@ mod tests {
             tracing::info!(target: "world", "over");
         });
         let lines = chronicle.take().lines;
-        let mut said: Vec<_> = lines.iter().map(|line| (line.host.as_str(), line.text.as_str())).collect();
-        said.retain(|(_, text)| !text.starts_with("New"));
-        said.sort_unstable();
+        let mut captured: Vec<_> = lines.iter().map(|line| (line.host.as_str(), line.text.as_str())).collect();
+        captured.retain(|(_, text)| !text.starts_with("New"));
+        captured.sort_unstable();
         let of_host = |host| [(host, "said"), (host, "said by a guest")];
-        assert_eq!(said, [[("", "begun"), ("", "over")], of_host("first"), of_host("second")].concat());
+        assert_eq!(captured, [[("", "begun"), ("", "over")], of_host("first"), of_host("second")].concat());
     }
 }

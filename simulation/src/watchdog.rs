@@ -1,56 +1,57 @@
-//! Tells a world that takes long from one whose tick never ends.
+//! Watchdog: distinguishes a slow run from one that is stuck in a tick.
 //!
-//! Whoever blocks, or loops without waiting for anything, keeps the world's time from moving, so that no bound within the world runs out.
-//! That test would hang without a word of its seed, and every other one of its program would wait for its turn.
+//! Code that blocks, or loops without yielding, stops simulated time, so no simulated timeout can fire. The test would hang
+//! without printing its seed, and would block every other simulation in its process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-/// So often the pulse is felt, in real time.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// A world stands still after so many looks in a row without a tick. Counted, not timed: a process that was suspended goes on.
-pub(crate) const STILL_LOOKS_MAX: u32 = 300;
+/// How often the watchdog checks for progress, in real time.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A run is stuck after this many consecutive checks without a tick. Counting checks instead of measuring time tolerates a
+/// suspended process.
+pub(crate) const IDLE_CHECKS_MAX: u32 = 300;
 
-/// The world's side: it has ended when this is dropped.
-pub(crate) struct Pulse {
+/// The simulation's end of the watchdog. Dropping it signals that the run has ended.
+pub(crate) struct Heartbeat {
     has_ticked: Arc<AtomicBool>,
-    _lives: SyncSender<()>,
+    _alive: SyncSender<()>,
 }
 
-/// The side of who waits for the world.
-pub(crate) struct Feeler {
+/// The waiting thread's end.
+pub(crate) struct Watchdog {
     has_ticked: Arc<AtomicBool>,
     ended: Receiver<()>,
 }
 
-/// Both sides.
-pub(crate) fn pulse() -> (Pulse, Feeler) {
-    let (has_ticked, (lives, ended)) = (Arc::<AtomicBool>::default(), mpsc::sync_channel(0));
-    (Pulse { has_ticked: has_ticked.clone(), _lives: lives }, Feeler { has_ticked, ended })
+/// Creates both ends.
+pub(crate) fn heartbeat() -> (Heartbeat, Watchdog) {
+    let (has_ticked, (alive, ended)) = (Arc::<AtomicBool>::default(), mpsc::sync_channel(0));
+    (Heartbeat { has_ticked: has_ticked.clone(), _alive: alive }, Watchdog { has_ticked, ended })
 }
 
-impl Pulse {
-    /// A tick has ended.
+impl Heartbeat {
+    /// Reports a completed tick.
     pub(crate) fn tick(&self) {
         self.has_ticked.store(true, Ordering::Relaxed);
     }
 }
 
-impl Feeler {
-    /// Waits until the world has ended; false if it stands still.
+impl Watchdog {
+    /// Waits until the run ends. Returns false if it is stuck.
     pub(crate) fn wait(&self) -> bool {
-        self.wait_with(|| self.ended.recv_timeout(LOOK_INTERVAL) == Err(RecvTimeoutError::Disconnected))
+        self.wait_with(|| self.ended.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Disconnected))
     }
 
-    fn wait_with(&self, mut ends_before_the_next_look: impl FnMut() -> bool) -> bool {
-        let mut still_looks = 0;
-        while still_looks < STILL_LOOKS_MAX {
-            if ends_before_the_next_look() {
+    fn wait_with(&self, mut ends_before_next_check: impl FnMut() -> bool) -> bool {
+        let mut idle_checks = 0;
+        while idle_checks < IDLE_CHECKS_MAX {
+            if ends_before_next_check() {
                 return true;
             }
-            still_looks = if self.has_ticked.swap(false, Ordering::Relaxed) { 0 } else { still_looks + 1 };
+            idle_checks = if self.has_ticked.swap(false, Ordering::Relaxed) { 0 } else { idle_checks + 1 };
         }
         false
     }
@@ -61,17 +62,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_world_is_waited_for_until_it_has_ended_or_stands_still() {
-        let ((pulse, feeler), mut looks) = (pulse(), 0);
-        let has_ended = feeler.wait_with(|| {
-            looks += 1;
-            if looks == STILL_LOOKS_MAX {
-                pulse.tick();
+    fn watchdog_waits_until_the_run_ends_or_is_stuck() {
+        let ((heartbeat, watchdog_handle), mut checks) = (heartbeat(), 0);
+        let has_ended = watchdog_handle.wait_with(|| {
+            checks += 1;
+            if checks == IDLE_CHECKS_MAX {
+                heartbeat.tick();
             }
             false
         });
-        assert_eq!((has_ended, looks), (false, 2 * STILL_LOOKS_MAX));
-        drop(pulse);
-        assert!(feeler.wait());
+        assert_eq!((has_ended, checks), (false, 2 * IDLE_CHECKS_MAX));
+        drop(heartbeat);
+        assert!(watchdog_handle.wait());
     }
 }

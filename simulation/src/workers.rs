@@ -1,11 +1,11 @@
-//! Worker processes: a world is alone in its process, so many worlds at a time are many processes.
+//! Worker processes. A process runs one simulation at a time, so parallel runs need several processes.
 //!
-//! A worker reads jobs from its input and answers each with a summary, one JSON document a line; before that it prints what the world
-//! says, so that this is known of a world that takes its process with it. The parent hands out one job at a time.
+//! A worker reads jobs from standard input and responds to each with a summary, one JSON document per line. It also prints the
+//! run's log lines as they occur, so they are available if the process crashes. The parent sends one job at a time.
 //!
-//! Invariants
-//! - A worker that dies or falls silent is a violation of the seed that it had, and is replaced.
-//! - A worker is replaced after [`WORLDS_MAX`] worlds as well: each leaves some memory behind, in statics of libraries.
+//! Invariants:
+//! - A worker that exits or stops responding counts as a violation of its current seed, and is replaced.
+//! - A worker is also replaced after [`RUNS_MAX`] runs, because each run leaks some memory in library statics.
 
 use std::io::{BufRead, BufReader, Write};
 use std::num::NonZero;
@@ -20,47 +20,46 @@ use cairn_simulation::{Detail, Summary};
 
 use crate::job::Job;
 
-/// A world that takes longer than this, in the system's time, hangs.
-const WORLD_MAX: Duration = Duration::from_secs(600);
+/// A run that takes longer than this in real time is considered hung.
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A worker runs so many worlds: what they leave behind, some 7 MB each, stays within half a gigabyte.
-const WORLDS_MAX: usize = 64;
+/// Runs per worker. Each leaks about 7 MB, so a worker stays below 500 MB.
+const RUNS_MAX: usize = 64;
 
-/// Why a lock can be had.
-const SOUND: &str = "nobody panics while holding it";
+const NOT_POISONED: &str = "lock is not poisoned";
 
-/// How many workers are worth having.
+/// The number of workers: one per CPU.
 pub(crate) fn count() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// The code that runs here, where the system can name it: in a run of hours a build may put other code at its path.
+/// The running executable. Prefers `/proc/self/exe`, because a rebuild during a long soak may replace the file at its path.
 pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
     let running = PathBuf::from("/proc/self/exe");
     if running.exists() { Ok(running) } else { std::env::current_exe().context("find this program") }
 }
 
-/// Runs jobs on workers until there are none; `took` is told of each.
-pub(crate) fn run_all(jobs: impl Iterator<Item = Job> + Send, took: impl Fn(&Job, Summary) + Sync) -> anyhow::Result<()> {
-    // Said once, and not by every worker.
+/// Runs all jobs on workers, and calls `on_result` with each result.
+pub(crate) fn run_all(jobs: impl Iterator<Item = Job> + Send, on_result: impl Fn(&Job, Summary) + Sync) -> anyhow::Result<()> {
+    // Report this once here rather than from every worker.
     cairn_simulation::check()?;
     let program = this_program()?;
     let jobs = Mutex::new(jobs);
-    let next = || jobs.lock().expect(SOUND).next();
+    let next = || jobs.lock().expect(NOT_POISONED).next();
     std::thread::scope(|scope| {
         let work = || {
             let mut worker = None;
             while let Some(job) = next() {
-                let mut at_work = match worker.take() {
-                    Some(at_work) => at_work,
+                let mut active = match worker.take() {
+                    Some(active) => active,
                     None => Worker::start(Command::new(&program).arg("worker"))?,
                 };
-                match at_work.run(&job) {
+                match active.run(&job) {
                     Ok(summary) => {
-                        took(&job, summary);
-                        worker = Some(at_work).filter(|worker| worker.worlds < WORLDS_MAX);
+                        on_result(&job, summary);
+                        worker = Some(active).filter(|worker| worker.runs < RUNS_MAX);
                     }
-                    Err(lost) => took(&job, at_work.end(&job, &lost)?),
+                    Err(failure) => on_result(&job, active.end(&job, &failure)?),
                 }
             }
             anyhow::Ok(())
@@ -70,12 +69,12 @@ pub(crate) fn run_all(jobs: impl Iterator<Item = Job> + Send, took: impl Fn(&Job
     })
 }
 
-/// What a worker does: jobs in, summaries out, until the parent closes the line.
+/// The worker's main loop: runs jobs until the parent closes standard input.
 pub(crate) fn serve() -> anyhow::Result<()> {
     for line in std::io::stdin().lines() {
-        let job: Job = serde_json::from_str(&line.context("read a job")?).context("understand a job")?;
+        let job: Job = serde_json::from_str(&line.context("read a job")?).context("parse a job")?;
         let summary = Summary::of(&cairn_simulation::run(job.plan()?, Detail::LinesPrinted)?);
-        println!("{}", serde_json::to_string(&summary).context("a summary as JSON")?);
+        println!("{}", serde_json::to_string(&summary).context("serialize a summary")?);
     }
     Ok(())
 }
@@ -83,10 +82,10 @@ pub(crate) fn serve() -> anyhow::Result<()> {
 struct Worker {
     child: Child,
     jobs: ChildStdin,
-    answers: Receiver<String>,
-    /// What the world that it runs has said so far.
-    said: Arc<Mutex<Vec<String>>>,
-    worlds: usize,
+    responses: Receiver<String>,
+    /// The log lines of the current run.
+    log_lines: Arc<Mutex<Vec<String>>>,
+    runs: usize,
 }
 
 impl Worker {
@@ -94,50 +93,52 @@ impl Worker {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start a worker")?;
         let jobs = child.stdin.take().expect("it is piped");
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
-        let (sender, answers) = channel();
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let heard = said.clone();
-        let hear = move |line: String| {
+        let (sender, responses) = channel();
+        let log_lines = Arc::new(Mutex::new(Vec::new()));
+        let captured = log_lines.clone();
+        let on_line = move |line: String| {
             if line.starts_with('{') {
                 return sender.send(line);
             }
-            heard.lock().expect(SOUND).push(line);
+            captured.lock().expect(NOT_POISONED).push(line);
             Ok(())
         };
-        // It ends with the worker's output.
+        // The thread exits when the worker's output ends.
         std::thread::Builder::new()
             .name("answers".to_owned())
-            .spawn(move || output.lines().map_while(Result::ok).try_for_each(hear))
-            .context("a thread that reads answers")?;
-        Ok(Self { child, jobs, answers, said, worlds: 0 })
+            .spawn(move || output.lines().map_while(Result::ok).try_for_each(on_line))
+            .context("start the thread that reads worker output")?;
+        Ok(Self { child, jobs, responses, log_lines, runs: 0 })
     }
 
-    /// The summary of a job, or why there is none.
+    /// Runs a job, or describes how the worker failed.
     fn run(&mut self, job: &Job) -> Result<Summary, String> {
-        self.worlds += 1;
-        self.said.lock().expect(SOUND).clear();
+        self.runs += 1;
+        self.log_lines.lock().expect(NOT_POISONED).clear();
         let line = serde_json::to_string(job).expect("a job serializes");
-        writeln!(self.jobs, "{line}").map_err(|error| format!("took no job: {error}"))?;
-        match self.answers.recv_timeout(WORLD_MAX) {
-            Ok(answer) => serde_json::from_str(&answer).map_err(|error| format!("answered {answer:?}: {error}")),
-            Err(RecvTimeoutError::Timeout) => Err(format!("gave no answer within {WORLD_MAX:?}")),
-            Err(RecvTimeoutError::Disconnected) => Err("ended".to_owned()),
+        writeln!(self.jobs, "{line}").map_err(|error| format!("did not accept the job: {error}"))?;
+        match self.responses.recv_timeout(RUN_TIMEOUT) {
+            Ok(response) => {
+                serde_json::from_str(&response).map_err(|error| format!("sent the invalid response {response:?}: {error}"))
+            }
+            Err(RecvTimeoutError::Timeout) => Err(format!("did not respond within {RUN_TIMEOUT:?}")),
+            Err(RecvTimeoutError::Disconnected) => Err("exited".to_owned()),
         }
     }
 
-    /// Ends a worker that is of no use any more, and says what became of its job.
-    fn end(mut self, job: &Job, lost: &str) -> anyhow::Result<Summary> {
-        // One that has ended cannot be killed, and need not be.
+    /// Kills a failed worker and returns a summary for its job.
+    fn end(mut self, job: &Job, failure: &str) -> anyhow::Result<Summary> {
+        // This fails harmlessly if it has already exited.
         let _ = self.child.kill();
         let status = self.child.wait().context("wait for a worker")?;
-        let said = self.said.lock().expect(SOUND);
-        Ok(Summary::of_lost(job.plan()?, format!("the process of this world {lost}: {status}"), &said))
+        let log_lines = self.log_lines.lock().expect(NOT_POISONED);
+        Ok(Summary::of_lost(job.plan()?, format!("the worker process {failure}: {status}"), &log_lines))
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // It is between two jobs, or was ended already.
+        // The worker is idle or has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -149,14 +150,14 @@ mod tests {
     use crate::job::Shape;
 
     #[test]
-    fn a_worker_that_dies_or_talks_nonsense_is_a_violation_of_its_seed() {
+    fn worker_that_exits_or_sends_garbage_fails_its_seed() {
         let job = Job { seed: 7, shape: Shape::default() };
         for (then, status) in [("exit 0", "exit status: 0"), ("exit 1", "exit status: 1"), ("echo {}; cat", "signal: 9")] {
             let script = format!("read job; echo '1.000 node-1 elected'; {then}");
             let mut worker = Worker::start(Command::new("sh").args(["-c", &script])).expect("starts");
-            let lost = worker.run(&job).expect_err("has no summary to give");
-            let described = worker.end(&job, &lost).expect("ends").describe(&job.replay_command());
-            for part in ["seed 7", "the process of this world", status, "1.000 node-1 elected", "replay --seed 7"] {
+            let failure = worker.run(&job).expect_err("the worker sends no summary");
+            let described = worker.end(&job, &failure).expect("ends").describe(&job.replay_command());
+            for part in ["seed 7", "the worker process", status, "1.000 node-1 elected", "replay --seed 7"] {
                 assert!(described.contains(part), "{part:?} is missing: {described}");
             }
         }

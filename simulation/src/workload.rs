@@ -1,10 +1,11 @@
-//! What clients do in a world, and against a cluster outside of any: the real client library, used as its users use it, with everything recorded.
+//! The built-in workload, for simulated and external clusters. It uses the real client as an application would, and records every
+//! operation.
 //!
-//! A client runs several sessions at the same time, most of them over the same connections; a session does one thing after another, each
-//! drawn anew: own a journal and write to it, write to it as a stranger, read, delete, save and load snapshots, follow.
+//! Each client runs several concurrent sessions, most of which share its connections. A session repeatedly picks a random
+//! activity: own a journal and write to it, write without a claim, read, delete, save and load snapshots, or follow.
 
 pub(crate) mod actor_state;
-mod own;
+mod owner;
 pub(crate) mod payload;
 mod read;
 pub(crate) mod recorder;
@@ -28,45 +29,46 @@ use crate::workload::payload::Stamp;
 
 pub use recorder::Recorder;
 
-/// What one message of a client holds at most: four sessions with twelve writes each.
+/// Maximum number of commands in one client message: four sessions with 12 writes each.
 pub(crate) const MESSAGE_COMMANDS_MAX: usize = 48;
-/// How likely an event is to be a large one: some in each world.
+/// Probability that an event is large. Every run has a few.
 const LARGE_CHANCE: f64 = 0.001;
-/// Padding of a large event, in bytes: most of these do not fit a frame, and are looked over by the codec before they are read.
+/// Maximum padding of a large event, in bytes. Most such events exceed one frame, so the bounded codec checks them before
+/// decoding.
 const LARGE_PADDING_MAX: u32 = 160 * 1024;
 
-/// How likely a session is to use the connections that others of its client use, as all that one process does should.
+/// Probability that a session shares its client's connections, as is recommended within a process.
 const SHARES_CHANCE: f64 = 0.7;
 
-/// How likely a command that users can repeat is to be sent twice.
+/// Probability that a command that users can repeat is sent twice.
 const TWICE_CHANCE: f64 = 0.25;
 
-/// Tells all clients when to stop.
+/// A stop signal for all clients.
 #[derive(Clone, Debug, Default)]
 pub struct Until(Arc<AtomicBool>);
 
 impl Until {
-    /// From now on nothing new is begun.
+    /// Stops the clients from starting new operations.
     pub fn stop(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is time to stop.
+    /// Whether [`Self::stop`] has been called.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// What a session works with.
+/// The state of one session.
 #[derive(Clone)]
 pub(crate) struct Session {
     pub client: u16,
     pub cairn: Cairn,
-    /// Another client of the same process, whose requests can be held at its gate.
+    /// A second client in the same process, whose requests can be held at its gate.
     pub gated: (Cairn, Gate),
     pub recorder: Recorder,
-    pub dice: SimRng,
+    pub rng: SimRng,
     pub load: Load,
     pub journals: Arc<Vec<PersistenceId>>,
     pub site: Site,
@@ -74,27 +76,27 @@ pub(crate) struct Session {
     pub shards: u16,
     pub until: Until,
     pub bug: Option<Bug>,
-    /// The snapshot that it saved last, with its timestamp.
+    /// The last snapshot that it saved, with its timestamp.
     pub last_saved: Option<(PersistenceId, SequenceNumber, i64)>,
     operations: Arc<AtomicU32>,
 }
 
-/// Runs one client until it is told to stop; ends when everything that it began has ended.
+/// Runs one client until it is stopped and its operations in flight have finished.
 pub(crate) async fn run(client: u16, plan: &Plan, site: &Site, history: History, until: Until) {
-    let dice = SimRng::new(plan.seed).stream(&format!("client-{client}"));
+    let rng = SimRng::new(plan.seed).stream(&format!("client-{client}"));
     let operations = Arc::new(AtomicU32::new(0));
-    let shared = site.connect(plan, &mut dice.stream("shared"));
+    let shared = site.connect(plan, &mut rng.stream("shared"));
     let sessions = (0..plan.load.sessions).map(|number| {
-        let mut dice = dice.stream(&format!("session-{number}"));
-        let own = site.connect(plan, &mut dice);
-        let shares = dice.stream("shares").chance(SHARES_CHANCE);
+        let mut rng = rng.stream(&format!("session-{number}"));
+        let own = site.connect(plan, &mut rng);
+        let shares = rng.stream("shares").chance(SHARES_CHANCE);
         let gate = Gate::default();
         let session = Session {
             client,
             cairn: if shares { shared.clone() } else { own },
-            gated: (site.connect_behind(&gate, plan, &mut dice.stream("gated")), gate),
+            gated: (site.connect_behind(&gate, plan, &mut rng.stream("gated")), gate),
             recorder: Recorder::new(client, history.clone(), plan.bug),
-            dice,
+            rng,
             load: plan.load.clone(),
             journals: Arc::new(journals(plan.load.journals)),
             site: site.clone(),
@@ -110,20 +112,20 @@ pub(crate) async fn run(client: u16, plan: &Plan, site: &Site, history: History,
     futures::future::join_all(sessions).await;
 }
 
-/// The names of journals: some are prefixes of each other, some look alike, some hold what separators are made of.
+/// The workload's persistence ids. Some are prefixes of others, look alike, or contain typical separator characters.
 #[must_use]
 pub fn journals(count: usize) -> Vec<PersistenceId> {
     let odd = ["a", "a|b", "a\u{0}b", "ab", "caf\u{e9}", "cafe\u{301}", "100%", " a "];
     let plain = (odd.len()..count.max(odd.len())).map(|number| format!("account-{number}"));
     let names = odd.iter().map(|name| (*name).to_owned()).chain(plain);
-    names.take(count.max(1)).map(|name| PersistenceId::new(name).expect("is legal")).collect()
+    names.take(count.max(1)).map(|name| PersistenceId::new(name).expect("valid persistence id")).collect()
 }
 
 impl Session {
     async fn run(mut self) {
         while !self.until.is_over() {
-            match *self.dice.weighted(&[(6, "own"), (2, "strange"), (4, "read"), (1, "snapshots"), (1, "follow")]) {
-                "own" => own::run(&mut self).await,
+            match *self.rng.weighted(&[(6, "own"), (2, "strange"), (4, "read"), (1, "snapshots"), (1, "follow")]) {
+                "own" => owner::run(&mut self).await,
                 "strange" => unclaimed::run(&mut self).await,
                 "snapshots" => snapshots::run(&mut self).await,
                 "follow" => read::follow(&mut self).await,
@@ -134,50 +136,54 @@ impl Session {
     }
 
     pub(crate) async fn pause(&mut self) {
-        let time = self.dice.time(Duration::ZERO, self.load.pause_max);
+        let time = self.rng.time(Duration::ZERO, self.load.pause_max);
         tokio::time::sleep(time).await;
     }
 
-    /// Often the one hot journal, else any.
+    /// Picks the hot journal 30% of the time, and otherwise any journal.
     pub(crate) fn pick_journal(&mut self) -> PersistenceId {
-        if self.dice.chance(0.3) {
+        if self.rng.chance(0.3) {
             return self.journals[0].clone();
         }
-        self.dice.pick(&self.journals).clone()
+        self.rng.pick(&self.journals).clone()
     }
 
-    /// A writer's name that nothing else in the world has.
+    /// Generates a unique writer name.
     pub(crate) fn new_writer_id(&mut self) -> WriterId {
-        let bytes = self.dice.seed()[..16].try_into().expect("16 of 32");
+        let bytes = self.rng.seed()[..16].try_into().expect("16 of 32");
         WriterId::from(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
 
-    /// Whether what comes next is sent twice.
-    ///
-    /// Decided aside: what is drawn next is the same whether it is sent once or twice.
+    /// Whether to send the next command twice. The decision does not advance the session's RNG.
     pub(crate) fn is_sent_twice(&self) -> bool {
-        self.dice.aside("twice").chance(TWICE_CHANCE)
+        self.rng.aside("twice").chance(TWICE_CHANCE)
     }
 
-    /// A name that nothing else in the world has.
+    /// The client's next unique operation number.
     pub(crate) fn next_operation(&mut self) -> u32 {
         self.operations.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn stamp(&mut self, operation: u32, index: usize) -> Stamp {
-        let padding = if self.dice.chance(LARGE_CHANCE) {
+        let padding = if self.rng.chance(LARGE_CHANCE) {
             LARGE_PADDING_MAX
-        } else if self.dice.chance(0.1) {
+        } else if self.rng.chance(0.1) {
             self.load.padding_max
         } else {
             self.load.padding_max / 10
         };
-        let padding = u32::try_from(self.dice.number(0, u64::from(padding))).expect("is small");
-        Stamp { client: self.client, operation, index: u16::try_from(index).expect("few in an operation"), padding, fold: None }
+        let padding = u32::try_from(self.rng.number(0, u64::from(padding))).expect("the padding is small");
+        Stamp {
+            client: self.client,
+            operation,
+            index: u16::try_from(index).expect("event index fits in u16"),
+            padding,
+            fold: None,
+        }
     }
 
-    /// A node to read from; most of the time none in particular.
+    /// Picks a node to read from, or `None` for any.
     pub(crate) fn pick_node(&mut self) -> Option<u64> {
-        self.dice.chance(0.4).then(|| self.dice.number(1, self.nodes))
+        self.rng.chance(0.4).then(|| self.rng.number(1, self.nodes))
     }
 }

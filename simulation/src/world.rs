@@ -1,20 +1,20 @@
-//! A world: machines, clients and a network in one thread, driven from a plan.
+//! The simulator's main loop: runs machines, clients and a network on one thread, according to a plan.
 //!
-//! The world moves in ticks. Between two ticks nothing runs but fjall's merges, and the world does what no program inside can do to itself:
-//! kill nodes, cut power and links, damage disks, look at every node.
+//! Time advances in ticks. Between ticks only fjall's background compaction runs, and the simulator acts from outside the hosts:
+//! it kills nodes, cuts power and links, corrupts disks, and samples every node.
 
-mod damaged_logs;
+mod corrupt_wal;
 mod exit_check;
 mod faults;
-mod judging;
-mod l1_healed_comes_back;
+mod history_check;
+mod l1_healed_recovers;
 mod l2_quorum_serves;
 mod losses;
 mod members;
 mod operator;
-mod r12_tables_stay;
+mod r12_state_store_survives;
 mod r15_same_state;
-mod r18_damaged_stays_down;
+mod r18_corrupt_node_stays_down;
 mod user_clients;
 mod vacuity_check;
 
@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 use turmoil::Sim;
 
 use crate::check::final_reads;
-use crate::check::invariants::{Seen, Watch};
+use crate::check::invariants::{InvariantChecker, Seen};
 use crate::entropy::{self, Hold, NotDeterministic};
 use crate::fault::{NEARLY_FULL_BYTES, SEGMENT_BYTES};
 use crate::faults::partition::Links;
@@ -44,115 +44,119 @@ use crate::plan::Plan;
 use crate::replicas;
 use crate::rng::SimRng;
 use crate::site::Site;
-use crate::trace::{Chronicle, Chronicled, Detail};
-use crate::watchdog::{self, Pulse};
+use crate::trace::{Chronicled, Detail, LogCapture};
+use crate::watchdog::{self, Heartbeat};
 use crate::workload::{self, Until};
 
 use faults::{Active, Rolling};
 use losses::Losing;
 use members::Roster;
 use operator::Operator;
-use user_clients::Guests;
+use user_clients::UserClients;
 
-pub(crate) use user_clients::{Ended, GuestList};
+pub(crate) use user_clients::{ClientResult, UserTest};
 
-/// Messages that a socket holds; turmoil's default is too few for HTTP/2.
+/// Capacity of a socket, in messages. turmoil's default is too small for HTTP/2.
 const TCP_CAPACITY: usize = 65_536;
-/// How long clients may take to end when there are no faults any more, beyond their own deadline.
+/// How long clients may take to finish after the faults are healed, in addition to their deadline.
 const CLIENTS_END_MAX: Duration = Duration::from_secs(20);
-/// How long the audit may take.
+/// Time limit of the final reads.
 const AUDIT_MAX: Duration = Duration::from_secs(60);
-/// Nodes know within this that a client is gone: a silent connection is asked after 10 s, and has 10 s to answer.
+/// Nodes detect a dead client within this time: an idle connection is pinged after 10 s, and has 10 s to respond.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Between two looks at every node.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a supervisor takes to start a process again at most.
+/// Interval between status samples of all nodes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum delay before the supervisor restarts a process.
 const RESTART_MAX: Duration = Duration::from_secs(2);
 
-/// What came of a world.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What it was.
+    /// The run's plan.
     pub plan: Plan,
-    /// What broke, if anything did.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
-    /// What clients did; of closures nothing is known.
+    /// The operations of the built-in workload. Those of users' closures are not recorded.
     pub history: Vec<Operation>,
-    /// Faults that struck, by kind.
+    /// Number of faults that took effect, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What everybody said, and the marks that the run came by.
+    /// The last log lines and the coverage counters.
     pub chronicle: Chronicled,
-    /// How long the world went on, in its own time.
+    /// Simulated duration.
     pub elapsed: Duration,
-    /// What it cost: time of the thread that ran it.
+    /// CPU time of the simulation thread.
     pub cpu: Duration,
 }
 
-/// A promise that was broken.
+/// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which one: J1 to J15, S1 to S7, R1 to R18, L1 to L3, H1; `refusals`, `positions`, `follows`, `freshness` or `giving up`;
-    /// `the workload`, if a user's closure failed; or `panic`.
+    /// The property's name:
+    /// - J1 to J15 (journals), S1 to S7 (snapshots), R1 to R18 (Raft and replicas), L1 to L3 (liveness), or H1 (a vacuous run).
+    /// - `refusals`, `positions`, `follows` or `freshness`.
+    /// - `giving up`, if a node exited without cause.
+    /// - `the workload`, if a user's closure failed.
+    /// - `panic`.
     pub property: &'static str,
-    /// When it was seen.
+    /// The simulated time at which it was detected.
     pub at: Duration,
-    /// What was seen.
+    /// A description of the violation.
     pub what: String,
 }
 
-/// Held by the world that runs.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serializes the runs in a process.
+static RUN_LOCK: Mutex<()> = Mutex::new(());
 
-/// Runs a world on a thread of its own; worlds of one process run one after the other.
+/// Runs a plan on a new thread. Runs in the same process execute one at a time.
 ///
 /// # Errors
-/// [`NotDeterministic`] if this program cannot run worlds that repeat.
+/// [`NotDeterministic`] if this program cannot run deterministically.
 ///
 /// # Panics
-/// If the system gives no thread, or a tick of the world does not end.
+/// If the thread cannot be spawned, or a tick never ends.
 pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
-    run_with(plan, detail, GuestList::default())
+    run_with(plan, detail, UserTest::default())
 }
 
-/// As [`run`], with guests in place of the workload if there are any.
-pub(crate) fn run_with(plan: Plan, detail: Detail, guests: GuestList) -> Result<Report, NotDeterministic> {
+/// Like [`run`], with the user's closures, if any, instead of the built-in workload.
+pub(crate) fn run_with(plan: Plan, detail: Detail, user_clients: UserTest) -> Result<Report, NotDeterministic> {
     entropy::check()?;
     panics::keep();
-    // One world at a time in a process: see `entropy::align_task_ids`.
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (seed, (pulse, feeler)) = (plan.seed, watchdog::pulse());
+    // One run at a time per process; see `entropy::align_task_ids`.
+    let _run_lock = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let (seed, (heartbeat, watchdog_handle)) = (plan.seed, watchdog::heartbeat());
     #[expect(
         clippy::disallowed_methods,
-        reason = "a fresh thread, so that no hash key or generator carries over from another world"
+        reason = "a fresh thread, so that no hash key or generator carries over from another run"
     )]
-    let thread = std::thread::spawn(move || run_here(plan, detail, guests, pulse));
+    let thread = std::thread::spawn(move || run_here(plan, detail, user_clients, heartbeat));
     assert!(
-        feeler.wait(),
-        "world {seed} stands still, for {:?} of real time: something in it blocks, or loops without waiting for time to pass",
-        watchdog::LOOK_INTERVAL * watchdog::STILL_LOOKS_MAX
+        watchdog_handle.wait(),
+        "seed {seed}: no progress for {:?} of real time; something blocks, or loops without waiting for simulated time",
+        watchdog::CHECK_INTERVAL * watchdog::IDLE_CHECKS_MAX
     );
-    Ok(thread.join().unwrap_or_else(|_| panic!("world {seed}: the harness itself panicked")))
+    Ok(thread.join().unwrap_or_else(|_| panic!("seed {seed}: the simulator itself panicked")))
 }
 
-fn run_here(plan: Plan, detail: Detail, mut guests: GuestList, pulse: Pulse) -> Report {
-    let chronicle = Chronicle::new(detail, std::mem::take(&mut guests.lines_of));
+fn run_here(plan: Plan, detail: Detail, mut user_clients: UserTest, heartbeat: Heartbeat) -> Report {
+    let chronicle = LogCapture::new(detail, std::mem::take(&mut user_clients.lines_of));
     let mut report = chronicle.record(|| {
         let hold = Hold::take(plan.seed);
         entropy::align_task_ids();
-        let mut world = World::new(plan, hold, guests, pulse);
-        let outcome = catch_unwind(AssertUnwindSafe(|| world.go()));
+        let mut world = World::new(plan, hold, user_clients, heartbeat);
+        let outcome = catch_unwind(AssertUnwindSafe(|| world.run_phases()));
         let violation = match outcome {
             Ok(outcome) => outcome.err(),
             Err(panic) => Some(world.violation("panic", panics::take_first().unwrap_or_else(|| panic_text(&*panic)))),
         };
         let report = world.report(violation);
-        // What a world that broke in the middle leaves cannot always be dropped.
+        // Dropping a run that failed midway may panic.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(world)));
         report
     });
-    let watched = std::mem::replace(&mut report.chronicle, chronicle.take()).marks;
-    report.chronicle.marks.extend(watched);
-    if let Some(what) = r12_tables_stay::lost_by_itself(&report.chronicle.marks, &report.faults) {
+    let checker_marks = std::mem::replace(&mut report.chronicle, chronicle.take()).marks;
+    report.chronicle.marks.extend(checker_marks);
+    if let Some(what) = r12_state_store_survives::unexplained_loss(&report.chronicle.marks, &report.faults) {
         report.violation.get_or_insert(Violation { property: "R12", at: report.elapsed, what: what.to_owned() });
     }
     report.cpu = entropy::thread_cpu();
@@ -161,62 +165,62 @@ fn run_here(plan: Plan, detail: Detail, mut guests: GuestList, pulse: Pulse) -> 
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("a panic without words").to_owned()
+    text.unwrap_or("a panic without a message").to_owned()
 }
 
 pub(crate) struct World {
     plan: Plan,
-    dice: SimRng,
+    rng: SimRng,
     hold: Hold,
-    pulse: Pulse,
+    heartbeat: Heartbeat,
     sim: Sim<'static>,
     machines: Vec<Machine>,
-    /// When machines that are down come up again, by node id.
+    /// Restart times of the machines that are down, by node id.
     up_at: BTreeMap<u64, Duration>,
     active: Vec<Active>,
     links: Links,
     operator: Operator,
-    /// Leaderships that are being handed over: they count as faults once that is done.
-    handing_over: Vec<oneshot::Receiver<operator::Outcome>>,
-    guests: Guests,
+    /// Leadership transfers in progress. They count as faults once they succeed.
+    leader_transfers: Vec<oneshot::Receiver<operator::Outcome>>,
+    user_clients: UserClients,
     roster: Roster,
     losing: Option<Losing>,
     rolling: Rolling,
-    /// The client that a quorum serves while the rest is in trouble; it reaches nodes as all clients do.
-    witness: Option<&'static str>,
+    /// The host of the client that probes a healed quorum while the other nodes are faulty. Faults affect it like any client.
+    probe_host: Option<&'static str>,
     history: History,
     until: Until,
-    /// How many clients have ended.
+    /// Number of clients that have finished.
     ended: Rc<Cell<u16>>,
     next_fault: usize,
-    /// Faults that struck, by kind.
+    /// Number of faults that took effect, by kind.
     faults: BTreeMap<&'static str, u64>,
-    watch: Watch,
-    look_at: Duration,
+    checker: InvariantChecker,
+    next_sample_at: Duration,
 }
 
 impl World {
-    fn new(plan: Plan, hold: Hold, guests: GuestList, pulse: Pulse) -> Self {
-        let dice = SimRng::new(plan.seed).stream("world");
-        let watch = Watch::default();
+    fn new(plan: Plan, hold: Hold, user_clients: UserTest, heartbeat: Heartbeat) -> Self {
+        let rng = SimRng::new(plan.seed).stream("world");
+        let checker = InvariantChecker::default();
         let mut sim = turmoil::Builder::new()
             .tick_duration(plan.tick)
             .simulation_duration(Duration::from_secs(3600))
             .min_message_latency(Duration::from_millis(1))
             .max_message_latency(plan.latency_max)
             .tcp_capacity(TCP_CAPACITY)
-            // turmoil never gives back the port of a connection that was refused, and a node that is cut off asks for many.
+            // turmoil leaks the port of a refused connection, and a partitioned node attempts many.
             .ephemeral_ports(8_000..=u16::MAX)
             .enable_random_order()
             .rng_seed(plan.seed)
             .build();
-        let machines: Vec<_> = (1..=plan.nodes).map(|id| machine(&plan, &dice, id, &watch)).collect();
+        let machines: Vec<_> = (1..=plan.nodes).map(|id| machine(&plan, &rng, id, &checker)).collect();
         for machine in &machines {
-            house(&mut sim, machine);
+            add_host(&mut sim, machine);
         }
         let (history, until, ended) = (History::default(), Until::default(), Rc::new(Cell::new(0)));
-        let guests = Guests::start(&mut sim, &plan, guests, &ended);
-        let clients = if guests.are_here() { 0 } else { plan.load.clients };
+        let user_clients = UserClients::start(&mut sim, &plan, user_clients, &ended);
+        let clients = if user_clients.is_user_test() { 0 } else { plan.load.clients };
         for client in 1..=clients {
             let (plan, history, until, ended) = (plan.clone(), history.clone(), until.clone(), ended.clone());
             sim.client(client_host(client), async move {
@@ -225,13 +229,13 @@ impl World {
                 Ok(())
             });
         }
-        let operator = Operator::start(&mut sim, &plan, &dice);
+        let operator = Operator::start(&mut sim, &plan, &rng);
         let spares_left = plan.spares;
         Self {
-            dice: dice.stream("course"),
+            rng: rng.stream("course"),
             plan,
             hold,
-            pulse,
+            heartbeat,
             sim,
             machines,
             up_at: BTreeMap::new(),
@@ -240,44 +244,44 @@ impl World {
             roster: Roster::with_spares(spares_left),
             losing: None,
             rolling: Rolling::default(),
-            witness: None,
+            probe_host: None,
             operator,
-            handing_over: Vec::new(),
-            guests,
+            leader_transfers: Vec::new(),
+            user_clients,
             history,
             until,
             ended,
             next_fault: 0,
             faults: BTreeMap::new(),
-            watch,
-            look_at: Duration::ZERO,
+            checker,
+            next_sample_at: Duration::ZERO,
         }
     }
 
-    fn go(&mut self) -> Result<(), Violation> {
-        while self.now() < self.plan.faults_end && !self.guests_are_done() {
-            self.check_guests_are_in_time()?;
+    fn run_phases(&mut self) -> Result<(), Violation> {
+        while self.now() < self.plan.faults_end && !self.user_clients_are_done() {
+            self.check_user_time_limit()?;
             self.begin_faults();
             self.step()?;
         }
-        let struck = self.faults.clone();
-        if !self.guests.are_here() {
+        let fired = self.faults.clone();
+        if !self.user_clients.is_user_test() {
             self.serve_with_a_quorum()?;
         }
         self.heal();
         self.until.stop();
-        if self.guests.are_here() {
-            self.see_guests_off()?;
-            // What they began after the drawn faults were over.
+        if self.user_clients.is_user_test() {
+            self.await_user_clients()?;
+            // Heal the faults that the closures injected after the fault phase.
             self.heal();
-            self.come_back()?;
+            self.await_recovery()?;
             self.check_replicas()?;
             self.converge()?;
-            return self.check_faults_struck();
+            return self.check_faults_took_effect();
         }
         let bound = self.plan.load.deadline + CLIENTS_END_MAX;
         self.step_until("L3", "every operation ends by its deadline", bound, |world| world.clients_have_ended())?;
-        self.come_back()?;
+        self.await_recovery()?;
         let audited = Rc::new(Cell::new(false));
         let (plan, history, done) = (self.plan.clone(), self.history.clone(), audited.clone());
         let members = self.present();
@@ -287,13 +291,14 @@ impl World {
             done.set(true);
             Ok(())
         });
-        self.step_until("L1", "a healed cluster serves", AUDIT_MAX, |_| audited.get())?;
-        self.step_until("L3", "nothing is in flight once nobody asks", IDLE_MAX, World::is_idle)?;
-        self.judge(&struck)?;
+        self.step_until("L1", "a healed cluster serves requests", AUDIT_MAX, |_| audited.get())?;
+        self.step_until("L3", "nothing is in flight once all clients have finished", IDLE_MAX, World::is_idle)?;
+        self.check_history(&fired)?;
         self.converge()
     }
 
-    /// What is audited after guests, whose journals hold what they like, and are as many as they like: each has its own time.
+    /// The final check after users' closures. They may have written any number of journals, so the time limit applies per
+    /// journal.
     fn check_replicas(&mut self) -> Result<(), Violation> {
         let (checked, compared) = (Rc::new(RefCell::new(None)), Rc::new(Cell::new(0)));
         let (plan, members, done, count) = (self.plan.clone(), self.present(), checked.clone(), compared.clone());
@@ -304,7 +309,7 @@ impl World {
         });
         loop {
             let before = compared.get();
-            self.step_until("L1", "a healed cluster serves", AUDIT_MAX, |_| {
+            self.step_until("L1", "a healed cluster serves requests", AUDIT_MAX, |_| {
                 compared.get() > before || checked.borrow().is_some()
             })?;
             if let Some(outcome) = checked.take() {
@@ -313,34 +318,34 @@ impl World {
         }
     }
 
-    /// One tick of everything.
+    /// Advances the simulation by one tick.
     fn step(&mut self) -> Result<(), Violation> {
         self.hold.set_elapsed(self.sim.elapsed());
         self.end_faults();
-        self.attend_disks();
-        self.attend_machines()?;
+        self.poll_disks();
+        self.poll_machines()?;
         self.check_damaged_logs()?;
-        self.count_those_that_waited();
-        self.serve_guests()?;
-        self.roll_on();
-        self.attend_change();
-        self.attend_loss()?;
+        self.count_deferred_faults();
+        self.serve_user_clients()?;
+        self.advance_rolling_restart();
+        self.poll_membership_change();
+        self.poll_loss()?;
         let stepped = self.sim.step();
-        self.pulse.tick();
+        self.heartbeat.tick();
         stepped.map_err(|error| self.violation("panic", error.to_string()))?;
-        self.look()
+        self.check_status()
     }
 
-    /// Looks at every node from time to time, and says what broke of what must hold between them.
-    fn look(&mut self) -> Result<(), Violation> {
-        if self.now() >= self.look_at {
-            self.look_at = self.now() + LOOK_INTERVAL;
+    /// Samples all nodes periodically, and reports any invariant violation.
+    fn check_status(&mut self) -> Result<(), Violation> {
+        if self.now() >= self.next_sample_at {
+            self.next_sample_at = self.now() + CHECK_INTERVAL;
             let seen: Vec<Seen> = self.machines.iter().filter_map(Machine::seen).collect();
             let message_commands_max =
-                if self.guests.are_here() { PIPELINE_MESSAGE_REQUESTS_MAX } else { workload::MESSAGE_COMMANDS_MAX };
-            self.watch.look(&seen, self.roster.is_settled(), message_commands_max);
+                if self.user_clients.is_user_test() { PIPELINE_MESSAGE_REQUESTS_MAX } else { workload::MESSAGE_COMMANDS_MAX };
+            self.checker.check_status(&seen, self.roster.is_settled(), message_commands_max);
         }
-        match self.watch.take_broken() {
+        match self.checker.take_violation() {
             Some((property, what)) => Err(self.violation(property, what)),
             None => Ok(()),
         }
@@ -357,7 +362,9 @@ impl World {
         while !is_met(self) {
             if self.now() > end {
                 let why: Vec<_> = self.machines.iter().map(why_not_ready).collect();
-                return Err(self.violation(property, format!("{what}: not within {bound:?}; {}", why.join("; "))));
+                return Err(
+                    self.violation(property, format!("timed out after {bound:?} waiting until {what}; {}", why.join("; ")))
+                );
             }
             self.step()?;
         }
@@ -368,21 +375,21 @@ impl World {
         self.ended.get() == self.plan.load.clients
     }
 
-    /// Whether no node does anything for a client.
+    /// Whether no node has client requests in flight.
     fn is_idle(&mut self) -> bool {
         let is_idle = |machine: &Machine| machine.node().is_none_or(|node| node.in_flight() == InFlight::default());
         self.machines.iter().all(is_idle)
     }
 
-    /// Takes down nodes that ended by themselves, and starts those whose time has come.
-    fn attend_machines(&mut self) -> Result<(), Violation> {
+    /// Takes down the nodes that have exited, and starts those that are due.
+    fn poll_machines(&mut self) -> Result<(), Violation> {
         for machine in self.machines.clone() {
             if let Some(ended) = machine.take_ended() {
                 self.note(format!("{} ended: {ended:?}", machine.host()));
-                self.hear_ended(&machine, &ended)?;
+                self.check_corruption_report(&machine, &ended)?;
                 self.check_reason(&machine, &ended)?;
                 self.count_flush(&machine, &ended);
-                let after = self.dice.time(Duration::from_millis(100), RESTART_MAX);
+                let after = self.rng.time(Duration::from_millis(100), RESTART_MAX);
                 self.take_down(&machine, false, after);
             }
         }
@@ -391,17 +398,17 @@ impl World {
         for id in due {
             self.up_at.remove(&id);
             let host = self.machine(id).host();
-            assert!(self.machine(id).node().is_none(), "{host} is up, and is to start");
+            assert!(self.machine(id).node().is_none(), "{host} is due to start but is already running");
             self.note(format!("{host} starts"));
             self.sim.bounce(host.as_str());
         }
         Ok(())
     }
 
-    /// The node is gone at once; it comes back after a time.
+    /// Kills the node immediately, and schedules its restart after `down`.
     fn take_down(&mut self, machine: &Machine, power_cut: bool, down: Duration) {
         self.crash(machine, power_cut);
-        self.end_with_life(machine, power_cut);
+        self.end_faults_on_death(machine, power_cut);
         machine.die(power_cut);
         if self.roster.retired.contains(&machine.id()) || self.roster.kept_down.contains(&machine.id()) {
             return;
@@ -410,20 +417,20 @@ impl World {
         self.up_at.entry(machine.id()).and_modify(|at| *at = up_at.max(*at)).or_insert(up_at);
     }
 
-    /// A machine that was not there before, with a node that waits to be taken in; its id.
-    fn enlist_spare(&mut self) -> u64 {
+    /// Starts a new machine whose node waits to join, and returns its id.
+    fn start_spare(&mut self) -> u64 {
         self.roster.spares_left -= 1;
         let id = self.machines.len() as u64 + 1;
-        let machine = machine(&self.plan, &SimRng::new(self.plan.seed).stream("spares"), id, &self.watch);
-        house(&mut self.sim, &machine);
+        let machine = machine(&self.plan, &SimRng::new(self.plan.seed).stream("spares"), id, &self.checker);
+        add_host(&mut self.sim, &machine);
         self.machines.push(machine);
-        // Whoever is cut off is so from this one, too.
+        // Apply the active partitions to the new machine too.
         self.set_links();
         id
     }
 
     fn machine(&self, id: u64) -> Machine {
-        self.machines[usize::try_from(id).expect("is small") - 1].clone()
+        self.machines[usize::try_from(id).expect("the node id is small") - 1].clone()
     }
 
     fn leader(&self, shard: u16) -> Option<Machine> {
@@ -431,7 +438,7 @@ impl World {
             let status = machine.node()?.status().into_iter().find(|status| status.shard == ShardId(shard))?;
             (status.role == Role::Leader).then_some(status.term)
         };
-        // One that is cut off may take itself for the leader long after another was elected.
+        // A partitioned leader may not know that it was replaced, so pick the highest term.
         self.machines.iter().filter(|machine| led_term(machine).is_some()).max_by_key(led_term).cloned()
     }
 
@@ -454,15 +461,15 @@ impl World {
             violation,
             history: self.history.operations(),
             faults: self.faults.clone(),
-            chronicle: Chronicled { marks: self.watch.marks(), ..Chronicled::default() },
+            chronicle: Chronicled { marks: self.checker.marks(), ..Chronicled::default() },
             elapsed: self.now(),
             cpu: Duration::ZERO,
         }
     }
 }
 
-/// Gives a machine its place in the network, where its node lives from now on.
-fn house(sim: &mut Sim<'_>, machine: &Machine) {
+/// Registers a machine as a turmoil host that runs its node.
+fn add_host(sim: &mut Sim<'_>, machine: &Machine) {
     let host = machine.clone();
     sim.host(machine.host(), move || {
         let machine = host.clone();
@@ -473,13 +480,13 @@ fn house(sim: &mut Sim<'_>, machine: &Machine) {
     });
 }
 
-fn machine(plan: &Plan, dice: &SimRng, id: u64, watch: &Watch) -> Machine {
+fn machine(plan: &Plan, rng: &SimRng, id: u64, checker: &InvariantChecker) -> Machine {
     let tables = if plan.fjall {
-        Backend::Fjall(FjallFiles::new().expect("the system gives a folder"))
+        Backend::Fjall(FjallFiles::new().expect("a temporary directory can be created"))
     } else {
         Backend::Memory(Default::default())
     };
-    Machine::new(settings(plan, id), tables, dice, watch.clone(), plan)
+    Machine::new(settings(plan, id), tables, rng, checker.clone(), plan)
 }
 
 fn settings(plan: &Plan, id: u64) -> Settings {
@@ -500,9 +507,9 @@ fn settings(plan: &Plan, id: u64) -> Settings {
     settings.storage.segment_bytes = SEGMENT_BYTES;
     settings.storage.memtable_bytes = plan.memtable_bytes;
     settings.storage.heads_cached_max = plan.heads_cached.unwrap_or(settings.storage.heads_cached_max);
-    // Replicas need not agree on it.
+    // Replicas may differ in this setting.
     settings.storage.compressed = id.is_multiple_of(2);
-    // So few that some of a world's deletions are mass deletions, and others are not.
+    // Low enough that some deletions count as mass deletions and others do not.
     settings.storage.mass_deletion_events_min = 16;
     settings.storage.log_cache_bytes_max = plan.log_cache_bytes;
     settings.raft.log_keep_entries = plan.log_keep_entries;
@@ -521,7 +528,7 @@ fn settings(plan: &Plan, id: u64) -> Settings {
     }
     settings.disk.read_only_below_bytes = NEARLY_FULL_BYTES;
     settings.disk.writable_above_bytes = 30_000;
-    // Most full disks are over before a node looks that looks as seldom as by default.
+    // At the default interval, most disk-full faults would end before the node notices them.
     settings.disk.check_interval_ms = 250;
     settings
 }

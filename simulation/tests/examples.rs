@@ -1,4 +1,4 @@
-//! The examples hold what they claim. Alone in its process, where worlds run one after the other: these take minutes.
+//! Runs the examples. They take minutes and a process runs one simulation at a time, so they have their own test binary.
 
 #[path = "../examples/accounts.rs"]
 mod accounts;
@@ -8,16 +8,16 @@ mod ledger;
 mod partition;
 
 #[test]
-fn persistent_actors_neither_lose_nor_make_money_whatever_fails() {
+fn accounts_example_conserves_money_under_faults() {
     accounts::main();
 }
 
 #[test]
-fn no_money_appears_or_vanishes_whatever_fails() {
+fn ledger_example_conserves_money_under_faults() {
     ledger::main();
 }
 
 #[test]
-fn deposits_of_a_leader_that_is_cut_off_are_all_there_once() {
+fn partition_example_stores_each_deposit_once() {
     partition::main();
 }

@@ -1,7 +1,7 @@
-//! After everything is healed: journals are read from every node and written to once more, every shard is followed to its end, and
-//! followers that wait there are woken.
+//! Final reads after all faults are healed. The auditor client writes to journals once more, reads them from every node, follows
+//! every shard to its end, and checks that waiting subscribers are woken.
 //!
-//! What it sees goes into the history like everything else; the properties judge it.
+//! The results are recorded in the history like any others, and the property checkers verify them.
 
 use std::time::Duration;
 
@@ -20,80 +20,80 @@ use crate::workload::payload::Stamp;
 use crate::workload::recorder::{self, Drained, read_followed};
 use crate::workload::{self, Recorder};
 
-/// The auditor's number among clients.
+/// Client number of the auditor, which performs the final reads and writes after faults are healed.
 pub const AUDITOR: u16 = u16::MAX;
-/// A healed cluster answers within this.
+/// A healed cluster must respond within this time.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
-/// Journals that are read one by one from every node; the follows of their shards show all others.
+/// Maximum number of journals read individually from every node. Following the shards covers the rest.
 const READ_MAX: usize = 24;
-/// Writes, and reads, by which a shard shows that it serves.
-const SERVED: usize = 10;
-/// How the names of the journals begin in which it does.
-const WITNESSED: &str = "(auditor) ";
-/// The journal that is written to while it is followed; nobody else does either.
+/// Number of writes, and of reads, that show a shard to be available.
+const PROBE_OPERATIONS: usize = 10;
+/// Name prefix of the journals used for that availability probe.
+const PROBE_PREFIX: &str = "(auditor) ";
+/// The journal that is written while it is followed. No other client uses it.
 const FOLLOWED: &str = "(followed)";
 
-/// Writes to a journal of each shard, and reads it, some times.
+/// Availability probe: writes and reads one journal in each shard several times.
 pub(crate) async fn serve(plan: &Plan, site: &Site, history: History) {
-    let mut dice = SimRng::new(plan.seed).stream("witness");
-    let cairn = site.connect(plan, &mut dice).with_deadline(DEADLINE);
+    let mut rng = SimRng::new(plan.seed).stream("witness");
+    let cairn = site.connect(plan, &mut rng).with_deadline(DEADLINE);
     let recorder = Recorder::new(AUDITOR, history, plan.bug);
     let shards = (0..plan.shards).map(|shard| serve_shard(&cairn, &recorder, journal_in(ShardId(shard), plan.shards)));
     join_all(shards).await;
 }
 
 async fn serve_shard(cairn: &Cairn, recorder: &Recorder, persistence_id: PersistenceId) {
-    write(cairn, recorder, &persistence_id, SERVED).await;
+    write(cairn, recorder, &persistence_id, PROBE_OPERATIONS).await;
     let journal = cairn.journal_of(persistence_id);
-    for _ in 0..SERVED {
-        // What it says is in the record.
+    for _ in 0..PROBE_OPERATIONS {
+        // The result is recorded in the history.
         let _ = recorder.highest(&journal, Fresh::Strong, None).await;
     }
 }
 
-/// Whether a call of the auditor is one of [`serve`], while only a quorum is healed, and not one of [`run`].
-pub(crate) fn is_of_witness(operation: &Operation) -> bool {
-    operation.persistence_id.starts_with(WITNESSED)
+/// Whether an auditor operation belongs to [`serve`], which runs while only a quorum is healed, rather than to [`run`].
+pub(crate) fn is_quorum_probe(operation: &Operation) -> bool {
+    operation.persistence_id.starts_with(PROBE_PREFIX)
 }
 
-/// A journal of this shard that nobody else writes to.
+/// A journal in this shard that no other client writes to.
 pub(crate) fn journal_in(shard: ShardId, shards: u16) -> PersistenceId {
-    let mut names = (0..).map(|number: u32| PersistenceId::new(format!("{WITNESSED}{number}")).expect("is legal"));
+    let mut names = (0..).map(|number: u32| PersistenceId::new(format!("{PROBE_PREFIX}{number}")).expect("valid persistence id"));
     names.find(|name| Slice::of(name).shard(shards) == shard).expect("every shard has journals")
 }
 
-/// Reads the first [`READ_MAX`] journals from every member, and all that the shards hold from one.
+/// Reads the first [`READ_MAX`] journals from every member, and the full contents of each shard from one.
 pub(crate) async fn run(plan: &Plan, site: &Site, members: &[u64], history: History) {
-    let mut dice = SimRng::new(plan.seed).stream("audit");
-    let cairn = site.connect(plan, &mut dice).with_deadline(DEADLINE);
+    let mut rng = SimRng::new(plan.seed).stream("audit");
+    let cairn = site.connect(plan, &mut rng).with_deadline(DEADLINE);
     let recorder = Recorder::new(AUDITOR, history, plan.bug);
     for persistence_id in workload::journals(plan.load.journals.min(READ_MAX)) {
         write(&cairn, &recorder, &persistence_id, 1).await;
-        // Side by side, so that the time which a healed cluster has for this need not grow with its nodes.
+        // Read concurrently, so that the time limit need not grow with the number of nodes.
         join_all(members.iter().map(|node| read(&cairn, &recorder, &persistence_id, site, *node))).await;
     }
     for shard in 0..plan.shards {
         follow(&cairn, &recorder, shard).await;
     }
-    // Not last: nodes hear that its followers have left only while this client still runs.
-    follow_live(&cairn, &recorder, plan.shards, wakes_max(site)).await;
+    // This must not be the last step: nodes only learn that subscribers have left while this client is still running.
+    follow_live(&cairn, &recorder, plan.shards, wake_timeout(site)).await;
     for shard in 0..plan.shards {
         follow_beginnings(&cairn, &recorder, shard).await;
     }
 }
 
-/// More events by a new owner, one after the other: the cluster serves. Where the last one is, if all are stored.
+/// Claims the journal and appends `count` events sequentially. Returns the last append if all succeeded.
 async fn write(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId, count: usize) -> Option<Appended> {
     let journal = cairn.journal_of(persistence_id.clone());
     let id = recorder.begin(persistence_id.as_str(), Call::Claim { writer: None, recovers: false, former: None });
     let claimed = journal.claim().await;
     recorder.end(id, claimed.as_ref().map(recorder::claimed).map_err(Clone::clone));
     let mut writer = claimed.ok()?;
-    let operation = u32::try_from(id.0).expect("fewer operations than that");
+    let operation = u32::try_from(id.0).expect("operation id fits in u32");
     let mut last = None;
     for index in 0..count {
         let number = writer.next_sequence_number().0;
-        let index = u16::try_from(index).expect("few in an operation");
+        let index = u16::try_from(index).expect("event index fits in u16");
         let stamp = Stamp { client: AUDITOR, operation, index, padding: 0, fold: None };
         let id = recorder.begin_write(&writer, vec![vec![(number, stamp)]]);
         let outcome = writer.append(stamp.new_event(persistence_id, SequenceNumber(number))).await;
@@ -108,7 +108,7 @@ async fn write(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceI
 
 async fn read(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId, site: &Site, node: u64) {
     let journal = cairn.journal_of(persistence_id.clone()).read_at(site.address(node));
-    // What it says is in the record.
+    // The result is recorded in the history.
     let _ = recorder.highest(&journal, Fresh::Strong, Some(node)).await;
     recorder.load(&journal, Criteria::LATEST).await;
     let call = Call::Replay {
@@ -130,70 +130,71 @@ async fn read(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceId
     }
 }
 
-/// Everything of a shard, in commit order.
+/// Reads a whole shard in commit order.
 async fn follow(cairn: &Cairn, recorder: &Recorder, shard: u16) {
     let id = recorder.begin("", Call::FollowShard { shard, after: 0, filter: Filter::default() });
     let mut stream = cairn.follow_shard(ShardId(shard), Position(0)).current().start();
-    let shown = (&mut stream).collect().await;
-    end_follow(recorder, id, shown, stream.followed_to().0, true);
+    let received = (&mut stream).collect().await;
+    end_follow(recorder, id, received, stream.followed_to().0, true);
 }
 
-/// A follower is shown an event within this once it is acknowledged.
-fn wakes_max(site: &Site) -> Duration {
+/// Maximum time from an event's acknowledgement to its delivery to a subscriber.
+fn wake_timeout(site: &Site) -> Duration {
     match site {
-        // Sooner than its node tells its progress: then that looks again, woken or not.
+        // Shorter than the progress interval, at which the node polls again even without a wake-up.
         Site::World => FOLLOW_PROGRESS_INTERVAL / 2,
-        // Real machines stall. Still sooner than a client gives up a silent stream and opens another.
+        // Real machines stall. This is still shorter than the idle timeout after which a client reopens the stream.
         Site::Outside(_) => FOLLOW_PROGRESS_INTERVAL * 2,
     }
 }
 
-/// A journal, and then its shard, while an event is written there. One after the other: a node may have one place for followers.
-async fn follow_live(cairn: &Cairn, recorder: &Recorder, shards: u16, wakes_max: Duration) {
-    let followed = PersistenceId::new(FOLLOWED).expect("is legal");
+/// Follows a journal, then its shard, while an event is written. Sequential, because a node may allow only one subscriber.
+async fn follow_live(cairn: &Cairn, recorder: &Recorder, shards: u16, wake_timeout: Duration) {
+    let followed = PersistenceId::new(FOLLOWED).expect("valid persistence id");
     if let Some(Appended { first, .. }) = write(cairn, recorder, &followed, 1).await {
         let id = recorder.begin(FOLLOWED, Call::Follow { from: first.0 });
         let mut stream = cairn.journal_of(followed.clone()).follow(first.0);
         let events = (&mut stream).map_ok(|stored| ShardEvent { persistence_id: followed.clone(), stored });
-        let shown = wake(cairn, recorder, &followed, events, wakes_max).await;
-        end_follow(recorder, id, shown, stream.followed_to().0, false);
+        let received = wake(cairn, recorder, &followed, events, wake_timeout).await;
+        end_follow(recorder, id, received, stream.followed_to().0, false);
     }
     if let Some(Appended { position, .. }) = write(cairn, recorder, &followed, 1).await {
         let (shard, after) = (Slice::of(&followed).shard(shards), position.0.saturating_sub(1));
         let id = recorder.begin("", Call::FollowShard { shard: shard.0, after, filter: Filter::default() });
         let mut stream = cairn.follow_shard(shard, Position(after)).start();
-        let shown = wake(cairn, recorder, &followed, &mut stream, wakes_max).await;
-        end_follow(recorder, id, shown, stream.followed_to().0, false);
+        let received = wake(cairn, recorder, &followed, &mut stream, wake_timeout).await;
+        end_follow(recorder, id, received, stream.followed_to().0, false);
     }
 }
 
-/// What a follower is shown in time. The one event of the journal that is there shows that its stream is open; then another is written.
+/// Returns what a subscriber receives in time. The journal's existing event shows that the stream is open; then another is
+/// written.
 async fn wake(
     cairn: &Cairn,
     recorder: &Recorder,
     followed: &PersistenceId,
     mut events: impl Stream<Item = Result<ShardEvent, Error>> + Unpin,
-    wakes_max: Duration,
+    wake_timeout: Duration,
 ) -> Vec<Result<ShardEvent, Error>> {
-    // Where the stream does not open the client gives up first, and says why.
-    let (mut shown, mut is_written, mut until) = (Vec::new(), false, Instant::now() + DEADLINE + wakes_max);
+    // If the stream does not open, let the client time out first and report the reason.
+    let (mut received, mut is_written, mut until) = (Vec::new(), false, Instant::now() + DEADLINE + wake_timeout);
     while let Ok(Some(next)) = timeout_at(until, events.next()).await {
         let is_awaited = next.as_ref().is_ok_and(|event| event.persistence_id == *followed);
-        shown.push(next);
+        received.push(next);
         if is_awaited {
             if is_written || write(cairn, recorder, followed, 1).await.is_none() {
                 break;
             }
-            (is_written, until) = (true, Instant::now() + wakes_max);
+            (is_written, until) = (true, Instant::now() + wake_timeout);
         }
     }
-    shown
+    received
 }
 
-/// In the order in which it came: an event that is wrong is so though its stream breaks behind it.
-fn end_follow(recorder: &Recorder, id: OperationId, shown: Vec<Result<ShardEvent, Error>>, to: u64, is_complete: bool) {
+/// Records a follow's results in arrival order, so that an invalid event is reported even if the stream fails later.
+fn end_follow(recorder: &Recorder, id: OperationId, received: Vec<Result<ShardEvent, Error>>, to: u64, is_complete: bool) {
     let mut events = Vec::new();
-    for next in shown {
+    for next in received {
         match next.map(|event| read_followed(&event)) {
             Ok(Ok(event)) => events.push(event),
             Ok(Err(wrong)) => return recorder.end_wrong(id, wrong),
@@ -203,11 +204,11 @@ fn end_follow(recorder: &Recorder, id: OperationId, shown: Vec<Result<ShardEvent
     recorder.end(id, Ok(Answer::Followed { events, to, is_complete }));
 }
 
-/// Every journal of a shard, in the order in which they began.
+/// Lists every journal of a shard, ordered by first position.
 async fn follow_beginnings(cairn: &Cairn, recorder: &Recorder, shard: u16) {
     let id = recorder.begin("", Call::FollowBeginnings { shard, after: 0 });
     let mut stream = cairn.follow_beginnings(ShardId(shard), Position(0)).current().start();
-    let journals: Result<Vec<_>, _> = (&mut stream).map_ok(recorder::begun).try_collect().await;
+    let journals: Result<Vec<_>, _> = (&mut stream).map_ok(recorder::first_position).try_collect().await;
     let to = stream.followed_to().0;
     recorder.end(id, journals.map(|journals| Answer::Begun { journals, to, is_complete: true }));
 }
@@ -220,13 +221,13 @@ mod tests {
     use crate::history::Outcome;
 
     #[test]
-    fn an_event_that_nobody_wrote_is_wrong_though_its_stream_breaks_behind_it() {
+    fn invented_event_is_reported_even_if_its_stream_fails_later() {
         let history = History::in_real_time();
         let recorder = Recorder::new(AUDITOR, history.clone(), None);
         let invented = ShardEvent { persistence_id: PersistenceId::new(FOLLOWED).unwrap(), stored: StoredEvent::default() };
         let broken = || Err(Error::Unavailable { message: "nobody answers".to_owned() });
-        for shown in [vec![Ok(invented), broken()], vec![broken()]] {
-            end_follow(&recorder, recorder.begin(FOLLOWED, Call::Follow { from: 1 }), shown, 0, false);
+        for received in [vec![Ok(invented), broken()], vec![broken()]] {
+            end_follow(&recorder, recorder.begin(FOLLOWED, Call::Follow { from: 1 }), received, 0, false);
         }
         let outcomes: Vec<_> = history.operations().into_iter().map(|operation| operation.outcome).collect();
         assert!(matches!(outcomes[..], [Outcome::Wrong(_), Outcome::NotApplied(_)]), "{outcomes:?}");

@@ -1,10 +1,11 @@
-//! What must hold, one file a property, each worded in its first line.
+//! History checkers: one property per file, stated in the file's first line.
 //!
-//! A property looks at evidence and says what breaks it, naming the operations. Most take time in proportion to the history.
+//! Each checker reads the indexed history and describes the first violation, naming the operations involved. Most run in linear
+//! time.
 
 mod counting;
 mod follows;
-mod fresh_enough;
+mod freshness;
 mod j01_durability;
 mod j02_atomicity;
 mod j03_order;
@@ -18,7 +19,7 @@ mod j10_applied_once;
 mod j11_fencing;
 mod j12_unknown_is_superseded;
 mod j13_independent_entries;
-mod j14_edges;
+mod j14_replay_bounds;
 mod j15_no_cross_talk;
 mod l1_healed_serves;
 mod l3_deadlines;
@@ -28,8 +29,8 @@ mod refusals;
 mod s1_greatest_within_bounds;
 mod s2_last_save_wins;
 mod s3_deletions_are_exact;
-mod s4_whole_or_not;
-mod s5_deletions_keep_apart;
+mod s4_complete_snapshots;
+mod s5_independent_deletions;
 mod s6_timestamps;
 mod s7_snapshot_and_replay;
 #[cfg(test)]
@@ -42,19 +43,19 @@ use crate::check::index::Evidence;
 use crate::history::Operation;
 use crate::plan::Load;
 
-/// A property: its name, and its check, which says what breaks it.
+/// A property's name and its checker, which returns a description of the violation.
 pub(crate) type Property = (&'static str, fn(&Evidence<'_>) -> Result<(), String>);
 
-/// All properties that are judged from what clients saw.
-const OF_HISTORY: &[Property] = &[
+/// All properties that are checked against the client history.
+const HISTORY_PROPERTIES: &[Property] = &[
     ("J15", j15_no_cross_talk::check),
     ("J3", j03_order::check),
-    ("J14", j14_edges::check),
+    ("J14", j14_replay_bounds::check),
     ("J9", j09_refused_never_appears::check),
     ("J10", j10_applied_once::check),
     ("J12", j12_unknown_is_superseded::check),
-    // Before those that hold everybody to what was stored: it says by what it was lost.
-    ("S5", s5_deletions_keep_apart::check),
+    // Before the durability checks, because it names the deletion that caused a loss.
+    ("S5", s5_independent_deletions::check),
     ("J1", j01_durability::check),
     ("J2", j02_atomicity::check),
     ("J4", j04_chain::check),
@@ -67,8 +68,8 @@ const OF_HISTORY: &[Property] = &[
     ("refusals", refusals::check),
     ("positions", positions::check),
     ("follows", follows::check),
-    ("freshness", fresh_enough::check),
-    ("S4", s4_whole_or_not::check),
+    ("freshness", freshness::check),
+    ("S4", s4_complete_snapshots::check),
     ("S6", s6_timestamps::check),
     ("S2", s2_last_save_wins::check),
     ("S3", s3_deletions_are_exact::check),
@@ -76,27 +77,27 @@ const OF_HISTORY: &[Property] = &[
     ("S7", s7_snapshot_and_replay::check),
 ];
 
-/// Holds evidence against every property.
+/// Checks every property.
 ///
 /// # Errors
-/// The first property that does not hold, and what breaks it.
-pub(crate) fn judge(evidence: &Evidence<'_>) -> Result<(), (&'static str, String)> {
-    OF_HISTORY.iter().try_for_each(|(property, check)| check(evidence).map_err(|what| (*property, what)))
+/// The name of the first violated property and a description of the violation.
+pub(crate) fn check_all(evidence: &Evidence<'_>) -> Result<(), (&'static str, String)> {
+    HISTORY_PROPERTIES.iter().try_for_each(|(property, check)| check(evidence).map_err(|what| (*property, what)))
 }
 
-/// L3: no operation outlives its deadline by more than `late_max`; `load` is what the clients were given.
+/// L3: no operation exceeds its deadline by more than `late_max`. `load` supplies the clients' deadline.
 ///
 /// # Errors
-/// The operation that did.
+/// The operation that exceeded it.
 pub(crate) fn check_deadlines(operations: &[Operation], load: &Load, late_max: Duration) -> Result<(), (&'static str, String)> {
     let deadline = |operation: &Operation| if operation.client == AUDITOR { final_reads::DEADLINE } else { load.deadline };
     l3_deadlines::check(operations, deadline, late_max).map_err(|what| ("L3", what))
 }
 
-/// L1 and L2: a cluster that is whole serves the auditor, and so does a quorum.
+/// L1 and L2: a fully healed cluster serves the auditor, and so does a healed quorum.
 ///
 /// # Errors
-/// What it did not answer.
+/// The request that was not served.
 pub(crate) fn check_served(operations: &[Operation]) -> Result<(), (&'static str, String)> {
     l1_healed_serves::check(operations)
 }

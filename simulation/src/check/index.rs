@@ -1,8 +1,8 @@
-//! The history, put in order for the properties: journal by journal, who tried to write what and what became of it, and everything that
-//! was ever read.
+//! History index for the property checkers: per journal, every attempted write with its outcome, and everything that was read.
 //!
-//! Invariant: an event is *known* because somebody read it, an atomic write *acknowledged* because somebody was told so. Nothing is
-//! concluded here but how far a deletion can have reached, and that a number which only rises had not passed what was read later.
+//! An event is *known* if a client read it. An atomic write is *acknowledged* if a client received a success for it. The index
+//! makes only two inferences: how far a deletion can have reached, and that a monotonic counter had not exceeded a value that was
+//! read later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,26 +16,26 @@ mod ceilings;
 mod snapshots;
 
 pub(crate) use ceilings::Ceilings;
-pub(crate) use snapshots::{Save, Snapshots, UNTOLD};
+pub(crate) use snapshots::{Save, Snapshots, UNREPORTED};
 
-/// One atomic write as one operation tried it.
+/// One operation's attempt to store one atomic write.
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt<'a> {
-    /// Which operation.
+    /// Index of the operation in the history.
     pub operation: usize,
     pub began: Duration,
     pub ended: Option<Duration>,
     pub writer: &'a str,
     pub epoch: Option<u64>,
-    /// What its request expected the highest number to be; only of the first atomic write of a request.
+    /// The request's expected highest sequence number. Set only for the first atomic write of a request.
     pub after: Option<u64>,
-    /// Whether its request expected anything.
+    /// Whether the request had an expected highest sequence number.
     pub expects: bool,
     pub events: &'a [Numbered],
     pub fate: Fate<'a>,
 }
 
-/// What its client was told about an atomic write.
+/// The outcome of an atomic write, as reported to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate<'a> {
     Stored {
@@ -43,9 +43,9 @@ pub(crate) enum Fate<'a> {
         position: u64,
         timestamp: i64,
     },
-    /// Refused, or certainly not applied.
+    /// Rejected, or definitely not applied.
     Not(&'a str),
-    /// It may have been stored, or may still be.
+    /// It may have been stored, or may be stored later.
     Unknown,
 }
 
@@ -58,7 +58,7 @@ impl Attempt<'_> {
         self.events[self.events.len() - 1].0
     }
 
-    /// That of its first event, if it was acknowledged.
+    /// The position of its first event, if it was acknowledged.
     pub(crate) fn position(&self) -> Option<u64> {
         match self.fate {
             Fate::Stored { position, .. } => Some(position),
@@ -66,13 +66,13 @@ impl Attempt<'_> {
         }
     }
 
-    /// Whether its events may be there.
+    /// Whether its events may be stored.
     pub(crate) fn may_be_stored(&self) -> bool {
         !matches!(self.fate, Fate::Not(_))
     }
 }
 
-/// A replay that was answered, in whole or in part.
+/// A replay that returned a complete or partial result.
 #[derive(Clone, Debug)]
 pub(crate) struct Replayed<'a> {
     pub operation: usize,
@@ -83,7 +83,7 @@ pub(crate) struct Replayed<'a> {
     pub max: u64,
     pub include_deleted: bool,
     pub is_strong: bool,
-    /// The snapshot that it follows, in a recovery.
+    /// In a recovery, the snapshot that the replay follows.
     pub after: Option<&'a ReadSnapshot>,
     pub events: &'a [ReadEvent],
     pub end: Ending,
@@ -94,15 +94,15 @@ impl Replayed<'_> {
         self.events.binary_search_by_key(&number, |event| event.number).is_ok()
     }
 
-    /// The greatest number about which it says whether it is there; none if it says nothing.
+    /// The highest sequence number whose presence or absence this replay establishes, if any.
     pub(crate) fn covers_to(&self) -> Option<u64> {
         let last = self.events.last().map(|event| event.number);
         if self.end.watermarks().is_none() || self.events.len() as u64 >= self.max { last } else { Some(self.to) }
     }
 }
 
-/// Somebody learnt at `ended` that the highest number is at least `at_least`; who asked for a fresh answer learnt that it was exactly
-/// that at some time since `began`.
+/// An observation of a monotonic counter: at `ended` it was at least `at_least`. If `is_exact` (a linearizable read), it had
+/// exactly that value at some time between `began` and `ended`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen {
     pub operation: usize,
@@ -112,7 +112,7 @@ pub(crate) struct Seen {
     pub is_exact: bool,
 }
 
-/// What a number that only rises had reached before a moment, at least.
+/// Lower bound on a monotonic counter before `moment`.
 pub(crate) fn reached_before(seen: &[Seen], moment: Duration) -> u64 {
     seen.iter().filter(|seen| seen.ended < moment).map(|seen| seen.at_least).max().unwrap_or(0)
 }
@@ -125,11 +125,11 @@ pub(crate) struct Deleted {
     pub ended: Option<Duration>,
     pub to: u64,
     pub permanent: bool,
-    /// The epoch that it carries.
+    /// The epoch that it sent.
     pub epoch: Option<u64>,
-    /// The watermark that it was told; none if its outcome is unknown.
-    pub told: Option<u64>,
-    /// The greatest number that it may have removed.
+    /// The returned watermark, or `None` if the outcome is unknown.
+    pub returned: Option<u64>,
+    /// The highest sequence number that it may have deleted.
     pub reach: u64,
 }
 
@@ -138,15 +138,15 @@ pub(crate) struct Deleted {
 pub(crate) struct Claim<'a> {
     pub operation: usize,
     pub began: Duration,
-    /// When its effect, if any, was over; none if it may still come.
+    /// The time by which it had taken effect, if at all. `None` if it may still take effect.
     pub ended: Option<Duration>,
-    /// The caller's name, if it chose one.
+    /// The writer name, if the caller chose one.
     pub writer: Option<&'a str>,
-    /// Whether it is the head of a recovery.
+    /// Whether it is the first step of a recovery.
     pub recovers: bool,
-    /// The epoch that it is to follow; none: any.
+    /// The epoch that it is conditional on, if any.
     pub former: Option<u64>,
-    /// What it was told; none if it was told no epoch.
+    /// The returned epoch, if any.
     pub epoch: Option<u64>,
 }
 
@@ -154,7 +154,7 @@ impl<'a> Claim<'a> {
     fn of(id: usize, operation: &Operation, writer: Option<&'a str>, recovers: bool, former: Option<u64>) -> Self {
         let (epoch, ended) = match &operation.outcome {
             Outcome::Ok(Answer::Claimed { epoch, .. }) => (Some(*epoch), operation.ended),
-            // It may have had the journal for a moment, until another one took it.
+            // It may have owned the journal briefly before another writer claimed it.
             Outcome::NotApplied(_) => (None, operation.ended),
             _ => (None, None),
         };
@@ -162,7 +162,7 @@ impl<'a> Claim<'a> {
     }
 }
 
-/// Everything about one journal.
+/// All operations on one journal.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Journal<'a> {
     pub attempts: Vec<Attempt<'a>>,
@@ -173,34 +173,34 @@ pub(crate) struct Journal<'a> {
     pub deletions: Vec<Deleted>,
     pub claims: Vec<Claim<'a>>,
     pub epochs_seen: Vec<Seen>,
-    /// Events that were read, by number: as they were read first, and by which operation.
+    /// The first read of each event and the operation that made it, by sequence number.
     pub known: BTreeMap<u64, (usize, &'a ReadEvent)>,
     pub snapshots: Snapshots<'a>,
 }
 
 impl Journal<'_> {
-    /// Whether a number may have been deleted by the time `by`; only for ever, if deleted ones were asked for.
+    /// Whether an event may have been deleted by time `by`. With `permanently`, only permanent deletions count.
     ///
-    /// A deletion in doubt may come at any time, but had not come if the watermark was read later and was still below the number. A
-    /// watermark that is read below an acknowledged one is for J5.
+    /// A deletion with an unknown outcome may apply at any time, but had not applied if a later read still saw the watermark
+    /// below `number`. J5 reports a watermark that is read below an acknowledged one.
     pub(crate) fn may_be_deleted(&self, number: u64, by: Duration, permanently: bool) -> bool {
         self.deletions.iter().any(|deletion| {
             let covers = deletion.began <= by && (deletion.permanent || !permanently) && deletion.reach >= number;
-            covers && (deletion.told.is_some() || self.watermark_ceilings.greatest_until(by) >= number)
+            covers && (deletion.returned.is_some() || self.watermark_ceilings.greatest_until(by) >= number)
         })
     }
 
-    /// A deletion of everything means what is there when it is asked for: whatever became of it, it removes nothing that nobody had tried to
-    /// write by its end.
+    /// Computes each deletion's `reach`. A delete-all covers the events that exist when it is requested, so whatever its outcome,
+    /// it cannot delete a write that started after it ended.
     fn bound_deletions(&mut self) {
         for deletion in &mut self.deletions {
             let tried = self.attempts.iter().filter(|attempt| deletion.ended.is_none_or(|ended| attempt.began <= ended));
-            // What it was told may be the doing of another one.
-            deletion.reach = deletion.told.unwrap_or_else(|| tried.map(Attempt::last).max().unwrap_or(0)).min(deletion.to);
+            // The returned watermark may stem from another deletion.
+            deletion.reach = deletion.returned.unwrap_or_else(|| tried.map(Attempt::last).max().unwrap_or(0)).min(deletion.to);
         }
     }
 
-    /// Numbers that are stored for certain: read by somebody, or acknowledged.
+    /// Sequence numbers that are known to be stored, because they were read or acknowledged.
     pub(crate) fn stored(&self) -> BTreeSet<u64> {
         let acknowledged = self.attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. }));
         let numbers = acknowledged.flat_map(|attempt| attempt.events.iter().map(|(number, _)| *number));
@@ -208,30 +208,30 @@ impl Journal<'_> {
     }
 }
 
-/// What is followed, and from where on.
+/// The target and start offset of a follow.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Followable<'a> {
-    /// Some of a shard, after a position.
+pub(crate) enum FollowTarget<'a> {
+    /// A filtered shard, after a position.
     Shard(u16, u64, &'a Filter),
-    /// A journal, from a number.
+    /// A journal, from a sequence number.
     Journal(&'a str, u64),
 }
 
-/// What a follower saw.
+/// What a subscriber received.
 #[derive(Clone, Debug)]
 pub(crate) struct Followed<'a> {
     pub operation: usize,
     pub began: Duration,
     pub ended: Duration,
-    pub what: Followable<'a>,
+    pub what: FollowTarget<'a>,
     pub events: &'a [(String, ReadEvent)],
-    /// How far it had come when it ended: what to resume after.
+    /// Its offset when it ended, after which it would resume.
     pub to: u64,
-    /// Whether it was to end with what is there, and did.
+    /// Whether it was a current query that ran to completion.
     pub is_complete: bool,
 }
 
-/// The whole history, in order.
+/// The indexed history.
 pub(crate) struct Evidence<'a> {
     pub operations: &'a [Operation],
     pub shards: u16,
@@ -243,7 +243,7 @@ impl<'a> Evidence<'a> {
     pub(crate) fn new(operations: &'a [Operation], shards: u16) -> Self {
         let mut evidence = Self { operations, shards, journals: BTreeMap::new(), follows: Vec::new() };
         for (id, operation) in operations.iter().enumerate() {
-            evidence.take(id, operation);
+            evidence.record(id, operation);
         }
         for journal in evidence.journals.values_mut() {
             journal.bound_deletions();
@@ -258,12 +258,12 @@ impl<'a> Evidence<'a> {
         slice_of(persistence_id).shard(self.shards).0
     }
 
-    fn take(&mut self, id: usize, operation: &'a Operation) {
+    fn record(&mut self, id: usize, operation: &'a Operation) {
         let persistence_id = operation.persistence_id.as_str();
         match &operation.call {
-            Call::Write { .. } => self.take_write(id, operation),
+            Call::Write { .. } => self.record_write(id, operation),
             Call::DeleteTo { to, permanent, epoch } => {
-                let told = match &operation.outcome {
+                let returned = match &operation.outcome {
                     Outcome::Ok(Answer::Deleted { to }) => Some(*to),
                     Outcome::NotApplied(_) => return,
                     _ => None,
@@ -275,12 +275,12 @@ impl<'a> Evidence<'a> {
                     to: *to,
                     permanent: *permanent,
                     epoch: *epoch,
-                    told,
+                    returned,
                     reach: *to,
                 };
                 self.journals.entry(persistence_id).or_default().deletions.push(deleted);
-                if let (Some(told), Some(ended)) = (told, operation.ended) {
-                    let seen = Seen { operation: id, began: operation.began, ended, at_least: told, is_exact: true };
+                if let (Some(returned), Some(ended)) = (returned, operation.ended) {
+                    let seen = Seen { operation: id, began: operation.began, ended, at_least: returned, is_exact: true };
                     self.journals.entry(persistence_id).or_default().watermark_seen.push(seen);
                 }
             }
@@ -288,7 +288,7 @@ impl<'a> Evidence<'a> {
             | Call::LoadSnapshot { .. }
             | Call::DeleteSnapshot { .. }
             | Call::DeleteSnapshots { .. } => {
-                self.journals.entry(persistence_id).or_default().snapshots.take(id, operation);
+                self.journals.entry(persistence_id).or_default().snapshots.record(id, operation);
             }
             Call::Claim { writer, recovers, former } => {
                 let claim = Claim::of(id, operation, writer.as_deref(), *recovers, *former);
@@ -354,23 +354,23 @@ impl<'a> Evidence<'a> {
                 });
             }
             (Call::FollowShard { shard, after, filter }, Answer::Followed { events, to, is_complete }) => {
-                self.take_followed(followed(Followable::Shard(*shard, *after, filter), events, to, is_complete));
+                self.record_follow(followed(FollowTarget::Shard(*shard, *after, filter), events, to, is_complete));
             }
             (Call::Follow { from }, Answer::Followed { events, to, is_complete }) => {
-                self.take_followed(followed(Followable::Journal(persistence_id, *from), events, to, is_complete));
+                self.record_follow(followed(FollowTarget::Journal(persistence_id, *from), events, to, is_complete));
             }
             _ => {}
         }
     }
 
-    fn take_followed(&mut self, followed: Followed<'a>) {
+    fn record_follow(&mut self, followed: Followed<'a>) {
         for (persistence_id, event) in followed.events {
             self.journals.entry(persistence_id).or_default().known.entry(event.number).or_insert((followed.operation, event));
         }
         self.follows.push(followed);
     }
 
-    fn take_write(&mut self, id: usize, operation: &'a Operation) {
+    fn record_write(&mut self, id: usize, operation: &'a Operation) {
         let Call::Write { writer, epoch, after, atomic_writes } = &operation.call else { return };
         let journal = self.journals.entry(operation.persistence_id.as_str()).or_default();
         for (index, events) in atomic_writes.iter().enumerate() {
@@ -379,7 +379,7 @@ impl<'a> Evidence<'a> {
                     Written::Stored { previous, position, timestamp } => {
                         Fate::Stored { previous: *previous, position: *position, timestamp: *timestamp }
                     }
-                    // What can no longer be known is no refusal.
+                    // `Forgotten` is an unknown outcome, not a rejection.
                     Written::Forgotten => Fate::Unknown,
                     Written::Refused(why) => Fate::Not(why),
                 },
@@ -406,12 +406,12 @@ impl<'a> Evidence<'a> {
     }
 }
 
-/// The slice in which a journal lives.
+/// The slice of a persistence id.
 pub(crate) fn slice_of(persistence_id: &str) -> Slice {
-    Slice::of(&PersistenceId::new(persistence_id).expect("the workload's names are legal"))
+    Slice::of(&PersistenceId::new(persistence_id).expect("the workload uses valid persistence ids"))
 }
 
-/// What was tried under each stamp: the same write may have been sent by several operations.
+/// Attempts by stamp. Several operations may have sent the same write.
 pub(crate) fn by_stamp<'a, 'b>(journal: &'b Journal<'a>) -> BTreeMap<Stamp, Vec<&'b Attempt<'a>>> {
     let mut attempts: BTreeMap<Stamp, Vec<&Attempt<'_>>> = BTreeMap::new();
     for attempt in &journal.attempts {

@@ -1,16 +1,20 @@
-//! Looking at every node while the world goes on: what must hold between replicas at every moment, and not only of what clients saw.
+//! Online invariant checker: Raft and replica invariants that must hold at every moment of a run, beyond what clients can
+//! observe.
 //!
-//! It hears of five things. Each machine's disk tells what was written to the log and when it became durable ([`LogTap`]), and its network
-//! what the node acknowledges ([`PeerTap`]); each node's tables tell what was applied ([`AppliedObserver`]), and the engine below them what
-//! checkpoints are made of ([`Watch::engine`]); and between two ticks the world shows what every running node says of itself
-//! ([`Watch::look`]). One file a property, under its name.
+//! It has five inputs:
+//! - [`LogTap`]: what each node writes to its WAL, and when that becomes durable.
+//! - [`PeerTap`]: what each node acknowledges to its peers.
+//! - [`AppliedObserver`]: the entries that each node applies.
+//! - [`InvariantChecker::engine`]: the contents of checkpoints, seen at the storage engine.
+//! - [`InvariantChecker::check_status`]: the status of every running node, sampled between ticks.
 //!
-//! Consensus here orders ballots, pairs of a term and a node: a node may vote again in a term, for a greater node id, and the leader of the
-//! smaller ballot is deposed by that as by a later term. So what is said of terms is meant, and checked, of ballots.
+//! Each property has its own file. Cairn's Raft orders ballots, which are (term, node id) pairs. A node may vote again in a term
+//! for a higher node id, which deposes the leader of the lower ballot as a later term would. Raft's statements about terms are
+//! therefore checked for ballots.
 //!
-//! Invariants
-//! - Nothing is drawn and nothing is changed here: a world goes the same way with the watch and without.
-//! - The first property that broke is kept; what follows from it is not looked at.
+//! Invariants:
+//! - The checker draws no random numbers and changes no state, so it does not affect the run.
+//! - Only the first violation is kept. Checking stops after it.
 
 mod acknowledgements;
 mod applied;
@@ -34,7 +38,7 @@ mod r13_durable_acknowledgement;
 mod r14_same_decisions;
 mod r16_same_bytes;
 mod r17_pure_apply;
-mod r18_silent_after_damage;
+mod r18_no_write_after_io_error;
 mod tap;
 #[cfg(test)]
 mod tests;
@@ -46,115 +50,115 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cairn_machine::ShardId;
 use cairn_node::{AppliedEntry, AppliedObserver, EntryId, GroupStatus, InFlight, LimitSettings};
 
-pub(crate) use acknowledgements::{Conversation, PeerTap};
+pub(crate) use acknowledgements::{PeerConnection, PeerTap};
 use applied::{Applied, AppliedEntries};
 use checkpoints::Checkpoints;
 pub(crate) use checkpoints::{Installed, Rows};
 use durable::DurableShard;
 use past::Past;
 pub(crate) use r07_order_of_indexes::are_indexes_in_order;
-pub(crate) use r13_durable_acknowledgement::lost_in_silence;
+pub(crate) use r13_durable_acknowledgement::silent_loss;
 pub(crate) use tap::{FileId, LogTap};
 
-/// A property that broke: its name, and what was seen.
+/// A violated property: its name and a description.
 pub(crate) type Broken = (&'static str, String);
 type Checked = Result<(), Broken>;
 
-/// The watch over a world; clones share it.
+/// The invariant checker of one run. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct InvariantChecker {
     known: Arc<Mutex<Known>>,
 }
 
-/// What nodes hold of shards.
+/// Durable log state by node and shard.
 type ShardsHeld = BTreeMap<(u64, ShardId), DurableShard>;
 
-/// What a node held durably in its log, as far as that was known.
+/// What a node's WAL was known to hold durably.
 pub(crate) struct Held {
     durable: ShardsHeld,
-    /// The last entry of each shard that damage to one place can take only from a log that says so.
+    /// For each shard, the last entry that a single corruption cannot remove without the WAL detecting it.
     kept: BTreeMap<ShardId, u64>,
-    /// What it had had before, if its disk had been changed under it already.
+    /// What the node held before earlier disk replacements, if any.
     former: Option<Vec<ShardsHeld>>,
 }
 
-/// What a running node says of itself.
+/// A status sample of a running node.
 pub(crate) struct Seen {
     pub node: u64,
-    /// Which of its lives it is in.
-    pub life: u64,
+    /// The node's incarnation, which increases with each start.
+    pub incarnation: u64,
     pub in_flight: InFlight,
     pub limits: LimitSettings,
     pub shards: Vec<GroupStatus>,
 }
 
-/// Everything that was seen so far.
+/// Everything observed so far.
 #[derive(Debug, Default)]
 struct Known {
-    /// What each node has durably in its log.
+    /// The durable contents of each node's WAL.
     durable: ShardsHeld,
-    /// What a node's log had come to when its life began.
+    /// The state of a node's WAL when its current incarnation started.
     at_start: BTreeMap<(u64, ShardId), Past>,
-    /// Entries that were ever durable anywhere: what they follow, and what they hold.
+    /// The predecessor and the hash of every entry that was ever durable on any node.
     predecessors: r02_log_matching::Predecessors,
     hashes: r16_same_bytes::Hashes,
-    /// What was applied, and what came of it.
+    /// Applied entries and their results.
     applied: AppliedEntries,
-    /// The greatest index that was applied anywhere.
+    /// The highest index applied on any node.
     applied_to: BTreeMap<ShardId, u64>,
-    /// Ballots whose leader was seen.
+    /// Ballots whose leader was observed.
     leaders: BTreeSet<(ShardId, Ballot)>,
-    /// Who votes: one set of nodes, or several of which one does, while that changes.
+    /// The possible voter sets. There is more than one only during a membership change.
     voters: BTreeMap<ShardId, BTreeSet<Vec<u64>>>,
     /// Checkpoints that were taken and installed.
     checkpoints: Checkpoints,
-    /// Nodes whose disk was changed under them, with what they held each time: they may or may not hold that still.
+    /// Nodes whose disk was replaced, with what they held before each replacement. They may or may not still hold it.
     forgotten: BTreeMap<u64, Vec<ShardsHeld>>,
-    /// What each node said last.
+    /// Each node's latest status.
     last: BTreeMap<(u64, ShardId), (u64, GroupStatus)>,
-    /// What nodes came by, and how often.
+    /// Coverage counters: how often each situation occurred.
     marks: BTreeMap<&'static str, u64>,
     broken: Option<Broken>,
 }
 
-/// A term and a node that wants to lead in it.
+/// A term and the candidate for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Ballot {
     term: u64,
     node: u64,
 }
 
-impl Watch {
-    /// Listens to the log of a machine.
+impl InvariantChecker {
+    /// Returns the tap for a node's WAL.
     pub(crate) fn tap(&self, node: u64) -> LogTap {
         LogTap::new(node, self.clone())
     }
 
-    /// Listens to what a node answers its peers.
+    /// Returns the tap for a node's responses to its peers.
     pub(crate) fn peer_tap(&self, node: u64) -> PeerTap {
         PeerTap::new(node, self.clone())
     }
 
-    /// Listens to what a node applies.
+    /// Returns the observer for the entries that a node applies.
     pub(crate) fn observer(&self, node: u64) -> Arc<dyn AppliedObserver> {
-        Arc::new(Observer { node, watch: self.clone() })
+        Arc::new(Observer { node, checker: self.clone() })
     }
 
-    /// From now on one node may become a voter, and another one may not be one any more: which of both has happened is not known until a
-    /// look after the change.
-    pub(crate) fn voters_change(&self, comes: Option<u64>, leaves: Option<u64>) {
+    /// Starts a membership change that may add `added` and remove `removed`. Either or both may take effect, which is unknown
+    /// until a sample after the change.
+    pub(crate) fn voters_change(&self, added: Option<u64>, removed: Option<u64>) {
         for possible in self.lock().voters.values_mut() {
             let after = |voters: &Vec<u64>, (one_more, one_less): (Option<u64>, Option<u64>)| -> Vec<u64> {
                 let voters: BTreeSet<u64> = voters.iter().copied().chain(one_more).collect();
                 voters.into_iter().filter(|voter| Some(*voter) != one_less).collect()
             };
-            let steps = [(comes, None), (None, leaves), (comes, leaves)];
+            let steps = [(added, None), (None, removed), (added, removed)];
             let changed: Vec<_> = possible.iter().flat_map(|voters| steps.map(|step| after(voters, step))).collect();
             possible.extend(changed);
         }
     }
 
-    /// What a node held is not known any more, as its disk is another one. Gives what was known.
+    /// Forgets what a node held, because its disk was replaced. Returns the forgotten state.
     pub(crate) fn forget(&self, node: u64) -> Held {
         let mut known = self.lock();
         let is_other = |of: u64| of != node;
@@ -169,12 +173,12 @@ impl Watch {
         Held { durable, kept, former }
     }
 
-    /// What a node had in its tables is gone, and may come back from elsewhere.
+    /// A node's state store was lost, and may be fetched from another node.
     pub(crate) fn forget_tables(&self, node: u64) {
         self.lock().last.retain(|(of, _), _| *of != node);
     }
 
-    /// A node that was forgotten has its own disk again.
+    /// Undoes [`Self::forget`] when a node gets its own disk back.
     pub(crate) fn remember(&self, node: u64, held: Held) {
         let _ = self.forget(node);
         let mut known = self.lock();
@@ -185,38 +189,38 @@ impl Watch {
         known.durable.extend(held.durable);
     }
 
-    /// Takes in what every running node says at one moment, and whether nobody is changing who they are; no message of a client
-    /// holds more than so many commands.
-    pub(crate) fn look(&self, seen: &[Seen], is_settled: bool, message_commands_max: usize) {
+    /// Checks one simultaneous sample of all running nodes. `is_settled` means that no membership change is in progress. No
+    /// client message holds more than `message_commands_max` commands.
+    pub(crate) fn check_status(&self, seen: &[Seen], is_settled: bool, message_commands_max: usize) {
         self.check(|known| {
             if is_settled {
                 known.note_voters(seen);
             }
             for of_node in seen {
-                if l3_bounded_queues::look(of_node, message_commands_max)? {
+                if l3_bounded_queues::check_status(of_node, message_commands_max)? {
                     known.mark("places all taken");
                 }
                 for status in &of_node.shards {
-                    known.look_at(of_node, status)?;
+                    known.check_shard(of_node, status)?;
                 }
             }
             Ok(())
         });
     }
 
-    /// The first property that broke; told once.
-    pub(crate) fn take_broken(&self) -> Option<Broken> {
+    /// Takes the first violation, if any.
+    pub(crate) fn take_violation(&self) -> Option<Broken> {
         self.lock().broken.take()
     }
 
-    /// How often something was looked for on disks that was applied, or that was acknowledged: whichever was seldomer.
+    /// The number of durability checks of applied entries or of acknowledgements, whichever is lower.
     pub(crate) fn checked(&self) -> u64 {
         let marks = self.marks();
-        let sought = [r05_committed_is_durable_on_a_quorum::MARK, r13_durable_acknowledgement::MARK];
-        sought.map(|mark| marks.get(mark).copied().unwrap_or_default()).into_iter().min().unwrap_or_default()
+        let durability_checks = [r05_committed_is_durable_on_a_quorum::MARK, r13_durable_acknowledgement::MARK];
+        durability_checks.map(|mark| marks.get(mark).copied().unwrap_or_default()).into_iter().min().unwrap_or_default()
     }
 
-    /// What nodes came by without saying so.
+    /// Coverage counters for situations that nodes do not log.
     pub(crate) fn marks(&self) -> BTreeMap<&'static str, u64> {
         self.lock().marks.clone()
     }
@@ -236,25 +240,27 @@ impl Watch {
 }
 
 impl Known {
-    /// Voters are known when nobody changes them and a majority of them says so: one that was left behind by a change says what was.
+    /// A voter set is known once a majority of it reports it outside a membership change. A node that missed a change still
+    /// reports the old set.
     fn note_voters(&mut self, seen: &[Seen]) {
-        let mut said: BTreeMap<(ShardId, Vec<u64>), Vec<u64>> = BTreeMap::new();
+        let mut reported: BTreeMap<(ShardId, Vec<u64>), Vec<u64>> = BTreeMap::new();
         for of_node in seen {
             for status in of_node.shards.iter().filter(|status| !status.members.changing) {
                 let mut voters: Vec<u64> = status.members.voters.iter().map(|voter| voter.node_id.0).collect();
                 voters.sort_unstable();
                 if voters.contains(&of_node.node) {
-                    said.entry((status.shard, voters)).or_default().push(of_node.node);
+                    reported.entry((status.shard, voters)).or_default().push(of_node.node);
                 }
             }
         }
-        let agreed = said.into_iter().filter(|((_, voters), nodes)| nodes.len() * 2 > voters.len());
+        let agreed = reported.into_iter().filter(|((_, voters), nodes)| nodes.len() * 2 > voters.len());
         self.voters.extend(agreed.map(|((shard, voters), _)| (shard, BTreeSet::from([voters]))));
     }
 
-    fn look_at(&mut self, seen: &Seen, status: &GroupStatus) -> Checked {
+    fn check_shard(&mut self, seen: &Seen, status: &GroupStatus) -> Checked {
         let (node, shard) = (seen.node, status.shard);
-        let before = self.last.get(&(node, shard)).filter(|(life, _)| *life == seen.life).map(|(_, status)| status);
+        let before =
+            self.last.get(&(node, shard)).filter(|(incarnation, _)| *incarnation == seen.incarnation).map(|(_, status)| status);
         if before == Some(status) {
             return Ok(());
         }
@@ -265,28 +271,28 @@ impl Known {
             ("log purged", before.is_some_and(|before| before.purged < status.purged)),
         ];
         let at_start = || self.at_start.get(&(node, shard)).copied().unwrap_or_default();
-        let past = before.map_or_else(at_start, Past::said);
-        r07_order_of_indexes::look(node, status)?;
-        r14_same_decisions::look(self, node, status)?;
-        r08_term_never_back::look(node, &past, status)?;
-        r09_vote_never_back::look(node, &past, status)?;
-        r10_committed_never_back::look(node, &past, status)?;
+        let past = before.map_or_else(at_start, Past::reported);
+        r07_order_of_indexes::check_status(node, status)?;
+        r14_same_decisions::check_status(self, node, status)?;
+        r08_term_never_back::check_status(node, &past, status)?;
+        r09_vote_never_back::check_status(node, &past, status)?;
+        r10_committed_never_back::check_status(node, &past, status)?;
         if let Some(before) = before {
-            r07_order_of_indexes::look_at_flush(self, node, before, status)?;
-            r11_applied_never_back::look(node, before, status)?;
+            r07_order_of_indexes::check_flush(self, node, before, status)?;
+            r11_applied_never_back::check_status(node, before, status)?;
         } else {
-            r12_applied_after_restart::look(self, node, &past, status)?;
-            r13_durable_acknowledgement::look_at_start(self, node, &past, status)?;
+            r12_applied_after_restart::check_status(self, node, &past, status)?;
+            r13_durable_acknowledgement::check_restart(self, node, &past, status)?;
         }
-        r05_committed_is_durable_on_a_quorum::look(self, node, before, status)?;
-        r01_one_leader_a_ballot::look(self, node, status)?;
-        r03_leader_completeness::look(self, node, status)?;
-        r13_durable_acknowledgement::look(self, node, status)?;
+        r05_committed_is_durable_on_a_quorum::check_status(self, node, before, status)?;
+        r01_one_leader_a_ballot::check_status(self, node, status)?;
+        r03_leader_completeness::check_status(self, node, status)?;
+        r13_durable_acknowledgement::check_status(self, node, status)?;
         if is_leader(node, status) {
             self.leaders.insert((shard, ballot_of(status)));
         }
-        self.last.insert((node, shard), (seen.life, status.clone()));
-        marks.into_iter().filter(|(_, came_by)| *came_by).for_each(|(mark, _)| self.mark(mark));
+        self.last.insert((node, shard), (seen.incarnation, status.clone()));
+        marks.into_iter().filter(|(_, occurred)| *occurred).for_each(|(mark, _)| self.mark(mark));
         Ok(())
     }
 
@@ -294,26 +300,27 @@ impl Known {
         *self.marks.entry(mark).or_default() += 1;
     }
 
-    /// Whether a node has something of a shard durably, or had it when its disk was changed.
+    /// Whether `has` holds for a node's durable shard log, now or before a disk replacement.
     fn holds(&self, node: u64, shard: ShardId, has: impl Fn(&DurableShard) -> bool) -> bool {
         let former = self.forgotten.get(&node).into_iter().flatten();
         former.chain([&self.durable]).any(|held| held.get(&(node, shard)).is_some_and(&has))
     }
 
-    /// The same of what is at an index, or whether it came with a checkpoint: that is in the tables before the log lets go of what it covers.
-    /// One that came to a disk before it was changed counts too, as that disk's log does: leaders go on counting what the node has told them.
+    /// Like `holds`, but also true if an installed checkpoint covers `index`: a checkpoint reaches the state store before the log
+    /// purges what it covers. Checkpoints on a replaced disk count, as that disk's log does, because leaders keep counting the
+    /// node's earlier acknowledgements.
     fn keeps(&self, node: u64, shard: ShardId, index: u64, has: impl Fn(&DurableShard) -> bool) -> bool {
         self.holds(node, shard, has) || self.checkpoints.installed_to(node, shard) >= Some(index)
     }
 
-    /// The greatest ballot that anybody has voted for: nobody leads by a greater one.
+    /// The highest ballot that any node has voted for. No leader can have a higher one.
     fn greatest_ballot(&self, shard: ShardId) -> Ballot {
         let held = self.forgotten.values().flatten().chain([&self.durable]).flatten();
         held.filter(|((_, of), _)| *of == shard).map(|(_, durable)| durable.ballot()).max().unwrap_or_default()
     }
 
-    /// The voters that have an entry durably: a quorum of them, where there is one in any set that may vote. None before it is known who
-    /// votes.
+    /// The voters for which `has` holds, preferring a possible voter set in which they form a quorum. `None` until the voters are
+    /// known.
     fn holders(&self, shard: ShardId, has: impl Fn(&DurableShard) -> bool) -> Option<Holders> {
         let holders = |voters: &Vec<u64>| {
             let nodes = voters.iter().copied().filter(|voter| self.holds(*voter, shard, &has)).collect();
@@ -323,7 +330,7 @@ impl Known {
     }
 }
 
-/// Voters that have something.
+/// The voters that hold an entry or a vote.
 struct Holders {
     nodes: Vec<u64>,
     voters: usize,
@@ -355,12 +362,12 @@ fn is_leader(node: u64, status: &GroupStatus) -> bool {
 
 struct Observer {
     node: u64,
-    watch: Watch,
+    checker: InvariantChecker,
 }
 
 impl AppliedObserver for Observer {
     fn applied(&self, entry: &AppliedEntry<'_>) {
-        self.watch.check(|known| {
+        self.checker.check(|known| {
             let now = Applied::new(self.node, entry, known.greatest_ballot(entry.shard));
             let first = *known.applied.entry((entry.shard, entry.entry.index)).or_insert(now);
             let reached = known.applied_to.entry(entry.shard).or_default();
@@ -377,8 +384,8 @@ fn broken<T>(property: &'static str, what: String) -> Result<T, Broken> {
     Err((property, what))
 }
 
-/// Breaks a property where something of a node's shard went back.
-fn rises<T: PartialOrd + fmt::Debug>(
+/// Reports a violation of `property` if a value decreased.
+fn check_monotonic<T: PartialOrd + fmt::Debug>(
     property: &'static str,
     (node, shard): (u64, ShardId),
     what: &str,
@@ -386,7 +393,7 @@ fn rises<T: PartialOrd + fmt::Debug>(
     to: T,
 ) -> Checked {
     if from > to {
-        return broken(property, format!("node {node}, {shard}: {what} went back from {from:?} to {to:?}"));
+        return broken(property, format!("node {node}, {shard}: {what} decreased from {from:?} to {to:?}"));
     }
     Ok(())
 }

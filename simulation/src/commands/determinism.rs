@@ -1,8 +1,9 @@
-//! `cargo simulate determinism`: whether worlds repeat to the letter.
+//! `cargo simulate determinism`: checks that runs are exactly reproducible.
 //!
-//! Each world runs twice at the same time: alone in a process of its own, and late in a process that has run many others. Both print their
-//! whole traces, every message on the network and every line of the program, and what they print is compared byte for byte as it comes. The
-//! first line that differs is shown with those before it. With `--print`, which is how the two are called, whole traces can be looked at.
+//! Each seed runs twice concurrently: in a fresh process, and in a process that has already run many others. Both print their
+//! full traces, with every network message and log line, and the outputs are compared byte for byte as they arrive. The first
+//! differing line is shown with its context. The two processes are started with `--print`, which is also a way to inspect full
+//! traces.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader};
@@ -15,16 +16,16 @@ use cairn_simulation::{Detail, Plan};
 
 use super::DeterminismArguments;
 
-/// How long the worlds last that others run behind: they leave in the process what whole ones leave, for a tenth of the price.
+/// Length of a warm-up run. It leaves the same process state as a full run, at a tenth of the cost.
 const SHORT: Duration = Duration::from_secs(6);
-/// What the line behind a trace begins with: no line of a trace does.
+/// Prefix of the line that ends a trace. No trace line starts with it.
 const END: &[u8] = b"whole trace: ";
-/// Lines that are shown before the first one that differs.
+/// Lines of context before the first difference.
 const LINES_BEFORE: usize = 20;
-/// Characters that are shown of a line: some hold messages of thousands of bytes.
+/// Maximum characters shown per line. Some lines hold messages of thousands of bytes.
 const SHOWN_MAX: usize = 300;
 
-/// Whether every world repeated.
+/// Returns whether every seed was reproducible.
 pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
     let DeterminismArguments { seeds, from, behind, print } = *arguments;
     let all = from..from + seeds;
@@ -32,26 +33,26 @@ pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
         print_traces(all, behind)?;
         return Ok(true);
     }
-    println!("{seeds} worlds, alone and behind {behind} short ones in one process");
-    let mut late = Traces::of(all.clone(), behind)?;
+    println!("running {seeds} seeds in a fresh process and after {behind} warm-up runs");
+    let mut reused = Traces::of(all.clone(), behind)?;
     let mut repeated = 0;
     for seed in all {
-        let mut alone = Traces::of(seed..seed + 1, 0)?;
-        match compare(&mut alone.printed, &mut late.printed).with_context(|| format!("compare two traces of seed {seed}"))? {
+        let mut fresh = Traces::of(seed..seed + 1, 0)?;
+        match compare(&mut fresh.printed, &mut reused.printed).with_context(|| format!("compare two traces of seed {seed}"))? {
             Ok(end) => {
                 println!("seed {seed}: {end}");
                 repeated += 1;
             }
             Err(difference) => println!("seed {seed}: DIFFERENT\n{}", difference.describe()),
         }
-        alone.end()?;
+        fresh.end()?;
     }
-    late.end()?;
-    println!("{repeated} of {seeds} seeds repeat to the letter");
+    reused.end()?;
+    println!("{repeated} of {seeds} seeds are deterministic");
     Ok(repeated == seeds)
 }
 
-/// Runs worlds behind so many short ones, and prints their traces one after the other.
+/// Performs `behind` warm-up runs, then runs `seeds` and prints their traces.
 fn print_traces(seeds: Range<u64>, behind: u64) -> anyhow::Result<()> {
     for seed in 1..=behind {
         cairn_simulation::run(Plan { faults_end: SHORT, ..Plan::draw(seed) }, Detail::Lines)?;
@@ -76,27 +77,27 @@ impl Traces {
         let options = numbers.map(|(name, number)| format!("--{name}={number}"));
         let mut command = Command::new(program);
         command.args(["determinism", "--print"]).args(options).stdout(Stdio::piped());
-        let mut process = command.spawn().context("run worlds in a process of their own")?;
+        let mut process = command.spawn().context("start a trace process")?;
         let printed = BufReader::new(process.stdout.take().expect("it is piped"));
         Ok(Self { process, printed })
     }
 
     fn end(mut self) -> anyhow::Result<()> {
-        let status = self.process.wait().context("wait for worlds in a process of their own")?;
-        anyhow::ensure!(status.success(), "a process that prints traces ended: {status}");
+        let status = self.process.wait().context("wait for a trace process")?;
+        anyhow::ensure!(status.success(), "a trace process failed: {status}");
         Ok(())
     }
 }
 
-/// Where two traces part.
+/// The first difference between two traces.
 #[derive(Debug, PartialEq, Eq)]
 struct Difference {
-    /// The number of the line, from 1.
+    /// The line number, from 1.
     line: usize,
-    /// What both say before it.
+    /// The common lines before it.
     before: Vec<String>,
-    /// What each says there.
-    said: [String; 2],
+    /// The line in each trace.
+    differing: [String; 2],
 }
 
 impl Difference {
@@ -105,22 +106,22 @@ impl Difference {
         for line in &self.before {
             text.push_str(&format!("    {}\n", shown(line, 0)));
         }
-        let [one, other] = &self.said;
+        let [one, other] = &self.differing;
         let same = one.chars().zip(other.chars()).take_while(|(one, other)| one == other).count();
-        for (who, said) in [("alone", one), ("behind others", other)] {
-            text.push_str(&format!("  {who}:\n    {}\n", shown(said, same)));
+        for (who, differing) in [("fresh process", one), ("reused process", other)] {
+            text.push_str(&format!("  {who}:\n    {}\n", shown(differing, same)));
         }
         text
     }
 }
 
-/// The beginning of a line, and what stands around a character that is not in it.
+/// The start of a line, plus the text around character `at` if that lies further on.
 fn shown(line: &str, at: usize) -> String {
     let part = |from: usize| line.chars().skip(from).take(SHOWN_MAX).collect::<String>();
     if at < SHOWN_MAX { part(0) } else { format!("{} ... {}", part(0), part(at - SHOWN_MAX / 2)) }
 }
 
-/// Reads two traces to their ends: the line behind them if they are the same, else where they part.
+/// Reads two traces to their ends. Returns the end line if they are equal, and otherwise the first difference.
 fn compare(one: &mut impl BufRead, other: &mut impl BufRead) -> io::Result<Result<String, Difference>> {
     let (mut line, mut before) = (0, VecDeque::<Vec<u8>>::new());
     loop {
@@ -128,7 +129,7 @@ fn compare(one: &mut impl BufRead, other: &mut impl BufRead) -> io::Result<Resul
         let (mut here, mut there) = (next_line(one)?, next_line(other)?);
         if here != there {
             let before = before.iter().map(|line| text(line)).collect();
-            let difference = Difference { line, before, said: [text(&here), text(&there)] };
+            let difference = Difference { line, before, differing: [text(&here), text(&there)] };
             while !here.starts_with(END) {
                 here = next_line(one)?;
             }
@@ -163,7 +164,7 @@ fn text(line: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// Of two traces with a next one behind each, which must be there still.
+    /// Compares two traces, and checks that the trace following each is left unread.
     fn compared(one: &[&str], other: &[&str]) -> Option<Difference> {
         let printed = |lines: &[&str]| format!("{}\nwhole trace: {} lines\nnext\n", lines.join("\n"), lines.len());
         let (one, other) = (printed(one), printed(other));
@@ -174,29 +175,32 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_that_differs_is_shown_with_those_before_it() {
+    fn first_differing_line_is_shown_with_context() {
         assert_eq!(compared(&["a", "b"], &["a", "b"]), None);
         let text = compared(&["a", "b", "c", "d"], &["a", "b", "x", "d"]).expect("they differ").describe();
-        assert_eq!(text, "  line 3 is the first that differs:\n    a\n    b\n  alone:\n    c\n  behind others:\n    x\n");
+        assert_eq!(
+            text,
+            "  line 3 is the first that differs:\n    a\n    b\n  fresh process:\n    c\n  reused process:\n    x\n"
+        );
     }
 
     #[test]
-    fn a_trace_that_ends_early_differs_there_and_only_the_last_lines_are_shown() {
+    fn shorter_trace_differs_at_its_end_and_context_is_limited() {
         let long = vec!["same"; 2 * LINES_BEFORE];
         let difference = compared(&long, &long[1..]).expect("they differ");
         assert_eq!((difference.line, difference.before.len()), (2 * LINES_BEFORE, LINES_BEFORE));
-        assert_eq!(difference.said, ["same".to_owned(), format!("whole trace: {} lines", long.len() - 1)]);
+        assert_eq!(difference.differing, ["same".to_owned(), format!("whole trace: {} lines", long.len() - 1)]);
     }
 
     #[test]
-    fn a_trace_whose_process_dies_is_an_error() {
+    fn truncated_trace_is_an_error() {
         let (whole, cut_off) = ("a\nb\nwhole trace: 2 lines\n", "a\n");
         let compared = compare(&mut whole.as_bytes(), &mut cut_off.as_bytes());
         assert_eq!(compared.expect_err("it has no end").kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]
-    fn of_long_lines_the_part_is_shown_that_differs() {
+    fn differing_part_of_a_long_line_is_shown() {
         let line = |end: &str| format!("{}{end}", "x".repeat(10 * SHOWN_MAX));
         let text = compared(&[&line("one")], &[&line("other")]).expect("they differ").describe();
         assert!(text.contains("xone\n") && text.contains("xother\n") && text.len() < 10 * SHOWN_MAX, "{text}");

@@ -1,7 +1,7 @@
-//! How one machine's consensus lives through time: too fast, too slow, or not at all for a while.
+//! Clock rate and pause injection: makes one node's Raft timers run fast or slow, or stop for a while.
 //!
-//! Invariant: nobody outside of a life asks the runtime for the time, which there is another one. Changes of the rate take effect when
-//! the node asks next.
+//! Invariant: only the node's own runtime reads the time here, because every other runtime has a different clock. A rate change
+//! therefore takes effect when the node next reads it.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -10,58 +10,58 @@ use std::time::Duration;
 use cairn_raft::TimeControl;
 use tokio::time::Instant;
 
-/// A rate is counted in thousandths of the world's.
-const USUAL_RATE: u32 = 1_000;
+/// Rates are in thousandths of simulated time.
+const NORMAL_RATE: u32 = 1_000;
 
-/// A machine's pace, one for all lives of its node.
+/// A machine's [`TimeControl`], shared by all incarnations of its node.
 #[derive(Debug)]
-pub struct SimulatedPace {
+pub struct SimulatedTimeControl {
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    /// Where both clocks stood when the rate changed last; none before a life asks for the first time.
+    /// Both clocks at the last rate change. `None` until an incarnation first reads the time.
     since: Option<Since>,
     rate: u32,
-    stands_still: bool,
+    is_paused: bool,
     waiting: Vec<Waker>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Since {
-    worlds: Instant,
-    nodes: Instant,
+    simulated: Instant,
+    local: Instant,
     rate: u32,
 }
 
-impl Default for SimulatedPace {
+impl Default for SimulatedTimeControl {
     fn default() -> Self {
-        let state = State { since: None, rate: USUAL_RATE, stands_still: false, waiting: Vec::new() };
+        let state = State { since: None, rate: NORMAL_RATE, is_paused: false, waiting: Vec::new() };
         Self { state: Mutex::new(state) }
     }
 }
 
-impl SimulatedPace {
-    /// From now on the node's time goes so many thousandths as fast as the world's; none: as the world's.
+impl SimulatedTimeControl {
+    /// Sets the node's clock rate in thousandths. `None` restores the normal rate.
     pub fn set_rate(&self, thousandths: Option<u32>) {
-        self.lock().rate = thousandths.unwrap_or(USUAL_RATE).max(1);
+        self.lock().rate = thousandths.unwrap_or(NORMAL_RATE).max(1);
     }
 
-    /// From now on the node does nothing.
-    pub fn stand_still(&self) {
-        self.lock().stands_still = true;
+    /// Pauses the node.
+    pub fn pause(&self) {
+        self.lock().is_paused = true;
     }
 
-    /// The node goes on.
-    pub fn go_on(&self) {
+    /// Resumes the node.
+    pub fn resume(&self) {
         let mut state = self.lock();
-        state.stands_still = false;
+        state.is_paused = false;
         state.waiting.drain(..).for_each(Waker::wake);
     }
 
-    /// Another life begins, on a runtime of its own.
-    pub fn begin_life(&self) {
+    /// Resets the state for a new incarnation, which has a new runtime.
+    pub fn begin_incarnation(&self) {
         let mut state = self.lock();
         state.since = None;
         state.waiting.clear();
@@ -73,12 +73,12 @@ impl SimulatedPace {
 }
 
 impl State {
-    /// Both clocks, at the rate that holds now.
+    /// The reference point for the current rate.
     fn since(&mut self) -> Since {
         let now = Instant::now();
-        let mut since = self.since.unwrap_or(Since { worlds: now, nodes: now, rate: self.rate });
+        let mut since = self.since.unwrap_or(Since { simulated: now, local: now, rate: self.rate });
         if since.rate != self.rate {
-            since = Since { worlds: now, nodes: since.nodes_at(now), rate: self.rate };
+            since = Since { simulated: now, local: since.local_at(now), rate: self.rate };
         }
         self.since = Some(since);
         since
@@ -86,28 +86,28 @@ impl State {
 }
 
 impl Since {
-    fn nodes_at(&self, worlds: Instant) -> Instant {
-        self.nodes + worlds.duration_since(self.worlds) * self.rate / USUAL_RATE
+    fn local_at(&self, simulated: Instant) -> Instant {
+        self.local + simulated.duration_since(self.simulated) * self.rate / NORMAL_RATE
     }
 }
 
-impl TimeControl for SimulatedPace {
+impl TimeControl for SimulatedTimeControl {
     fn now(&self) -> Instant {
-        self.lock().since().nodes_at(Instant::now())
+        self.lock().since().local_at(Instant::now())
     }
 
     fn arrival(&self, instant: Instant) -> Instant {
         let since = self.lock().since();
-        if since.rate == USUAL_RATE {
-            return since.worlds + instant.duration_since(since.nodes);
+        if since.rate == NORMAL_RATE {
+            return since.simulated + instant.duration_since(since.local);
         }
-        // Rounded up: who wakes too early sees that it is not time yet, and sleeps for nothing.
-        since.worlds + instant.duration_since(since.nodes) * USUAL_RATE / since.rate + Duration::from_nanos(1)
+        // Round up. A task that wakes too early would find its deadline not yet reached and sleep again.
+        since.simulated + instant.duration_since(since.local) * NORMAL_RATE / since.rate + Duration::from_nanos(1)
     }
 
     fn poll_works(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
-        if !state.stands_still {
+        if !state.is_paused {
             return Poll::Ready(());
         }
         if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
@@ -122,8 +122,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_is_a_fifth_too_fast_wakes_when_its_own_time_has_come() {
-        let pace = SimulatedPace::default();
+    async fn fast_clock_wakes_at_its_own_deadline() {
+        let pace = SimulatedTimeControl::default();
         let begin = pace.now();
         pace.set_rate(Some(1_200));
         let before = Instant::now();
@@ -134,8 +134,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_nodes_time_never_goes_back_when_its_rate_changes() {
-        let pace = SimulatedPace::default();
+    async fn node_time_is_monotonic_across_rate_changes() {
+        let pace = SimulatedTimeControl::default();
         let mut last = pace.now();
         for rate in [Some(1_200), Some(800), None, Some(800), Some(1_200)] {
             pace.set_rate(rate);

@@ -1,4 +1,4 @@
-//! What is done to files while nobody uses them: copied, put back, wiped, damaged.
+//! Offline corruption of a stopped node's files: copy, restore, wipe, flip a bit, truncate.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,14 @@ use futures::FutureExt;
 
 use crate::rng::SimRng;
 
-/// Where a node without a data directory of its own keeps its files.
+/// The default data directory of an in-memory node.
 const ROOT: &str = "memory";
-/// How the files of the log's segments are named, after their numbers.
+/// File name suffix of WAL segments.
 const SEGMENT_ENDING: &str = ".segment";
-/// Of the last frames of a log, so many hold what a quorum may need still.
+/// The newest frames of a WAL, which a quorum may still need, are corrupted more often.
 const NEWEST_FRAMES: usize = 10;
 
-/// Everything that a machine keeps, at one moment.
+/// A point-in-time copy of a machine's files and state store.
 #[derive(Clone)]
 pub(crate) struct Copy {
     files: MemoryFs,
@@ -26,7 +26,7 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
-    /// What would be left if the power went now, and nothing that was not synced were there.
+    /// Copies what would survive a power failure that loses all unsynced writes.
     pub(crate) fn take(files: &MemoryFs, tables: &MemoryDisk) -> Self {
         let files = files.duplicate();
         files.crash(|| false);
@@ -35,33 +35,33 @@ impl Copy {
         Self { files, tables: copy }
     }
 
-    /// Puts it into the place of what is there.
-    pub(crate) fn put_back(&self, files: &MemoryFs, tables: &MemoryDisk) {
+    /// Replaces the machine's files and state store with this copy.
+    pub(crate) fn restore(&self, files: &MemoryFs, tables: &MemoryDisk) {
         put_files(&self.files, files);
         wipe_tables(tables);
         copy_tables(&self.tables, tables);
     }
 
-    /// Puts one file into the place of what it has become since; says which.
-    pub(crate) fn put_one_back(&self, files: &MemoryFs, dice: &mut SimRng) -> Option<String> {
+    /// Restores one file that has changed since the copy, and describes the change.
+    pub(crate) fn restore_one_file(&self, files: &MemoryFs, rng: &mut SimRng) -> Option<String> {
         let now = list(files);
         let has_changed = |path: &PathBuf| now.contains(path) && read(&self.files, path) != read(files, path);
         let changed: Vec<PathBuf> = list(&self.files).into_iter().filter(has_changed).collect();
         if changed.is_empty() {
             return None;
         }
-        let path = dice.pick(&changed);
-        whatever_room_there_is(files, || {
-            at_once(files.remove(path));
+        let path = rng.pick(&changed);
+        without_space_limit(files, || {
+            run_now(files.remove(path));
             put_file(&self.files, files, path);
         });
-        Some(format!("{} back to what it was", path.display()))
+        Some(format!("{} reverted to a stale copy", path.display()))
     }
 }
 
-/// Puts copies of all files into the place of those that are there.
+/// Replaces all files in `to` with copies of those in `from`.
 pub(crate) fn put_files(from: &MemoryFs, to: &MemoryFs) {
-    whatever_room_there_is(to, || {
+    without_space_limit(to, || {
         wipe_files(to);
         for path in list(from) {
             put_file(from, to, &path);
@@ -69,54 +69,54 @@ pub(crate) fn put_files(from: &MemoryFs, to: &MemoryFs) {
     });
 }
 
-/// Changes files by hand on a disk that may be full for its node, and has as much room afterwards as before.
-fn whatever_room_there_is(files: &MemoryFs, change: impl FnOnce()) {
-    let room = at_once(files.free_bytes(Path::new(ROOT))).available;
+/// Runs `change` without the disk's space limit, then restores the previous amount of free space.
+fn without_space_limit(files: &MemoryFs, change: impl FnOnce()) {
+    let free_bytes = run_now(files.free_bytes(Path::new(ROOT))).available;
     files.limit_growth(None);
     change();
-    files.limit_growth((room < u64::MAX).then_some(room));
+    files.limit_growth((free_bytes < u64::MAX).then_some(free_bytes));
 }
 
 fn put_file(from: &MemoryFs, to: &MemoryFs, path: &Path) {
     if let Some(parent) = path.parent() {
-        at_once(to.create_dir_all(parent));
+        run_now(to.create_dir_all(parent));
     }
-    let copy = at_once(to.open(path, OpenMode::Create));
-    at_once(copy.write_at(0, read(from, path)));
-    at_once(copy.sync_data());
+    let copy = run_now(to.open(path, OpenMode::Create));
+    run_now(copy.write_at(0, read(from, path)));
+    run_now(copy.sync_data());
     sync_name(to, path);
 }
 
-/// Nothing is left.
+/// Deletes all files and the state store.
 pub(crate) fn wipe(files: &MemoryFs, tables: &MemoryDisk) {
     wipe_files(files);
     wipe_tables(tables);
 }
 
-/// Flips one bit of one file; says which.
-pub(crate) fn flip(files: &MemoryFs, dice: &mut SimRng) -> Option<String> {
-    let (path, len) = pick(files, dice)?;
+/// Flips one bit of one file, and describes the change.
+pub(crate) fn flip(files: &MemoryFs, rng: &mut SimRng) -> Option<String> {
+    let (path, len) = pick(files, rng)?;
     let file = open(files, &path);
-    let at = dice.number(0, len - 1);
-    let mut bytes = at_once(file.read_at(at, 1)).to_vec();
-    bytes[0] ^= 1 << dice.number(0, 7);
-    at_once(file.write_at(at, Bytes::from(bytes)));
-    at_once(file.sync_data());
-    Some(format!("a bit of {} at {at}", path.display()))
+    let at = rng.number(0, len - 1);
+    let mut bytes = run_now(file.read_at(at, 1)).to_vec();
+    bytes[0] ^= 1 << rng.number(0, 7);
+    run_now(file.write_at(at, Bytes::from(bytes)));
+    run_now(file.sync_data());
+    Some(format!("bit flipped in {} at offset {at}", path.display()))
 }
 
-/// Cuts one file; says which.
-pub(crate) fn truncate(files: &MemoryFs, dice: &mut SimRng) -> Option<String> {
-    let (path, len) = pick(files, dice)?;
+/// Truncates one file, and describes the change.
+pub(crate) fn truncate(files: &MemoryFs, rng: &mut SimRng) -> Option<String> {
+    let (path, len) = pick(files, rng)?;
     let file = open(files, &path);
-    let to = dice.number(0, len - 1);
-    at_once(file.set_len(to));
-    at_once(file.sync_data());
-    Some(format!("{} from {len} to {to}", path.display()))
+    let to = rng.number(0, len - 1);
+    run_now(file.set_len(to));
+    run_now(file.sync_data());
+    Some(format!("{} truncated from {len} to {to} bytes", path.display()))
 }
 
-/// A file that holds something, and how many bytes from its begin do: what a log has set aside holds nothing.
-fn pick(files: &MemoryFs, dice: &mut SimRng) -> Option<(PathBuf, u64)> {
+/// Picks a nonempty file and returns its used length, which excludes preallocated zeros.
+fn pick(files: &MemoryFs, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
     let used: Vec<_> = list(files)
         .into_iter()
         .filter_map(|path| {
@@ -124,28 +124,28 @@ fn pick(files: &MemoryFs, dice: &mut SimRng) -> Option<(PathBuf, u64)> {
             Some((path, end as u64 + 1))
         })
         .collect();
-    (!used.is_empty()).then(|| dice.pick(&used).clone())
+    (!used.is_empty()).then(|| rng.pick(&used).clone())
 }
 
-/// A byte of a log where damage cannot be taken for a write that a crash tore, as a later frame stands whole behind it; in half of the
-/// cases near the end. None in a log that holds less than that.
-pub(crate) fn place_in_log(files: &MemoryFs, dice: &mut SimRng) -> Option<(PathBuf, u64)> {
+/// Picks a WAL byte that is followed by an intact frame, so that its corruption cannot be mistaken for a torn write. Half of the
+/// time it is near the end. `None` if the WAL has fewer than two frames.
+pub(crate) fn pick_log_offset(files: &MemoryFs, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
     let mut frames = Vec::new();
     for path in list(files) {
         let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(SEGMENT_ENDING));
         let Some(number) = name.and_then(|name| name.parse::<u32>().ok()) else { continue };
-        // A file that waits for its next use holds frames of the one before.
+        // A recycled segment still holds frames from its previous use.
         let own = inspect::frames(read(files, &path)).filter(|frame| frame.segment == number);
         frames.extend(own.map(|frame| (path.clone(), frame.offset, frame.bytes)));
     }
     frames.pop();
     let newest = frames.len().saturating_sub(NEWEST_FRAMES);
-    let first = if dice.chance(0.5) { newest } else { 0 };
-    let (path, offset, bytes) = frames.get(dice.count(first, frames.len().checked_sub(1)?))?;
-    Some((path.clone(), dice.count(*offset, offset + bytes - 1) as u64))
+    let first = if rng.chance(0.5) { newest } else { 0 };
+    let (path, offset, bytes) = frames.get(rng.count(first, frames.len().checked_sub(1)?))?;
+    Some((path.clone(), rng.count(*offset, offset + bytes - 1) as u64))
 }
 
-/// The last batch that a log would miss, if its segments were older than its other files.
+/// The WAL's high-water mark: the last batch whose loss from a stale segment it would detect.
 pub(crate) fn noted_batch(files: &MemoryFs) -> Option<u64> {
     let last = list(files).into_iter().find(|path| path.ends_with(LAST_NAME))?;
     inspect::noted_batch(&read(files, &last))
@@ -153,21 +153,21 @@ pub(crate) fn noted_batch(files: &MemoryFs) -> Option<u64> {
 
 fn wipe_files(files: &MemoryFs) {
     for path in list(files) {
-        at_once(files.remove(&path));
+        run_now(files.remove(&path));
         sync_name(files, &path);
     }
 }
 
 fn sync_name(files: &MemoryFs, path: &Path) {
     if let Some(parent) = path.parent() {
-        at_once(files.sync_dir(parent));
+        run_now(files.sync_dir(parent));
     }
 }
 
-/// Makes names durable that nobody synced, as a disk may at any time: those of each folder for which `is_kept` says so.
+/// Persists the unsynced entries of each directory for which `is_kept` returns true, as a file system may at any time.
 pub(crate) fn keep_names(files: &MemoryFs, mut is_kept: impl FnMut() -> bool) {
     for dir in walk(files).0.iter().filter(|_| is_kept()) {
-        // A sync that was to fail keeps nothing.
+        // A sync with an injected failure persists nothing.
         drop(files.sync_dir(dir).now_or_never());
     }
 }
@@ -176,13 +176,13 @@ fn list(files: &MemoryFs) -> Vec<PathBuf> {
     walk(files).1
 }
 
-/// All folders and all files, each in order.
+/// Lists all directories and all files, each in a deterministic order.
 fn walk(files: &MemoryFs) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let (mut dirs, mut found) = (vec![PathBuf::from(ROOT)], Vec::new());
     let mut at = 0;
     while let Some(dir) = dirs.get(at).cloned() {
         at += 1;
-        // A folder that was never made has nothing in it.
+        // A directory that was never created is empty.
         let names = files.list(&dir).now_or_never().and_then(Result::ok).unwrap_or_default();
         for path in names.into_iter().map(|name| dir.join(name)) {
             match files.open(&path, OpenMode::Read).now_or_never() {
@@ -195,23 +195,23 @@ fn walk(files: &MemoryFs) -> (Vec<PathBuf>, Vec<PathBuf>) {
     (dirs, found)
 }
 
-/// A whole file.
+/// Reads a whole file.
 fn read(files: &MemoryFs, path: &Path) -> Bytes {
-    at_once(open(files, path).read_at(0, usize::MAX / 2))
+    run_now(open(files, path).read_at(0, usize::MAX / 2))
 }
 
 fn open(files: &MemoryFs, path: &Path) -> std::sync::Arc<dyn File> {
-    at_once(files.open(path, OpenMode::ReadWrite))
+    run_now(files.open(path, OpenMode::ReadWrite))
 }
 
-/// Files in memory never wait, and those that are listed are there.
-fn at_once<T>(call: impl Future<Output = std::io::Result<T>>) -> T {
+/// Unwraps an in-memory file operation, which never blocks and cannot fail on a listed file.
+fn run_now<T>(call: impl Future<Output = std::io::Result<T>>) -> T {
     call.now_or_never().expect("files in memory do not wait").expect("files in memory do not fail")
 }
 
-/// No table is left.
+/// Drops every keyspace.
 pub(crate) fn wipe_tables(tables: &MemoryDisk) {
-    // Whoever changes them by hand is not struck by what waits for the node's next flush.
+    // Clear any crash that is armed for the node's next flush.
     tables.restart();
     let engine = MemoryEngine::open(tables.clone());
     let wiped: Result<(), EngineError> =
@@ -242,12 +242,12 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::check::invariants::Watch;
+    use crate::check::invariants::InvariantChecker;
     use crate::faults::disk::{Damage, DiskSpeed, SimulatedDisk};
 
     #[tokio::test(start_paused = true)]
-    async fn a_log_that_is_damaged_anywhere_but_at_its_end_says_so_and_opens_when_it_is_whole_again() {
-        let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
+    async fn log_corruption_before_the_last_frame_is_detected_and_the_restored_log_opens() {
+        let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, InvariantChecker::default().tap(1));
         let dir = Path::new(ROOT).join("log");
         let open = async || {
             let settings = LogSettings { segment_bytes: 4096, shards_max: 1, ..LogSettings::default() };
@@ -264,9 +264,9 @@ mod tests {
         }
         writer.abort();
         drop(writer.await);
-        let mut dice = SimRng::new(1);
+        let mut rng = SimRng::new(1);
         for is_cut in [false, true].repeat(100) {
-            let (path, at) = place_in_log(disk.files(), &mut dice).expect("it holds something");
+            let (path, at) = pick_log_offset(disk.files(), &mut rng).expect("it holds something");
             disk.set_damage(Some(Damage { path: path.clone(), at, is_cut }));
             let error = open().await.err();
             assert!(matches!(error, Some(LogError::Damaged { .. })), "{path:?} at {at}, cut: {is_cut}: {error:?}");
@@ -276,14 +276,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_renamed_last_has_its_new_name_after_a_power_cut_or_its_old_one() {
+    fn unsynced_rename_leaves_the_old_or_the_new_name_after_a_power_failure() {
         let name_after = |is_kept: bool| {
             let files = MemoryFs::default();
             let [old, new] = ["old", "new"].map(|name| Path::new(ROOT).join(name));
-            at_once(files.create_dir_all(Path::new(ROOT)));
-            at_once(files.open(&old, OpenMode::Create));
+            run_now(files.create_dir_all(Path::new(ROOT)));
+            run_now(files.open(&old, OpenMode::Create));
             [&old, Path::new(ROOT)].iter().for_each(|path| sync_name(&files, path));
-            at_once(files.rename(&old, &new));
+            run_now(files.rename(&old, &new));
             keep_names(&files, || is_kept);
             files.crash(|| false);
             list(&files)
@@ -293,19 +293,19 @@ mod tests {
     }
 
     #[test]
-    fn files_are_put_on_a_full_disk_which_is_as_full_afterwards() {
+    fn restoring_files_on_a_full_disk_preserves_its_free_space() {
         let [from, to] = [(); 2].map(|()| MemoryFs::default());
         let path = Path::new(ROOT).join("file");
-        at_once(from.create_dir_all(Path::new(ROOT)));
-        at_once(at_once(from.open(&path, OpenMode::Create)).write_at(0, Bytes::from_static(b"bytes")));
+        run_now(from.create_dir_all(Path::new(ROOT)));
+        run_now(run_now(from.open(&path, OpenMode::Create)).write_at(0, Bytes::from_static(b"bytes")));
         to.limit_growth(Some(3));
         put_files(&from, &to);
         assert_eq!(read(&to, &path), "bytes");
-        assert_eq!(at_once(to.free_bytes(&path)).available, 3);
+        assert_eq!(run_now(to.free_bytes(&path)).available, 3);
     }
 
     #[test]
-    fn a_copy_is_put_back_whole_although_the_nodes_next_flush_is_to_fail() {
+    fn copy_is_fully_restored_despite_an_armed_flush_crash() {
         let (files, tables) = (MemoryFs::default(), MemoryDisk::new());
         let ingest = |key: u8| {
             let table = MemoryEngine::open(tables.clone()).open("rows").expect("it opens");
@@ -315,7 +315,7 @@ mod tests {
         let copy = Copy::take(&files, &tables);
         ingest(2).expect("it is stored");
         tables.crash_after(0);
-        copy.put_back(&files, &tables);
+        copy.restore(&files, &tables);
         let rows = MemoryEngine::open(tables.clone()).open("rows").expect("it opens");
         let get = |key: u8| rows.get(&[key]).expect("it is read");
         assert!(get(1).is_some() && get(2).is_none());

@@ -1,9 +1,10 @@
-//! A gate on a client's way to the nodes: a request is held there until its sender has given it up, and comes then.
+//! Delayed request injection: a gate between a client and the nodes holds a request until its sender has timed out, then delivers
+//! it.
 //!
-//! The network's own late delivery seldom strikes between the two steps of one call, and within a world nobody goes on at the same snapshot
-//! before it ends. What keeps a late command from undoing a later one would never be asked.
+//! The network's late-delivery fault rarely hits between the two steps of one call, and no client touches the same snapshot
+//! before that fault ends. Without this gate, the protection against a late command undoing a newer one would never be exercised.
 //!
-//! Invariant: what has left the client arrives in order, also if the client has closed its connection meanwhile.
+//! Invariant: bytes that the client has sent arrive in order, even if it has since closed the connection.
 
 use std::io;
 use std::time::Duration;
@@ -12,44 +13,44 @@ use cairn_client::{Connector, Io};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
 
-/// What passes at a time at most, in bytes.
+/// Maximum bytes forwarded at a time.
 const PIECE_BYTES_MAX: usize = 64 * 1024;
-/// So long a node has to act upon what came late.
+/// Time that a node gets to process a late request.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// See the module; clones are the same gate.
+/// Holds and releases a client's requests. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gate {
-    /// How many more pieces may pass; none while it is open.
+    /// How many more chunks may pass. `None` while the gate is open.
     passes: watch::Sender<Option<u32>>,
 }
 
 impl Gate {
-    /// Lets one more request pass, and holds all after it.
-    pub(crate) fn close_behind_the_next(&self) {
+    /// Lets one more request pass, and holds all later ones.
+    pub(crate) fn close_after_next_request(&self) {
         self.passes.send_replace(Some(1));
     }
 
-    /// Lets go what was held, and waits until that had its time to arrive.
+    /// Releases the held requests, and waits for them to arrive.
     pub(crate) async fn open(&self) {
         self.passes.send_replace(None);
         tokio::time::sleep(LINGER).await;
     }
 
-    /// Connections that lead through this gate.
+    /// Wraps a connector so that its connections pass through this gate.
     pub(crate) fn before(self, connector: impl Connector) -> impl Connector {
         move |address| {
             let (gate, connecting) = (self.clone(), connector.connect(address));
             async move {
                 let (client, near) = tokio::io::duplex(PIECE_BYTES_MAX);
-                tokio::spawn(gate.carry(near, connecting.await?));
+                tokio::spawn(gate.proxy(near, connecting.await?));
                 Ok(client)
             }
         }
     }
 
-    /// Until the client has closed its end, and all that it sent has passed.
-    async fn carry(self, client: DuplexStream, node: impl Io) -> io::Result<()> {
+    /// Proxies a connection until the client has closed it and all its bytes are forwarded.
+    async fn proxy(self, client: DuplexStream, node: impl Io) -> io::Result<()> {
         let (mut from_client, mut to_client) = tokio::io::split(client);
         let (mut from_node, mut to_node) = tokio::io::split(node);
         let requests = async {
@@ -59,12 +60,12 @@ impl Gate {
                 to_node.write_all(&piece).await?;
                 piece.clear();
             }
-            // A node gives up what it has read when it reads the end.
+            // A node cancels its pending requests when it sees the connection close.
             tokio::time::sleep(LINGER).await;
             Ok(())
         };
-        let answers = async {
-            // However it ends, the client hears that it has.
+        let responses = async {
+            // On any error or end of stream, close the client's side.
             let _ = tokio::io::copy(&mut from_node, &mut to_client).await;
             let _ = to_client.shutdown().await;
             std::future::pending().await
@@ -72,7 +73,7 @@ impl Gate {
         tokio::select! {
             biased;
             ended = requests => ended,
-            never = answers => never,
+            never = responses => never,
         }
     }
 
@@ -90,10 +91,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_held_comes_when_the_gate_opens_though_its_sender_is_gone() {
+    async fn held_request_is_delivered_when_the_gate_opens_even_if_its_sender_is_gone() {
         let (gate, (mut client, near), (far, mut node)) = (Gate::default(), tokio::io::duplex(8), tokio::io::duplex(8));
-        tokio::spawn(gate.clone().carry(near, far));
-        gate.close_behind_the_next();
+        tokio::spawn(gate.clone().proxy(near, far));
+        gate.close_after_next_request();
         client.write_u8(1).await.unwrap();
         assert_eq!(node.read_u8().await.unwrap(), 1);
         client.write_u8(2).await.unwrap();

@@ -1,15 +1,15 @@
-//! A machine's disk: slow, stuck, full, failing, torn by a power cut, damaged at rest.
+//! Disk fault injection: latency, stalls, full disks, I/O errors, torn writes on power failure, and corruption at rest.
 //!
-//! It is [`MemoryFs`], which knows what was synced and what was not, behind delays and faults. A call that touches the disk waits a time
-//! before it takes effect and after it, both drawn within the disk's speed, so that a crash lands at any point of it. Where one tick sees
-//! many calls a crash lands between any two of them by a [`Deadly`] one: nothing that comes after it takes effect.
+//! The disk wraps [`MemoryFs`], which tracks what has been synced. Each call waits a random time before and after it takes
+//! effect, so a crash can land at any point in it. When several calls run in one tick, a [`CrashPoint`] places the crash between any
+//! two of them, and no later call takes effect.
 //!
-//! Invariants
-//! - What was synced survives. Of the rest of a file any subset of its sectors does, and of names that were changed those of any subset of
-//!   the folders.
-//! - Damage is in what is read and not in the files: when it ends they are what was written.
-//! - A fault is used up by the call that it hits: "a sync that fails once and then succeeds" is the usual way, and what it had to write is
-//!   lost with the power unless it is written again.
+//! Invariants:
+//! - Synced data survives a power failure. So does an arbitrary subset of the unsynced sectors, and the unsynced entries of an
+//!   arbitrary subset of the directories.
+//! - Corruption is applied to reads, not to the files, so they are intact when the fault ends.
+//! - An injected error affects one call. After a failed fsync the next one succeeds, but the data of the failed one is lost on
+//!   power failure unless it is rewritten.
 
 #[cfg(test)]
 mod tests;
@@ -32,67 +32,67 @@ use crate::fault::SEGMENT_BYTES;
 use crate::faults::corruption;
 use crate::rng::SimRng;
 
-/// Which calls of a disk.
+/// A kind of disk access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Access {
     /// Reads of files.
     Read,
     /// Writes to files.
     Write,
-    /// Syncs of files and folders.
+    /// Syncs of files and directories.
     Sync,
 }
 
-/// When in a call.
+/// The point within a disk call at which a node crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Moment {
-    /// Nothing of it has happened yet.
+    /// Before the call has any effect.
     Before,
-    /// It has happened, but nobody was told.
+    /// After the call takes effect, but before it returns.
     After,
 }
 
-/// The call in which a node dies.
+/// The disk call in which a node crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Deadly {
-    /// Of which kind.
+pub struct CrashPoint {
+    /// The kind of call.
     pub access: Access,
-    /// Before or after it took effect.
+    /// Whether the crash comes before or after the call takes effect.
     pub moment: Moment,
-    /// How many of this kind return as ever before it.
+    /// The number of calls of this kind that succeed first.
     pub calls_before: u64,
 }
 
-/// One place of a file that the disk gives back wrong.
+/// A location in a file that reads as corrupt.
 #[derive(Clone, Debug)]
 pub(crate) struct Damage {
     pub path: PathBuf,
-    /// Where in it, in bytes.
+    /// The offset in bytes.
     pub at: u64,
-    /// The file ends there; else one bit is another.
+    /// Whether the file appears truncated there. Otherwise one bit is flipped.
     pub is_cut: bool,
 }
 
-/// A call that takes long looks so often whether its disk was healed.
-const SPEED_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A slow call checks at this interval whether the disk has been healed.
+const SPEED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long calls take.
+/// The latency of a simulated disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpeed {
-    /// A read or a write takes at most this long.
+    /// Maximum latency of a read or a write.
     pub access_max: Duration,
-    /// A sync takes at least this long.
+    /// Minimum latency of an fsync.
     pub sync_min: Duration,
-    /// A sync takes at most this long.
+    /// Maximum latency of an fsync.
     pub sync_max: Duration,
 }
 
 impl DiskSpeed {
-    /// No call takes any time.
+    /// Zero latency.
     pub const INSTANT: Self = Self { access_max: Duration::ZERO, sync_min: Duration::ZERO, sync_max: Duration::ZERO };
 }
 
-/// Which calls of a disk wait until something ends.
+/// Which calls are stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stuck {
     Nothing,
@@ -100,53 +100,52 @@ enum Stuck {
     Everything,
 }
 
-/// A machine's disk; clones share it.
+/// A machine's simulated disk. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct SimulatedDisk {
     files: MemoryFs,
-    /// Hears of what is written and what becomes durable.
+    /// Is notified of writes and syncs.
     tap: LogTap,
     state: Arc<Mutex<State>>,
-    /// Which calls wait.
     stuck: Arc<watch::Sender<Stuck>>,
 }
 
 #[derive(Debug)]
 struct State {
-    dice: SimRng,
+    rng: SimRng,
     speed: DiskSpeed,
-    /// The next call of this kind fails.
+    /// The next call of each of these kinds fails.
     failing: Vec<Access>,
-    /// Calls that failed so since somebody asked.
+    /// Injected errors that have fired since `take_failed` was last called.
     failed: Vec<Access>,
-    /// Where the node dies.
-    deadly: Option<Deadly>,
-    /// The node has died in a call: it waits there for its end, and so does every other call.
-    is_struck: bool,
+    /// The armed crash point.
+    crash_point: Option<CrashPoint>,
+    /// The node has reached its crash point. That call and all others block until the node is killed.
+    has_crashed: bool,
     damage: Option<Damage>,
-    /// The damage was read in this life of the node.
+    /// Whether this incarnation has read the corrupt location.
     has_read_damage: bool,
-    /// A write, or the log's next segment, found too little room since that was said to be so much.
-    has_met_end: bool,
-    /// In this life of the node a write was refused for room, other than one that makes a segment ready: that the log waits out.
-    was_refused_room: bool,
+    /// Whether a write or a segment preallocation has run out of space since the limit was set.
+    ran_out_of_space: bool,
+    /// Whether a write ran out of space in this incarnation. Segment preallocation does not count, because the WAL retries it.
+    had_fatal_enospc: bool,
 }
 
 impl SimulatedDisk {
-    /// An empty disk that draws from these dice.
+    /// Creates an empty disk.
     #[must_use]
-    pub fn new(dice: SimRng, speed: DiskSpeed, tap: LogTap) -> Self {
+    pub fn new(rng: SimRng, speed: DiskSpeed, tap: LogTap) -> Self {
         let state = State {
-            dice,
+            rng,
             speed,
             failing: Vec::new(),
             failed: Vec::new(),
-            deadly: None,
-            is_struck: false,
+            crash_point: None,
+            has_crashed: false,
             damage: None,
             has_read_damage: false,
-            has_met_end: false,
-            was_refused_room: false,
+            ran_out_of_space: false,
+            had_fatal_enospc: false,
         };
         Self {
             files: MemoryFs::new(),
@@ -156,25 +155,25 @@ impl SimulatedDisk {
         }
     }
 
-    /// Its files, for whoever changes them while nobody uses them.
+    /// Direct access to the files, for changing them while the node is down.
     #[must_use]
     pub fn files(&self) -> &MemoryFs {
         &self.files
     }
 
-    /// From now on calls take this long.
+    /// Sets the latency of future calls.
     pub fn set_speed(&self, speed: DiskSpeed) {
         self.lock().speed = speed;
     }
 
-    /// From now on calls wait, or go on; syncs that are held alone stay so.
+    /// Stalls or resumes all calls. Resuming does not undo [`Self::hold_syncs`].
     pub fn set_stuck(&self, stuck: bool) {
         if stuck || *self.stuck.borrow() == Stuck::Everything {
             self.stuck.send_replace(if stuck { Stuck::Everything } else { Stuck::Nothing });
         }
     }
 
-    /// From now on syncs wait, or go on; nothing changes where all calls wait.
+    /// Stalls or resumes only syncs. Has no effect while all calls are stalled.
     pub(crate) fn hold_syncs(&self, held: bool) {
         let (from, to) = if held { (Stuck::Nothing, Stuck::Syncs) } else { (Stuck::Syncs, Stuck::Nothing) };
         self.stuck.send_if_modified(|stuck| {
@@ -186,146 +185,147 @@ impl SimulatedDisk {
         });
     }
 
-    /// The next call of this kind fails; the ones after it succeed again.
+    /// Makes the next call of this kind fail, once.
     pub fn fail_next(&self, access: Access) {
         self.lock().failing.push(access);
     }
 
-    /// No call fails any more that has not failed yet.
+    /// Cancels the injected errors that have not fired yet.
     pub fn fail_none(&self) {
         self.lock().failing.clear();
     }
 
-    /// The kinds of calls that were made to fail; each is told once.
+    /// Takes the injected errors that have fired.
     pub(crate) fn take_failed(&self) -> Vec<Access> {
         std::mem::take(&mut self.lock().failed)
     }
 
-    /// Whether a write, or the log's next segment, found too little of the room that there is.
-    pub(crate) fn has_met_end(&self) -> bool {
-        self.lock().has_met_end
+    /// Whether a write or a segment preallocation has run out of space.
+    pub(crate) fn ran_out_of_space(&self) -> bool {
+        self.lock().ran_out_of_space
     }
 
-    /// Whether a full disk has given the node a reason to end, in this life.
-    pub(crate) fn was_refused_room(&self) -> bool {
-        self.lock().was_refused_room
+    /// Whether this incarnation got an out-of-space error that may legitimately stop the node.
+    pub(crate) fn had_fatal_enospc(&self) -> bool {
+        self.lock().had_fatal_enospc
     }
 
-    /// This call never returns, and none after it, and [`SimulatedDisk::is_struck`] tells: the node is to be killed there. None: no call.
-    pub fn strike(&self, deadly: Option<Deadly>) {
-        self.lock().deadly = deadly;
+    /// Arms a crash point, or disarms it with `None`. That call and all later ones block, and [`SimulatedDisk::has_crashed`]
+    /// signals that the node must be killed.
+    pub fn set_crash_point(&self, crash_point: Option<CrashPoint>) {
+        self.lock().crash_point = crash_point;
     }
 
-    /// Whether a node waits for its end in a deadly call.
+    /// Whether the node is blocked at its crash point, waiting to be killed.
     #[must_use]
-    pub fn is_struck(&self) -> bool {
-        self.lock().is_struck
+    pub fn has_crashed(&self) -> bool {
+        self.lock().has_crashed
     }
 
-    /// The node is dead: nobody waits in a call any more.
-    pub fn end_life(&self) {
+    /// Clears the crash state after the node has been killed.
+    pub fn end_incarnation(&self) {
         let mut state = self.lock();
-        state.deadly = None;
-        state.is_struck = false;
+        state.crash_point = None;
+        state.has_crashed = false;
     }
 
-    /// From now on this is read, in place of what was written; none: what was written.
+    /// Sets or clears the corruption that reads return.
     pub(crate) fn set_damage(&self, damage: Option<Damage>) {
         self.lock().damage = damage;
     }
 
-    /// Whether something is read that was not written.
+    /// Whether corruption is set.
     pub(crate) fn is_damaged(&self) -> bool {
         self.lock().damage.is_some()
     }
 
-    /// Whether the node has read something in this life that was not written.
+    /// Whether this incarnation has read the corrupt location.
     pub(crate) fn has_read_damage(&self) -> bool {
         self.lock().has_read_damage
     }
 
-    /// Lets files grow by so many bytes and no more; none = for ever.
-    pub fn set_room(&self, bytes: Option<u64>) {
+    /// Sets the free space in bytes. `None` means unlimited.
+    pub fn set_free_space(&self, bytes: Option<u64>) {
         self.files.limit_growth(bytes);
-        self.lock().has_met_end = false;
+        self.lock().ran_out_of_space = false;
     }
 
-    /// By how many bytes files may still grow; none: for ever.
-    pub(crate) fn room(&self) -> Option<u64> {
+    /// The free space in bytes. `None` means unlimited.
+    pub(crate) fn free_space(&self) -> Option<u64> {
         let space = self.files.free_bytes(Path::new("")).now_or_never()?.ok()?;
-        Some(space.available).filter(|room| *room < u64::MAX)
+        Some(space.available).filter(|free_space| *free_space < u64::MAX)
     }
 
-    /// Takes room for so many bytes that are written beside the files; false if there is less.
-    pub(crate) fn take_room(&self, bytes: u64) -> bool {
-        let Some(room) = self.room() else { return true };
-        let left = room.checked_sub(bytes);
+    /// Consumes free space for data that is stored outside these files. Returns false if there is not enough.
+    pub(crate) fn consume_space(&self, bytes: u64) -> bool {
+        let Some(free_space) = self.free_space() else { return true };
+        let left = free_space.checked_sub(bytes);
         match left {
             Some(_) => self.files.limit_growth(left),
-            None => self.lock().refuse_room(true),
+            None => self.lock().record_enospc(true),
         }
         left.is_some()
     }
 
-    /// Whether a power cut would find something of the log that was not synced.
+    /// Whether the WAL has unsynced frames.
     pub(crate) fn has_unsynced(&self) -> bool {
         self.tap.has_unsynced()
     }
 
-    /// Cuts the power: what was synced stays, the rest in a drawn subset. Calls that were to fail do not any more; it is as stuck and as
-    /// full as before.
+    /// Simulates a power failure: keeps synced data and a random subset of the rest. Cancels pending injected errors. Stalls and
+    /// the space limit remain.
     pub fn cut_power(&self) {
         let mut state = self.lock();
-        // Each cut is of one kind: nothing, everything or anything of what was not synced is there.
-        let kept = *state.dice.pick(&[0.0, 0.5, 0.9, 1.0]);
-        let dice = &mut state.dice;
-        corruption::keep_names(&self.files, || dice.chance(kept));
-        let room = self.room();
-        self.files.crash(|| dice.chance(kept));
+        // Each failure draws one survival probability for all unsynced data.
+        let kept = *state.rng.pick(&[0.0, 0.5, 0.9, 1.0]);
+        let rng = &mut state.rng;
+        corruption::keep_names(&self.files, || rng.chance(kept));
+        let free_space = self.free_space();
+        self.files.crash(|| rng.chance(kept));
         state.failing.clear();
         drop(state);
-        self.files.limit_growth(room);
+        self.files.limit_growth(free_space);
         self.tap.power_cut(|path, offset, len| {
             let file = self.files.open(path, OpenMode::Read).now_or_never()?.ok()?;
             file.read_at(offset, len).now_or_never()?.ok()
         });
     }
 
-    /// The tables are gone. To be called while the node is down.
+    /// Tells the invariant checker that the state store was lost. Call it while the node is down.
     pub(crate) fn forget_tables(&self) {
         self.tap.forget_tables();
     }
 
-    /// The disk is not what the node left: what its log held, and how it voted, is not known any more. To be called while the node is down.
-    /// Gives what was known.
+    /// Tells the invariant checker that the disk was replaced, so its log and votes are unknown. Call it while the node is down.
+    /// Returns the previous state.
     pub(crate) fn forget(&self) -> Held {
         self.tap.forget()
     }
 
-    /// The disk is again what it was when this was known.
+    /// Tells the invariant checker that the disk was restored to the state in `held`.
     pub(crate) fn remember(&self, held: Held) {
         self.tap.remember(held);
     }
 
-    /// Another life of the node begins.
-    pub fn begin_life(&self) {
+    /// Resets the per-incarnation state when the node starts.
+    pub fn begin_incarnation(&self) {
         let mut state = self.lock();
-        (state.has_read_damage, state.was_refused_room) = (false, false);
+        (state.has_read_damage, state.had_fatal_enospc) = (false, false);
         drop(state);
-        self.tap.reborn();
+        self.tap.restarted();
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits as long as half of a call takes; a call waits before and after it takes effect.
+    /// Waits for half of a call's latency. Each call does so before and after it takes effect.
     async fn wait(&self, access: Access) {
         self.wait_while_stuck(access).await;
         self.take_time(access).await;
     }
 
-    /// Waits until calls of this kind are answered.
+    /// Waits while calls of this kind are stalled.
     pub(crate) async fn wait_while_stuck(&self, access: Access) {
         let mut stuck = self.stuck.subscribe();
         // The sender lives as long as the disk.
@@ -335,25 +335,25 @@ impl SimulatedDisk {
     async fn take_time(&self, access: Access) {
         let speed = self.lock().speed;
         let mut left = match access {
-            Access::Read | Access::Write => self.lock().dice.time(Duration::ZERO, speed.access_max),
-            Access::Sync => self.lock().dice.time(speed.sync_min, speed.sync_max),
+            Access::Read | Access::Write => self.lock().rng.time(Duration::ZERO, speed.access_max),
+            Access::Sync => self.lock().rng.time(speed.sync_min, speed.sync_max),
         } / 2;
         while !left.is_zero() && self.lock().speed.sync_max >= speed.sync_max {
-            let step = left.min(SPEED_LOOK_INTERVAL);
+            let step = left.min(SPEED_POLL_INTERVAL);
             tokio::time::sleep(step).await;
             left -= step;
         }
     }
 
-    /// Ends here if this is where the node dies, or if it has died elsewhere.
-    async fn die(&self, access: Access, moment: Moment) {
-        self.lock().meet(access, moment);
-        self.outlive().await;
+    /// Never returns if this is the crash point, or if the node has already crashed in another call.
+    async fn crash_if_due(&self, access: Access, moment: Moment) {
+        self.lock().check_crash_point(access, moment);
+        self.halt_if_crashed().await;
     }
 
-    /// Ends here if the node has died in a call.
-    pub(crate) async fn outlive(&self) {
-        if self.is_struck() {
+    /// Never returns if the node has crashed in a disk call.
+    pub(crate) async fn halt_if_crashed(&self) {
+        if self.has_crashed() {
             std::future::pending().await
         }
     }
@@ -366,7 +366,7 @@ impl SimulatedDisk {
                 state.failing.remove(at);
                 state.failed.push(access);
                 match access {
-                    // The files fail it themselves: what it had to write is not written by the next one either.
+                    // Let `MemoryFs` fail the sync, so that the next sync does not persist its data either.
                     Access::Sync => {
                         self.files.fail_sync_after(0);
                         Ok(())
@@ -379,43 +379,43 @@ impl SimulatedDisk {
 
     async fn through<T>(&self, access: Access, call: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         self.wait(access).await;
-        self.die(access, Moment::Before).await;
+        self.crash_if_due(access, Moment::Before).await;
         self.check(access)?;
         let outcome = call.await;
-        self.die(access, Moment::After).await;
+        self.crash_if_due(access, Moment::After).await;
         self.wait(access).await;
         outcome
     }
 }
 
 impl State {
-    fn refuse_room(&mut self, may_end_the_node: bool) {
-        self.has_met_end = true;
-        self.was_refused_room |= may_end_the_node;
+    fn record_enospc(&mut self, is_fatal: bool) {
+        self.ran_out_of_space = true;
+        self.had_fatal_enospc |= is_fatal;
     }
 
-    /// A call comes to this moment, which may be where the node dies.
-    fn meet(&mut self, access: Access, moment: Moment) {
-        match &mut self.deadly {
-            Some(deadly) if (deadly.access, deadly.moment) != (access, moment) => {}
-            Some(deadly) if deadly.calls_before > 0 => deadly.calls_before -= 1,
-            Some(_) => (self.deadly, self.is_struck) = (None, true),
+    /// Advances the crash point's countdown, and triggers it at zero.
+    fn check_crash_point(&mut self, access: Access, moment: Moment) {
+        match &mut self.crash_point {
+            Some(crash_point) if (crash_point.access, crash_point.moment) != (access, moment) => {}
+            Some(crash_point) if crash_point.calls_before > 0 => crash_point.calls_before -= 1,
+            Some(_) => (self.crash_point, self.has_crashed) = (None, true),
             None => {}
         }
     }
 
-    /// What is read of a file from here on, where these bytes stand.
+    /// Applies the bit flip, if it lies within this read.
     fn read(&mut self, path: &Path, offset: u64, bytes: Bytes) -> Bytes {
         let Some(damage) = self.damage.as_ref().filter(|damage| !damage.is_cut && damage.path == path) else { return bytes };
-        let place = damage.at.checked_sub(offset).and_then(|place| usize::try_from(place).ok());
-        let Some(place) = place.filter(|place| *place < bytes.len()) else { return bytes };
+        let index = damage.at.checked_sub(offset).and_then(|index| usize::try_from(index).ok());
+        let Some(index) = index.filter(|index| *index < bytes.len()) else { return bytes };
         self.has_read_damage = true;
         let mut read = bytes.to_vec();
-        read[place] ^= 1;
+        read[index] ^= 1;
         read.into()
     }
 
-    /// How long a file is said to be that is so long.
+    /// The file's apparent length, after any injected truncation.
     fn measure(&mut self, path: &Path, len: u64) -> u64 {
         let Some(damage) = self.damage.as_ref().filter(|damage| damage.is_cut && damage.path == path) else { return len };
         self.has_read_damage = true;
@@ -466,12 +466,12 @@ impl Fs for SimulatedDisk {
     }
 
     async fn free_bytes(&self, path: &Path) -> io::Result<DiskSpace> {
-        // File systems know that without their disk: one that hangs or fails keeps nobody from hearing it.
+        // File systems answer this from memory, so it works even while the disk stalls or fails.
         self.take_time(Access::Read).await;
         let space = self.files.free_bytes(path).await?;
-        // The log asks before it tries again to make a segment that had no room.
+        // The WAL checks free space before it retries a failed preallocation.
         if path.ends_with("log") && space.available < u64::from(SEGMENT_BYTES) {
-            self.lock().has_met_end = true;
+            self.lock().ran_out_of_space = true;
         }
         Ok(space)
     }
@@ -490,7 +490,7 @@ struct SimulatedFile {
 }
 
 impl SimulatedFile {
-    /// A disk without room for a whole write takes a part of it.
+    /// Performs a partial write, as a full disk does.
     async fn write_what_fits(&self, mut offset: u64, mut bytes: &[u8]) {
         let mut part = bytes.len() / 2;
         while part > 0 {
@@ -502,8 +502,8 @@ impl SimulatedFile {
         }
     }
 
-    /// The log is told what came of a write or a sync.
-    fn told(&self, outcome: io::Result<()>) -> io::Result<()> {
+    /// Notifies the tap if a write or a sync failed.
+    fn report_error(&self, outcome: io::Result<()>) -> io::Result<()> {
         if outcome.is_err() {
             self.disk.tap.failed(&self.path);
         }
@@ -524,14 +524,14 @@ impl File for SimulatedFile {
             match &written {
                 Ok(()) => self.disk.tap.written(self.id, &self.path, offset, &bytes),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    self.disk.lock().refuse_room(!self.path.to_string_lossy().ends_with(PREPARING_ENDING));
+                    self.disk.lock().record_enospc(!self.path.to_string_lossy().ends_with(PREPARING_ENDING));
                     self.write_what_fits(offset, &bytes).await;
                 }
                 Err(_) => {}
             }
             written
         };
-        self.told(self.disk.through(Access::Write, write).await)
+        self.report_error(self.disk.through(Access::Write, write).await)
     }
 
     async fn sync_data(&self) -> io::Result<()> {
@@ -539,7 +539,7 @@ impl File for SimulatedFile {
             Ok(()) => self.disk.tap.synced(self.id),
             Err(_) => self.disk.tap.sync_failed(self.id),
         });
-        self.told(self.disk.through(Access::Sync, sync).await)
+        self.report_error(self.disk.through(Access::Sync, sync).await)
     }
 
     async fn len(&self) -> io::Result<u64> {

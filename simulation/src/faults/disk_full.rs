@@ -1,8 +1,9 @@
-//! Tables that take their room from the same disk as the log: a flush that finds too little fails, as fjall's does, and the node stops.
+//! Disk-full injection for the state store, which shares its free space with the WAL. A flush that runs out of space fails, as
+//! fjall's does, and the node stops.
 //!
-//! Invariants
-//! - A disk that is not limited costs nothing here.
-//! - What tables have taken comes back at the end of the fault: what fjall gives back it writes anew first, and for that there is no room.
+//! Invariants:
+//! - A disk without a space limit adds no overhead.
+//! - Space used by the store is not freed before the fault ends, because fjall must rewrite data to reclaim space.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +17,7 @@ use delegate::delegate;
 
 use crate::faults::disk::SimulatedDisk;
 
-/// Opens tables on a disk.
+/// An engine factory whose keyspaces consume space on `disk`.
 pub(crate) struct OnDisk<Factory> {
     pub tables: Factory,
     pub disk: SimulatedDisk,
@@ -39,7 +40,7 @@ impl Engine for EngineOnDisk {
     }
 
     fn room_bytes(&self) -> Result<u64, EngineError> {
-        Ok(self.disk.room().unwrap_or(u64::MAX))
+        Ok(self.disk.free_space().unwrap_or(u64::MAX))
     }
 
     delegate! {
@@ -68,12 +69,12 @@ impl TableView for TableOnDisk {
 
 impl Table for TableOnDisk {
     fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        if self.disk.room().is_none() {
+        if self.disk.free_space().is_none() {
             return self.real.ingest_in(manner, run);
         }
         let run: Vec<RunRow> = run.collect();
         let bytes = run.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum::<usize>();
-        if !self.disk.take_room(bytes as u64) {
+        if !self.disk.consume_space(bytes as u64) {
             let reason = io::Error::from(io::ErrorKind::StorageFull).to_string();
             return Err(EngineError::Failed { operation: "ingest", reason });
         }
@@ -81,11 +82,11 @@ impl Table for TableOnDisk {
     }
 
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        with_room(&self.disk, || self.real.compact(is_wanted))
+        unless_space_limited(&self.disk, || self.real.compact(is_wanted))
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        with_room(&self.disk, || self.real.sweep(is_wanted))
+        unless_space_limited(&self.disk, || self.real.sweep(is_wanted))
     }
 
     delegate! {
@@ -104,9 +105,12 @@ impl Table for TableOnDisk {
     }
 }
 
-/// What writes a table anew waits while its disk is short of room.
-fn with_room(disk: &SimulatedDisk, work: impl FnOnce() -> Result<Compaction, EngineError>) -> Result<Compaction, EngineError> {
-    disk.room().map_or_else(work, |free| Ok(Compaction::Postponed { reason: format!("{free} bytes are free") }))
+/// Postpones work that rewrites a keyspace while the disk has a space limit.
+fn unless_space_limited(
+    disk: &SimulatedDisk,
+    work: impl FnOnce() -> Result<Compaction, EngineError>,
+) -> Result<Compaction, EngineError> {
+    disk.free_space().map_or_else(work, |free| Ok(Compaction::Postponed { reason: format!("{free} bytes are free") }))
 }
 
 #[cfg(test)]
@@ -114,23 +118,23 @@ mod tests {
     use cairn_storage::MemoryDisk;
 
     use super::*;
-    use crate::check::invariants::Watch;
+    use crate::check::invariants::InvariantChecker;
     use crate::faults::disk::DiskSpeed;
     use crate::rng::SimRng;
 
     #[test]
-    fn tables_take_the_room_of_their_disk_and_fail_where_it_ends_until_there_is_more() {
-        let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, Watch::default().tap(1));
+    fn flushes_consume_free_space_and_fail_when_it_runs_out() {
+        let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, InvariantChecker::default().tap(1));
         let tables = OnDisk { tables: MemoryDisk::new(), disk: disk.clone() };
         let engine = tables.open(Path::new(""), &StorageSettings::default()).expect("opens");
         let table = engine.open("rows").expect("opens");
         let ingest = |key: u8| table.ingest(&mut std::iter::once((Bytes::from(vec![key]), Some(Bytes::from_static(b"value")))));
-        disk.set_room(Some(10));
-        assert_eq!((ingest(1), disk.room()), (Ok(()), Some(4)));
+        disk.set_free_space(Some(10));
+        assert_eq!((ingest(1), disk.free_space()), (Ok(()), Some(4)));
         assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
-        ingest(2).expect_err("there is no room");
-        assert!(disk.has_met_end() && table.get(&[2]) == Ok(None));
-        disk.set_room(None);
+        ingest(2).expect_err("the disk is full");
+        assert!(disk.ran_out_of_space() && table.get(&[2]) == Ok(None));
+        disk.set_free_space(None);
         assert_eq!((ingest(2), table.compact(&|| true)), (Ok(()), Ok(Compaction::Done)));
     }
 }

@@ -1,47 +1,47 @@
-//! Which hosts reach which: the sum of all faults that are about links.
+//! Network partition injection: the combined effect of all active link faults.
 //!
-//! Invariant: the network is in the state that the active faults together ask for, whatever the order in which they came and went.
+//! Invariant: the network state depends only on the set of active faults, not on the order in which they started and ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use turmoil::Sim;
 
-/// From one host to another.
+/// (source host, destination host)
 type Direction = (String, String);
 
 /// The state of all links.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Links {
-    /// Messages are lost.
+    /// Directions that drop messages.
     cut: BTreeSet<Direction>,
-    /// Messages are kept until the link is free again: see [`link`].
+    /// Links that hold messages until they are released, keyed by [`link`].
     held: BTreeSet<Direction>,
-    /// Messages take up to so long, and not as long as elsewhere: see [`link`].
+    /// Maximum latency of slow links, keyed by [`link`].
     slow: BTreeMap<Direction, Duration>,
 }
 
 impl Links {
-    /// Messages from one host to the other are lost.
+    /// Drops messages from one host to the other.
     pub(crate) fn cut(&mut self, from: &str, to: &str) {
         if from != to {
             self.cut.insert((from.to_owned(), to.to_owned()));
         }
     }
 
-    /// Whether messages between two hosts are lost, either way.
+    /// Whether either direction between two hosts is cut.
     pub(crate) fn is_cut(&self, one: &str, other: &str) -> bool {
         [(one, other), (other, one)].iter().any(|(from, to)| self.cut.contains(&((*from).to_owned(), (*to).to_owned())))
     }
 
-    /// Messages between two hosts are kept back.
+    /// Holds messages between two hosts.
     pub(crate) fn hold(&mut self, one: &str, other: &str) {
         if one != other {
             self.held.insert(link(one, other));
         }
     }
 
-    /// Messages between two hosts take up to so long, unless they take longer already.
+    /// Raises the maximum latency between two hosts to at least `latency_max`.
     pub(crate) fn slow(&mut self, one: &str, other: &str, latency_max: Duration) {
         if one != other {
             let slowest = self.slow.entry(link(one, other)).or_default();
@@ -49,13 +49,14 @@ impl Links {
         }
     }
 
-    /// Brings the network from the state of `before` to this one; on a link that is not slow a message takes up to `latency_max`.
+    /// Changes the network from state `before` to this one. `latency_max` applies to links that are not slow.
     pub(crate) fn apply(&self, before: &Self, sim: &Sim<'_>, latency_max: Duration) {
         for link in before.slow.keys().chain(self.slow.keys()) {
             sim.set_link_max_message_latency(link.0.as_str(), link.1.as_str(), *self.slow.get(link).unwrap_or(&latency_max));
         }
         let differs = self.cut.symmetric_difference(&before.cut).chain(self.held.symmetric_difference(&before.held));
-        // turmoil knows one state for each direction, so that the end of a cut would end a hold too: a link that changes is set as a whole.
+        // turmoil has one state per direction, so repairing a cut would also release a hold. Reapply a changed link's whole
+        // state.
         for link in differs.map(|(one, other)| link(one, other)).collect::<BTreeSet<_>>() {
             let (one, other) = (link.0.as_str(), link.1.as_str());
             if self.held.contains(&link) {
@@ -72,7 +73,7 @@ impl Links {
     }
 }
 
-/// Both directions between two hosts, as the one from the lesser name.
+/// The key of an undirected link: the two host names in sorted order.
 fn link(one: &str, other: &str) -> Direction {
     (one.min(other).to_owned(), one.max(other).to_owned())
 }
@@ -90,18 +91,18 @@ mod tests {
     const DIRECTIONS: [(&str, &str); 2] = [("a", "b"), ("b", "a")];
     const PORT: u16 = 1;
     const LATENCY_MAX: Duration = Duration::from_millis(2);
-    /// More ticks than a message takes.
+    /// More ticks than a message needs to arrive.
     const TICKS: usize = 10;
 
-    /// What becomes of a message.
+    /// What happens to a message.
     #[derive(Debug, PartialEq)]
     enum Fate {
         Arrives,
-        IsKeptBack,
+        IsHeld,
         IsLost,
     }
 
-    /// One of the eight states of a link: two bits for the cuts of its directions, and one for a hold.
+    /// One of the eight states of a link: a cut bit for each direction, and a hold bit.
     fn state(bits: u8) -> Links {
         let mut links = Links::default();
         for (bit, (from, to)) in DIRECTIONS.into_iter().enumerate() {
@@ -115,22 +116,22 @@ mod tests {
         links
     }
 
-    /// Of a message in each direction, sent after the link went through these states.
+    /// The fate of a message in each direction, sent after the link has passed through `states`.
     fn fates(states: [&Links; 2]) -> [Fate; 2] {
         let mut sim = turmoil::Builder::new().max_message_latency(LATENCY_MAX).build();
         let arrived = DIRECTIONS.map(|(from, to)| {
-            let heard = Rc::new(Cell::new(false));
-            let hears = heard.clone();
+            let received = Rc::new(Cell::new(false));
+            let receiver_flag = received.clone();
             sim.client(to, async move {
                 let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
-                // By then the other one listens.
+                // Wait until the other host is listening.
                 tokio::time::sleep(Duration::from_millis(2)).await;
                 socket.send_to(&[0], (from, PORT)).await?;
                 socket.recv_from(&mut [0]).await?;
-                hears.set(true);
+                receiver_flag.set(true);
                 Ok(())
             });
-            heard
+            received
         });
         states[0].apply(&Links::default(), &sim, LATENCY_MAX);
         let mut arrived_after = |before: &Links, links: &Links| {
@@ -138,25 +139,25 @@ mod tests {
             for _ in 0..TICKS {
                 sim.step().expect("no host fails");
             }
-            arrived.each_ref().map(|heard| heard.get())
+            arrived.each_ref().map(|received| received.get())
         };
-        let (at_once, at_last) = (arrived_after(states[0], states[1]), arrived_after(states[1], &Links::default()));
-        [0, 1].map(|direction| match (at_once[direction], at_last[direction]) {
+        let (immediately, after_release) = (arrived_after(states[0], states[1]), arrived_after(states[1], &Links::default()));
+        [0, 1].map(|direction| match (immediately[direction], after_release[direction]) {
             (true, _) => Fate::Arrives,
-            (false, true) => Fate::IsKeptBack,
+            (false, true) => Fate::IsHeld,
             (false, false) => Fate::IsLost,
         })
     }
 
     #[test]
-    fn a_link_is_as_the_faults_ask_whatever_it_was_before() {
+    fn link_state_is_independent_of_the_previous_state() {
         for (before, links) in (0..8).flat_map(|before| (0..8).map(move |now| (state(before), state(now)))) {
-            let asked = DIRECTIONS.map(|(from, to)| match links.cut.contains(&(from.to_owned(), to.to_owned())) {
+            let expected = DIRECTIONS.map(|(from, to)| match links.cut.contains(&(from.to_owned(), to.to_owned())) {
                 true => Fate::IsLost,
                 false if links.held.is_empty() => Fate::Arrives,
-                false => Fate::IsKeptBack,
+                false => Fate::IsHeld,
             });
-            assert_eq!(fates([&before, &links]), asked, "from {before:?} to {links:?}");
+            assert_eq!(fates([&before, &links]), expected, "from {before:?} to {links:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A wrong disk under the log: what it changes are whole frames, with every checksum as it should be.
+//! Injected bugs in the WAL's file system. They alter whole frames and keep every checksum valid.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,16 +14,17 @@ use cairn_storage::log::inspect::{self, Content, Frame, FrameKind};
 use super::Bug;
 use super::log::{Votes, with_blank_end};
 
-/// A disk that skips syncs makes one of so many.
+/// `SyncsSkipped` performs one in this many syncs.
 const SYNCS_SKIPPED: u64 = 16;
-/// The node with the wrong disk, where only one has it.
+/// The node that `OneDiskLies` affects.
 const LIAR: u64 = 2;
-/// How long that disk takes to confirm a sync: by then the others have made theirs, and nothing is wrong but what a leader counts there.
+/// How long that disk takes to acknowledge a sync. By then the other nodes have synced, so the only violation is the leader's
+/// count for this node.
 const LIES_AFTER: Duration = Duration::from_millis(200);
-/// How the files of segments are named.
+/// File name suffix of WAL segments.
 const SEGMENT_ENDING: &str = ".segment";
 
-/// A wrong disk in the place of the real one, if the bug is one of what is written, or read when the log is opened.
+/// Wraps the WAL's file system if the bug affects writes or WAL recovery.
 pub(super) fn wrap(bug: Bug, node: u64, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
     match bug {
         Bug::OneDiskLies if node != LIAR => real,
@@ -38,7 +39,7 @@ pub(super) fn wrap(bug: Bug, node: u64, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
     }
 }
 
-/// The same for the disk that entries are read back from.
+/// Wraps the file system from which entries are read, if the bug affects those reads.
 pub(super) fn wrap_reading(bug: Bug, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
     if matches!(bug, Bug::ReadBackBlank | Bug::ReadBackShort) { Arc::new(BrokenFs::new(bug, real)) } else { real }
 }
@@ -48,7 +49,7 @@ struct BrokenFs {
     bug: Bug,
     real: Arc<dyn Fs>,
     votes: Arc<Votes>,
-    /// Entries were read back, in this life of the node.
+    /// Whether this incarnation has read entries from the log.
     has_read_back: Arc<AtomicBool>,
 }
 
@@ -108,13 +109,13 @@ struct BrokenFile {
     fs: Arc<dyn Fs>,
     votes: Arc<Votes>,
     syncs: AtomicU64,
-    /// What was written last is a vote and nothing else.
+    /// Whether the last write held only votes.
     is_vote: AtomicBool,
     has_read_back: Arc<AtomicBool>,
 }
 
 impl BrokenFile {
-    /// Whether it is the last segment that was begun: those behind it are only prepared.
+    /// Whether this is the last segment in use. Later ones are only preallocated.
     async fn is_last_segment(&self) -> io::Result<bool> {
         let (Some(dir), Some(number)) = (self.path.parent(), segment_number(&self.path)) else { return Ok(false) };
         for name in self.fs.list(dir).await? {
@@ -135,7 +136,7 @@ fn segment_number(path: &Path) -> Option<u32> {
     path.file_name()?.to_str()?.strip_suffix(SEGMENT_ENDING)?.parse().ok()
 }
 
-/// What is read of the last segment: without its end, if the log was not closed.
+/// Zeroes the tail of the last segment, if the WAL was not closed cleanly.
 fn without_end(bug: Bug, bytes: Bytes) -> Bytes {
     let frames: Vec<Frame> = inspect::frames(bytes.clone()).collect();
     let is_closed = frames.last().is_none_or(|last| last.kind != FrameKind::Data);
@@ -163,12 +164,12 @@ fn is_vote(bytes: &Bytes) -> bool {
 impl File for BrokenFile {
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let bytes = self.real.read_at(offset, len).await?;
-        // A log that is opened reads its segments whole; later nothing is read from the beginning of one, where no entry stands.
+        // Only WAL recovery reads from offset 0, because no entry is stored there.
         Ok(match self.bug {
             Bug::TornTailTaken | Bug::SegmentReadInPart if offset == 0 && self.is_last_segment().await? => {
                 without_end(self.bug, bytes)
             }
-            // What a node reads back first is what it applies again or, where its cache is small, what it sends to a follower.
+            // The first read is for reapplying entries or, with a small cache, for replicating them to a follower.
             Bug::ReadBackBlank if offset > 0 && segment_number(&self.path).is_some() => {
                 if self.has_read_back.swap(true, Ordering::Relaxed) { bytes } else { with_blank_end(&bytes) }
             }

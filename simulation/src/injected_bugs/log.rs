@@ -1,6 +1,6 @@
-//! Votes taken out of what the log writes, and commands out of what is read back, with every checksum as it should be.
+//! Edits WAL frames for injected bugs: replaces votes on write and blanks commands on read, keeping every checksum valid.
 //!
-//! The layout is that of the log's frames and records, as its format describes it.
+//! The offsets follow the WAL's frame and record format.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 const FRAME_HEADER_BYTES: usize = 64;
 const RECORD_HEADER_BYTES: usize = 36;
 const MAGIC: &[u8] = b"CRNL";
-/// A frame that holds records.
+/// Frame kind of a data frame.
 const DATA: u8 = 2;
-/// A record that holds a vote.
+/// Record kind of a vote.
 const VOTE: u8 = 4;
-/// What an entry without commands holds.
+/// Payload of an entry without commands.
 const BLANK: [u8; 2] = [1, 0];
 
 /// The first vote of each shard.
@@ -23,7 +23,7 @@ const BLANK: [u8; 2] = [1, 0];
 pub(super) struct Votes(Mutex<BTreeMap<u16, Vec<u8>>>);
 
 impl Votes {
-    /// The same frame, but each vote in it is the first that its shard ever gave.
+    /// Replaces each vote in the frame with its shard's first vote.
     pub(super) fn without_new_ones(&self, bytes: Bytes) -> Bytes {
         if bytes.len() < FRAME_HEADER_BYTES || !bytes.starts_with(MAGIC) || bytes[5] != DATA {
             return bytes;
@@ -34,9 +34,9 @@ impl Votes {
         let mut rest = &mut body[..];
         for _ in 0..records {
             let length = RECORD_HEADER_BYTES + number_at(rest, 8);
-            let (record, behind) = rest.split_at_mut(length);
+            let (record, remainder) = rest.split_at_mut(length);
             self.replace(record);
-            rest = behind;
+            rest = remainder;
         }
         let body_checksum = xxh3_64(&frame[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + body_bytes]);
         frame[40..48].copy_from_slice(&body_checksum.to_le_bytes());
@@ -60,8 +60,8 @@ impl Votes {
     }
 }
 
-/// Records that were read back, the last of them without its commands. The log counts entries, and consensus does: a read that
-/// brought fewer than were asked for would not pass for whole.
+/// Blanks the last of the records that were read. It cannot simply be dropped, because the WAL and Raft both check the entry
+/// count.
 pub(super) fn with_blank_end(records: &Bytes) -> Bytes {
     let is_last = |at: &usize| {
         let (length, checksum) = (RECORD_HEADER_BYTES + number_at(records, at + 8), number_at(records, *at));

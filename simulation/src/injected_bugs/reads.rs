@@ -1,7 +1,7 @@
-//! A leader that answers reads by itself: it takes a replay that is to be linearizable for one that wants whatever it has.
+//! Injected stale reads: a leader serves linearizable replays from its local state, without ReadIndex.
 //!
-//! The request is changed on its way into the node. A true leader has applied all that was ever acknowledged, and answers rightly
-//! all the same; one that was cut off or paused while another one was elected does not.
+//! The request is rewritten on its way into the node. A current leader has applied every acknowledged write and still responds
+//! correctly. A leader that was partitioned or paused while another was elected does not.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,31 +18,31 @@ use super::Bug;
 use super::wire::Edited;
 use crate::network::CLIENT_PORT;
 
-/// What stands before each message on a stream: whether it is compressed, and its length.
+/// gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 
-/// A wrong network in the place of the real one, if the bug is one of reads.
+/// Wraps the node's network if the bug is `DeposedRead`.
 pub(super) fn wrap(bug: Bug, node: u64, parts: Components) -> Components {
     if bug != Bug::DeposedRead {
         return parts;
     }
-    let reign = Arc::new(Reign { node, is_serving: AtomicBool::new(false), leads: Mutex::default() });
+    let leadership = Arc::new(Leadership { node, is_serving: AtomicBool::new(false), leads: Mutex::default() });
     Components {
-        network: Arc::new(BrokenNetwork { real: parts.network, reign: reign.clone() }),
-        applied: Some(Arc::new(Heard { real: parts.applied, reign })),
+        network: Arc::new(BrokenNetwork { real: parts.network, leadership: leadership.clone() }),
+        applied: Some(Arc::new(LeadershipObserver { real: parts.applied, leadership })),
         ..parts
     }
 }
 
-/// What a node leads, as far as it can tell without asking anybody: the shards where it proposed what it applied last.
-struct Reign {
+/// The shards that a node believes it leads: those whose last applied entry it proposed.
+struct Leadership {
     node: u64,
-    /// Before that it applies what is in its log, which says nothing of who leads now.
+    /// False during startup replay, which says nothing about the current leader.
     is_serving: AtomicBool,
     leads: Mutex<BTreeMap<ShardId, bool>>,
 }
 
-impl Reign {
+impl Leadership {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, bool>> {
         self.leads.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -50,27 +50,27 @@ impl Reign {
     fn leads(&self, persistence_id: String) -> bool {
         let Ok(persistence_id) = PersistenceId::new(persistence_id) else { return false };
         let leads = self.lock();
-        // Every shard applies something as soon as it has a leader.
+        // Every shard applies an entry as soon as it has a leader.
         let shards = u16::try_from(leads.len()).unwrap_or_default();
         shards.is_power_of_two() && leads.get(&Slice::of(&persistence_id).shard(shards)) == Some(&true)
     }
 
-    /// Changes the requests in what a client has sent; one that comes in two pieces stays as it is.
-    fn take_for_granted(&self, piece: &mut [u8]) {
+    /// Rewrites the replay requests in a chunk from a client. A request that spans two chunks is left unchanged.
+    fn weaken_requests(&self, piece: &mut [u8]) {
         for start in PREFIX_BYTES..piece.len() {
-            let (before, behind) = piece.split_at_mut(start);
+            let (before, rest) = piece.split_at_mut(start);
             let Some([0, length @ ..]) = before.last_chunk::<PREFIX_BYTES>() else { continue };
             let length = u32::from_be_bytes(*length) as usize;
-            let Some(message) = behind.get_mut(..length).filter(|message| !message.is_empty()) else { continue };
-            for (asked, taken) in replays_in(message).into_iter().filter_map(|replay| self.weakened(replay)) {
-                if let Some(at) = message.windows(asked.len()).position(|bytes| bytes == asked) {
-                    message[at..at + asked.len()].copy_from_slice(&taken);
+            let Some(message) = rest.get_mut(..length).filter(|message| !message.is_empty()) else { continue };
+            for (original, replacement) in replays_in(message).into_iter().filter_map(|replay| self.weakened(replay)) {
+                if let Some(at) = message.windows(original.len()).position(|bytes| bytes == original) {
+                    message[at..at + original.len()].copy_from_slice(&replacement);
                 }
             }
         }
     }
 
-    /// The bytes of a request that is changed, and the equally many that take their place.
+    /// If the request should be weakened, returns its encoding and a replacement of equal length.
     fn weakened(&self, replay: v1::ReplayRequest) -> Option<(Vec<u8>, Vec<u8>)> {
         let is_changed = replay.freshness == Some(Freshness::Strong.into()) && self.leads(replay.persistence_id.clone());
         let freshness = Some(Freshness::Local.into());
@@ -78,25 +78,25 @@ impl Reign {
     }
 }
 
-/// The replays that a message asks for: as a call, or within a pipeline.
+/// The replay requests in a message, whether a standalone RPC or part of a pipeline.
 fn replays_in(message: &[u8]) -> Vec<v1::ReplayRequest> {
     let pipelined = v1::PipelineRequest::decode(message).unwrap_or_default().requests;
-    let short = pipelined.into_iter().filter_map(|request| match request.kind {
+    let inline = pipelined.into_iter().filter_map(|request| match request.kind {
         Some(v1::pipeline_request::request::Kind::Replay(replay)) => Some(replay),
         _ => None,
     });
-    short.chain(v1::ReplayRequest::decode(message)).collect()
+    inline.chain(v1::ReplayRequest::decode(message)).collect()
 }
 
-struct Heard {
+struct LeadershipObserver {
     real: Option<Arc<dyn AppliedObserver>>,
-    reign: Arc<Reign>,
+    leadership: Arc<Leadership>,
 }
 
-impl AppliedObserver for Heard {
+impl AppliedObserver for LeadershipObserver {
     fn applied(&self, entry: &AppliedEntry<'_>) {
-        let leads = entry.entry.leader == self.reign.node && self.reign.is_serving.load(Ordering::Relaxed);
-        self.reign.lock().insert(entry.shard, leads);
+        let leads = entry.entry.leader == self.leadership.node && self.leadership.is_serving.load(Ordering::Relaxed);
+        self.leadership.lock().insert(entry.shard, leads);
         if let Some(real) = &self.real {
             real.applied(entry);
         }
@@ -105,7 +105,7 @@ impl AppliedObserver for Heard {
 
 struct BrokenNetwork {
     real: Arc<dyn Network>,
-    reign: Arc<Reign>,
+    leadership: Arc<Leadership>,
 }
 
 #[async_trait]
@@ -115,7 +115,7 @@ impl Network for BrokenNetwork {
         if !address.ends_with(&format!(":{CLIENT_PORT}")) {
             return Ok(real);
         }
-        Ok(Box::new(BrokenListener { real, reign: self.reign.clone() }))
+        Ok(Box::new(BrokenListener { real, leadership: self.leadership.clone() }))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
@@ -125,7 +125,7 @@ impl Network for BrokenNetwork {
 
 struct BrokenListener {
     real: Box<dyn Listener>,
-    reign: Arc<Reign>,
+    leadership: Arc<Leadership>,
 }
 
 #[async_trait]
@@ -135,9 +135,9 @@ impl Listener for BrokenListener {
     }
 
     async fn accept(&mut self) -> io::Result<Io> {
-        self.reign.is_serving.store(true, Ordering::Relaxed);
-        let (stream, reign) = (self.real.accept().await?, self.reign.clone());
-        Ok(Box::new(Edited { stream, edit: move |piece: &mut [u8]| reign.take_for_granted(piece) }))
+        self.leadership.is_serving.store(true, Ordering::Relaxed);
+        let (stream, leadership) = (self.real.accept().await?, self.leadership.clone());
+        Ok(Box::new(Edited { stream, edit: move |piece: &mut [u8]| leadership.weaken_requests(piece) }))
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replay_is_weakened_as_a_call_and_within_a_pipeline() {
+    fn replay_is_weakened_as_an_rpc_and_within_a_pipeline() {
         let sent = |freshness: Freshness| {
             let replay =
                 v1::ReplayRequest { persistence_id: "a".into(), freshness: Some(freshness.into()), ..Default::default() };
@@ -156,9 +156,10 @@ mod tests {
             let messages = [replay.encode_to_vec(), v1::PipelineRequest { requests }.encode_to_vec()];
             messages.map(|message| [vec![0, 0, 0, 0, message.len() as u8], message].concat()).concat()
         };
-        let reign = Reign { node: 1, is_serving: AtomicBool::new(true), leads: Mutex::new([(ShardId(0), true)].into()) };
+        let leadership =
+            Leadership { node: 1, is_serving: AtomicBool::new(true), leads: Mutex::new([(ShardId(0), true)].into()) };
         let mut piece = sent(Freshness::Strong);
-        reign.take_for_granted(&mut piece);
+        leadership.weaken_requests(&mut piece);
         assert_eq!(piece, sent(Freshness::Local));
     }
 }

@@ -1,4 +1,4 @@
-//! A way between clients and nodes that changes a bit now and then.
+//! Injected network bug: occasionally flips a bit between clients and nodes.
 
 use std::io;
 use std::pin::Pin;
@@ -7,12 +7,12 @@ use std::task::{Context, Poll, ready};
 use cairn_client::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// One of so many large pieces is damaged.
+/// One in this many large chunks is corrupted.
 const DAMAGES_ONE_OF: u32 = 8;
-/// Which pieces are large: most of their bytes are the padding of events.
+/// Minimum size of a large chunk. Most bytes of such a chunk are event padding.
 const LARGE_BYTES: usize = 600;
 
-/// As [`crate::network::connect`], over a bad wire.
+/// Like [`crate::network::connect`], but with bit flips.
 pub(crate) async fn connect(address: String) -> io::Result<impl Io> {
     let mut large: u32 = 0;
     let edit = move |piece: &mut [u8]| {
@@ -26,7 +26,7 @@ pub(crate) async fn connect(address: String) -> io::Result<impl Io> {
     Ok(Edited { stream: crate::network::connect(address).await?, edit })
 }
 
-/// A connection on which each piece that is read is edited.
+/// A connection that edits each chunk that is read.
 pub(super) struct Edited<Stream, Edit> {
     pub stream: Stream,
     pub edit: Edit,

@@ -1,5 +1,5 @@
-//! Every node goes down at once in the middle of writes: once as processes, twice with the power, so that what was not synced is lost
-//! everywhere at the same time.
+//! All nodes go down simultaneously during writes: killed once, then twice by a power failure, which loses unsynced data on every
+//! node.
 
 use super::{Scenario, step};
 use crate::fault::Fault;
@@ -7,7 +7,7 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "all-down",
-    steps: "every node is killed at once, comes back after 3 s, and loses its power at once twice later",
+    steps: "all nodes are killed simultaneously and restart after 3 s; later they all lose power twice",
     shape: |plan| {
         let steps = [(10, 3, false), (25, 3, true), (40, 6, true)];
         Plan { faults: steps.map(|(at, lasts, power_cut)| step(at, lasts, Fault::CrashAll { power_cut })).to_vec(), ..plan }

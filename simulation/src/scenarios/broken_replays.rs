@@ -1,5 +1,5 @@
-//! Connections break under long replays while their journals are written to and deleted from. A replay that goes on is of the state in
-//! which it began (J7).
+//! Connections break during long replays while their journals receive writes and deletions. A resumed replay must return the
+//! state in which it started (J7).
 
 use std::time::Duration;
 

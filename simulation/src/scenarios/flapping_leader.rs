@@ -1,5 +1,5 @@
-//! The leader hears nobody for half of each second. Its connections die, and are made anew to one follower and to the other in turn: it
-//! is answered every few seconds, and can serve only for moments. It must make way (L2, decision 34).
+//! The leader receives nothing for half of each second. Its connections to the two followers die and are reestablished
+//! alternately, so it gets a response every few seconds but can serve only briefly. It must step down (L2).
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::plan::{Load, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "flapping-leader",
-    steps: "a follower is cut off for 3 s, and 1.4 s later the leader turns deaf for half of each second, until the others have served",
+    steps: "a follower is isolated for 3 s; 1.4 s later the leader loses its incoming traffic for half of each second, until the \
+     others have served requests",
     shape: |plan| {
         let millis = Duration::from_millis;
         let load =
@@ -17,13 +18,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Plan {
             nodes: 3,
             shards: 1,
-            // Four elections take about half as long as a keep-alive needs to find a dead connection.
+            // Four election timeouts then take about half as long as the keep-alive needs to detect a dead connection.
             timing_factor: 4,
             tick: millis(2),
             latency_max: millis(2),
             fjall: false,
             load,
-            // One connection dies so much earlier than the other.
+            // Makes one connection die earlier than the other.
             faults: vec![step_millis(7_200, 3_000, Fault::Partition { who: Who::Follower(0), cut: Cut::Isolate })],
             faults_end: millis(11_600),
             remainder: vec![Fault::Flap { who: Who::Leader(0), cut: Cut::Deaf }],

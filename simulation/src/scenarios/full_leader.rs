@@ -1,5 +1,5 @@
-//! A leader whose disk hangs may believe that it leads long after another one does, with a command that takes all the room that it has.
-//! Whom it turns away must look for the other one, and not come again (L2).
+//! A leader with a stalled disk may believe that it leads long after it was replaced, while a stuck command holds its only
+//! permit. The clients that it rejects must look for the new leader instead of retrying there (L2).
 
 use std::time::Duration;
 
@@ -9,12 +9,13 @@ use crate::plan::{Load, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "full-leader",
-    steps: "nodes take one command at a time, sixteen sessions never pause, and the leader's disk hangs until the others have served",
+    steps: "nodes admit one command at a time, 16 sessions never pause, and the leader's disk stalls until the others have \
+     served requests",
     shape: |plan| Plan {
         nodes: 3,
         shards: 1,
         places: Some(1),
-        // The election takes so long that whoever comes new finds the old leader.
+        // Makes the election slow enough that new clients find the old leader.
         timing_factor: 4,
         load: Load {
             clients: 4,

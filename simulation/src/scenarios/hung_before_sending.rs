@@ -1,5 +1,5 @@
-//! What the followers lack is on the leader's disk alone, and that hangs. Nothing waits to be synced, heartbeats are answered, and nobody
-//! can get ahead. The leader must fall silent (L2, decision 31).
+//! The entries that the followers lack are only on the leader's disk, which stalls. No fsync is pending and heartbeats succeed,
+//! but replication cannot progress. The leader must suspend its heartbeats (L2).
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::plan::{Load, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "hung-before-sending",
-    steps: "both followers lose their power amid large writes, and before they are back the leader's disk hangs for good",
+    steps: "both followers lose power during large writes, and the leader's disk stalls permanently before they restart",
     shape: |plan| {
         let down = |node| step(5, 3, Fault::Crash { who: Who::Node(node), power_cut: true });
         Plan {

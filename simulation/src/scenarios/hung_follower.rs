@@ -1,5 +1,5 @@
-//! The leader gives up its stream of entries to a follower whose disk hangs and begins another one, again and again. What the older ones
-//! had taken must not be missing in the last one: the follower comes to the end of the log (L1).
+//! The leader repeatedly times out and reopens its append stream to a follower whose disk is stalled. The last stream must not
+//! omit entries that the earlier ones had taken, so the follower must catch up (L1).
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "hung-follower",
-    steps: "a follower's disk hangs for 6 s amid large writes",
+    steps: "a follower's disk stalls for 6 s during large writes",
     shape: |plan| Plan {
         nodes: 3,
         shards: 1,

@@ -1,5 +1,5 @@
-//! A leader's disk hangs while nothing is written, and whoever comes begins with a read of its tables: no sync waits, and no follower
-//! gets ahead. It must hand over all the same (L2, decision 33).
+//! A leader's disk stalls while there are no writes, and every new request starts with a state store read. No fsync is pending
+//! and no follower gets ahead. The leader must still transfer leadership (L2).
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::plan::{Load, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "hung-tables",
-    steps: "the only client is cut off and the leader's disk hangs, until a new client was served",
+    steps: "the only client is disconnected and the leader's disk stalls, until a new client has been served",
     shape: |plan| Plan {
         nodes: 5,
         shards: 1,

@@ -1,5 +1,5 @@
-//! A follower comes back with an older copy of its files, and lacks what it has acknowledged. It is the one that must stop, and not its
-//! leader (decision 19).
+//! A follower restarts with a stale copy of its files, and lacks entries that it has acknowledged. The follower must stop, not
+//! its leader.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "old-files",
-    steps: "a follower comes back with the files that it had some time before, and a spare machine takes its place",
+    steps: "a follower restarts with a stale copy of its files, and a spare node replaces it",
     shape: |plan| Plan {
         spares: 1,
         fjall: false,

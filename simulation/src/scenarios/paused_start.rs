@@ -1,5 +1,5 @@
-//! A node stands still at the very end of its start, before its core has run for the first time. It must not look like one that never
-//! voted (R8, R9).
+//! A node is paused at the very end of startup, before its Raft core first runs. Its status must not look like that of a node
+//! that never voted (R8, R9).
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "paused-start",
-    steps: "a follower is killed 40 times, and stands still from 10 ms after its start, 2 ms later each time",
+    steps: "a follower is killed 40 times, and paused 10 ms after its restart, 2 ms later each time",
     shape: |plan| {
         let (who, millis) = (Who::Node(2), Duration::from_millis);
         let round = |round: u64| {
@@ -23,7 +23,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Plan {
             nodes: 3,
             shards: 1,
-            // One start takes about as long as another, and the pauses leave out no tick.
+            // Keep startup time nearly constant, so that the pauses hit every tick.
             tick: millis(2),
             disk_speed: DiskSpeed { access_max: millis(1), sync_min: millis(1), sync_max: millis(3) },
             table_waits: 0.0,

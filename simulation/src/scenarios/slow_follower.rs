@@ -1,5 +1,5 @@
-//! Each change of the leader makes consensus wait for a follower's slow disk, and what came meanwhile is applied before it has told how
-//! far its log goes. No entry may be told to be applied beyond that (R7).
+//! Each leader change makes Raft wait for a follower's slow disk. Entries that arrive meanwhile are applied before the follower
+//! publishes its last log index. The reported applied index must never exceed it (R7).
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "slow-follower",
-    steps: "the leadership of two shards is handed over twelve times in a row, and for the first 7 s a node's syncs take up to 300 ms",
+    steps: "leadership of two shards is transferred 12 times in a row, and one node's fsyncs take up to 300 ms for the first 7 s",
     shape: |plan| {
         let slow = step(3, 7, Fault::SlowDisk { who: Who::Node(2), sync_max: Duration::from_millis(300) });
         let hand_overs = (0..12).map(|count| step_millis(3_000 + 300 * count, 0, Fault::HandOver));

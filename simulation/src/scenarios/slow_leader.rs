@@ -1,5 +1,5 @@
-//! The leader's links bring everything, and later than a heartbeat is waited for: it has no lease and refuses writes, while its followers
-//! hear it and elect nobody. It must make way (decision 32).
+//! The leader's links deliver everything, but later than the heartbeat timeout. It has no lease and rejects writes, while its
+//! followers still hear it and start no election. It must step down.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use crate::plan::{Load, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "slow-leader",
-    steps: "messages from and to the leader of shard 0 take up to 375 ms, from the tenth second on and until the others have served",
+    steps: "from 10 s on, messages to and from the leader of shard 0 take up to 375 ms, until the others have served requests",
     shape: |plan| Plan {
-        // Such links are slower than the default heartbeat, and not than a try.
+        // The links are then slower than the heartbeat timeout, but faster than the attempt timeout.
         timing_factor: 1,
         load: Load { attempt_timeout: Duration::from_secs(3), ..plan.load },
         faults_end: Duration::from_secs(10),
@@ -25,8 +25,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_behind_slow_links_falls_silent_and_the_others_serve() {
-        let report = crate::run(SCENARIO.plan(Plan::draw_of(1, 3)), crate::Detail::Lines).expect("worlds repeat here");
+    fn leader_behind_slow_links_steps_down_and_the_others_serve() {
+        let report = crate::run(SCENARIO.plan(Plan::draw_of(1, 3)), crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
         assert!(report.chronicle.marks["silent behind slow links"] > 0);
     }

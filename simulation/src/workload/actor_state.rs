@@ -1,35 +1,35 @@
-//! The state of a simulated actor: what the events of its journal come to, one after the other.
+//! Model of an actor's state: a hash chain over its journal's events.
 //!
-//! A snapshot that an owner saves holds it, so that a snapshot and the events after it can be held against all events from the beginning.
+//! An owner's snapshots hold this state, so that a snapshot plus the later events can be compared with a replay of all events.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::workload::payload::Stamp;
 
-/// What the events of a journal above some number come to.
+/// The hash of a journal's events above a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Fold {
-    /// It knows the events above this number; those up to it may have been deleted before anybody folded them.
+    /// Only events above this sequence number are included. Earlier ones may have been deleted before they were folded.
     pub since: u64,
     hash: u64,
 }
 
 impl Fold {
-    /// No event yet.
+    /// An empty state that starts after `number`.
     #[must_use]
     pub fn since(number: u64) -> Self {
         Self { since: number, hash: 0 }
     }
 
-    /// The next event; events are taken in the order of their numbers.
+    /// Folds in the next event. Call it in sequence number order.
     pub fn take(&mut self, number: u64, stamp: Stamp) {
         if number > self.since {
             self.hash = xxh3_64_with_seed(format!("{number} {stamp}").as_bytes(), self.hash);
         }
     }
 
-    /// Reads what [`Fold`]'s display wrote.
+    /// Parses the `Display` format.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         let (since, hash) = word.split_once(':')?;
@@ -56,12 +56,12 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_event_another_order_and_another_event_show() {
+    fn missing_reordered_or_changed_event_changes_the_fold() {
         let whole = fold(0, &[(1, 10), (2, 20), (3, 30)]);
         for other in [&[(1, 10), (3, 30)][..], &[(1, 20), (2, 10), (3, 30)], &[(1, 10), (2, 20), (3, 31)], &[(1, 10), (2, 20)]] {
             assert_ne!(fold(0, other), whole, "{other:?}");
         }
-        assert_eq!(fold(1, &[(1, 10), (2, 20)]), fold(1, &[(2, 20)]), "what is before its beginning does not count");
+        assert_eq!(fold(1, &[(1, 10), (2, 20)]), fold(1, &[(2, 20)]), "events up to `since` are ignored");
         assert_eq!(Fold::parse(&whole.to_string()), Some(whole));
     }
 }

@@ -1,7 +1,7 @@
-//! What simulated events and snapshots hold: who made them, for which place, and bytes that follow from that.
+//! Self-verifying payloads. Each event and snapshot holds a unique stamp, its location, and padding derived from both.
 //!
-//! Everything that is read back is made again from its stamp and compared byte for byte, so that damage, mixed-up events and foreign
-//! events show without any other record.
+//! Everything that is read is regenerated from its stamp and compared byte for byte. That detects corrupt, misplaced and foreign
+//! events without any other record.
 
 use bytes::Bytes;
 use cairn_client::{NewEvent, NewSnapshot, Snapshot};
@@ -12,31 +12,31 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::rng::SimRng;
 use crate::workload::actor_state::Fold;
 
-/// Names one event or snapshot in a world: no two have the same.
+/// The unique identity of an event or snapshot in a run, from which its contents are generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Which client made it.
+    /// The client that created it.
     pub client: u16,
-    /// In which operation.
+    /// The client's operation number.
     pub operation: u32,
-    /// Which one of that operation.
+    /// Its index within that operation.
     pub index: u16,
     /// Bytes of padding.
     pub padding: u32,
-    /// The state that a snapshot holds, if it holds any.
+    /// For a snapshot, the actor state that it holds, if any.
     pub fold: Option<Fold>,
 }
 
-/// The serializer id of everything that is stamped.
+/// The serializer id of all stamped payloads.
 const SERIALIZER_ID: i32 = 4242;
-/// Tags that events may have are numbered from 0 to this.
+/// Tags are numbered from 0 to this value.
 const TAG_LAST: u64 = 3;
-/// What is written where there is no state.
+/// Placeholder for a missing actor state.
 const NO_FOLD: &str = "-";
 
-/// A tag that some events have.
-pub(crate) fn any_tag(dice: &mut SimRng) -> String {
-    format!("tag-{}", dice.number(0, TAG_LAST))
+/// Picks a random tag.
+pub(crate) fn any_tag(rng: &mut SimRng) -> String {
+    format!("tag-{}", rng.number(0, TAG_LAST))
 }
 
 impl std::fmt::Display for Stamp {
@@ -46,7 +46,7 @@ impl std::fmt::Display for Stamp {
 }
 
 impl Stamp {
-    /// The bytes of the event or snapshot at this place of this journal.
+    /// The payload bytes for this journal and sequence number.
     #[must_use]
     pub fn bytes(self, persistence_id: &PersistenceId, number: SequenceNumber) -> Bytes {
         let Self { client, operation, index, padding, fold } = self;
@@ -56,7 +56,7 @@ impl Stamp {
         let hash = xxh3_64(text.as_bytes());
         text.push_str(&format!("{hash:016x} "));
         let mut bytes = text.into_bytes();
-        // Padding that follows from the rest, so that a part of one event in the place of another one shows.
+        // The padding depends on the header, so bytes spliced in from another event are detected.
         let pattern = hash.to_le_bytes();
         let padded_from = bytes.len();
         bytes.resize(padded_from + padding as usize, 0);
@@ -66,7 +66,7 @@ impl Stamp {
         bytes.into()
     }
 
-    /// The payload at this place.
+    /// The payload for this journal and sequence number.
     #[must_use]
     pub fn payload(self, persistence_id: &PersistenceId, number: SequenceNumber) -> Payload {
         let manifest = if (u32::from(self.index) + self.operation).is_multiple_of(2) {
@@ -77,12 +77,12 @@ impl Stamp {
         Payload { serializer_id: SERIALIZER_ID, manifest, bytes: self.bytes(persistence_id, number) }
     }
 
-    /// The event at this place, with every field that an event can have.
+    /// The event for this journal and sequence number. Across stamps, every event field is exercised.
     #[must_use]
     pub fn event(self, persistence_id: &PersistenceId, number: SequenceNumber) -> Event {
-        let mut dice = self.dice();
-        let metadata = dice.chance(0.2).then(|| self.metadata());
-        let adapter_manifest = if dice.chance(0.3) { format!("adapter-{}", dice.number(0, 2)) } else { String::new() };
+        let mut rng = self.rng();
+        let metadata = rng.chance(0.2).then(|| self.metadata());
+        let adapter_manifest = if rng.chance(0.3) { format!("adapter-{}", rng.number(0, 2)) } else { String::new() };
         let (payload, tags) = (self.payload(persistence_id, number), self.tags());
         Event { sequence_number: number, payload, adapter_manifest, metadata, tags }
     }
@@ -90,14 +90,14 @@ impl Stamp {
     /// The tags of its event.
     #[must_use]
     pub fn tags(self) -> Vec<String> {
-        let mut dice = self.dice().stream("tags");
-        let mut tags: Vec<String> = (0..dice.count(0, 2)).map(|_| any_tag(&mut dice)).collect();
+        let mut rng = self.rng().stream("tags");
+        let mut tags: Vec<String> = (0..rng.count(0, 2)).map(|_| any_tag(&mut rng)).collect();
         tags.sort();
         tags.dedup();
         tags
     }
 
-    fn dice(self) -> SimRng {
+    fn rng(self) -> SimRng {
         SimRng::new(u64::from(self.client) << 48 | u64::from(self.operation) << 16 | u64::from(self.index))
     }
 
@@ -105,45 +105,45 @@ impl Stamp {
         Payload { serializer_id: -1, manifest: "metadata".to_owned(), bytes: Bytes::from(self.to_string()) }
     }
 
-    /// The snapshot at this place, with a time or without one.
+    /// The snapshot for this journal and sequence number, with an optional timestamp.
     #[must_use]
     pub fn snapshot(self, persistence_id: &PersistenceId, number: SequenceNumber, timestamp: Option<i64>) -> NewSnapshot {
         let metadata = self.operation.is_multiple_of(3).then(|| self.metadata());
         NewSnapshot { sequence_number: number, payload: self.payload(persistence_id, number), metadata, timestamp }
     }
 
-    /// As [`Stamp::event`], for a writer that numbers by itself and will give it this number.
+    /// Like [`Stamp::event`], for a writer that assigns sequence numbers itself and will assign `number`.
     #[must_use]
     pub fn new_event(self, persistence_id: &PersistenceId, number: SequenceNumber) -> NewEvent {
         let Event { payload, adapter_manifest, metadata, tags, .. } = self.event(persistence_id, number);
         NewEvent { payload, adapter_manifest, metadata, tags }
     }
 
-    /// Reads the stamp out of an event that was read back, if the event is exactly what was written there.
+    /// Extracts the stamp from an event that was read, and verifies the whole event against it.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the mismatch.
     pub fn of_event(persistence_id: &PersistenceId, event: &Event) -> Result<Self, String> {
         let stamp = Self::parse(&event.payload.bytes)?;
         if *event != stamp.event(persistence_id, event.sequence_number) {
             return Err(format!(
-                "event {} of {persistence_id} is not what {stamp} wrote there: {event:?}",
+                "event {} of {persistence_id} differs from what {stamp} wrote: {event:?}",
                 event.sequence_number.0
             ));
         }
         Ok(stamp)
     }
 
-    /// Reads the stamp out of a snapshot that was loaded, if it is exactly what was saved there.
+    /// Extracts the stamp from a snapshot that was loaded, and verifies the snapshot against it.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the mismatch.
     pub fn of_snapshot(persistence_id: &PersistenceId, snapshot: &Snapshot) -> Result<Self, String> {
         let (stamp, number) = (Self::parse(&snapshot.bytes)?, snapshot.info.sequence_number);
         let saved = stamp.snapshot(persistence_id, number, None);
         if (&saved.payload, &saved.metadata) != (&snapshot.clone().into(), &snapshot.info.metadata) {
             return Err(format!(
-                "snapshot {} of {persistence_id} is not what {stamp} saved there: {:?}",
+                "snapshot {} of {persistence_id} differs from what {stamp} saved: {:?}",
                 number.0, snapshot.info
             ));
         }
@@ -173,14 +173,14 @@ mod tests {
     use super::*;
 
     fn check(padding: u32) -> (PersistenceId, Stamp, Event) {
-        let persistence_id = PersistenceId::new("account-1").expect("is legal");
+        let persistence_id = PersistenceId::new("account-1").expect("valid persistence id");
         let stamp = Stamp { client: 3, operation: 70_000, index: 1, padding, fold: None };
         let event = stamp.event(&persistence_id, SequenceNumber(9));
         (persistence_id, stamp, event)
     }
 
     #[test]
-    fn an_event_tells_its_stamp() {
+    fn stamp_round_trips_through_its_event() {
         for padding in [0, 1, 5000] {
             let (persistence_id, stamp, event) = check(padding);
             assert_eq!(Stamp::of_event(&persistence_id, &event), Ok(stamp));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_an_other_place_and_an_other_journal_show() {
+    fn changed_byte_sequence_number_or_journal_is_detected() {
         let (persistence_id, _, event) = check(100);
         let mut flipped = event.clone();
         let mut bytes = flipped.payload.bytes.to_vec();
@@ -197,6 +197,6 @@ mod tests {
         assert!(Stamp::of_event(&persistence_id, &flipped).is_err());
         let moved = Event { sequence_number: SequenceNumber(10), ..event.clone() };
         assert!(Stamp::of_event(&persistence_id, &moved).is_err());
-        assert!(Stamp::of_event(&PersistenceId::new("account-2").expect("is legal"), &event).is_err());
+        assert!(Stamp::of_event(&PersistenceId::new("account-2").expect("valid persistence id"), &event).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Reading: highest numbers, also in listings, replays with all kinds of bounds from any node, journals as they grow, and shards in commit order.
+//! Read workload: highest sequence numbers, listings, replays with varied bounds from any node, and follows of journals and
+//! shards.
 
 use std::time::Duration;
 
@@ -11,41 +12,41 @@ use crate::history::{Answer, Call, Filter, Fresh, OperationId, Outcome, ReadEven
 use crate::injected_bugs::{self, Bug};
 use crate::workload::payload::any_tag;
 
-/// A follower that sees nothing for so long stops following.
-const FOLLOW_SILENCE_MAX: Duration = Duration::from_secs(3);
+/// A subscriber stops after receiving nothing for this long.
+const FOLLOW_IDLE_MAX: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(session: &mut Session) {
     let persistence_id = session.pick_journal();
     let node = session.pick_node();
-    let fresh = match *session.dice.weighted(&[(5, "strong"), (1, "local"), (1, "at least")]) {
+    let fresh = match *session.rng.weighted(&[(5, "strong"), (1, "local"), (1, "at least")]) {
         "strong" => Fresh::Strong,
         "local" => Fresh::Local,
-        // As whoever was told of a write by somebody else, which may not have come yet, and looks for it wherever it likes.
+        // Model a reader that learned of a write from another client, possibly before it is applied, and reads from any node.
         _ => match session.recorder.highest(&journal(session, &persistence_id, Fresh::Strong, None), Fresh::Strong, None).await {
-            Ok(known) => Fresh::AtLeast(known.highest.0 + session.dice.number(0, 2)),
+            Ok(known) => Fresh::AtLeast(known.highest.0 + session.rng.number(0, 2)),
             Err(_) => return,
         },
     };
     let journal = journal(session, &persistence_id, fresh, node);
-    if !session.dice.chance(0.6) {
+    if !session.rng.chance(0.6) {
         replay(session, &journal, fresh, node).await;
-    } else if fresh == Fresh::Strong && session.dice.aside("listed").chance(0.15) {
+    } else if fresh == Fresh::Strong && session.rng.aside("listed").chance(0.15) {
         list(session, &persistence_id, node).await;
     } else {
-        // What it says is in the record.
+        // The result is recorded in the history.
         let _ = session.recorder.highest(&journal, fresh, node).await;
     }
 }
 
-/// Looks a journal up in a listing, and writes that down as a strong read of its highest number: no property takes it that such a read settles
-/// writes in doubt, which a listing does not.
+/// Looks a journal up in a listing, and records that as a linearizable read of its highest sequence number. Unlike such a read, a
+/// listing does not resolve writes with an unknown outcome, but no checker relies on that.
 async fn list(session: &Session, persistence_id: &PersistenceId, node: Option<u64>) {
     let freshness = injected_bugs::freshness(session.bug, Freshness::Strong);
     let mut journals = session.cairn.journals(persistence_id.as_str()).with_freshness(freshness).first_page_of(1);
     if let Some(node) = node {
         journals = journals.read_at(session.site.address(node));
     }
-    // Of all whose names begin so it is the first, unless it was never written.
+    // If the journal exists, it sorts first among those with its id as a prefix.
     let known = async {
         let first = journals.next().await?.filter(|listing| listing.persistence_id == *persistence_id);
         Ok(first.map(|listing| listing.known).unwrap_or_default())
@@ -68,10 +69,10 @@ pub(crate) fn journal(session: &Session, persistence_id: &PersistenceId, fresh: 
 }
 
 async fn replay(session: &mut Session, journal: &Journal, fresh: Fresh, node: Option<u64>) {
-    let from = if session.dice.chance(0.5) { 0 } else { session.dice.number(0, 60) };
-    let to = if session.dice.chance(0.6) { SequenceNumber::MAX.0 } else { session.dice.number(0, 80) };
-    let max = if session.dice.chance(0.7) { SequenceNumber::MAX.0 } else { session.dice.number(0, 10) };
-    let include_deleted = session.dice.chance(0.2);
+    let from = if session.rng.chance(0.5) { 0 } else { session.rng.number(0, 60) };
+    let to = if session.rng.chance(0.6) { SequenceNumber::MAX.0 } else { session.rng.number(0, 80) };
+    let max = if session.rng.chance(0.7) { SequenceNumber::MAX.0 } else { session.rng.number(0, 10) };
+    let include_deleted = session.rng.chance(0.2);
     let call = Call::Replay { from, to, max, include_deleted, fresh, node, after: None, claimed_at: None };
     let id = session.recorder.begin(journal.persistence_id().as_str(), call);
     let mut request = journal.replay(from..=to).max(max);
@@ -81,16 +82,16 @@ async fn replay(session: &mut Session, journal: &Journal, fresh: Fresh, node: Op
     collect(session, journal.persistence_id(), id, request.start()).await;
 }
 
-/// Reads a replay to its end, now and then slowly, and writes down what came; the same if it came whole.
+/// Reads a replay to its end, sometimes slowly, and records the result. Returns the events if the replay completed.
 pub(super) async fn collect(
     session: &mut Session,
     persistence_id: &PersistenceId,
     id: OperationId,
     mut replay: Replay,
 ) -> Option<(Vec<ReadEvent>, ReplayEnd)> {
-    let is_slow = session.dice.chance(0.1);
+    let is_slow = session.rng.chance(0.1);
     let drained = recorder::drain(persistence_id, &mut replay, async || {
-        if is_slow && session.dice.chance(0.2) && !session.until.is_over() {
+        if is_slow && session.rng.chance(0.2) && !session.until.is_over() {
             session.pause().await;
         }
     });
@@ -101,7 +102,7 @@ pub(super) async fn collect(
             return None;
         }
     };
-    // What came before a stream broke is as true as the rest.
+    // Events received before a stream failed are checked like any others.
     if let Some(error) = &drained.failed
         && let Outcome::Wrong(wrong) = outcome_of(Err(error.clone()))
     {
@@ -113,34 +114,34 @@ pub(super) async fn collect(
     Some((events, replay.end()?))
 }
 
-/// Follows a journal, a shard, some of a shard or the journals that begin there, from its beginning or from anywhere, for a while or to where
-/// the shard is now.
+/// Follows a journal, a shard (optionally filtered) or a shard's new journals. It starts at the beginning or at a random offset,
+/// and is either live or current.
 pub(super) async fn follow(session: &mut Session) {
     let bug = session.bug;
-    if session.dice.chance(0.3) {
+    if session.rng.chance(0.3) {
         let (persistence_id, node) = (session.pick_journal(), session.pick_node());
-        let from = if session.dice.chance(0.5) { 1 } else { session.dice.number(1, 60) };
+        let from = if session.rng.chance(0.5) { 1 } else { session.rng.number(1, 60) };
         let id = session.recorder.begin(persistence_id.as_str(), Call::Follow { from });
         let mut stream = journal(session, &persistence_id, Fresh::Strong, node).follow(from);
         let named = |stored| ShardEvent { persistence_id: persistence_id.clone(), stored };
         let next = async || Ok(ends_only_if(false, stream.next().await)?.map(named));
-        let seen = look_on(session, next, shown(bug)).await;
+        let seen = consume_follow(session, next, shown(bug)).await;
         let to = stream.followed_to().0;
         end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
         return;
     }
-    let shard = u16::try_from(session.dice.number(0, u64::from(session.shards) - 1)).expect("is small");
-    let after = if session.dice.chance(0.5) { 0 } else { session.dice.number(0, 200) };
-    // Both decided aside, as the filter is.
-    let is_current = session.dice.aside("current").chance(0.3);
-    if session.dice.aside("beginnings").chance(0.2) {
+    let shard = u16::try_from(session.rng.number(0, u64::from(session.shards) - 1)).expect("the shard number is small");
+    let after = if session.rng.chance(0.5) { 0 } else { session.rng.number(0, 200) };
+    // Neither choice advances the session's RNG.
+    let is_current = session.rng.aside("current").chance(0.3);
+    if session.rng.aside("beginnings").chance(0.2) {
         let id = session.recorder.begin("", Call::FollowBeginnings { shard, after });
         let request = session.cairn.follow_beginnings(ShardId(shard), Position(after));
         let mut stream = if is_current { request.current() } else { request }.start();
-        let seen = look_on(
+        let seen = consume_follow(
             session,
             async || none_if_beyond(ends_only_if(is_current, stream.next().await), after, stream.followed_to()),
-            |beginning| Ok(Some(recorder::begun(beginning))),
+            |beginning| Ok(Some(recorder::first_position(beginning))),
         )
         .await;
         let to = stream.followed_to().0;
@@ -158,21 +159,21 @@ pub(super) async fn follow(session: &mut Session) {
     }
     let mut stream = if is_current { request.current() } else { request }.start();
     let next = async || none_if_beyond(ends_only_if(is_current, stream.next().await), after, stream.followed_to());
-    let seen = look_on(session, next, shown(bug)).await;
+    let seen = consume_follow(session, next, shown(bug)).await;
     let to = stream.followed_to().0;
     end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
 }
 
-/// A live follow has no end: one that is over without an error leaves its reader with a state that grows old in silence.
+/// A live follow must never end without an error, or its reader's state would silently go stale.
 fn ends_only_if<T>(is_current: bool, next: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     match next {
-        Ok(None) if !is_current => Err(Error::Protocol { message: "a live follow is over, without an error".to_owned() }),
+        Ok(None) if !is_current => Err(Error::Protocol { message: "a live follow ended without an error".to_owned() }),
         next => next,
     }
 }
 
-/// A position is drawn blindly, and may lie beyond the shard's end. That a follow is refused there, before it has moved, is judged as if it
-/// had come to its end.
+/// The random start position may lie beyond the shard's end. Treats the resulting rejection as the end of the stream, if it has
+/// not moved.
 fn none_if_beyond<T>(next: Result<Option<T>, Error>, after: u64, followed_to: Position) -> Result<Option<T>, Error> {
     match next {
         Err(Error::Invalid { .. }) if after > 0 && followed_to.0 == after => Ok(None),
@@ -180,14 +181,12 @@ fn none_if_beyond<T>(next: Result<Option<T>, Error>, after: u64, followed_to: Po
     }
 }
 
-/// Which events of a shard to follow.
-///
-/// Decided aside, as what is sent twice: what is drawn next is the same whatever is followed.
+/// Generates a filter for a shard follow, without advancing the session's RNG.
 fn filter(session: &Session) -> Filter {
-    let mut dice = session.dice.aside("filter");
-    let tag = dice.chance(0.3).then(|| any_tag(&mut dice));
-    let slices = dice.chance(0.3).then(|| {
-        let ends = [(); 2].map(|()| u16::try_from(dice.number(0, u64::from(SLICES) - 1)).expect("is small"));
+    let mut rng = session.rng.aside("filter");
+    let tag = rng.chance(0.3).then(|| any_tag(&mut rng));
+    let slices = rng.chance(0.3).then(|| {
+        let ends = [(); 2].map(|()| u16::try_from(rng.number(0, u64::from(SLICES) - 1)).expect("the slice number is small"));
         (ends[0].min(ends[1]), ends[0].max(ends[1]))
     });
     Filter { tag, slices }
@@ -200,31 +199,31 @@ fn end_follow(session: &Session, id: OperationId, seen: Result<Answer, String>) 
     }
 }
 
-/// What a client shows of an event that it follows; none of one that it skips.
+/// Converts a followed event for the history. `None` if an injected bug drops it.
 fn shown(bug: Option<Bug>) -> impl Fn(ShardEvent) -> Result<Option<(String, ReadEvent)>, String> {
     move |event| injected_bugs::shows(bug, event.stored.position.0).then(|| read_followed(&event)).transpose()
 }
 
-/// Reads what a follower is shown, now and then slowly, until it has seen enough or nothing comes; and says whether the stream has ended.
+/// Reads from a follow, sometimes slowly, until it has enough items or goes idle. Also returns whether the stream ended.
 ///
 /// # Errors
-/// What cannot be right.
-async fn look_on<T, U>(
+/// A description of an invalid response.
+async fn consume_follow<T, U>(
     session: &mut Session,
     mut next: impl AsyncFnMut() -> Result<Option<T>, Error>,
     read: impl Fn(T) -> Result<Option<U>, String>,
 ) -> Result<(Vec<U>, bool), String> {
     let mut seen = Vec::new();
-    let count_max = session.dice.count(1, 300);
-    let is_slow = session.dice.chance(0.2);
+    let count_max = session.rng.count(1, 300);
+    let is_slow = session.rng.chance(0.2);
     while seen.len() < count_max && !session.until.is_over() {
-        if is_slow && session.dice.chance(0.1) {
+        if is_slow && session.rng.chance(0.1) {
             session.pause().await;
         }
-        match tokio::time::timeout(FOLLOW_SILENCE_MAX, next()).await {
+        match tokio::time::timeout(FOLLOW_IDLE_MAX, next()).await {
             Ok(Ok(Some(item))) => seen.extend(read(item)?),
-            // A deletion that overtakes a follower is passed over.
-            Ok(Err(gone @ Error::Gone { .. })) => return Err(format!("a follow ends for a deletion: {gone}")),
+            // A follow must skip events that are deleted before it reaches them.
+            Ok(Err(gone @ Error::Gone { .. })) => return Err(format!("a follow failed because of a deletion: {gone}")),
             Ok(Err(error)) => match outcome_of(Err(error)) {
                 Outcome::Wrong(wrong) => return Err(wrong),
                 _ => break,

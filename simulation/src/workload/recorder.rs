@@ -1,4 +1,4 @@
-//! Writes down what one client asks and is told.
+//! Records one client's requests and responses in the history.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::history::{
 use crate::injected_bugs::{self, Bug};
 use crate::workload::payload::Stamp;
 
-/// The record as one client writes it.
+/// One client's handle to the history.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     client: u16,
@@ -24,39 +24,39 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// For a client.
+    /// Creates the recorder of a client.
     #[must_use]
     pub fn new(client: u16, history: History, bug: Option<Bug>) -> Self {
         Self { client, history, bug }
     }
 
-    /// Since the record began.
+    /// Time since the start of the history.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.history.now()
     }
 
-    /// The client asks.
+    /// Records the start of an operation.
     pub fn begin(&self, persistence_id: &str, call: Call) -> OperationId {
         self.history.begin(self.client, persistence_id, call)
     }
 
-    /// The client asked at a moment that is over.
+    /// Records an operation that started earlier.
     pub fn begin_at(&self, began: Duration, persistence_id: &str, call: Call) -> OperationId {
         self.history.begin_at(began, self.client, persistence_id, call)
     }
 
-    /// It is told.
+    /// Records an operation's result.
     pub fn end(&self, id: OperationId, outcome: Result<Answer, Error>) {
-        self.history.end(id, injected_bugs::told(self.bug, outcome_of(outcome)));
+        self.history.end(id, injected_bugs::reported_outcome(self.bug, outcome_of(outcome)));
     }
 
-    /// It is told what cannot be right.
+    /// Records an invalid response.
     pub fn end_wrong(&self, id: OperationId, what: String) {
         self.history.end(id, Outcome::Wrong(what));
     }
 
-    /// The client is about to write behind everything that this writer has submitted.
+    /// Records the start of a write that follows everything the writer has submitted.
     pub(crate) fn begin_write(&self, writer: &JournalWriter, atomic_writes: Vec<Vec<Numbered>>) -> OperationId {
         let call = Call::Write {
             writer: writer.writer_id().as_str().to_owned(),
@@ -67,12 +67,12 @@ impl Recorder {
         self.begin(writer.persistence_id().as_str(), call)
     }
 
-    /// Reads the highest number.
+    /// Reads and records the highest sequence number.
     pub(crate) async fn highest(&self, journal: &Journal, fresh: Fresh, node: Option<u64>) -> Result<HighestReply, Error> {
         self.highest_by(journal.persistence_id(), Call::Highest { fresh, node }, journal.highest()).await
     }
 
-    /// The same by any call that tells it.
+    /// Like `highest`, for any call that returns it.
     pub(crate) async fn highest_by(
         &self,
         persistence_id: &PersistenceId,
@@ -91,7 +91,7 @@ impl Recorder {
         outcome
     }
 
-    /// Loads the newest snapshot within bounds.
+    /// Loads and records the newest snapshot within bounds.
     pub(crate) async fn load(&self, journal: &Journal, criteria: Criteria) {
         let id = self.begin(journal.persistence_id().as_str(), Call::LoadSnapshot(bounds(&criteria)));
         let loaded = match journal.load_snapshot(criteria).await {
@@ -101,7 +101,7 @@ impl Recorder {
         self.end_load(id, journal.persistence_id(), loaded.as_ref());
     }
 
-    /// It is told which snapshot there is; that one as it was read, if it can be right.
+    /// Verifies and records the result of a load. Returns the snapshot if there is one and it is valid.
     pub(crate) fn end_load(
         &self,
         id: OperationId,
@@ -126,18 +126,18 @@ impl Recorder {
     }
 }
 
-/// What a claim was told.
+/// The response to a claim.
 pub(crate) fn claimed(writer: &JournalWriter) -> Answer {
     Answer::Claimed { epoch: writer.epoch().expect("claimed").0, highest: writer.submitted().0 }
 }
 
-/// What a save was told.
+/// The response to a save.
 pub(crate) fn saved(reply: SaveReply) -> Answer {
     Answer::Saved { timestamp: reply.timestamp, save_number: reply.save_number.0 }
 }
 
-/// Where a journal was said to begin.
-pub(crate) fn begun(beginning: Beginning) -> (String, u64) {
+/// A journal's persistence id and first position.
+pub(crate) fn first_position(beginning: Beginning) -> (String, u64) {
     (beginning.persistence_id.as_str().to_owned(), beginning.position.0)
 }
 
@@ -148,20 +148,20 @@ pub(crate) fn bounds(criteria: &Criteria) -> Bounds {
     }
 }
 
-/// What a reader got of a replay.
+/// What a reader received from a replay.
 pub(crate) struct Drained {
-    /// The events as they were read.
+    /// The events received.
     pub events: Vec<ReadEvent>,
-    /// With which error the stream ended, if it did not come to its end.
+    /// The error that ended the stream, if any.
     pub failed: Option<Error>,
-    /// How long the reader waited for what came next, at most.
+    /// The reader's longest wait for the next item.
     pub waited: Duration,
 }
 
-/// Reads a replay to its end, with a pause of the reader's choice after each event.
+/// Reads a replay to its end, calling `pause` after each event.
 ///
 /// # Errors
-/// What is wrong with an event, or that a part was given for the whole.
+/// An event is invalid, or the stream ended early without an error.
 pub(crate) async fn drain(
     persistence_id: &PersistenceId,
     replay: &mut Replay,
@@ -169,12 +169,12 @@ pub(crate) async fn drain(
 ) -> Result<Drained, String> {
     let mut drained = Drained { events: Vec::new(), failed: None, waited: Duration::ZERO };
     loop {
-        let asked = Instant::now();
+        let wait_start = Instant::now();
         let next = replay.next().await;
-        drained.waited = drained.waited.max(asked.elapsed());
+        drained.waited = drained.waited.max(wait_start.elapsed());
         match next {
             Ok(Some(event)) => drained.events.push(read_event(persistence_id, &event)?),
-            Ok(None) if replay.end().is_none() => return Err("a replay is over without its end, and without an error".to_owned()),
+            Ok(None) if replay.end().is_none() => return Err("a replay ended without an end marker or an error".to_owned()),
             Ok(None) => return Ok(drained),
             Err(error) => return Ok(Drained { failed: Some(error), ..drained }),
         }
@@ -182,7 +182,7 @@ pub(crate) async fn drain(
     }
 }
 
-/// What a replay showed, in whole or in part.
+/// The result of a complete or partial replay.
 pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Answer {
     let end = match (replay.end(), &drained.failed) {
         (_, Some(Error::Gone { .. })) => Ending::Gone,
@@ -192,16 +192,16 @@ pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Answer {
     Answer::Replayed { events: drained.events, end, waited: drained.waited }
 }
 
-/// What an answer or an error of the client library says.
+/// Classifies a response or an error of the client library.
 #[must_use]
 pub fn outcome_of(outcome: Result<Answer, Error>) -> Outcome {
     match outcome {
         Ok(answer) => Outcome::Ok(answer),
-        // Neither the server nor the client may ever produce what the other does not understand, and nobody damages tables here.
+        // Server and client must always understand each other, and no fault corrupts the state store.
         Err(error @ (Error::Protocol { .. } | Error::Invalid { .. } | Error::Damaged { .. })) => {
             Outcome::Wrong(error.to_string())
         }
-        // As refusals of single atomic writes are written down.
+        // Use the same format as for rejections of single atomic writes.
         Err(error) if error.is_definite() => Outcome::NotApplied(format!("{error:?}")),
         Err(error) => Outcome::Unknown(error.to_string()),
     }
@@ -221,7 +221,7 @@ pub(crate) fn written(outcome: WriteOutcome) -> Written {
     }
 }
 
-/// What was read back, if it is what was written.
+/// Verifies a stored event and converts it for the history.
 fn read_event(persistence_id: &PersistenceId, stored: &StoredEvent) -> Result<ReadEvent, String> {
     let stamp = Stamp::of_event(persistence_id, &stored.event)?;
     Ok(ReadEvent {
@@ -235,7 +235,7 @@ fn read_event(persistence_id: &PersistenceId, stored: &StoredEvent) -> Result<Re
     })
 }
 
-/// The same of what a follower is shown, with the name of its journal.
+/// Like `read_event` for a followed event, together with its persistence id.
 pub(crate) fn read_followed(ShardEvent { persistence_id, stored }: &ShardEvent) -> Result<(String, ReadEvent), String> {
     Ok((persistence_id.as_str().to_owned(), read_event(persistence_id, stored)?))
 }

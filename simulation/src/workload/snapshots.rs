@@ -1,4 +1,5 @@
-//! Snapshots: saved, loaded by all bounds, deleted by one and by many; and saved once more where a save or a deletion was given up, which comes then.
+//! Snapshot workload: saves, bounded loads, and single and range deletions. It also races a new save against a timed-out command
+//! that arrives late.
 
 use std::time::Duration;
 
@@ -10,21 +11,21 @@ use crate::history::{Answer, Call, Fresh};
 use crate::workload::actor_state::Fold;
 use crate::workload::payload::Stamp;
 
-/// Bytes of a large snapshot at most: several chunks.
+/// Maximum size of a large snapshot, in bytes: several chunks.
 const LARGE_BYTES_MAX: u64 = 1_500_000;
-/// How likely it is that a command comes late.
+/// Probability that a command is delayed.
 const LATE_CHANCE: f64 = 0.1;
-/// When its sender gives it up.
+/// The deadline of a delayed command.
 const LATE_DEADLINE: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(session: &mut Session) {
     let persistence_id = session.pick_journal();
     let journal = session.cairn.journal_of(persistence_id);
-    let number = SequenceNumber(session.dice.number(0, 40));
-    if session.dice.aside("late").chance(LATE_CHANCE) {
+    let number = SequenceNumber(session.rng.number(0, 40));
+    if session.rng.aside("late").chance(LATE_CHANCE) {
         return save_before_a_late_command(session, &journal, number).await;
     }
-    match *session.dice.weighted(&[(3, "save"), (4, "load"), (1, "delete"), (1, "delete many")]) {
+    match *session.rng.weighted(&[(3, "save"), (4, "load"), (1, "delete"), (1, "delete many")]) {
         "save" => save(session, &journal, number, None, None).await,
         "load" => {
             let criteria = bounds(session);
@@ -35,21 +36,22 @@ pub(super) async fn run(session: &mut Session) {
     }
 }
 
-/// A save or a deletion reads how many saves there were, is held, and given up. It comes behind the next save at its number, which must stay.
+/// A save or a deletion reads the save count, is held at the gate, and times out. It then arrives after the next save at its
+/// sequence number, which must survive.
 async fn save_before_a_late_command(session: &mut Session, journal: &Journal, number: SequenceNumber) {
     let (gated, gate) = session.gated.clone();
     let late = gated.journal_of(journal.persistence_id().clone()).with_deadline(LATE_DEADLINE);
-    // So that it has found the leader, and its next request is the first of the command.
+    // Find the leader first, so that the next request is the command's first.
     if session.recorder.highest(&late, Fresh::Strong, None).await.is_err() {
         return;
     }
-    gate.close_behind_the_next();
-    if session.dice.chance(0.5) {
+    gate.close_after_next_request();
+    if session.rng.chance(0.5) {
         save(session, &late, number, None, None).await;
     } else {
         delete_at(session, &late, number, None).await;
     }
-    // What begins at the moment at which another ends is not behind it.
+    // The checkers treat a start that equals another operation's end as concurrent.
     tokio::time::sleep(Duration::from_millis(1)).await;
     save(session, journal, number, None, None).await;
     gate.open().await;
@@ -65,10 +67,10 @@ pub(super) async fn save(
 ) {
     let operation = session.next_operation();
     let mut stamp = Stamp { fold, ..session.stamp(operation, 0) };
-    if session.dice.chance(0.05) {
-        stamp.padding = u32::try_from(session.dice.number(1, LARGE_BYTES_MAX)).expect("is small");
+    if session.rng.chance(0.05) {
+        stamp.padding = u32::try_from(session.rng.number(1, LARGE_BYTES_MAX)).expect("the size is small");
     }
-    let timestamp = session.dice.chance(0.5).then(|| i64::try_from(session.dice.number(1, 1000)).expect("is small"));
+    let timestamp = session.rng.chance(0.5).then(|| i64::try_from(session.rng.number(1, 1000)).expect("the timestamp is small"));
     let call = Call::SaveSnapshot { number: number.0, timestamp, stamp, epoch: epoch.map(|epoch| epoch.0) };
     let id = session.recorder.begin(journal.persistence_id().as_str(), call);
     let snapshot = stamp.snapshot(journal.persistence_id(), number, timestamp);
@@ -80,10 +82,10 @@ pub(super) async fn save(
 }
 
 async fn delete(session: &mut Session, journal: &Journal, number: SequenceNumber) {
-    // One that it knows, by its exact time or by the next one, or whatever is there at a number.
+    // Delete the last saved snapshot by its exact timestamp or one off, or else any snapshot at `number`.
     let (journal, number, timestamp) = match session.last_saved.take() {
         Some((saved, number, timestamp)) => {
-            (&session.cairn.journal_of(saved), number, Some(timestamp + i64::from(session.dice.chance(0.3))))
+            (&session.cairn.journal_of(saved), number, Some(timestamp + i64::from(session.rng.chance(0.3))))
         }
         None => (journal, number, None),
     };
@@ -107,17 +109,17 @@ async fn delete_many(session: &mut Session, journal: &Journal) {
 
 fn bounds(session: &mut Session) -> Criteria {
     let mut criteria = Criteria::LATEST;
-    if session.dice.chance(0.3) {
-        criteria.sequence_number_max = SequenceNumber(session.dice.number(0, 40));
+    if session.rng.chance(0.3) {
+        criteria.sequence_number_max = SequenceNumber(session.rng.number(0, 40));
     }
-    if session.dice.chance(0.2) {
-        criteria.sequence_number_min = SequenceNumber(session.dice.number(0, 20));
+    if session.rng.chance(0.2) {
+        criteria.sequence_number_min = SequenceNumber(session.rng.number(0, 20));
     }
-    if session.dice.chance(0.2) {
-        criteria.timestamp_max = i64::try_from(session.dice.number(0, 1000)).expect("is small");
+    if session.rng.chance(0.2) {
+        criteria.timestamp_max = i64::try_from(session.rng.number(0, 1000)).expect("the timestamp is small");
     }
-    if session.dice.chance(0.1) {
-        criteria.timestamp_min = i64::try_from(session.dice.number(0, 500)).expect("is small");
+    if session.rng.chance(0.1) {
+        criteria.timestamp_min = i64::try_from(session.rng.number(0, 500)).expect("the timestamp is small");
     }
     criteria
 }

@@ -1,5 +1,5 @@
-//! Writing to a journal without having claimed it, as importers and plugins of other runtimes do: numbers of its own, gaps, atomic
-//! writes that are refused beside some that are stored, the same request twice at once.
+//! Workload of writers without a claim, such as importers and plugins for other runtimes. It covers caller-assigned sequence
+//! numbers, gaps, partly rejected requests, and concurrent duplicates.
 
 use cairn_client::Write;
 use cairn_machine::{SequenceNumber, WriterEpoch, WriterId};
@@ -14,7 +14,7 @@ pub(super) async fn run(session: &mut Session) {
     let Ok(known) = session.recorder.highest(&journal, Fresh::Strong, None).await else { return };
     let writer = session.new_writer_id();
     let mut highest = known.highest.0;
-    for _ in 0..session.dice.number(1, 4) {
+    for _ in 0..session.rng.number(1, 4) {
         let write = make(session, &persistence_id, &writer, highest);
         let Some(reached) = send(session, write).await else { return };
         highest = highest.max(reached);
@@ -22,25 +22,25 @@ pub(super) async fn run(session: &mut Session) {
     }
 }
 
-/// A write behind what is known, now and then with a gap, with a number that is taken, or with a stale epoch.
+/// Generates a write after `highest`, sometimes with a gap, a taken sequence number or a stale epoch.
 fn make(session: &mut Session, persistence_id: &cairn_machine::PersistenceId, writer: &WriterId, highest: u64) -> (Write, Call) {
     let operation = session.next_operation();
     let mut next = highest + 1;
-    // A write that begins at a taken number: its first atomic write is refused, the others are not.
-    if highest > 0 && session.dice.chance(0.2) {
+    // Start at a taken sequence number: the first atomic write is rejected, and the others are not.
+    if highest > 0 && session.rng.chance(0.2) {
         next = highest;
     }
-    let after = session.dice.chance(0.3).then_some(highest);
-    let epoch = session.dice.chance(0.1).then(|| session.dice.number(1, 3));
+    let after = session.rng.chance(0.3).then_some(highest);
+    let epoch = session.rng.chance(0.1).then(|| session.rng.number(1, 3));
     let (mut atomic_writes, mut record, mut index) = (Vec::new(), Vec::new(), 0);
-    for _ in 0..session.dice.count(1, 3) {
+    for _ in 0..session.rng.count(1, 3) {
         let (mut events, mut numbered) = (Vec::new(), Vec::new());
-        for _ in 0..session.dice.count(1, 3) {
+        for _ in 0..session.rng.count(1, 3) {
             let stamp = session.stamp(operation, index);
             events.push(stamp.event(persistence_id, SequenceNumber(next)));
             numbered.push((next, stamp));
             index += 1;
-            next += if session.dice.chance(0.1) { 2 } else { 1 };
+            next += if session.rng.chance(0.1) { 2 } else { 1 };
         }
         atomic_writes.push(events);
         record.push(numbered);
@@ -56,7 +56,7 @@ fn make(session: &mut Session, persistence_id: &cairn_machine::PersistenceId, wr
     (write, call)
 }
 
-/// Sends it, sometimes twice at once; the greatest number if it is stored.
+/// Sends the write, sometimes twice concurrently. Returns its last sequence number if it got a response.
 async fn send(session: &mut Session, (write, call): (Write, Call)) -> Option<u64> {
     let greatest = write.atomic_writes.last()?.last()?.sequence_number.0;
     let once = send_once(session, write.clone(), call.clone());

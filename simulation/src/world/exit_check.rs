@@ -1,33 +1,36 @@
-//! Giving up: a node ends by itself only where the world has given it a reason, and it names that reason.
+//! Exit check (the property `giving up`): a node exits only because of an injected fault, and its error names that fault.
 //!
-//! The third kind of error (ARCHITECTURE.md): what is broken stops the node. A supervisor starts it again, so that no other property would
-//! notice a node that stops where nothing is broken.
+//! A fatal error stops the node, and its supervisor restarts it. No other property would notice a node that stops without cause.
 
-use crate::machine::{Ended, Machine};
+use crate::machine::{ExitReason, Machine};
 
-use super::losses::names_damage;
+use super::losses::reports_corruption;
 use super::{Violation, World};
 
-/// What tables say whose flush the world makes fail.
-pub(super) const NAME_OF_A_FAILED_FLUSH: &str = "the power is off";
-/// What all calls say that the world makes fail: those of a disk too.
-const NAMES_OF_FAILED_CALLS: [&str; 2] = ["injected", NAME_OF_A_FAILED_FLUSH];
-/// What a full disk says. That may be a peer's, or one that was to be waited out.
-const NAME_OF_A_FULL_DISK: &str = "no storage space";
+/// The error text of an injected flush failure.
+pub(super) const FAILED_FLUSH_TEXT: &str = "the power is off";
+/// The error texts of all injected I/O failures.
+const FAILED_CALL_TEXTS: [&str; 2] = ["injected", FAILED_FLUSH_TEXT];
+/// The error text of a full disk. It does not always justify an exit: it may come from a peer, or from a call that must be
+/// retried.
+const FULL_DISK_TEXT: &str = "no storage space";
 
 impl World {
-    /// Hears why a node has ended. Whether it is right about damage is R18.
-    pub(super) fn check_reason(&self, machine: &Machine, ended: &Ended) -> Result<(), Violation> {
-        let (Ended::NotStarted(why) | Ended::Failed(why)) = ended else { return Ok(()) };
-        if names_failed_call(why, machine.disk().was_refused_room()) || names_damage(why) || self.has_other_files(machine.id()) {
+    /// Checks the reason for a node's exit. R18 checks whether reported corruption is real.
+    pub(super) fn check_reason(&self, machine: &Machine, ended: &ExitReason) -> Result<(), Violation> {
+        let (ExitReason::NotStarted(why) | ExitReason::Failed(why)) = ended else { return Ok(()) };
+        if names_failed_call(why, machine.disk().had_fatal_enospc())
+            || reports_corruption(why)
+            || self.has_other_files(machine.id())
+        {
             return Ok(());
         }
-        Err(self.violation("giving up", format!("{} ends for a reason that no fault gave it: {why}", machine.host())))
+        Err(self.violation("giving up", format!("{} exited for a reason that no injected fault explains: {why}", machine.host())))
     }
 }
 
-fn names_failed_call(why: &str, was_refused_room: bool) -> bool {
-    NAMES_OF_FAILED_CALLS.iter().any(|name| why.contains(name)) || was_refused_room && why.contains(NAME_OF_A_FULL_DISK)
+fn names_failed_call(why: &str, had_fatal_enospc: bool) -> bool {
+    FAILED_CALL_TEXTS.iter().any(|name| why.contains(name)) || had_fatal_enospc && why.contains(FULL_DISK_TEXT)
 }
 
 #[cfg(test)]
@@ -36,17 +39,17 @@ mod tests {
     use crate::{Detail, Plan};
 
     #[test]
-    fn a_full_disk_is_a_reason_only_for_the_node_that_it_has_refused() {
+    fn full_disk_justifies_an_exit_only_on_the_node_that_ran_out_of_space() {
         let why = std::io::Error::from(std::io::ErrorKind::StorageFull).to_string();
-        assert_eq!([true, false].map(|was_refused_room| names_failed_call(&why, was_refused_room)), [true, false]);
+        assert_eq!([true, false].map(|had_fatal_enospc| names_failed_call(&why, had_fatal_enospc)), [true, false]);
         assert!(!names_failed_call("something else", true));
     }
 
     #[test]
-    fn a_node_that_ends_where_nothing_has_failed_breaks_it() {
-        // No node starts with such settings.
+    fn exit_without_an_injected_fault_is_a_violation() {
+        // These settings are invalid, so no node starts.
         let plan = Plan { memtable_bytes: 0, ..Plan::draw_of(1, 3) };
-        let violation = crate::run(plan, Detail::Lines).expect("worlds repeat here").violation.expect("is broken");
+        let violation = crate::run(plan, Detail::Lines).expect("runs are deterministic").violation.expect("the run fails");
         assert_eq!(violation.property, "giving up");
         assert!(violation.what.contains("memtable_bytes"), "{}", violation.what);
     }

@@ -1,14 +1,17 @@
-//! L2: a connected quorum follows one leader and serves, whatever becomes of the rest.
+//! L2: a connected quorum follows one leader and serves requests, whatever happens to the other nodes.
 //!
-//! Raft, section 2: a cluster is available as long as a majority of its servers run and reach each other and clients. When faults end,
-//! a majority is healed, and what takes others out of action goes on: they are down, still or cut off, or their disks hang. Where nobody is
-//! in such trouble, or the cluster is being changed, all are healed first, and then some get trouble as the plan has it, perhaps behind
-//! links of which only one machine has all. Every shard must then take writes and answer reads within a bound, beside clients that go on
-//! with their work, and a majority must come to what was committed, under one leader. That they decide the same on the way is R14.
+//! Raft paper, section 2: a cluster is available as long as a majority of its servers are running and can reach each other and
+//! the clients. When the fault phase ends, a majority is healed, while the other nodes stay down, paused, partitioned or stalled.
+//! If no node is in such a state, or a membership change is in progress, everything is healed first and the plan's `remainder`
+//! faults are injected. Those may include a partial partition in which only one node reaches all others.
 //!
-//! Two things are not promised. That everybody is served while a node is full: where it takes one command at a time the other clients go on
-//! for ten seconds only. And that a client is served which alone cannot reach a leader that its peers do reach: no follower forwards, and
-//! no leader is replaced for that (decision 26), so what a leader answers is not lost any more when faults have ended.
+//! Every shard must then serve writes and reads within a time limit, while the other clients keep working. A majority must also
+//! apply everything committed, under one leader. R14 checks that their states agree.
+//!
+//! Two things are not guaranteed:
+//! - Fairness on an overloaded node. If nodes admit one command at a time, the other clients continue for only 10 s.
+//! - Service for a client that cannot reach a leader that the other nodes can reach. Followers do not forward requests, and the
+//!   leader is not replaced for that. So the loss of responses never continues past the fault phase.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,56 +29,56 @@ use crate::site::Site;
 
 use super::{Violation, World};
 
-/// The client that must be served. It is one more that whoever is cut off or stands still does not answer.
-const WITNESS: &str = "witness";
-/// Longer than a quorum is looked at.
+/// The host of the probe client, which must be served. Partitioned and paused nodes do not respond to it either.
+const PROBE_HOST: &str = "witness";
+/// Longer than this check can take.
 const UNTIL_HEALED: Duration = Duration::from_secs(600);
-/// How long a quorum may take until every shard has served.
+/// Time limit for every shard to serve the probe client.
 const SERVES_MAX: Duration = Duration::from_secs(20);
-/// Where a node takes one command at a time, the other clients go on for so long before that.
-const CROWDED_MAX: Duration = Duration::from_secs(10);
-/// How long a majority may take until it has applied what was committed when it had served: some of it may need a checkpoint.
-const FOLLOWS_MAX: Duration = Duration::from_secs(20);
-/// How long nodes may take until they know of each other that there is room again.
-const KNOWN_MAX: Duration = Duration::from_secs(15);
-/// So long after the last disk is known to have room a leader may still hear, and say, that there is none: it had asked just before.
-const HEARD_MAX: Duration = Duration::from_millis(500);
+/// How long the other clients compete with the probe client if nodes admit one command at a time.
+const CONTENTION_MAX: Duration = Duration::from_secs(10);
+/// Time limit for a majority to apply what was committed when the probe ended. Some nodes may need a checkpoint.
+const CATCH_UP_MAX: Duration = Duration::from_secs(20);
+/// Time limit for nodes to learn that their peers have free space again.
+const WRITABLE_AGAIN_MAX: Duration = Duration::from_secs(15);
+/// A leader may report read-only for this long after the last disk has free space again, based on a query sent just before.
+const STALE_READ_ONLY_MAX: Duration = Duration::from_millis(500);
 
 impl World {
-    /// Heals a quorum, and waits until it has served.
+    /// Heals a quorum, and waits until it has served the probe client.
     pub(super) fn serve_with_a_quorum(&mut self) -> Result<(), Violation> {
         let out = self.out_of_action();
         self.heal_all_but(&out);
-        // Until then the quorum lacks a machine already: one that lost its files, is not taken in yet, or only starts.
+        // Until both complete, the quorum already lacks a node: one that lost its files, is still joining, or is starting.
         self.settle()?;
         self.start_all_but(&out)?;
-        let (begin, served) = self.invite_witness();
+        let (begin, served) = self.start_probe_client();
         let began = self.now();
         if out.is_empty() {
             self.break_minority();
         } else {
-            self.note(format!("out of action as before: {out:?}"));
+            self.note(format!("nodes that stay faulty: {out:?}"));
         }
-        self.wait_for_room()?;
-        begin.send(()).expect("it waits for that");
+        self.wait_until_writable()?;
+        begin.send(()).expect("the probe client waits for this signal");
         if self.plan.places.is_some() {
-            self.clear_the_way(&served)?;
+            self.stop_competing_clients(&served)?;
         }
-        self.step_until("L2", "a connected quorum serves", SERVES_MAX, |_| served.get())?;
+        self.step_until("L2", "a connected quorum serves requests", SERVES_MAX, |_| served.get())?;
         self.note(format!("a quorum served: {:?}", self.now() - began));
         let committed: Vec<_> = (0..self.plan.shards).map(|shard| self.committed(ShardId(shard))).collect();
-        self.step_until("L2", "a connected quorum follows one leader to what was committed", FOLLOWS_MAX, |world| {
+        self.step_until("L2", "a connected quorum follows one leader and applies all committed entries", CATCH_UP_MAX, |world| {
             (0..).map(ShardId).zip(&committed).all(|(shard, committed)| world.majority_has(shard, *committed))
         })
     }
 
-    /// Ends the work of the other clients if the witness is not served beside them soon. A node that is full keeps no line (decision 15): who
-    /// gets its only place is luck, and no time is so long that nobody is ever unlucky for all of it.
-    fn clear_the_way(&mut self, served: &Cell<bool>) -> Result<(), Violation> {
-        let end = self.now() + CROWDED_MAX;
+    /// Stops the other clients if the probe client is not served soon. An overloaded node rejects requests instead of queueing
+    /// them, so winning its only permit is a matter of chance, and no time limit is safe.
+    fn stop_competing_clients(&mut self, served: &Cell<bool>) -> Result<(), Violation> {
+        let end = self.now() + CONTENTION_MAX;
         while !served.get() {
             if self.now() >= end {
-                self.note("the other clients make way");
+                self.note("stopping the other clients");
                 self.until.stop();
                 break;
             }
@@ -84,7 +87,7 @@ impl World {
         Ok(())
     }
 
-    /// Machines that are of no use to the others, no more than a quorum can do without. None where it is not certain who has a vote.
+    /// The unavailable nodes, limited to a minority. Empty while the voters are uncertain.
     fn out_of_action(&self) -> BTreeSet<u64> {
         if !self.is_settled() {
             return BTreeSet::new();
@@ -93,7 +96,7 @@ impl World {
         self.present().into_iter().filter(is_out).take(self.minority()).collect()
     }
 
-    /// Begins what the plan leaves to fewer machines than a quorum can do without.
+    /// Injects the plan's `remainder` faults, on at most a minority of the nodes.
     fn break_minority(&mut self) {
         let minority = self.minority();
         let (mut hit, began) = (BTreeSet::new(), self.now());
@@ -103,38 +106,38 @@ impl World {
             }
         }
         if hit.is_empty() {
-            // Whom the plan meant has left. A cluster that is whole proves nothing here.
+            // The planned targets were removed. Inject a fault anyway, because a healthy cluster would prove nothing.
             let fault = Fault::Crash { who: Who::Leader(0), power_cut: true };
             self.begin(Scheduled { at: began, lasts: UNTIL_HEALED, fault });
         }
     }
 
-    /// A client that begins when it is told to, and says when it was served.
-    fn invite_witness(&mut self) -> (oneshot::Sender<()>, Rc<Cell<bool>>) {
+    /// Starts the probe client. Returns its start signal and a flag that it sets when it is done.
+    fn start_probe_client(&mut self) -> (oneshot::Sender<()>, Rc<Cell<bool>>) {
         let served = Rc::new(Cell::new(false));
-        let (begin, begun) = oneshot::channel();
+        let (begin, start_signal) = oneshot::channel();
         let (plan, history, done) = (self.plan.clone(), self.history.clone(), served.clone());
-        self.sim.client(WITNESS, async move {
-            begun.await?;
+        self.sim.client(PROBE_HOST, async move {
+            start_signal.await?;
             final_reads::serve(&plan, &Site::World, history).await;
             done.set(true);
             Ok(())
         });
-        self.witness = Some(WITNESS);
-        // Whoever is cut off is so from this client, too.
+        self.probe_host = Some(PROBE_HOST);
+        // Apply the active partitions to this client too.
         self.set_links();
         (begin, served)
     }
 
-    /// How far a shard is known to be committed by anybody.
+    /// The highest commit index that any reachable node reports for a shard.
     fn committed(&self, shard: ShardId) -> Option<u64> {
-        self.said_of(shard).filter_map(|status| status.committed).max()
+        self.statuses_of(shard).filter_map(|status| status.committed).max()
     }
 
-    /// Whether a majority of all nodes follows one leader in one term, and has applied a shard so far.
+    /// Whether a majority of all nodes follows one leader in one term and has applied up to `committed`.
     fn majority_has(&self, shard: ShardId, committed: Option<u64>) -> bool {
         let mut followers = BTreeMap::<_, usize>::new();
-        for status in self.said_of(shard).filter(|status| status.applied >= committed) {
+        for status in self.statuses_of(shard).filter(|status| status.applied >= committed) {
             if let Some(leader) = status.leader {
                 *followers.entry((status.term, leader.node_id)).or_default() += 1;
             }
@@ -142,31 +145,31 @@ impl World {
         followers.into_values().any(|followers| followers * 2 > self.present().len())
     }
 
-    /// What every node that runs and is not cut off says of a shard.
-    fn said_of(&self, shard: ShardId) -> impl Iterator<Item = GroupStatus> {
+    /// A shard's status on every running node that is not cut off.
+    fn statuses_of(&self, shard: ShardId) -> impl Iterator<Item = GroupStatus> {
         let statuses = self.reached().filter_map(|id| Some(self.machine(id).node()?.status()));
         statuses.flatten().filter(move |status| status.shard == shard)
     }
 
-    /// Waits until nobody says that it takes no writes. No longer: who is ready and refuses them all the same breaks L2.
-    fn wait_for_room(&mut self) -> Result<(), Violation> {
-        let said = Cell::new(self.now());
-        self.step_until("L2", "whoever has room again takes writes", KNOWN_MAX, |world| {
+    /// Waits only until no node reports read-only. A node that reports ready but still rejects writes violates L2.
+    fn wait_until_writable(&mut self) -> Result<(), Violation> {
+        let last_read_only = Cell::new(self.now());
+        self.step_until("L2", "nodes with free space accept writes again", WRITABLE_AGAIN_MAX, |world| {
             if world.is_read_only() {
-                said.set(world.now());
+                last_read_only.set(world.now());
             }
-            world.now() >= said.get() + HEARD_MAX
+            world.now() >= last_read_only.get() + STALE_READ_ONLY_MAX
         })
     }
 
-    /// Whether a node says that it takes no writes, of those that have room and can learn that the others do.
+    /// Whether any reachable node with free space still reports read-only.
     fn is_read_only(&self) -> bool {
-        let says_so =
+        let reports_read_only =
             |id: u64| self.machine(id).node().is_some_and(|node| node.not_ready().contains(&NotReady::ReadOnly.to_string()));
-        self.reached().filter(|id| !self.active.iter().any(|active| active.limits_disk_of(*id))).any(says_so)
+        self.reached().filter(|id| !self.active.iter().any(|active| active.limits_disk_of(*id))).any(reports_read_only)
     }
 
-    /// The machines that are not cut off from a quorum.
+    /// The nodes that are not cut off from a quorum.
     fn reached(&self) -> impl Iterator<Item = u64> {
         self.present().into_iter().filter(|id| !self.active.iter().any(|active| active.cuts_off(*id)))
     }
@@ -180,37 +183,37 @@ mod tests {
     use crate::plan::{Load, Plan};
 
     #[test]
-    fn whoever_is_out_of_action_when_faults_end_stays_so_until_the_others_have_served() {
+    fn unavailable_node_stays_down_until_the_others_have_served() {
         let (second, fault) = (Duration::from_secs, Fault::Crash { who: Who::Node(3), power_cut: true });
         let faults = vec![Scheduled { at: second(4), lasts: second(60), fault }];
         let plan = Plan { fjall: false, faults, faults_end: second(12), ..Plan::draw_of(1, 3) };
-        let report = crate::run(plan, crate::Detail::Lines).expect("worlds repeat here");
+        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
         let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
-        let (served, started) = (when("a quorum served").expect("said"), when("node-3 starts").expect("said"));
+        let (served, started) = (when("a quorum served").expect("logged"), when("node-3 starts").expect("logged"));
         assert!(served <= started, "{served:?}, {started:?}");
     }
 
     #[test]
-    fn a_minority_stays_apart_only_where_a_quorum_can_do_without_all_of_it() {
+    fn minority_partition_persists_only_if_a_quorum_remains_without_it() {
         let second = Duration::from_secs;
         let apart = Fault::Partition { who: Who::Node(2), cut: Cut::Minority };
         let down = Fault::Crash { who: Who::Node(1), power_cut: false };
         for (faults, is_healed) in [(&[apart][..], false), (&[apart, down], true)] {
             let faults = faults.iter().map(|fault| Scheduled { at: second(4), lasts: second(60), fault: *fault }).collect();
             let plan = Plan { fjall: false, faults, faults_end: second(8), ..Plan::draw_of(1, 5) };
-            let report = crate::run(plan, crate::Detail::Lines).expect("worlds repeat here");
+            let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
             assert_eq!(report.violation, None);
-            let out = if is_healed { "out of action as before: {1, 2}" } else { "out of action as before: {2, 3}" };
+            let out = if is_healed { "nodes that stay faulty: {1, 2}" } else { "nodes that stay faulty: {2, 3}" };
             assert!(report.chronicle.lines.iter().any(|line| line.text == out), "{out}");
         }
     }
 
     #[test]
-    fn a_node_whose_only_place_is_never_free_for_long_serves_once_the_crowd_has_made_way() {
+    fn overloaded_node_serves_the_probe_once_the_other_clients_stop() {
         let (drawn, faults_end) = (Plan::draw_of(1, 3), Duration::from_secs(4));
         let load = Load { clients: 4, sessions: 4, pause_max: Duration::ZERO, padding_max: 16, ..drawn.load };
-        // A command keeps the place until a quorum has synced it.
+        // A command holds the permit until a quorum has synced it.
         let disk_speed =
             DiskSpeed { sync_min: Duration::from_millis(100), sync_max: Duration::from_millis(100), ..drawn.disk_speed };
         let plan = Plan {
@@ -224,19 +227,20 @@ mod tests {
             disk_speed,
             ..drawn
         };
-        // Who gets the place is chance: with some seeds the witness does at once, with others so few do that the world is void.
-        let report = crate::run(Plan { seed: 2, ..plan }, crate::Detail::Lines).expect("worlds repeat here");
+        // The outcome depends on the seed: with some the probe wins the permit immediately, and with others so few requests
+        // succeed that the run is vacuous.
+        let report = crate::run(Plan { seed: 2, ..plan }, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
         assert_eq!(report.chronicle.marks.get("clients made way for the witness"), Some(&1));
     }
 
     #[test]
-    fn a_cluster_that_serves_nobody_breaks_it() {
-        // More stays down than may.
+    fn unavailable_cluster_violates_l2() {
+        // More nodes stay down than a quorum tolerates.
         let remainder = vec![Fault::CrashQuorum { power_cut: false }];
         let faults_end = Duration::from_secs(5);
         let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::run(plan, crate::Detail::Lines).expect("worlds repeat here");
+        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation.map(|violation| violation.property), Some("L2"));
     }
 }

@@ -1,12 +1,16 @@
-//! Machines that lose what they keep, one at a time.
+//! File loss faults, applied to one machine at a time.
 //!
-//! Why no acknowledged write goes with them. Files are touched only while their node is down, and only when every shard has a leader
-//! elsewhere whose term all other nodes have come to, and to which all of them, before some moment after the death, have answered that
-//! they hold durably everything up to its last entry of that moment. That leader was elected, or went on to commit, without the dead
-//! node, so that it holds all that was ever committed: every other node then holds it too, and the dead one is needed for nothing. No
-//! vote that it gave counts either: nobody but that leader can be elected in a term that the others have come to, and a candidate of
-//! a later term would not have answered that leader. The next machine has its turn only when this one is whole again, or when its place
-//! is taken by a new node, whose taking in is itself committed on a quorum that does not count the old one.
+//! They never lose an acknowledged write. Files are changed only while the victim is down, and only once every shard meets these
+//! conditions:
+//! - Another node leads it, and all other nodes are in that leader's term.
+//! - All of them have acknowledged the leader's log up to its last entry at some time after the victim went down.
+//!
+//! That leader was elected, or kept committing, without the victim, so it holds every committed entry. So does every other node,
+//! and the victim is redundant. Its votes do not matter either: only that leader can win the term that the others have reached,
+//! and a candidate of a later term would not have responded to it.
+//!
+//! The next loss starts only after the victim has recovered or been replaced. The replacement is committed by a quorum that does
+//! not count the victim.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,75 +19,75 @@ use cairn_machine::{NodeId, ShardId};
 use cairn_node::Node;
 use cairn_raft::{GroupStatus, Role};
 
-use crate::check::invariants::{Held, lost_in_silence};
+use crate::check::invariants::{Held, silent_loss};
 use crate::fault::{Fault, Loss};
 use crate::faults::corruption::{self, Copy};
-use crate::machine::{Backend, Ended, Machine};
+use crate::machine::{Backend, ExitReason, Machine};
 
-use super::r18_damaged_stays_down::wrong_to_run;
+use super::r18_corrupt_node_stays_down::wrong_to_run;
 use super::{Violation, World};
 
-/// So long the others may take until the dead one is needed for nothing; then it comes back unharmed.
+/// Time limit for the victim to become redundant. After it, the victim restarts with its files intact.
 const WAIT_MAX: Duration = Duration::from_secs(12);
-/// So long a leader must have led before and after the others answered: what it holds itself is then durable too.
+/// How long the victim must stay redundant before its files change, so that the leader's own log is durable too.
 const SETTLE: Duration = Duration::from_secs(1);
-/// So long a node with such files is watched.
+/// Minimum time for which the restarted victim is observed.
 const WATCHED: Duration = Duration::from_secs(4);
 
-/// What a node says whose files are damaged, as their checksums or their versions tell, or an older copy.
-const NAMES_OF_DAMAGE: [&str; 4] = ["damaged", "format version", "has the heading", "older copy"];
+/// Substrings of the errors with which a node reports corrupt files, an unsupported format version, or a stale copy.
+const NAMES_OF_DAMAGE: [&str; 5] = ["damaged", "format version", "has the header", "is corrupt", "older copy"];
 
-/// A loss that is under way.
+/// A file loss in progress.
 pub(super) struct Losing {
     loss: Loss,
     victim: u64,
     stage: Stage,
-    /// What it kept before.
+    /// A copy of the victim's earlier files.
     copy: Option<Copy>,
-    /// What its log held then, where it gets all of that back.
+    /// What its WAL held before the loss.
     held: Option<Held>,
-    /// How far its shards' logs were then, at most.
+    /// Upper bound on each shard's last log index in the copy.
     last: BTreeMap<ShardId, Option<u64>>,
-    /// It has said that what it has now is an older copy, or damaged.
-    has_told: bool,
+    /// Whether the victim has reported that its files are stale or corrupt.
+    has_reported: bool,
 }
 
 impl Losing {
-    /// Whether the victim has other files than it left.
-    fn has_come_back(&self) -> bool {
+    /// Whether the victim has restarted with changed files.
+    fn has_restarted(&self) -> bool {
         matches!(self.stage, Stage::Watched { .. } | Stage::Replaced { .. })
     }
 }
 
 enum Stage {
-    /// It goes down then.
+    /// The victim goes down at this time.
     Before(Duration),
-    /// It is down until the others need it for nothing.
-    Waits { since: Duration, leaders: BTreeMap<ShardId, Led>, covered_since: Option<Duration> },
-    /// It is back with what it has now. With damaged files it must say so, or come to what all others held when it was down.
+    /// It stays down until it is redundant.
+    Waits { since: Duration, leaders: BTreeMap<ShardId, LeaderProgress>, covered_since: Option<Duration> },
+    /// It has restarted with the changed files. If they are corrupt, it must report that or catch up to `held_by_others`.
     Watched { since: Duration, remembering: Vec<Remembering>, held_by_others: BTreeMap<ShardId, Option<u64>> },
-    /// Another node comes into its place.
-    Replaced { is_begun: bool },
+    /// It is being replaced by a spare.
+    Replaced { has_started: bool },
 }
 
-/// A leader in a life that remembers that the victim has told it of more than it has now.
+/// A leader incarnation to which the victim acknowledged more than it now holds.
 struct Remembering {
     shard: ShardId,
     node: u64,
-    life: u64,
+    incarnation: u64,
     term: u64,
 }
 
-/// How far a shard's leader was when it was seen first.
+/// A shard's leader and its last index when it was first observed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Led {
+struct LeaderProgress {
     node: u64,
     term: u64,
     last: Option<u64>,
 }
 
 impl World {
-    /// Begins a loss; false if that cannot be begun now.
+    /// Starts a file loss. Returns false if it cannot start now.
     pub(super) fn begin_loss(&mut self, machine: &Machine, loss: Loss, lasts: Duration) -> bool {
         let Backend::Memory(tables) = machine.tables() else { return false };
         let id = machine.id();
@@ -92,57 +96,64 @@ impl World {
         if !is_possible || (loss.needs_replacement() && !can_be_replaced) {
             return false;
         }
-        // What comes back old is what it keeps now; what is put back after foreign files is what it kept last.
+        // A stale copy is taken now. For foreign files, the copy to restore is taken later, while the node is down.
         let copy = matches!(loss, Loss::Old | Loss::OldFile).then(|| Copy::take(machine.disk().files(), tables));
         let last = machine.node().iter().flat_map(Node::status).map(|status| (status.shard, status.last)).collect();
-        self.losing =
-            Some(Losing { loss, victim: id, stage: Stage::Before(self.now() + lasts), copy, held: None, last, has_told: false });
+        self.losing = Some(Losing {
+            loss,
+            victim: id,
+            stage: Stage::Before(self.now() + lasts),
+            copy,
+            held: None,
+            last,
+            has_reported: false,
+        });
         true
     }
 
-    /// Whether a machine loses its files, or is about to.
+    /// Whether a file loss is in progress on this machine.
     pub(super) fn is_losing(&self, id: u64) -> bool {
         self.losing.as_ref().is_some_and(|losing| losing.victim == id)
     }
 
-    /// Whether a machine has come back with other files than it left. Not one that only lacks its tables: it must get them back.
+    /// Whether a machine has restarted with changed files. A lost state store does not count, because the node must recover it.
     pub(super) fn has_other_files(&self, id: u64) -> bool {
-        self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_come_back() && losing.loss != Loss::Tables)
+        self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_restarted() && losing.loss != Loss::Tables)
     }
 
-    /// Moves the loss along.
-    pub(super) fn attend_loss(&mut self) -> Result<(), Violation> {
+    /// Advances the file loss in progress, if any.
+    pub(super) fn poll_loss(&mut self) -> Result<(), Violation> {
         let Some(mut losing) = self.losing.take() else { return Ok(()) };
-        let goes_on = self.go_on(&mut losing)?;
-        if goes_on {
+        let is_in_progress = self.advance_loss(&mut losing)?;
+        if is_in_progress {
             self.losing = Some(losing);
         }
         Ok(())
     }
 
-    /// No loss begins any more: what is not lost yet comes back unharmed, or goes on as if nothing had been planned.
+    /// Cancels a loss whose files have not changed yet, and restarts the victim if it is down.
     pub(super) fn stop_losing(&mut self) {
         let is_not_lost = |losing: &mut Losing| matches!(losing.stage, Stage::Before(_) | Stage::Waits { .. });
         let Some(Losing { loss, victim, stage, .. }) = self.losing.take_if(is_not_lost) else { return };
-        self.fail_script(format!("node {victim} was to lose its files ({loss:?}), and all was healed before"));
+        self.fail_script(format!("all faults were healed before node {victim} lost its files ({loss:?})"));
         if matches!(stage, Stage::Waits { .. }) {
             self.bring_up(victim);
         }
     }
 
-    /// False when it is over.
-    fn go_on(&mut self, losing: &mut Losing) -> Result<bool, Violation> {
+    /// Advances the loss by one tick. Returns false when it has finished.
+    fn advance_loss(&mut self, losing: &mut Losing) -> Result<bool, Violation> {
         let (now, machine) = (self.now(), self.machine(losing.victim));
-        if losing.has_come_back()
+        if losing.has_restarted()
             && let Some(node) = machine.node()
             && let Some(wrong) =
-                wrong_to_run(losing.loss, losing.has_told, node.not_ready().is_empty() || !node.leads().is_empty())
+                wrong_to_run(losing.loss, losing.has_reported, node.not_ready().is_empty() || !node.leads().is_empty())
         {
             return Err(self.violation("R18", format!("{} {wrong}", machine.host())));
         }
         if matches!(losing.loss, Loss::OldFile | Loss::Flipped | Loss::Truncated)
-            && let (Stage::Watched { .. }, false, Some(held)) = (&losing.stage, losing.has_told, &losing.held)
-            && let Some(lost) = machine.node().and_then(|node| lost_in_silence(held, &node.status()))
+            && let (Stage::Watched { .. }, false, Some(held)) = (&losing.stage, losing.has_reported, &losing.held)
+            && let Some(lost) = machine.node().and_then(|node| silent_loss(held, &node.status()))
         {
             return Err(self.violation("R13", format!("{} {lost}", machine.host())));
         }
@@ -165,30 +176,33 @@ impl World {
                 if now < *since + WAIT_MAX {
                     return Ok(true);
                 }
-                self.note(format!("{} comes back unharmed", machine.host()));
-                self.fail_script(format!("node {} was to lose its files, and the others did not hold all of it", losing.victim));
+                self.note(format!("{} restarts with its files intact", machine.host()));
+                self.fail_script(format!(
+                    "node {} could not lose its files, because the other nodes did not hold all its entries in time",
+                    losing.victim
+                ));
                 self.bring_up(losing.victim);
                 Ok(false)
             }
             Stage::Watched { since, remembering, held_by_others } => {
                 remembering.retain(|leader| self.still_remembers(leader));
-                let is_whole = !losing.loss.is_damage() || has_applied(&machine, held_by_others);
-                let may_end = losing.has_told || (remembering.is_empty() && is_whole);
+                let has_caught_up = !losing.loss.is_damage() || has_applied(&machine, held_by_others);
+                let may_end = losing.has_reported || (remembering.is_empty() && has_caught_up);
                 if now < *since + WATCHED || !may_end {
                     return Ok(true);
                 }
                 Ok(self.end_watch(losing, &machine))
             }
-            Stage::Replaced { is_begun: true } => Ok(!self.roster.retired.contains(&losing.victim)),
-            Stage::Replaced { is_begun } => {
-                *is_begun = self.begin_replace(losing.victim);
+            Stage::Replaced { has_started: true } => Ok(!self.roster.retired.contains(&losing.victim)),
+            Stage::Replaced { has_started } => {
+                *has_started = self.begin_replace(losing.victim);
                 Ok(true)
             }
         }
     }
 
-    /// Whether all others hold durably what any leader may have committed with the victim's help.
-    fn is_covered(&self, victim: u64, leaders: &mut BTreeMap<ShardId, Led>) -> bool {
+    /// Whether all other nodes durably hold everything that any leader may have committed with the victim's help.
+    fn is_covered(&self, victim: u64, leaders: &mut BTreeMap<ShardId, LeaderProgress>) -> bool {
         let others: Vec<u64> = self.present().into_iter().filter(|id| *id != victim).collect();
         let is_slow = |id: &u64| self.active.iter().any(|active| active.stops_disk_of(*id));
         if others.iter().any(is_slow) {
@@ -202,23 +216,24 @@ impl World {
         (0..self.plan.shards).all(|shard| {
             let of_shard = |id: &u64| statuses[id].get(usize::from(shard));
             let leads = |id: &&u64| of_shard(id).is_some_and(|status| status.role == Role::Leader && status.vote.is_elected);
-            // The newest of them, where an older one does not know yet that it was deposed.
+            // Pick the highest term: an older leader may not know yet that it was deposed.
             let Some(leader) = others.iter().filter(leads).max_by_key(|id| of_shard(id).map(|status| status.term)) else {
                 return false;
             };
             let Some(status) = of_shard(leader) else { return false };
-            let led = leaders.entry(status.shard).or_insert(Led { node: *leader, term: status.term, last: status.last });
+            let led =
+                leaders.entry(status.shard).or_insert(LeaderProgress { node: *leader, term: status.term, last: status.last });
             if (led.node, led.term) != (*leader, status.term) {
-                *led = Led { node: *leader, term: status.term, last: status.last };
+                *led = LeaderProgress { node: *leader, term: status.term, last: status.last };
                 return false;
             }
             let holds = |id: &u64| status.replication.get(&NodeId(*id)).is_some_and(|peer| peer.matched >= led.last);
-            let has_come = |id: &u64| of_shard(id).is_some_and(|other| other.term == status.term);
-            status.committed >= led.last && others.iter().filter(|id| *id != leader).all(|id| holds(id) && has_come(id))
+            let is_in_term = |id: &u64| of_shard(id).is_some_and(|other| other.term == status.term);
+            status.committed >= led.last && others.iter().filter(|id| *id != leader).all(|id| holds(id) && is_in_term(id))
         })
     }
 
-    /// The others need the victim for nothing: its files change, and it comes back. False if there was nothing to change.
+    /// Changes the redundant victim's files and restarts it. Returns false if there was nothing to change.
     fn lose(&mut self, losing: &mut Losing, machine: &Machine, held_by_others: BTreeMap<ShardId, Option<u64>>) -> bool {
         let Backend::Memory(tables) = machine.tables() else { return false };
         let files = machine.disk().files();
@@ -229,24 +244,24 @@ impl World {
                 Some("everything".to_owned())
             }
             Loss::Old => losing.copy.as_ref().map(|copy| {
-                copy.put_back(files, tables);
-                "back to what it was".to_owned()
+                copy.restore(files, tables);
+                "reverted to a stale copy".to_owned()
             }),
-            Loss::OldFile => losing.copy.as_ref().and_then(|copy| copy.put_one_back(files, &mut self.dice)),
+            Loss::OldFile => losing.copy.as_ref().and_then(|copy| copy.restore_one_file(files, &mut self.rng)),
             Loss::Foreign => {
                 losing.copy = Some(Copy::take(files, tables));
                 let other = self.present().into_iter().find(|id| *id != losing.victim).map(|id| self.machine(id));
                 other.map(|other| {
                     corruption::put_files(other.disk().files(), files);
-                    format!("for those of {}", other.host())
+                    format!("swapped for those of {}", other.host())
                 })
             }
             Loss::Tables => {
                 corruption::wipe_tables(tables);
-                Some("its tables".to_owned())
+                Some("its state store".to_owned())
             }
-            Loss::Flipped => corruption::flip(files, &mut self.dice),
-            Loss::Truncated => corruption::truncate(files, &mut self.dice),
+            Loss::Flipped => corruption::flip(files, &mut self.rng),
+            Loss::Truncated => corruption::truncate(files, &mut self.rng),
         };
         if losing.loss == Loss::Tables {
             machine.disk().forget_tables();
@@ -259,9 +274,9 @@ impl World {
         self.note(format!("{} lost its files: {:?}, {what:?}", machine.host(), losing.loss));
         self.bring_up(losing.victim);
         if what.is_some() {
-            self.struck(Fault::kind_of_loss(losing.loss));
+            self.count_fault(Fault::kind_of_loss(losing.loss));
         } else {
-            self.fail_script(format!("node {} had no file that it could lose so: {:?}", losing.victim, losing.loss));
+            self.fail_script(format!("node {} had no file to which {:?} applies", losing.victim, losing.loss));
         }
         let remembering = if losing.loss == Loss::Old { self.remembering(losing) } else { Vec::new() };
         losing.stage = Stage::Watched { since: self.now(), remembering, held_by_others };
@@ -274,14 +289,19 @@ impl World {
         self.up_at.insert(id, now);
     }
 
-    /// Leaders to whom the victim has promised more than it has now.
+    /// The leaders to which the victim acknowledged more than it now holds.
     fn remembering(&self, losing: &Losing) -> Vec<Remembering> {
         let by_shard = |shard| {
             let machine = self.leader(shard)?;
             let status = machine.node()?.status().into_iter().find(|status| status.shard == ShardId(shard))?;
             let promised = status.replication.get(&NodeId(losing.victim))?.matched;
             let is_lost = losing.last.get(&status.shard).is_some_and(|last| promised > *last);
-            is_lost.then(|| Remembering { shard: status.shard, node: machine.id(), life: machine.lives(), term: status.term })
+            is_lost.then(|| Remembering {
+                shard: status.shard,
+                node: machine.id(),
+                incarnation: machine.incarnations(),
+                term: status.term,
+            })
         };
         (0..self.plan.shards).filter_map(by_shard).collect()
     }
@@ -290,51 +310,51 @@ impl World {
         let machine = self.machine(leader.node);
         let leads =
             |status: &GroupStatus| status.shard == leader.shard && status.role == Role::Leader && status.term == leader.term;
-        machine.lives() == leader.life && machine.node().is_some_and(|node| node.status().iter().any(leads))
+        machine.incarnations() == leader.incarnation && machine.node().is_some_and(|node| node.status().iter().any(leads))
     }
 
-    /// Hears why a node has ended: who says that its files are damaged, or an older copy, must be right.
-    pub(super) fn hear_ended(&mut self, machine: &Machine, ended: &Ended) -> Result<(), Violation> {
-        let (Ended::NotStarted(why) | Ended::Failed(why)) = ended else { return Ok(()) };
-        if !names_damage(why) || self.hear_damaged(machine) {
+    /// Checks a node's exit: a report of corrupt or stale files must be true.
+    pub(super) fn check_corruption_report(&mut self, machine: &Machine, ended: &ExitReason) -> Result<(), Violation> {
+        let (ExitReason::NotStarted(why) | ExitReason::Failed(why)) = ended else { return Ok(()) };
+        if !reports_corruption(why) || self.on_corruption_reported(machine) {
             return Ok(());
         }
         match &mut self.losing {
-            Some(losing) if losing.victim == machine.id() && losing.has_come_back() && losing.loss.needs_replacement() => {
-                losing.has_told = true;
+            Some(losing) if losing.victim == machine.id() && losing.has_restarted() && losing.loss.needs_replacement() => {
+                losing.has_reported = true;
                 Ok(())
             }
-            _ => Err(self.violation("R18", format!("{} has its own files, and says: {why}", machine.host()))),
+            _ => Err(self.violation("R18", format!("{} has intact files but reported: {why}", machine.host()))),
         }
     }
 
-    /// Whether the loss goes on.
+    /// Ends the observation of the victim. Returns whether it must still be replaced.
     fn end_watch(&mut self, losing: &mut Losing, machine: &Machine) -> bool {
         match losing.loss {
-            Loss::Old if !losing.has_told => false,
+            Loss::Old if !losing.has_reported => false,
             Loss::Tables => false,
             Loss::Foreign => {
                 self.take_down(machine, false, Duration::ZERO);
                 if let (Some(copy), Some(held), Backend::Memory(tables)) = (&losing.copy, losing.held.take(), machine.tables()) {
-                    copy.put_back(machine.disk().files(), tables);
+                    copy.restore(machine.disk().files(), tables);
                     machine.disk().remember(held);
                 }
                 false
             }
             Loss::Wiped | Loss::Old | Loss::OldFile | Loss::Flipped | Loss::Truncated => {
-                losing.stage = Stage::Replaced { is_begun: false };
+                losing.stage = Stage::Replaced { has_started: false };
                 true
             }
         }
     }
 }
 
-/// Whether a node that ends says that its files are damaged, or an older copy.
-pub(super) fn names_damage(why: &str) -> bool {
+/// Whether an exit error reports corrupt or stale files.
+pub(super) fn reports_corruption(why: &str) -> bool {
     NAMES_OF_DAMAGE.iter().any(|name| why.contains(name))
 }
 
-/// Whether a node runs and has come to these entries.
+/// Whether a node is running and has applied up to these indexes.
 fn has_applied(machine: &Machine, entries: &BTreeMap<ShardId, Option<u64>>) -> bool {
     let has = |status: &GroupStatus| entries.get(&status.shard).is_none_or(|entry| status.applied >= *entry);
     machine.node().is_some_and(|node| node.status().iter().all(has))
@@ -349,25 +369,25 @@ mod tests {
     use crate::plan::Plan;
 
     #[test]
-    fn a_machine_whose_loss_is_called_off_before_it_went_down_just_goes_on() {
+    fn node_keeps_running_if_its_loss_is_cancelled_before_it_goes_down() {
         let second = Duration::from_secs;
         let fault = Fault::Loss { who: Who::Node(3), loss: Loss::Flipped };
         let faults = vec![Scheduled { at: second(4), lasts: second(4), fault }];
         let remainder = vec![Fault::Crash { who: Who::Node(1), power_cut: false }];
         let plan = Plan { spares: 1, fjall: false, faults, faults_end: second(5), remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::run(plan, crate::Detail::Lines).expect("worlds repeat here");
-        // Nothing strikes, so that the world is void, but it comes to its end.
+        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        // No fault takes effect, so the run is vacuous, but it completes.
         assert_eq!(report.violation.map(|violation| violation.property), Some("H1"));
-        let has_said = |text: &str| report.chronicle.lines.iter().any(|line| line.text.starts_with(text));
-        assert!(has_said("Loss") && !has_said("node-3 starts"));
+        let has_logged = |text: &str| report.chronicle.lines.iter().any(|line| line.text.starts_with(text));
+        assert!(has_logged("Loss") && !has_logged("node-3 starts"));
     }
 
     #[test]
-    fn a_damaged_log_is_named_and_a_disk_that_failed_a_call_is_not() {
+    fn corruption_errors_are_distinguished_from_io_errors() {
         let file = std::path::PathBuf::from("1.segment");
         let damaged = LogError::UnsupportedVersion { file: file.clone(), found: 3, supported: 1 };
-        assert!(names_damage(&damaged.to_string()));
+        assert!(reports_corruption(&damaged.to_string()));
         let failed = LogError::Io { operation: "read", file, cause: std::sync::Arc::new(std::io::Error::other("injected")) };
-        assert!(!names_damage(&failed.to_string()));
+        assert!(!reports_corruption(&failed.to_string()));
     }
 }

@@ -1,9 +1,9 @@
-//! Who is in the cluster, and the changes of it that are under way.
+//! Cluster membership, and the membership change in progress.
 //!
-//! Invariants
-//! - One change at a time, and it is asked for until it is made: a change that is half made is never left behind.
-//! - A machine whose node has left never comes back.
-//! - Clients know founders alone at first: two of them stay.
+//! Invariants:
+//! - Changes run one at a time, and each is retried until it completes, so none is left half done.
+//! - A removed node never returns.
+//! - Two initial members always remain, because clients start out knowing only those.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,73 +16,73 @@ use crate::machine::peer_address;
 use super::World;
 use super::operator::{Order, Outcome};
 
-/// How many founders stay at least.
-const FOUNDERS_MIN: usize = 2;
-/// No removal leaves fewer members: one of them must be able to fail.
+/// Minimum number of initial members that remain.
+const INITIAL_MEMBERS_MIN: usize = 2;
+/// Minimum cluster size after a removal, so that one node can still fail.
 const MEMBERS_MIN: usize = 3;
-/// A change that was not made is asked for again after this time.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Delay before a failed change is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Who is in the cluster.
+/// The cluster's membership.
 #[derive(Default)]
 pub(super) struct Roster {
-    /// Machines that are not there yet.
+    /// Number of spares that have not been started.
     pub spares_left: u64,
-    /// Machines whose nodes have left for good.
+    /// Nodes that were removed permanently.
     pub retired: BTreeSet<u64>,
-    /// Machines that stay down for now.
+    /// Nodes that must not restart for now.
     pub kept_down: BTreeSet<u64>,
     change: Option<Change>,
 }
 
-/// A change that is not done yet.
+/// A membership change in progress.
 struct Change {
     order: Order,
     answer: Option<oneshot::Receiver<Outcome>>,
-    ask_at: Duration,
+    submit_at: Duration,
 }
 
 impl Roster {
-    /// Of a cluster that nobody has changed yet.
+    /// The roster of a new cluster.
     pub(super) fn with_spares(spares_left: u64) -> Self {
         Self { spares_left, ..Self::default() }
     }
 
-    /// Whether no change is under way.
+    /// Whether no membership change is in progress.
     pub(super) fn is_settled(&self) -> bool {
         self.change.is_none()
     }
 }
 
 impl World {
-    /// The node ids of the machines that are there, also of one that only waits to be taken in.
+    /// The ids of all nodes that were not removed, including one that is waiting to join.
     pub(super) fn present(&self) -> Vec<u64> {
         self.machines.iter().map(|machine| machine.id()).filter(|id| !self.roster.retired.contains(id)).collect()
     }
 
-    /// How many of those a quorum can do without.
+    /// How many of those can fail without losing the quorum.
     pub(super) fn minority(&self) -> usize {
         (self.present().len() - 1) / 2
     }
 
-    /// Whether a node may leave for good.
+    /// Whether a node may be removed.
     pub(super) fn may_leave(&self, id: u64) -> bool {
         let present = self.present();
         let founders = present.iter().filter(|other| **other <= self.plan.nodes && **other != id).count();
-        present.contains(&id) && founders >= FOUNDERS_MIN
+        present.contains(&id) && founders >= INITIAL_MEMBERS_MIN
     }
 
-    /// Takes a spare machine in; false if that cannot be begun now.
+    /// Starts adding a spare. Returns false if that is not possible now.
     pub(super) fn begin_add(&mut self) -> bool {
         if !self.roster.is_settled() || self.roster.spares_left == 0 {
             return false;
         }
-        let id = self.enlist_spare();
+        let id = self.start_spare();
         self.begin_change(Order::Add(peer_address(id)), Some(id), None);
         true
     }
 
-    /// Takes a node out; false if that cannot be begun now.
+    /// Starts removing a node. Returns false if that is not possible now.
     pub(super) fn begin_remove(&mut self, id: u64) -> bool {
         let may = self.roster.is_settled() && self.may_leave(id) && self.present().len() > MEMBERS_MIN;
         if may {
@@ -91,28 +91,28 @@ impl World {
         may
     }
 
-    /// Puts a spare machine into a node's place; false if that cannot be begun now.
+    /// Starts replacing a node with a spare. Returns false if that is not possible now.
     pub(super) fn begin_replace(&mut self, id: u64) -> bool {
         if !self.roster.is_settled() || self.roster.spares_left == 0 || !self.may_leave(id) {
             return false;
         }
-        let spare = self.enlist_spare();
+        let spare = self.start_spare();
         self.begin_change(Order::Replace(NodeId(id), peer_address(spare)), Some(spare), Some(id));
         true
     }
 
-    fn begin_change(&mut self, order: Order, comes: Option<u64>, leaves: Option<u64>) {
+    fn begin_change(&mut self, order: Order, added: Option<u64>, removed: Option<u64>) {
         self.note(format!("change: {order:?}"));
-        self.watch.voters_change(comes, leaves);
-        self.roster.change = Some(Change { order, answer: None, ask_at: self.now() });
+        self.checker.voters_change(added, removed);
+        self.roster.change = Some(Change { order, answer: None, submit_at: self.now() });
     }
 
-    /// Asks for the change that is under way, until it is made.
-    pub(super) fn attend_change(&mut self) {
+    /// Submits the pending change, and retries it until it completes.
+    pub(super) fn poll_membership_change(&mut self) {
         let now = self.now();
         let Some(change) = &mut self.roster.change else { return };
         match &mut change.answer {
-            None if change.ask_at <= now => change.answer = Some(self.operator.ask(change.order.clone())),
+            None if change.submit_at <= now => change.answer = Some(self.operator.ask(change.order.clone())),
             None => {}
             Some(answer) => match answer.try_recv() {
                 Ok(Outcome::Done) => {
@@ -127,18 +127,18 @@ impl World {
                 Ok(Outcome::NotEmpty) => {
                     let order = change.order.clone();
                     self.roster.change = None;
-                    self.begin_anew(order);
+                    self.retry_with_fresh_spare(order);
                 }
                 Ok(Outcome::Failed) | Err(oneshot::error::TryRecvError::Closed) => {
                     change.answer = None;
-                    change.ask_at = now + ASK_AGAIN;
+                    change.submit_at = now + RETRY_DELAY;
                 }
             },
         }
     }
 
-    /// The machine that is not taken in any more is cleared, as its operator is told to do, and stands by again under another id.
-    fn begin_anew(&mut self, order: Order) {
+    /// Wipes a spare that was rejected as not empty, as the error advises, and retries the change with a new node id.
+    fn retry_with_fresh_spare(&mut self, order: Order) {
         let address = match &order {
             Order::Add(address) | Order::Replace(_, address) => address.clone(),
             Order::Remove(_) | Order::HandOver => return,
@@ -154,7 +154,7 @@ impl World {
         };
     }
 
-    /// The machine goes for good.
+    /// Shuts a machine down permanently.
     fn retire(&mut self, id: u64) {
         self.roster.retired.insert(id);
         let machine = self.machine(id);

@@ -1,4 +1,4 @@
-//! The operator: a client that changes the cluster while the world goes on.
+//! The simulated operator: a client that performs membership changes and leadership transfers during a run.
 
 use std::time::Duration;
 
@@ -11,51 +11,51 @@ use crate::plan::Plan;
 use crate::rng::SimRng;
 use crate::site::Site;
 
-/// How long an order may take.
+/// Deadline of one order.
 const ORDER_MAX: Duration = Duration::from_secs(20);
 
-/// What the operator is told to do.
+/// An administrative command for the operator.
 #[derive(Clone, Debug)]
 pub(super) enum Order {
-    /// Hand every shard's leadership to somebody else.
+    /// Transfer the leadership of every shard.
     HandOver,
-    /// Take in the node that waits at this address.
+    /// Add the node at this peer address.
     Add(String),
-    /// Take a node out.
+    /// Remove a node.
     Remove(NodeId),
-    /// Put the node that waits at this address into a node's place.
+    /// Replace a node with the one at this peer address.
     Replace(NodeId, String),
 }
 
-/// What became of an order.
+/// The outcome of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Done,
-    /// It was not, or perhaps not, carried out.
+    /// It failed, or its outcome is unknown.
     Failed,
-    /// The node that waits is refused for ever: it heard of the cluster in a change that came to nothing.
+    /// The joining node is permanently rejected, because an aborted change left cluster state on it.
     NotEmpty,
 }
 
-/// A handle on the operator.
+/// A handle to the operator.
 pub(super) struct Operator {
     orders: mpsc::UnboundedSender<(Order, oneshot::Sender<Outcome>)>,
 }
 
 impl Operator {
-    pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, dice: &SimRng) -> Self {
+    pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, rng: &SimRng) -> Self {
         let (orders, mut waiting) = mpsc::unbounded_channel::<(Order, oneshot::Sender<Outcome>)>();
-        let mut dice = dice.stream("operator");
-        let cairn = Site::World.connect(plan, &mut dice);
-        // A host and not a client: nobody waits for it to end.
+        let mut rng = rng.stream("operator");
+        let cairn = Site::World.connect(plan, &mut rng);
+        // Run it as a turmoil host rather than a client, so that the run does not wait for it.
         let cairn = std::sync::Mutex::new(Some((cairn, std::mem::replace(&mut waiting, mpsc::unbounded_channel().1))));
         sim.host("operator", move || {
-            let taken = cairn.lock().expect("nobody panics while holding it").take();
+            let taken = cairn.lock().expect("lock is not poisoned").take();
             async move {
                 let Some((cairn, mut orders)) = taken else { return Ok(()) };
                 while let Some((order, answer)) = orders.recv().await {
-                    let outcome = carry_out(&cairn, order).await;
-                    // Nobody may be interested.
+                    let outcome = execute(&cairn, order).await;
+                    // The receiver may have been dropped.
                     let _ = answer.send(outcome);
                 }
                 Ok(())
@@ -64,16 +64,16 @@ impl Operator {
         Self { orders }
     }
 
-    /// Gives an order; whether it was carried out is told later.
+    /// Submits an order, and returns a channel for its outcome.
     pub(super) fn ask(&self, order: Order) -> oneshot::Receiver<Outcome> {
         let (answer, answered) = oneshot::channel();
-        // It lives as long as the world.
+        // The operator lives as long as the run.
         let _ = self.orders.send((order, answer));
         answered
     }
 }
 
-async fn carry_out(cairn: &Cairn, order: Order) -> Outcome {
+async fn execute(cairn: &Cairn, order: Order) -> Outcome {
     let cluster = cairn.cluster().with_change_deadline(ORDER_MAX);
     let is_hand_over = matches!(order, Order::HandOver);
     let outcome = match order {
@@ -82,12 +82,12 @@ async fn carry_out(cairn: &Cairn, order: Order) -> Outcome {
         Order::Remove(node) => cluster.remove(node).await,
         Order::Replace(lost, peer_address) => cluster.replace(lost, peer_address).await,
     };
-    tracing::info!(target: "world", ?outcome, "an order was carried out");
+    tracing::info!(target: "world", ?outcome, "operator command finished");
     match outcome {
         Ok(_) => Outcome::Done,
-        // One shard that has moved makes it a fault that has struck.
-        Err(Error::Unknown { message }) if is_hand_over && message.contains("was not handed over") => Outcome::Done,
-        Err(Error::Unsafe { message }) if message.contains("a node comes empty") => Outcome::NotEmpty,
+        // The fault took effect if at least one shard's leadership moved.
+        Err(Error::Unknown { message }) if is_hand_over && message.contains("was not transferred") => Outcome::Done,
+        Err(Error::Unsafe { message }) if message.contains("a joining node must be empty") => Outcome::NotEmpty,
         Err(_) => Outcome::Failed,
     }
 }

@@ -1,7 +1,7 @@
-//! R15: a checkpoint that is installed at an entry is the state there, by a full scan of what is stored.
+//! R15: an installed checkpoint equals the state at its entry, verified by a full scan.
 //!
-//! Raft, section 7: it "replaces" what a follower had. Two things are held to it: what each checkpoint filled a table with, against the
-//! table that it was taken from; and what all nodes store in the end, when nobody writes any more, however they came there.
+//! Raft paper, section 7: a snapshot "replaces" the follower's state. There are two comparisons: each installed checkpoint
+//! against its source keyspace, and the final state of all nodes once writes have stopped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,35 +15,35 @@ use cairn_storage::{Engine, MemoryDisk, MemoryEngine, ShardStore, StoreError, St
 use crate::check::invariants::{Broken, Installed, Rows, are_indexes_in_order};
 use crate::machine::Machine;
 
-/// Between two tries.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Compares what checkpoints filled tables with, and what was there where they were taken.
+/// Compares each installed checkpoint with its source.
 pub(super) async fn compare_installed(installed: &[Installed]) -> Result<(), Broken> {
     for Installed { node, table, applied, rows, taken } in installed {
         let unreadable = |error| ("R15", format!("{table} of node {node} cannot be read at entry {applied:?}: {error}"));
         if digest(rows).await.map_err(unreadable)? != digest(taken).await.map_err(unreadable)? {
-            let what = "a checkpoint was installed that is not the state there";
+            let what = "the installed checkpoint differs from its source";
             return Err(("R15", format!("{table} of node {node} at entry {applied:?}: {what}")));
         }
     }
     Ok(())
 }
 
-/// What rows come to, whatever shard they are of: tables of their own say.
+/// The state digest of these rows, computed by loading them into a scratch store. The shard id does not matter.
 async fn digest(rows: &Rows) -> Result<u128, StoreError> {
     let shard = ShardId(0);
     let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let open = || ShardStore::open(engine.clone(), shard, Arc::new(InlineBlocking), None, StoreSettings::default());
-    // The first to open them makes the table.
+    // Opening the store creates its keyspace.
     drop(open().await?);
     let table = engine.open(&Generation { shard, number: 1 }.table_name())?;
     table.ingest(&mut rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))))?;
     open().await?.digest().await.map(|(_, hash)| hash)
 }
 
-/// Compares what all machines hold, as soon as they follow one leader, have come to the same entry and are at rest there; waits for that
-/// without end.
+/// Compares the state of all machines once they follow one leader and are idle at the same entry. Waits for that without a time
+/// limit.
 pub(super) async fn compare(machines: &[Machine], shards: u16) -> Result<(), Broken> {
     for shard in (0..shards).map(ShardId) {
         let digests = loop {
@@ -60,9 +60,9 @@ pub(super) async fn compare(machines: &[Machine], shards: u16) -> Result<(), Bro
     Ok(())
 }
 
-/// None while a node is not there to be asked.
+/// Each node's digest. `None` while any node is unavailable or lagging.
 async fn digests(machines: &[Machine], shard: ShardId) -> Option<Vec<(u64, ShardDigest)>> {
-    // Whoever lags is waited for before anybody scans.
+    // Wait for lagging nodes before starting any scan.
     let rests_at = |machine: &Machine| {
         let status = machine.node()?.status().into_iter().find(|status| status.shard == shard)?;
         status.applied.filter(|_| are_indexes_in_order(&status)).zip(status.leader)
@@ -88,19 +88,19 @@ mod tests {
     use cairn_storage::keys::{head, meta};
 
     use super::*;
-    use crate::check::invariants::Watch;
+    use crate::check::invariants::InvariantChecker;
 
-    /// Takes a checkpoint of one journal on node 1 and fills a table of node 2 with it, where the journal ends at this number.
+    /// Takes a checkpoint of one journal on node 1, and installs it on node 2 with the journal ending at `highest`.
     async fn install(highest: u64) -> Result<(), Broken> {
-        let (watch, disk) = (Watch::default(), MemoryDisk::new());
+        let (checker, disk) = (InvariantChecker::default(), MemoryDisk::new());
         let row_of = |highest| {
             let head = Head { highest: SequenceNumber(highest), ..Head::default() };
-            (head::key(&PersistenceId::new("a").expect("is one")), Some(head::encode(&head)))
+            (head::key(&PersistenceId::new("a").expect("valid persistence id")), Some(head::encode(&head)))
         };
         let applied = Some(EntryId { term: 1, leader: 1, index: 9 });
         let meta: (Bytes, Option<Bytes>) = (meta::key(), Some(meta::encode(&meta::Meta { applied, ..Default::default() })));
         let open = |node, table| {
-            let engine = watch.engine(node, Arc::new(disk.clone())).open(Path::new(""), &StorageSettings::default());
+            let engine = checker.engine(node, Arc::new(disk.clone())).open(Path::new(""), &StorageSettings::default());
             engine.and_then(|engine| engine.open(table)).expect("opens")
         };
         let origin = open(1, "shard-0-generation-1");
@@ -108,14 +108,14 @@ mod tests {
         drop(origin.view());
         let filled = open(2, "shard-0-generation-2");
         filled.ingest(&mut [row_of(highest)].into_iter()).expect("is filled");
-        filled.ingest(&mut [meta].into_iter()).expect("is whole");
-        let installed = watch.take_installed();
+        filled.ingest(&mut [meta].into_iter()).expect("is installed");
+        let installed = checker.take_installed();
         assert_eq!(installed.len(), 1);
         compare_installed(&installed).await
     }
 
     #[tokio::test]
-    async fn a_checkpoint_that_holds_something_else_than_its_origin_is_found() {
+    async fn checkpoint_that_differs_from_its_source_is_detected() {
         assert_eq!(install(7).await, Ok(()));
         assert_eq!(install(6).await.expect_err("an event is missing").0, "R15");
     }

@@ -1,4 +1,4 @@
-//! Guests: a user's closures, each a client host of its own, in place of the workload.
+//! Runs a user's closures, each on its own client host, instead of the built-in workload.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -10,67 +10,67 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use turmoil::Sim;
 
-use crate::cluster::{Asked, Cluster, Request, Requests};
+use crate::cluster::{Cluster, PendingRequest, Request, Requests};
 use crate::fault::{Fault, Scheduled};
 use crate::panics;
 use crate::plan::{FAULTS_FROM, KINDS_MIN, Plan};
 
 use super::{Violation, World, client_host};
 
-/// How a closure ends.
-pub(crate) type Ended = Result<(), Box<dyn std::error::Error>>;
+/// The result of a closure.
+pub(crate) type ClientResult = Result<(), Box<dyn std::error::Error>>;
 /// A user's closure.
-pub(crate) type Guest = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, Ended> + Send>;
+pub(crate) type UserClosure = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, ClientResult> + Send>;
 
-/// The guests of a world that has not begun.
+/// The closures and options of a user's test.
 #[derive(Default)]
-pub(crate) struct GuestList {
-    /// Them; none = the workload runs.
-    pub guests: Vec<Guest>,
-    /// How long they may take.
+pub(crate) struct UserTest {
+    /// The closures. If there are none, the built-in workload runs.
+    pub user_clients: Vec<UserClosure>,
+    /// Their time limit.
     pub time_max: Duration,
-    /// Every planned fault was written by their owner, and must find what it is to hit.
+    /// Whether all faults are scripted by the user, so that each must find a target.
     pub is_scripted: bool,
-    /// The planned faults that their owner has written; the others were drawn.
+    /// The scripted faults. The plan's other faults are generated.
     pub written: Vec<Scheduled>,
-    /// A panic that somebody catches does not fail the world.
+    /// Whether a caught panic is tolerated.
     pub tolerates_panics: bool,
-    /// Nor does a fault that has begun and never struck.
-    pub tolerates_faults_in_vain: bool,
-    /// What the targets of their own log lines begin with.
+    /// Whether a fault that never takes effect is tolerated.
+    pub tolerates_ineffective_faults: bool,
+    /// Target prefixes of the user's log lines.
     pub lines_of: Vec<String>,
 }
 
-/// The guests of a world.
+/// The state of the user's closures during a run.
 #[derive(Default)]
-pub(super) struct Guests {
+pub(super) struct UserClients {
     count: usize,
     time_max: Duration,
     pub(super) is_scripted: bool,
     tolerates_panics: bool,
-    /// The kinds of faults that have begun, and must strike; none if that is not asked of them.
+    /// The kinds of injected faults that must take effect. `None` if that is not required.
     due: Option<BTreeSet<&'static str>>,
     written: Vec<Scheduled>,
-    /// The kinds of drawn faults that have begun.
+    /// The kinds of generated faults that have started.
     drawn: BTreeSet<&'static str>,
     requests: Requests,
-    /// The numbers of those that have ended.
+    /// The numbers of the closures that have returned.
     gone: Rc<RefCell<BTreeSet<u16>>>,
-    /// Why a guest failed.
+    /// The first failure of a closure or of the script.
     failed: Rc<RefCell<Option<String>>>,
 }
 
-impl Guests {
-    pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, list: GuestList, ended: &Rc<Cell<u16>>) -> Self {
-        let GuestList { guests, time_max, is_scripted, written, tolerates_panics, tolerates_faults_in_vain, .. } = list;
-        let due = (is_scripted && !tolerates_faults_in_vain).then(BTreeSet::new);
-        let this = Self { count: guests.len(), time_max, is_scripted, tolerates_panics, due, written, ..Self::default() };
-        for (number, guest) in (1..).zip(guests) {
+impl UserClients {
+    pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, list: UserTest, ended: &Rc<Cell<u16>>) -> Self {
+        let UserTest { user_clients, time_max, is_scripted, written, tolerates_panics, tolerates_ineffective_faults, .. } = list;
+        let due = (is_scripted && !tolerates_ineffective_faults).then(BTreeSet::new);
+        let this = Self { count: user_clients.len(), time_max, is_scripted, tolerates_panics, due, written, ..Self::default() };
+        for (number, user_client) in (1..).zip(user_clients) {
             let cluster = Cluster::new(plan, number, this.requests.clone());
             let (failed, gone, ended) = (this.failed.clone(), this.gone.clone(), ended.clone());
             sim.client(client_host(number), async move {
-                cluster.begun().await;
-                let outcome = AssertUnwindSafe(async { guest(cluster).await }).catch_unwind().await;
+                cluster.await_start().await;
+                let outcome = AssertUnwindSafe(async { user_client(cluster).await }).catch_unwind().await;
                 let why = match outcome {
                     Ok(Ok(())) => None,
                     Ok(Err(error)) => Some(error.to_string()),
@@ -87,63 +87,63 @@ impl Guests {
         this
     }
 
-    /// A fault has begun.
+    /// Records that a fault started and must take effect.
     pub(super) fn expect(&mut self, fault: Fault) {
         self.due.iter_mut().for_each(|due| _ = due.insert(fault.kind()));
     }
 
-    /// A planned fault has begun.
+    /// Records that a scheduled fault started.
     pub(super) fn note_planned(&mut self, planned: &Scheduled) {
         if !self.written.contains(planned) {
             self.drawn.insert(planned.fault.kind());
         }
     }
 
-    /// Whether a script aims at a closure that has ended.
-    pub(super) fn is_aimed_at_in_vain(&self, number: u16) -> bool {
+    /// Whether a script targets a closure that has already returned.
+    pub(super) fn targets_finished_client(&self, number: u16) -> bool {
         self.is_scripted && self.gone.borrow().contains(&number)
     }
 
-    /// Whether this world has guests in place of the workload.
-    pub(super) fn are_here(&self) -> bool {
+    /// Whether this run has user closures instead of the built-in workload.
+    pub(super) fn is_user_test(&self) -> bool {
         self.count > 0
     }
 }
 
 impl World {
-    /// A planned fault did not begin. A test that goes on without it proves nothing.
+    /// Fails a script because one of its scheduled faults was missed. The test would prove nothing without it.
     pub(super) fn miss(&self, Scheduled { at, fault, .. }: &Scheduled, why: &str) {
-        self.fail_script(format!("{fault:?}, planned for {at:?}, {why}"));
+        self.fail_script(format!("{fault:?}, scheduled for {at:?}, {why}"));
     }
 
-    /// What a script has asked for did not happen.
+    /// Fails the run if it is scripted, because something that the script requested did not happen.
     pub(super) fn fail_script(&self, why: String) {
-        if self.guests.is_scripted {
-            self.guests.failed.borrow_mut().get_or_insert(why);
+        if self.user_clients.is_scripted {
+            self.user_clients.failed.borrow_mut().get_or_insert(why);
         }
     }
 
-    /// For a world whose guests, if it has any, have not all ended.
-    pub(super) fn check_guests_are_in_time(&self) -> Result<(), Violation> {
-        if !self.guests.are_here() || self.now() <= self.guests.time_max {
+    /// Enforces the closures' time limit. Call it only while some are still running.
+    pub(super) fn check_user_time_limit(&self) -> Result<(), Violation> {
+        if !self.user_clients.is_user_test() || self.now() <= self.user_clients.time_max {
             return Ok(());
         }
-        let (ended, all, time) = (self.ended.get(), self.guests.count, self.guests.time_max);
-        Err(self.violation("the workload", format!("{ended} of {all} closures have ended within {time:?}")))
+        let (ended, all, time) = (self.ended.get(), self.user_clients.count, self.user_clients.time_max);
+        Err(self.violation("the workload", format!("only {ended} of {all} closures returned within {time:?}")))
     }
 
-    /// Waits until all guests have ended, and says which planned fault they did not wait for.
-    pub(super) fn see_guests_off(&mut self) -> Result<(), Violation> {
+    /// Waits until all closures have returned, and reports any scheduled fault that they did not wait for.
+    pub(super) fn await_user_clients(&mut self) -> Result<(), Violation> {
         while !self.clients_have_ended() {
-            self.check_guests_are_in_time()?;
+            self.check_user_time_limit()?;
             self.begin_faults();
             self.step()?;
         }
-        self.drop_planned_faults("had not begun when all closures had ended");
-        self.serve_guests()
+        self.drop_planned_faults("had not started when the last closure returned");
+        self.serve_user_clients()
     }
 
-    /// None of them begins any more, which a script may not allow.
+    /// Cancels the remaining scheduled faults. That fails a script.
     fn drop_planned_faults(&mut self, why: &str) {
         if let Some(fault) = self.plan.faults.get(self.next_fault) {
             self.miss(fault, why);
@@ -151,44 +151,47 @@ impl World {
         self.next_fault = self.plan.faults.len();
     }
 
-    /// H1 for guests: what they do proves little if a kind of fault that they asked for never struck, or few kinds of drawn ones did. What
-    /// they achieved only their owner can count.
-    pub(super) fn check_faults_struck(&self) -> Result<(), Violation> {
-        if let Some(kind) = self.guests.due.iter().flatten().find(|kind| !self.faults.contains_key(*kind)) {
+    /// H1 for user tests: the run is vacuous if a scripted kind of fault never took effect, or too few generated kinds did. Only
+    /// the user can judge whether the workload achieved enough.
+    pub(super) fn check_faults_took_effect(&self) -> Result<(), Violation> {
+        if let Some(kind) = self.user_clients.due.iter().flatten().find(|kind| !self.faults.contains_key(*kind)) {
             let what = format!(
-                "void: a fault of the kind {kind:?} was begun and never struck, which `tolerating_faults_in_vain` allows"
+                "vacuous run: a fault of kind {kind:?} was injected but never took effect; \
+                 `tolerating_ineffective_faults` allows this"
             );
             return Err(self.violation("H1", what));
         }
-        let kinds = self.faults.keys().filter(|kind| self.guests.drawn.contains(*kind)).count();
-        if self.guests.is_scripted || kinds >= KINDS_MIN {
+        let kinds = self.faults.keys().filter(|kind| self.user_clients.drawn.contains(*kind)).count();
+        if self.user_clients.is_scripted || kinds >= KINDS_MIN {
             return Ok(());
         }
-        let what = format!("void: the workload ended before {KINDS_MIN} kinds of faults had struck, after {kinds}");
+        let what = format!(
+            "vacuous run: only {kinds} of the required {KINDS_MIN} kinds of faults took effect before the workload ended"
+        );
         Err(self.violation("H1", what))
     }
 
-    /// Does what guests ask for, and ends the world if one failed.
-    pub(super) fn serve_guests(&mut self) -> Result<(), Violation> {
-        if let Some(why) = self.guests.failed.borrow_mut().take() {
+    /// Executes the closures' requests, and ends the run if one has failed.
+    pub(super) fn serve_user_clients(&mut self) -> Result<(), Violation> {
+        if let Some(why) = self.user_clients.failed.borrow_mut().take() {
             return Err(self.violation("the workload", why));
         }
-        if let Some(panic) = panics::take_first().filter(|_| !self.guests.tolerates_panics) {
-            let hint = if self.guests.are_here() { ", which `tolerating_panics` allows" } else { "" };
-            return Err(self.violation("panic", format!("{panic}; it was caught{hint}")));
+        if let Some(panic) = panics::take_first().filter(|_| !self.user_clients.tolerates_panics) {
+            let hint = if self.user_clients.is_user_test() { "; `tolerating_panics` allows this" } else { "" };
+            return Err(self.violation("panic", format!("{panic}; the panic was caught{hint}")));
         }
-        let asked: Vec<Asked> = self.guests.requests.lock().drain(..).collect();
-        for Asked { request, answer } in asked {
+        let pending: Vec<PendingRequest> = self.user_clients.requests.lock().drain(..).collect();
+        for PendingRequest { request, answer } in pending {
             match self.grant(request) {
-                // A guest that ended meanwhile needs no answer.
+                // The closure may have returned meanwhile.
                 Some(granted) => drop(answer.send(granted)),
-                None => self.guests.requests.lock().push_back(Asked { request, answer }),
+                None => self.user_clients.requests.lock().push_back(PendingRequest { request, answer }),
             }
         }
         Ok(())
     }
 
-    /// None if it has to wait.
+    /// Executes a request. Returns `None` if it has to wait.
     fn grant(&mut self, request: Request) -> Option<u64> {
         match request {
             Request::Begin { fault, lasts } => Some(self.begin(Scheduled { at: self.now(), lasts, fault }).unwrap_or_default()),
@@ -197,33 +200,33 @@ impl World {
                 Some(0)
             }
             Request::HealForGood => {
-                self.drop_planned_faults("had not begun when all was healed for good");
+                self.drop_planned_faults("had not started when `heal_for_good` was called");
                 self.grant(Request::Heal)
             }
             Request::Restart(node) => Some(if self.restart(node) { node } else { 0 }),
             Request::Ready => (self.all_ready() && !self.is_stop_due() && self.is_settled()).then_some(0),
             Request::Leader(shard) => self.leader(shard).filter(|leader| !self.is_out(leader)).map(|leader| leader.id()),
-            Request::Begun if self.all_ready() || self.now() >= FAULTS_FROM => {
-                self.miss_those_that_are_over();
+            Request::AwaitStart if self.all_ready() || self.now() >= FAULTS_FROM => {
+                self.report_expired_faults();
                 Some(0)
             }
-            Request::Begun => None,
+            Request::AwaitStart => None,
         }
     }
 
-    /// Closures begin now: none of them meets a planned fault that has ended.
-    fn miss_those_that_are_over(&self) {
+    /// Called when the closures start. Reports a scheduled fault that has already ended, because no closure can observe it.
+    fn report_expired_faults(&self) {
         let is_over = |Scheduled { at, lasts, fault }: &&Scheduled| {
             let outlasts_its_time = !fault.is_sure() || matches!(fault, Fault::ClockJump { .. } | Fault::RollingRestart);
             !outlasts_its_time && at.saturating_add(*lasts) <= self.now()
         };
-        if let Some(planned) = self.plan.faults.iter().find(is_over).filter(|_| self.guests.due.is_some()) {
-            self.miss(planned, "was over when the closures began, which `tolerating_faults_in_vain` allows");
+        if let Some(planned) = self.plan.faults.iter().find(is_over).filter(|_| self.user_clients.due.is_some()) {
+            self.miss(planned, "ended before the closures started; `tolerating_ineffective_faults` allows this");
         }
     }
 
-    /// Whether faults are over early, because all guests have ended.
-    pub(super) fn guests_are_done(&self) -> bool {
-        self.guests.are_here() && self.clients_have_ended()
+    /// Whether the fault phase ends early because all closures have returned.
+    pub(super) fn user_clients_are_done(&self) -> bool {
+        self.user_clients.is_user_test() && self.clients_have_ended()
     }
 }

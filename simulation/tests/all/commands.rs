@@ -1,4 +1,4 @@
-//! `cargo simulate` as it is typed.
+//! End-to-end tests of `cargo simulate`.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -8,7 +8,7 @@ fn simulate(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn a_run_tries_the_worlds_of_the_file_first_and_forgets_those_that_are_whole() {
+fn run_tries_recorded_failures_first_and_removes_those_that_pass() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("failures");
     std::fs::write(&file, "{\"seed\":5,\"scenario\":\"all-down\"}\n").expect("writes");
@@ -16,32 +16,32 @@ fn a_run_tries_the_worlds_of_the_file_first_and_forgets_those_that_are_whole() {
     let output = simulate(&["run", "--seeds", "1", "--from", "5", "--scenario", "leader-isolated", "--failures", name]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}");
-    assert!(text.contains("first 1 that broke something before") && text.contains("2, 0 with a violation"), "{text}");
+    assert!(text.contains("running 1 previously failing seeds first") && text.contains("2, 0 with a violation"), "{text}");
     for fault in ["partition 4", "all down 3"] {
         assert!(text.contains(fault), "{fault} is missing: {text}");
     }
     assert_eq!(std::fs::read_to_string(&file).expect("is there"), "");
 }
 
-/// A leader learns some seconds later than the others' disks that they have room again, and refuses writes until then.
+/// A leader learns that its followers have free space again a few seconds late, and rejects writes until then.
 #[test]
-fn a_cluster_whose_disks_were_freed_at_last_takes_writes_as_soon_as_nobody_says_otherwise() {
+fn cluster_accepts_writes_as_soon_as_no_node_reports_read_only() {
     let output = simulate(&["replay", "--seed", "1", "--scenario", "freed-at-last"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains("full disk 3"), "{text}");
 }
 
 #[test]
-fn what_cannot_be_run_is_an_error_and_no_violation() {
-    for (arguments, said) in [(["run", "--nodes", "4"], "3, 5 or 7"), (["run", "--scenario", "none"], "all-down")] {
+fn invalid_options_are_an_error_not_a_violation() {
+    for (arguments, expected) in [(["run", "--nodes", "4"], "3, 5 or 7"), (["run", "--scenario", "none"], "all-down")] {
         let output = simulate(&arguments);
         assert_eq!(output.status.code(), Some(2));
-        assert!(String::from_utf8_lossy(&output.stderr).contains(said), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
     }
 }
 
 #[test]
-fn a_trace_that_nobody_reads_to_its_end_ends_in_silence() {
+fn closed_stdout_ends_a_trace_silently() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cairn-simulation"));
     command.args(["replay", "--seed", "1", "--trace"]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("starts");

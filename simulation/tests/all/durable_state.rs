@@ -1,4 +1,4 @@
-//! Several processes add to one durable list while everything fails that can.
+//! Several processes append to one durable-state list under random faults.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const PROCESSES: u64 = 3;
 const ROUNDS: u64 = 60;
 const ROUND_TIME: Duration = Duration::from_millis(500);
 
-/// A list that was offered as the revision of its length, and what was answered. Its last item is in no other's place.
+/// An attempted update, whose revision is the list's length, and its result. The list's last item is unique.
 type Offer = (Vec<u64>, Result<(), StateError>);
 
 fn lists(cluster: &Cluster, process: u64) -> DurableStates<Vec<u64>> {
@@ -21,7 +21,7 @@ fn lists(cluster: &Cluster, process: u64) -> DurableStates<Vec<u64>> {
 
 async fn add_items(cluster: &Cluster, id: &PersistenceId, process: u64) -> Vec<Offer> {
     let (lists, mut offers) = (lists(cluster, process), Vec::new());
-    // All at the same moments, so that they get in each other's way.
+    // Run the rounds simultaneously, so that the processes conflict.
     let mut rounds = tokio::time::interval(ROUND_TIME);
     for round in 0..ROUNDS {
         rounds.tick().await;
@@ -36,7 +36,7 @@ async fn add_items(cluster: &Cluster, id: &PersistenceId, process: u64) -> Vec<O
 }
 
 #[test]
-fn no_change_of_a_durable_state_is_lost_and_none_that_was_refused_is_made_whatever_fails() {
+fn durable_state_keeps_acknowledged_updates_and_never_applies_rejected_ones() {
     for seed in 1..=3 {
         let report = Simulation::new(seed).swarm().run(|cluster| async move {
             let id = PersistenceId::new("list")?;
@@ -50,6 +50,6 @@ fn no_change_of_a_durable_state_is_lost_and_none_that_was_refused_is_made_whatev
             assert!(offers.iter().any(|(_, answer)| matches!(answer, Err(StateError::Conflict { .. }))));
             Ok(())
         });
-        assert!(!report.faults.is_empty(), "seed {seed} broke nothing");
+        assert!(!report.faults.is_empty(), "seed {seed} injected no fault");
     }
 }

@@ -1,13 +1,13 @@
-//! The tests of short worlds and of the command, in one program: each further one would compile and link whole nodes anew. What stands
-//! beside this folder says why.
+//! Short simulations and tests of the command, in one test binary, because each additional binary compiles and links the whole
+//! node again. The other test binaries say why they are separate.
 
 mod commands;
 mod durable_state;
 mod proving;
 mod readme;
 
-// The test that the book of persistent actors shows. It looks for the account of the first chapter at the root.
-#[expect(dead_code, reason = "the test asks for less than the account can do")]
+// The test from the persistent actors book. It expects the first chapter's account module at the crate root.
+#[expect(dead_code, reason = "the test uses only part of the account")]
 #[path = "../../../client/actor/src/book/account.rs"]
 mod account;
 #[path = "../../../client/actor/src/book/partition.rs"]

@@ -1,18 +1,18 @@
-//! Machines that lose files, or get wrong ones.
+//! Tests of lost, stale, corrupt and foreign files.
 
 use std::time::Duration;
 
 use cairn_simulation::{Fault, Loss, Report, Simulation, Who};
 
-use crate::{append_for, has_said};
+use crate::{append_for, has_logged};
 
-/// What the world said while a machine lost its files, under a writer who did not stop writing.
-fn said_after_loss_of(seed: u64, loss: Loss) -> Report {
-    said_after_loss_behind(0, seed, loss)
+/// Runs a file loss under a continuous writer.
+fn run_with_loss(seed: u64, loss: Loss) -> Report {
+    run_with_loss_after_events(0, seed, loss)
 }
 
-/// The same where so many events of 100 kB were stored before, and have had time to leave the logs.
-fn said_after_loss_behind(large_events: u64, seed: u64, loss: Loss) -> Report {
+/// The same, after `large_events` events of 100 kB have been stored and had time to be purged from the logs.
+fn run_with_loss_after_events(large_events: u64, seed: u64, loss: Loss) -> Report {
     Simulation::new(seed).spares(1).time_max(Duration::from_secs(60)).run(move |cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         account.append("before").await?;
@@ -21,7 +21,7 @@ fn said_after_loss_behind(large_events: u64, seed: u64, loss: Loss) -> Report {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         cluster.begin(Fault::Loss { who: Who::Follower(0), loss }).await;
-        // It is lost some two seconds from now, and nobody loses anything any more once all is healed.
+        // The files change in about 2 s. Keep writing until then, because healing would cancel the loss.
         for number in 0..60 {
             account.append(format!("event {number}")).await?;
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -31,53 +31,53 @@ fn said_after_loss_behind(large_events: u64, seed: u64, loss: Loss) -> Report {
 }
 
 #[test]
-fn a_node_with_an_older_copy_of_its_files_stops_and_says_so_and_is_replaced() {
-    let report = said_after_loss_of(11, Loss::Old);
+fn node_with_stale_files_reports_it_and_is_replaced() {
+    let report = run_with_loss(11, Loss::Old);
     assert_eq!(report.faults.get("old files"), Some(&1));
     for text in ["this node has acknowledged", "must not be used again", "changed: Replace"] {
-        assert!(has_said(&report, text), "nobody said {text:?}");
+        assert!(has_logged(&report, text), "{text:?} was not logged");
     }
 }
 
 #[test]
-fn a_wiped_node_serves_nobody_and_is_replaced() {
-    let report = said_after_loss_of(12, Loss::Wiped);
+fn wiped_node_serves_nothing_and_is_replaced() {
+    let report = run_with_loss(12, Loss::Wiped);
     assert_eq!(report.faults.get("wiped disk"), Some(&1));
-    assert!(has_said(&report, "changed: Replace"));
+    assert!(has_logged(&report, "changed: Replace"));
 }
 
 #[test]
-fn a_node_with_another_ones_files_does_not_start_until_it_has_its_own_again() {
-    let report = said_after_loss_of(13, Loss::Foreign);
+fn node_with_foreign_files_does_not_start_until_its_own_are_restored() {
+    let report = run_with_loss(13, Loss::Foreign);
     assert_eq!(report.faults.get("foreign files"), Some(&1));
-    assert!(has_said(&report, "ended: NotStarted") && !has_said(&report, "changed: Replace"));
+    assert!(has_logged(&report, "ended: NotStarted") && !has_logged(&report, "changed: Replace"));
 }
 
 #[test]
-fn a_node_that_finds_a_flipped_bit_says_so_and_is_replaced() {
-    // Not every bit is needed, and which one flips is drawn.
-    let mut reports = (1..=5).map(|seed| said_after_loss_of(seed, Loss::Flipped));
-    assert!(reports.any(|report| has_said(&report, "damaged") && has_said(&report, "changed: Replace")));
+fn node_with_a_flipped_bit_reports_it_and_is_replaced() {
+    // The flipped bit is random, and not every bit matters.
+    let mut reports = (1..=5).map(|seed| run_with_loss(seed, Loss::Flipped));
+    assert!(reports.any(|report| has_logged(&report, "damaged") && has_logged(&report, "changed: Replace")));
 }
 
 #[test]
-fn a_node_with_an_older_copy_of_one_file_says_so_and_is_replaced() {
-    // Which file it is is drawn, and an older note of how far the log was takes nothing from it.
-    let mut reports = (1..=5).map(|seed| said_after_loss_of(seed, Loss::OldFile));
-    assert!(reports.any(|report| has_said(&report, "damaged") && has_said(&report, "changed: Replace")));
+fn node_with_one_stale_file_reports_it_and_is_replaced() {
+    // The file is random, and a stale high-water mark loses nothing.
+    let mut reports = (1..=5).map(|seed| run_with_loss(seed, Loss::OldFile));
+    assert!(reports.any(|report| has_logged(&report, "damaged") && has_logged(&report, "changed: Replace")));
 }
 
-/// That it serves again, and shows what the others do, is what each run is held to at its end.
+/// The final check of every run verifies that the node serves again and matches the others.
 #[test]
-fn a_node_that_comes_back_without_its_tables_gets_them_again_and_stays() {
-    let report = said_after_loss_behind(120, 14, Loss::Tables);
+fn node_without_its_state_store_fetches_it_and_stays_a_member() {
+    let report = run_with_loss_after_events(120, 14, Loss::Tables);
     assert_eq!(report.faults.get("lost tables"), Some(&1));
     assert_eq!(["tables lost", "tables fetched"].map(|mark| report.chronicle.marks.get(mark)), [Some(&1); 2]);
-    assert!(!has_said(&report, "Replace"), "nobody takes its place");
+    assert!(!has_logged(&report, "Replace"), "the node is not replaced");
 }
 
 #[test]
-fn nodes_with_damaged_logs_say_so_and_stay_down_and_the_others_serve() {
+fn nodes_with_corrupt_logs_report_it_and_stay_down_while_the_others_serve() {
     let report = Simulation::new(15).nodes(5).run(|cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         append_for(&mut account, Duration::from_secs(1)).await?;
@@ -93,7 +93,7 @@ fn nodes_with_damaged_logs_say_so_and_stay_down_and_the_others_serve() {
 }
 
 #[test]
-fn while_a_majority_has_damaged_logs_nobody_is_answered_and_afterwards_nothing_is_missing() {
+fn corrupt_majority_is_unavailable_but_loses_nothing() {
     Simulation::new(16).run(|cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         append_for(&mut account, Duration::from_secs(1)).await?;
@@ -101,8 +101,8 @@ fn while_a_majority_has_damaged_logs_nobody_is_answered_and_afterwards_nothing_i
             let fault = Fault::DamagedLog { who: Who::Node(node), is_cut: false };
             cluster.begin_for(fault, Duration::from_secs(5)).await;
         }
-        let unheard = cluster.client().with_deadline(Duration::from_secs(2)).journal("account-1")?.highest().await;
-        assert!(unheard.is_err(), "{unheard:?}");
+        let unanswered = cluster.client().with_deadline(Duration::from_secs(2)).journal("account-1")?.highest().await;
+        assert!(unanswered.is_err(), "{unanswered:?}");
         account.append("afterwards").await?;
         assert_eq!(account.journal().highest().await?.highest, account.submitted());
         Ok(())
@@ -110,7 +110,7 @@ fn while_a_majority_has_damaged_logs_nobody_is_answered_and_afterwards_nothing_i
 }
 
 #[test]
-fn a_cluster_is_ready_only_when_a_loss_is_over_so_that_another_one_can_begin() {
+fn ready_waits_for_a_file_loss_to_finish() {
     let report = Simulation::new(17).time_max(Duration::from_secs(60)).run(|cluster| async move {
         cluster.client().journal("account-1")?.claim().await?.append("before").await?;
         for _ in 0..2 {

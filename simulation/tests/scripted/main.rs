@@ -1,5 +1,5 @@
-//! Scripts of users: what they ask for happens when they ask, and what goes wrong ends the test with everything that is needed to go on.
-//! Alone in its process, where worlds run one after the other: these take minutes.
+//! Tests of the scripting API: faults happen when requested, and a failure reports everything needed to reproduce it. They take
+//! minutes and a process runs one simulation at a time, so they have their own test binary.
 
 mod losses;
 
@@ -12,27 +12,27 @@ use cairn_simulation::{Cluster, Cut, Detail, Fault, Loss, Plan, Report, Simulati
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-type Ended = Result<(), Box<dyn std::error::Error>>;
+type ClientResult = Result<(), Box<dyn std::error::Error>>;
 
-fn has_said(report: &Report, text: &str) -> bool {
+fn has_logged(report: &Report, text: &str) -> bool {
     report.chronicle.lines.iter().any(|line| line.text.contains(text))
 }
 
-/// Runs `run` and gives back the text with which it panics.
+/// Runs `run` and returns its panic message.
 fn panic_of(run: impl FnOnce() -> Report) -> String {
-    let panic = catch_unwind(AssertUnwindSafe(run)).expect_err("it was to panic");
-    panic.downcast_ref::<String>().expect("a text").clone()
+    let panic = catch_unwind(AssertUnwindSafe(run)).expect_err("the run must panic");
+    panic.downcast_ref::<String>().expect("the panic has a message").clone()
 }
 
 #[test]
-fn a_partitioned_leader_is_replaced_and_nothing_acknowledged_is_lost() {
+fn partitioned_leader_is_replaced_without_losing_acknowledged_writes() {
     let report = Simulation::new(1).run(|cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         account.append("before").await?;
         let cut_off = cluster.partition(Who::Leader(0), Cut::Isolate).await;
         account.append("meanwhile").await?;
         let hit_again = cluster.crash(Who::Leader(0)).await;
-        assert_ne!(cut_off, hit_again, "another node leads by now");
+        assert_ne!(cut_off, hit_again, "another node leads now");
         cluster.heal().await;
         account.append("after").await?;
         let events = account.journal().replay(..).start().collect_all().await?;
@@ -43,7 +43,7 @@ fn a_partitioned_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn without_a_quorum_the_outcome_is_unknown_and_with_it_the_cluster_serves_again() {
+fn write_fails_without_a_quorum_and_succeeds_once_it_is_restored() {
     Simulation::new(2).run(|cluster| async move {
         let client = cluster.client().with_deadline(Duration::from_secs(5));
         let mut account = client.journal("account-1")?.claim().await?;
@@ -61,8 +61,8 @@ fn without_a_quorum_the_outcome_is_unknown_and_with_it_the_cluster_serves_again(
     });
 }
 
-/// Takes the leader away under a writer so that nothing tells the client: its machine is gone, or cut off from the other nodes alone. How
-/// long it takes until an event is acknowledged: the writer's next one, and the first one of a client that comes then.
+/// Takes the leader away from a writer without notice, by killing it or partitioning it from the other nodes. Returns the time to
+/// the next acknowledgement, for that writer and for a new client.
 fn gaps_of(seed: u64, is_cut_off: bool) -> [Duration; 2] {
     let gaps = Arc::new(Mutex::new([Duration::ZERO; 2]));
     let seen = gaps.clone();
@@ -77,17 +77,17 @@ fn gaps_of(seed: u64, is_cut_off: bool) -> [Duration; 2] {
         } else {
             cluster.crash(Who::Leader(0)).await
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let writer = async {
             account.append("after").await?;
-            Ok::<_, Error>(begun.elapsed())
+            Ok::<_, Error>(started.elapsed())
         };
-        let newcomer = async {
+        let new_client = async {
             client()?.journal("account-2")?.claim().await?.append("first").await?;
-            Ok::<_, Error>(begun.elapsed())
+            Ok::<_, Error>(started.elapsed())
         };
-        let (writer, newcomer) = tokio::try_join!(writer, newcomer)?;
-        *seen.lock().expect("nobody panics while holding it") = [writer, newcomer];
+        let (writer, new_client) = tokio::try_join!(writer, new_client)?;
+        *seen.lock().expect("lock is not poisoned") = [writer, new_client];
         if is_cut_off {
             cluster.heal().await;
         } else {
@@ -95,73 +95,74 @@ fn gaps_of(seed: u64, is_cut_off: bool) -> [Duration; 2] {
         }
         Ok(())
     });
-    *gaps.lock().expect("nobody panics while holding it")
+    *gaps.lock().expect("lock is not poisoned")
 }
 
 #[test]
-fn a_leader_whose_machine_is_gone_is_waited_for_until_another_one_leads_and_not_until_the_try_ends() {
+fn client_fails_over_at_the_next_election_not_at_the_attempt_timeout() {
     for is_cut_off in [false, true] {
         let mut gaps: Vec<_> = (1..=10).flat_map(|seed| gaps_of(seed, is_cut_off)).collect();
         gaps.sort_unstable();
-        // Some of these worlds time consensus two or four times slower.
+        // Some of these seeds have two or four times the default Raft timeouts.
         let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
         assert!(median <= Duration::from_millis(1_200) && longest <= Duration::from_secs(4), "{gaps:?}");
     }
 }
 
-/// Stores events one after the other for so long, and gives the longest time that one of them took. None may be refused.
+/// Appends events sequentially for `time`, and returns the highest latency. Fails on any error.
 async fn append_for(account: &mut JournalWriter, time: Duration) -> Result<Duration, Error> {
     let (end, mut longest) = (Instant::now() + time, Duration::ZERO);
     while Instant::now() < end {
-        let begun = Instant::now();
+        let started = Instant::now();
         account.append("event").await?;
-        longest = begun.elapsed().max(longest);
+        longest = started.elapsed().max(longest);
     }
     Ok(longest)
 }
 
-/// Longer than anybody may wait for the next leader, and than any closure here takes.
-const DISK_HANGS: Duration = Duration::from_secs(60);
+/// Longer than any acceptable failover, and than any closure here.
+const STALL_DURATION: Duration = Duration::from_secs(60);
 
-/// While its disk hangs a leader hands over, and waits for the disk then, with a command that takes all the room that it has. How long the
-/// writers of that time wait for an acknowledgement at most.
+/// A leader with a stalled disk transfers leadership, and then blocks on the disk while a command holds its only permit. Returns
+/// the writers' longest wait for an acknowledgement.
 fn longest_gap_at_a_full_leader(seed: u64) -> Duration {
     let longest = Arc::new(Mutex::new(Duration::ZERO));
     let seen = longest.clone();
     Simulation::new(seed).places(1).run(move |cluster| async move {
-        cluster.begin_for(Fault::StuckDisk { who: Who::Leader(0) }, DISK_HANGS).await;
+        cluster.begin_for(Fault::StuckDisk { who: Who::Leader(0) }, STALL_DURATION).await;
         let writers = (0..4).map(async |number| {
-            // Each has to find out by itself who leads.
-            let client = cluster.client_builder().deadline(DISK_HANGS).build()?;
-            let begun = Instant::now();
+            // Use separate clients, so that each must discover the leader itself.
+            let client = cluster.client_builder().deadline(STALL_DURATION).build()?;
+            let started = Instant::now();
             let mut account = client.journal(format!("account-{number}"))?.claim().await?;
-            let claiming = begun.elapsed();
+            let claiming = started.elapsed();
             append_for(&mut account, Duration::from_secs(8)).await.map(|gap| gap.max(claiming))
         });
         let gaps = futures::future::try_join_all(writers).await?;
-        *seen.lock().expect("nobody panics while holding it") = gaps.into_iter().max().unwrap_or_default();
+        *seen.lock().expect("lock is not poisoned") = gaps.into_iter().max().unwrap_or_default();
         Ok(())
     });
-    *longest.lock().expect("nobody panics while holding it")
+    *longest.lock().expect("lock is not poisoned")
 }
 
 #[test]
-fn a_full_leader_whose_disk_hangs_keeps_nobody_from_the_next_one() {
+fn overloaded_leader_with_a_stalled_disk_does_not_block_failover() {
     let gaps: Vec<_> = (4..=6).map(longest_gap_at_a_full_leader).collect();
     assert!(gaps.iter().all(|gap| *gap < Duration::from_secs(10)), "{gaps:?}");
 }
 
-/// A leader whose disk is nearly full refuses writes until another one leads. As the disk hangs too, it never hears that one does.
+/// A leader with a nearly full disk rejects writes until another takes over. Because its disk is also stalled, it never learns
+/// that one has.
 #[test]
-fn writers_leave_a_leader_whose_disk_is_nearly_full_and_hangs() {
+fn writers_leave_a_leader_whose_disk_is_nearly_full_and_stalled() {
     for seed in 4..=6 {
         Simulation::new(seed).run(|cluster| async move {
-            let client = cluster.client_builder().deadline(DISK_HANGS).build()?;
+            let client = cluster.client_builder().deadline(STALL_DURATION).build()?;
             let mut account = client.journal("account-1")?.claim().await?;
             account.append("before").await?;
-            let leader = Who::Node(cluster.begin_for(Fault::StuckDisk { who: Who::Leader(0) }, DISK_HANGS).await.0);
-            cluster.begin_for(Fault::FullDisk { who: leader, bytes: 15_000 }, DISK_HANGS).await;
-            // Nodes look how full their disks are four times a second: by then it refuses the next write.
+            let leader = Who::Node(cluster.begin_for(Fault::StuckDisk { who: Who::Leader(0) }, STALL_DURATION).await.0);
+            cluster.begin_for(Fault::FullDisk { who: leader, bytes: 15_000 }, STALL_DURATION).await;
+            // Nodes check their free space every 250 ms, so the leader will reject the next write.
             tokio::time::sleep(Duration::from_millis(500)).await;
             let longest = append_for(&mut account, Duration::from_secs(2)).await?;
             assert!(longest < Duration::from_secs(10), "{longest:?}");
@@ -170,16 +171,16 @@ fn writers_leave_a_leader_whose_disk_is_nearly_full_and_hangs() {
     }
 }
 
-/// The leader gives up its stream of entries to a node whose disk hangs and begins another one, again and again. What the older ones had
-/// taken by then must not be missing in the last one. `raft/src/tests/given_up.rs` has exact steps; here the moment differs by the seed.
+/// The leader repeatedly times out and reopens its append stream to a node with a stalled disk. The last stream must not omit
+/// entries that the earlier ones had taken. `raft/src/tests` covers the exact steps; here the timing varies with the seed.
 #[test]
-fn a_follower_whose_disk_hung_comes_to_the_end_of_the_log_though_nobody_writes_any_more() {
-    const HANGS: Duration = Duration::from_secs(6);
+fn follower_catches_up_after_a_disk_stall_without_further_writes() {
+    const STALL: Duration = Duration::from_secs(6);
     for seed in (1..=20).step_by(4) {
         Simulation::new(seed).run(move |cluster| async move {
             let mut account = cluster.client().journal("account-1")?.claim().await?;
-            let hung = cluster.begin_for(Fault::StuckDisk { who: Who::Follower(0) }, HANGS).await;
-            let end = Instant::now() + HANGS + Duration::from_millis(100 * seed);
+            let hung = cluster.begin_for(Fault::StuckDisk { who: Who::Follower(0) }, STALL).await;
+            let end = Instant::now() + STALL + Duration::from_millis(100 * seed);
             while Instant::now() < end {
                 account.append("an event of some length ".repeat(6_000)).await?;
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -193,7 +194,7 @@ fn a_follower_whose_disk_hung_comes_to_the_end_of_the_log_though_nobody_writes_a
 }
 
 #[test]
-fn a_leader_whose_disk_is_nearly_full_hands_over_and_no_write_is_refused_meanwhile() {
+fn leader_with_a_nearly_full_disk_transfers_leadership_without_failing_a_write() {
     for seed in 1..=8 {
         Simulation::new(seed).run(|cluster| async move {
             let mut account = cluster.client().journal("account-1")?.claim().await?;
@@ -204,9 +205,10 @@ fn a_leader_whose_disk_is_nearly_full_hands_over_and_no_write_is_refused_meanwhi
     }
 }
 
-/// A disk that is nearly full is out of reach, and so are the two others for each other: once they are not any more they have room.
+/// The node with the nearly full disk is partitioned, and the other two are partitioned from each other. Once those two
+/// reconnect, they form a quorum with free space.
 #[test]
-fn a_quorum_with_room_takes_writes_as_soon_as_it_is_one_again() {
+fn quorum_with_free_space_accepts_writes_as_soon_as_it_reconnects() {
     for seed in 1..=4 {
         Simulation::new(seed).run(|cluster| async move {
             let mut account = cluster.client().journal("account-1")?.claim().await?;
@@ -224,7 +226,7 @@ fn a_quorum_with_room_takes_writes_as_soon_as_it_is_one_again() {
 }
 
 #[test]
-fn a_writer_that_is_cut_off_finds_itself_superseded_when_it_is_back() {
+fn disconnected_writer_is_fenced_when_it_reconnects() {
     let (cut_off, taken_over) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (is_cut_off, has_taken_over) = (cut_off.clone(), taken_over.clone());
     let second = async move |cluster: Cluster| {
@@ -239,8 +241,8 @@ fn a_writer_that_is_cut_off_finds_itself_superseded_when_it_is_back() {
         cluster.cut_off_here().await;
         cut_off.notify_one();
         taken_over.notified().await;
-        let unheard = account.journal().clone().with_deadline(Duration::from_secs(5)).highest().await;
-        assert!(matches!(unheard, Err(Error::Unavailable { .. })), "{unheard:?}");
+        let unanswered = account.journal().clone().with_deadline(Duration::from_secs(5)).highest().await;
+        assert!(matches!(unanswered, Err(Error::Unavailable { .. })), "{unanswered:?}");
         cluster.heal().await;
         let late = account.append("too late").await;
         assert!(matches!(late, Err(Error::Fenced { .. })), "{late:?}");
@@ -250,16 +252,16 @@ fn a_writer_that_is_cut_off_finds_itself_superseded_when_it_is_back() {
 }
 
 #[test]
-fn a_paused_leader_is_replaced_and_goes_on_as_a_follower() {
+fn paused_leader_is_replaced_and_resumes_as_a_follower() {
     let report = Simulation::new(10).run(|cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         account.append("before").await?;
         let paused = cluster.pause(Who::Leader(0)).await;
         account.append("meanwhile").await?;
-        assert_ne!(paused, cluster.leader(0).await, "another node leads by now");
+        assert_ne!(paused, cluster.leader(0).await, "another node leads now");
         let late = cluster.client().with_deadline(Duration::from_secs(2));
         let waits = late.journal("account-1")?.read_at(format!("node-{}:7101", paused.0)).replay(..).start().collect_all().await;
-        assert!(waits.is_err(), "who stands still answers nobody: {waits:?}");
+        assert!(waits.is_err(), "a paused node must not respond: {waits:?}");
         cluster.heal().await;
         cluster.ready().await;
         account.append("after").await?;
@@ -267,14 +269,14 @@ fn a_paused_leader_is_replaced_and_goes_on_as_a_follower() {
     });
     assert_eq!(report.faults.get("pause"), Some(&1));
     let restarted = report.chronicle.lines.iter().find(|line| line.text.contains("starts"));
-    assert!(restarted.is_none(), "it went on where it stopped: {restarted:?}");
+    assert!(restarted.is_none(), "the node must resume without a restart: {restarted:?}");
 }
 
 #[test]
 fn slow_disks_and_jumping_clocks_lose_nothing() {
     Simulation::new(3).shards(2).run(|cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
-        // The journal is of shard 1.
+        // The journal is in shard 1.
         cluster.slow_disk(Who::Leader(1), Duration::from_millis(200)).await;
         for number in 0..20 {
             if number == 10 {
@@ -285,17 +287,17 @@ fn slow_disks_and_jumping_clocks_lose_nothing() {
         let events = account.journal().replay(..).start().collect_all().await?;
         assert_eq!(events.len(), 20);
         assert!(events.is_sorted_by_key(|stored| stored.timestamp));
-        assert_eq!(events[10].timestamp, events[9].timestamp, "the journal's time stands still while the clock is behind it");
+        assert_eq!(events[10].timestamp, events[9].timestamp, "timestamps stay constant while the clock is behind them");
         Ok(())
     });
 }
 
-/// Each change of the leader makes consensus wait for a follower's disk. What came meanwhile is taken in at once and applied; if the
-/// next change waits for the disk again, consensus has not told yet how far the log goes by then.
+/// Each leader change makes Raft wait for a follower's disk. Entries that arrive meanwhile are then appended and applied
+/// together. If the next change waits for the disk again, Raft has not yet published its new last log index.
 #[test]
-fn no_entry_is_told_to_be_applied_beyond_the_end_of_the_log_while_leaders_change_over_a_slow_disk() {
+fn applied_index_never_exceeds_the_last_index_during_leader_changes_on_a_slow_disk() {
     const LASTS: Duration = Duration::from_secs(3);
-    // Whether two changes come so close depends on how consensus is timed, which is drawn.
+    // Whether two changes come close enough depends on the Raft timeouts, which vary with the seed.
     for seed in 1..=10 {
         Simulation::new(seed).run(|cluster| async move {
             cluster.slow_disk(Who::Node(2), Duration::from_millis(300)).await;
@@ -321,7 +323,7 @@ fn no_entry_is_told_to_be_applied_beyond_the_end_of_the_log_while_leaders_change
 }
 
 #[test]
-fn a_leader_whose_links_are_cut_one_by_one_is_not_named_as_the_leader() {
+fn leader_with_all_links_cut_individually_is_not_returned() {
     Simulation::new(1).run(|cluster| async move {
         let leader = cluster.leader(0).await;
         for follower in (1..=3).filter(|node| *node != leader.0) {
@@ -333,7 +335,7 @@ fn a_leader_whose_links_are_cut_one_by_one_is_not_named_as_the_leader() {
 }
 
 #[test]
-fn the_node_that_is_named_for_the_crash_of_a_quorum_brings_one_back_and_that_for_an_addition_is_the_new_one() {
+fn begin_returns_a_crashed_node_for_crash_quorum_and_the_new_node_for_add() {
     for seed in 1..=4 {
         Simulation::new(seed).spares(1).run(|cluster| async move {
             let hit = cluster.begin(Fault::CrashQuorum { power_cut: false }).await;
@@ -346,10 +348,10 @@ fn the_node_that_is_named_for_the_crash_of_a_quorum_brings_one_back_and_that_for
     }
 }
 
-/// Three of four can elect one of them, but hear a leader who can commit nothing: two links of it are cut, and those two followers reach
-/// the third.
+/// Two of the leader's three links are cut, so it cannot commit. The three followers reach each other and could elect a new
+/// leader, but one of them still receives heartbeats.
 #[test]
-fn a_leader_that_reaches_one_follower_of_three_makes_way_for_one_whom_a_quorum_reaches() {
+fn leader_that_reaches_one_of_three_followers_steps_down() {
     for seed in 1..=3 {
         let report = Simulation::new(seed).nodes(4).run(|cluster| async move {
             let mut account = cluster.client().journal("account-1")?.claim().await?;
@@ -361,15 +363,15 @@ fn a_leader_that_reaches_one_follower_of_three_makes_way_for_one_whom_a_quorum_r
             let cut = Instant::now();
             account.append("meanwhile").await?;
             assert!(cut.elapsed() < Duration::from_secs(20), "{:?}", cut.elapsed());
-            assert_ne!(cluster.leader(0).await, leader, "nobody but the third commits anything");
+            assert_ne!(cluster.leader(0).await, leader, "only the third follower can commit");
             Ok(())
         });
-        assert!(has_said(&report, "no quorum answers this leader"));
+        assert!(has_logged(&report, "no quorum answers this leader"));
     }
 }
 
 #[test]
-fn a_replay_whose_connection_breaks_goes_on_in_the_state_in_which_it_began() {
+fn replay_resumes_in_its_original_state_after_a_connection_reset() {
     const EVENTS: usize = 2_000;
     let report = Simulation::new(14).run(|cluster| async move {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
@@ -378,7 +380,7 @@ fn a_replay_whose_connection_breaks_goes_on_in_the_state_in_which_it_began() {
         }
         let mut replay = account.journal().replay(..).start();
         let mut numbers: Vec<_> = replay.next().await?.iter().map(|stored| stored.event.sequence_number.0).collect();
-        // What was shown is deleted, and something is written that was not there.
+        // Delete the event that was already returned, and append a new one.
         account.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await?;
         account.append("later").await?;
         cluster.begin(Fault::Reset { who: Who::Leader(0), bytes_sent_max: 0 }).await;
@@ -393,31 +395,32 @@ fn a_replay_whose_connection_breaks_goes_on_in_the_state_in_which_it_began() {
 }
 
 #[test]
-fn a_fault_begins_at_its_moment_and_ends_by_itself() {
+fn scheduled_fault_starts_on_time_and_expires() {
     let (second, fault) = (Duration::from_secs(1), Fault::Crash { who: Who::Node(2), power_cut: true });
     let report = Simulation::new(4).fault_at(4 * second, 2 * second, fault).run(|cluster| async move {
         tokio::time::sleep(Duration::from_secs(6)).await;
         cluster.ready().await;
         Ok(())
     });
-    let said = |text: &str| report.chronicle.lines.iter().find(|line| line.text.contains(text)).map(|line| line.at.as_secs());
-    assert_eq!((said("Crash"), said("node-2 starts")), (Some(4), Some(6)));
+    let logged_at =
+        |text: &str| report.chronicle.lines.iter().find(|line| line.text.contains(text)).map(|line| line.at.as_secs());
+    assert_eq!((logged_at("Crash"), logged_at("node-2 starts")), (Some(4), Some(6)));
 }
 
 #[test]
-fn faults_of_ones_own_strike_and_are_healed_also_after_the_drawn_ones() {
+fn scripted_faults_are_injected_and_healed_after_the_swarm_ends() {
     let (second, fault) = (Duration::from_secs(1), Fault::CrashAll { power_cut: false });
     let report = Simulation::new(4).swarm().fault_at(70 * second, 3_600 * second, fault).run(async move |_| {
         tokio::time::sleep(72 * second).await;
         Ok(())
     });
-    let struck = report.chronicle.lines.iter().rfind(|line| line.text.contains("CrashAll"));
-    assert!(struck.is_some_and(|line| line.at >= 70 * second));
+    let fired = report.chronicle.lines.iter().rfind(|line| line.text.contains("CrashAll"));
+    assert!(fired.is_some_and(|line| line.at >= 70 * second));
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_and_another_one_another() {
-    async fn work(cluster: Cluster) -> Ended {
+fn same_seed_gives_the_same_trace_and_another_seed_does_not() {
+    async fn work(cluster: Cluster) -> ClientResult {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         for number in 0..cluster.rng("events").number(5, 20) {
             account.append(format!("event {number}")).await?;
@@ -431,57 +434,57 @@ fn the_same_seed_gives_the_same_run_and_another_one_another() {
 }
 
 #[test]
-fn a_world_goes_the_same_way_whether_it_is_traced_or_not() {
+fn tracing_does_not_change_a_run() {
     let seen = |detail| {
         let plan = Plan { faults_end: Duration::from_secs(15), ..Plan::draw_of(1, 3) };
-        let report = cairn_simulation::run(plan, detail).expect("worlds repeat here");
+        let report = cairn_simulation::run(plan, detail).expect("runs are deterministic");
         (report.history, report.faults, report.elapsed)
     };
     let (untraced, traced) = (seen(Detail::Lines), seen(Detail::TraceHash));
     assert!(!untraced.0.is_empty());
-    assert!(untraced == traced, "a trace has changed its world");
+    assert!(untraced == traced, "tracing changed the run");
 }
 
 #[test]
-fn a_failed_assertion_of_a_user_says_seed_timeline_and_how_to_run_it_again() {
+fn failed_assertion_reports_the_seed_the_log_and_how_to_reproduce() {
     let text = panic_of(|| {
         Simulation::new(7).run(|cluster| async move {
             cluster.partition(Who::Node(3), Cut::Isolate).await;
             panic!("the balance is wrong");
         })
     });
-    for part in ["seed 7", "the workload", "the balance is wrong", "Isolate", "again:", "Simulation::new(7)"] {
+    for part in ["seed 7", "the workload", "the balance is wrong", "Isolate", "to reproduce:", "Simulation::new(7)"] {
         assert!(text.contains(part), "{part:?} is missing in:\n{text}");
     }
 }
 
 #[test]
-fn a_fault_for_which_no_closure_waited_or_that_found_nobody_fails_the_test() {
+fn fault_that_never_starts_or_has_no_target_fails_the_test() {
     let (second, kill) = (Duration::from_secs(1), Fault::Crash { who: Who::Node(2), power_cut: false });
     let text = panic_of(|| Simulation::new(3).fault_at(10 * second, second, kill).run(async |_| Ok(())));
-    assert!(text.contains("had not begun when all closures had ended"), "{text}");
+    assert!(text.contains("had not started when the last closure returned"), "{text}");
     let kill_twice = async move |cluster: Cluster| {
         cluster.begin(kill).await;
         cluster.begin(kill).await;
         Ok(())
     };
     let text = panic_of(|| Simulation::new(3).run(kill_twice));
-    assert!(text.contains("nothing that it could hit"), "{text}");
+    assert!(text.contains("it has no possible target"), "{text}");
 }
 
 #[test]
-fn a_swarm_in_which_little_went_wrong_before_the_closure_ended_proves_little_and_fails() {
+fn swarm_that_ends_too_early_fails_as_vacuous() {
     let text = panic_of(|| {
         Simulation::new(3).swarm().run(|cluster| async move {
             cluster.crash(Who::Node(2)).await;
             Ok(())
         })
     });
-    assert!(text.contains("H1") && text.contains("before 4 kinds of faults had struck"), "{text}");
+    assert!(text.contains("H1") && text.contains("of the required 4 kinds of faults took effect"), "{text}");
 }
 
 #[test]
-fn a_loss_for_which_nobody_waited_and_a_link_that_is_none_fail_the_test() {
+fn unfinished_loss_and_link_to_self_fail_the_test() {
     let text_of = |fault| {
         panic_of(|| {
             Simulation::new(1).spares(1).run(move |cluster| async move {
@@ -491,13 +494,13 @@ fn a_loss_for_which_nobody_waited_and_a_link_that_is_none_fail_the_test() {
         })
     };
     let text = text_of(Fault::Loss { who: Who::Follower(0), loss: Loss::Wiped });
-    assert!(text.contains("was to lose its files (Wiped)"), "{text}");
+    assert!(text.contains("lost its files (Wiped)"), "{text}");
     let text = text_of(Fault::Partition { who: Who::Node(1), cut: Cut::Link(1) });
-    assert!(text.contains("nothing that it could hit"), "{text}");
+    assert!(text.contains("it has no possible target"), "{text}");
 }
 
 #[test]
-fn a_panic_fails_the_test_with_its_words_also_where_it_is_caught_unless_that_is_tolerated() {
+fn caught_panic_fails_the_test_with_its_message_unless_tolerated() {
     let catches = async |_| {
         catch_unwind(|| panic!("in a handler")).expect_err("is caught");
         Ok(())
@@ -510,7 +513,7 @@ fn a_panic_fails_the_test_with_its_words_also_where_it_is_caught_unless_that_is_
 }
 
 #[test]
-fn a_message_with_more_writes_than_a_node_has_places_breaks_no_promise() {
+fn message_with_more_commands_than_the_limit_violates_nothing() {
     Simulation::new(1).places(1).run(|cluster| async move {
         let cairn = cluster.client();
         cluster.slow_disk(Who::Leader(0), Duration::from_millis(100)).await;
@@ -520,9 +523,9 @@ fn a_message_with_more_writes_than_a_node_has_places_breaks_no_promise() {
     });
 }
 
-/// All of them, one after the other, take longer than one may.
+/// Comparing all journals takes longer than the time limit for one.
 #[test]
-fn a_closure_may_leave_as_many_journals_as_it_likes() {
+fn final_check_handles_any_number_of_journals() {
     let report = Simulation::new(965313).run(|cluster| async move {
         let client = cluster.client();
         let write = async |number| client.journal(format!("account-{number}"))?.claim().await?.append("opened").await;
@@ -533,13 +536,13 @@ fn a_closure_may_leave_as_many_journals_as_it_likes() {
 }
 
 #[test]
-fn an_error_of_a_closure_ends_the_test() {
+fn error_from_a_closure_fails_the_test() {
     let text = panic_of(|| Simulation::new(8).run(|_| async move { Err("no money".into()) }));
     assert!(text.contains("no money"), "{text}");
 }
 
 #[test]
-fn a_closure_that_does_not_end_ends_the_test() {
-    let text = panic_of(|| Simulation::new(9).time_max(Duration::from_secs(5)).run(|_| std::future::pending::<Ended>()));
-    assert!(text.contains("0 of 1 closures have ended within 5s"), "{text}");
+fn closure_that_never_returns_fails_the_test() {
+    let text = panic_of(|| Simulation::new(9).time_max(Duration::from_secs(5)).run(|_| std::future::pending::<ClientResult>()));
+    assert!(text.contains("only 0 of 1 closures returned within 5s"), "{text}");
 }

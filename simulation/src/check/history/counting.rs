@@ -1,9 +1,11 @@
-//! Numbers that commands of a kind raise by one each, and nothing else does: a journal's writer epoch, the count of its saves.
+//! Exactly-once accounting for counters that one kind of command increments: a journal's writer epoch, and its snapshot save
+//! count.
 //!
-//! A command that is applied once uses up one of them. So each that nobody was told as its own belongs to another command whose sender was
-//! told nothing, and where there are more such numbers than such commands, one was applied twice. What was seen, and when, says for each
-//! command between which numbers its own lies; whether each number can have a command of its own is then a matching of points and spans,
-//! which is decided exactly by giving each point the span that ends first.
+//! A command that is applied once consumes one value. A value that was returned to no client must belong to a command whose
+//! client got no response. If there are more such values than such commands, some command was applied twice.
+//!
+//! The observed values and their times bound the value that each command can have produced. Assigning a distinct command to each
+//! value is then a matching of points to intervals. Greedily choosing the interval that ends first decides it exactly.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -12,57 +14,59 @@ use std::time::Duration;
 
 use crate::check::index::Seen;
 
-/// A command that may have raised the number.
+/// A command that may have incremented the counter.
 #[derive(Clone, Debug)]
-pub(super) struct Raise {
+pub(super) struct Increment {
     pub began: Duration,
-    /// When its effect, if any, was over; none if it may still come.
+    /// The time by which it had taken effect, if at all. `None` if it may still take effect.
     pub ended: Option<Duration>,
-    /// To what its senders were told that it raised the number.
-    pub told: BTreeSet<u64>,
-    /// So many further on it is forgotten, and a copy that comes late raises the number once more; none if it never does.
+    /// The counter values that were returned for it.
+    pub returned: BTreeSet<u64>,
+    /// After this many further increments the deduplication record is evicted, and a late duplicate increments the counter again.
+    /// `None` if that cannot happen.
     pub again_after: Option<u64>,
 }
 
-impl Raise {
-    /// One whose sender was told nothing, and that is never forgotten.
-    pub(super) fn silent(began: Duration, ended: Option<Duration>) -> Self {
-        Self { began, ended, told: BTreeSet::new(), again_after: None }
+impl Increment {
+    /// A command that got no response and is always deduplicated.
+    pub(super) fn unanswered(began: Duration, ended: Option<Duration>) -> Self {
+        Self { began, ended, returned: BTreeSet::new(), again_after: None }
     }
 
-    /// The same command, sent by two operations.
+    /// Merges two operations that sent the same command.
     pub(super) fn or(self, other: Self) -> Self {
         Self {
             began: self.began.min(other.began),
             ended: self.ended.zip(other.ended).map(|(one, other)| one.max(other)),
-            told: self.told.into_iter().chain(other.told).collect(),
+            returned: self.returned.into_iter().chain(other.returned).collect(),
             again_after: self.again_after.or(other.again_after),
         }
     }
 
-    /// Between which numbers those lie that it can have brought beside what its senders were told.
+    /// Ranges of the values that it can have produced in addition to those returned.
     fn spans(&self, numbers: &Numbers) -> Vec<RangeInclusive<u64>> {
         let (first, last) = (numbers.first_since(self.began), numbers.last());
         let mut spans = Vec::new();
-        if self.told.is_empty() {
+        if self.returned.is_empty() {
             spans.push(first..=self.ended.map_or(last, |ended| numbers.last_until(ended)));
         }
         let Some(again_after) = self.again_after else { return spans };
-        if let Some(earliest) = self.told.first() {
-            // It came before, and what was told is the answer of a copy.
+        if let Some(earliest) = self.returned.first() {
+            // It may have been applied earlier, and the returned value came from a duplicate.
             let times = earliest.saturating_sub(first) / again_after;
             spans.extend((1..=times).map(|times| first..=earliest - times * again_after));
         }
-        // A copy came later than all that was told.
-        let latest = self.told.last().copied().unwrap_or(first);
+        // A duplicate may have arrived after the last returned value.
+        let latest = self.returned.last().copied().unwrap_or(first);
         spans.extend((1..=last.saturating_sub(latest) / again_after).map(|times| latest + times * again_after..=last));
         spans
     }
 }
 
-/// When each number was reached, as far as somebody saw it.
+/// Bounds on the time at which each value was reached, derived from observations.
 struct Numbers {
-    /// For each from 1 on: a look that began then still saw a lower one, and one that had ended then saw it reached.
+    /// For each value from 1: the latest start of a read that saw a lower value, and the earliest end of a read that saw it
+    /// reached.
     reached: Vec<(Duration, Duration)>,
 }
 
@@ -90,25 +94,25 @@ impl Numbers {
         self.reached.len() as u64
     }
 
-    /// The first that can have been reached at a time or later.
+    /// The first value that can have been reached at or after `began`.
     fn first_since(&self, began: Duration) -> u64 {
         self.reached.partition_point(|(_, by)| *by < began) as u64 + 1
     }
 
-    /// The last that can have been reached by a time.
+    /// The last value that can have been reached by `ended`.
     fn last_until(&self, ended: Duration) -> u64 {
         self.reached.partition_point(|(after, _)| *after <= ended) as u64
     }
 }
 
-/// The first number that no command can have raised it to.
-pub(super) fn unaccounted(seen: &[Seen], raises: &[Raise]) -> Option<u64> {
+/// The first counter value that no command can have produced.
+pub(super) fn unaccounted(seen: &[Seen], increments: &[Increment]) -> Option<u64> {
     let numbers = Numbers::new(seen);
-    let told: BTreeSet<u64> = raises.iter().flat_map(|raise| &raise.told).copied().collect();
-    let mut spans: Vec<RangeInclusive<u64>> = raises.iter().flat_map(|raise| raise.spans(&numbers)).collect();
+    let returned: BTreeSet<u64> = increments.iter().flat_map(|increment| &increment.returned).copied().collect();
+    let mut spans: Vec<RangeInclusive<u64>> = increments.iter().flat_map(|increment| increment.spans(&numbers)).collect();
     spans.sort_unstable_by_key(|span| Reverse(*span.start()));
     let mut open = BinaryHeap::new();
-    for number in (1..=numbers.last()).filter(|number| !told.contains(number)) {
+    for number in (1..=numbers.last()).filter(|number| !returned.contains(number)) {
         while let Some(span) = spans.pop_if(|span| *span.start() <= number) {
             open.push(Reverse(*span.end()));
         }
@@ -134,55 +138,55 @@ mod tests {
         Seen { operation: 0, began: seconds(began), ended: seconds(began + 1), at_least, is_exact: true }
     }
 
-    fn silent(began: u64, ended: Option<u64>) -> Raise {
-        Raise::silent(seconds(began), ended.map(seconds))
+    fn unanswered(began: u64, ended: Option<u64>) -> Increment {
+        Increment::unanswered(seconds(began), ended.map(seconds))
     }
 
-    fn told(number: u64) -> Raise {
-        Raise { told: BTreeSet::from([number]), ..silent(0, None) }
+    fn returned(number: u64) -> Increment {
+        Increment { returned: BTreeSet::from([number]), ..unanswered(0, None) }
     }
 
     #[test]
-    fn a_number_that_nobody_was_told_needs_a_command_of_its_own() {
+    fn unreported_value_needs_its_own_command() {
         let seen = [seen(0, 1), seen(10, 4)];
-        assert_eq!(unaccounted(&seen, &[told(1), told(4), silent(2, None), silent(3, Some(5))]), None);
-        assert_eq!(unaccounted(&seen, &[told(1), told(4), silent(2, None)]), Some(3));
+        assert_eq!(unaccounted(&seen, &[returned(1), returned(4), unanswered(2, None), unanswered(3, Some(5))]), None);
+        assert_eq!(unaccounted(&seen, &[returned(1), returned(4), unanswered(2, None)]), Some(3));
     }
 
     #[test]
-    fn a_command_accounts_for_no_number_that_was_reached_before_it_began_or_after_it_was_over() {
+    fn command_accounts_only_for_values_reached_during_its_interval() {
         let seen = [seen(0, 0), seen(10, 1), seen(20, 1), seen(30, 2)];
-        assert_eq!(unaccounted(&seen, &[silent(5, Some(6)), silent(25, Some(26))]), None);
-        assert_eq!(unaccounted(&seen, &[silent(12, None), silent(25, None)]), Some(1));
-        assert_eq!(unaccounted(&seen, &[silent(5, Some(6)), silent(7, Some(15))]), Some(2));
+        assert_eq!(unaccounted(&seen, &[unanswered(5, Some(6)), unanswered(25, Some(26))]), None);
+        assert_eq!(unaccounted(&seen, &[unanswered(12, None), unanswered(25, None)]), Some(1));
+        assert_eq!(unaccounted(&seen, &[unanswered(5, Some(6)), unanswered(7, Some(15))]), Some(2));
     }
 
     #[test]
-    fn whoever_was_over_first_accounts_for_the_first_number() {
+    fn command_that_ends_first_accounts_for_the_first_value() {
         let seen = [seen(0, 0), seen(10, 1), seen(20, 2)];
-        assert_eq!(unaccounted(&seen, &[silent(1, None), silent(2, Some(9))]), None);
+        assert_eq!(unaccounted(&seen, &[unanswered(1, None), unanswered(2, Some(9))]), None);
     }
 
     #[test]
-    fn a_command_that_is_forgotten_may_come_late_and_raise_the_number_again() {
+    fn late_duplicate_of_an_evicted_command_may_increment_again() {
         let seen = [seen(0, 0), seen(10, 4)];
-        let forgotten_after = |after| [told(2), told(3), Raise { again_after: Some(after), ..silent(1, Some(9)) }];
-        assert_eq!(unaccounted(&seen, &forgotten_after(3)), None);
-        assert_eq!(unaccounted(&seen, &forgotten_after(4)), Some(4), "it is still remembered");
+        let evicted_after = |after| [returned(2), returned(3), Increment { again_after: Some(after), ..unanswered(1, Some(9)) }];
+        assert_eq!(unaccounted(&seen, &evicted_after(3)), None);
+        assert_eq!(unaccounted(&seen, &evicted_after(4)), Some(4), "it is still deduplicated");
     }
 
     #[test]
-    fn a_command_whose_answer_was_lost_and_that_was_forgotten_has_brought_a_number_before_the_one_that_was_told() {
+    fn evicted_command_with_a_lost_response_may_account_for_an_earlier_value() {
         let seen = [seen(0, 0), seen(10, 4)];
-        let forgotten_after = |after| [told(2), told(3), Raise { again_after: Some(after), ..told(4) }];
-        assert_eq!(unaccounted(&seen, &forgotten_after(3)), None);
-        assert_eq!(unaccounted(&seen, &forgotten_after(4)), Some(1));
+        let evicted_after = |after| [returned(2), returned(3), Increment { again_after: Some(after), ..returned(4) }];
+        assert_eq!(unaccounted(&seen, &evicted_after(3)), None);
+        assert_eq!(unaccounted(&seen, &evicted_after(4)), Some(1));
     }
 
     #[test]
-    fn a_late_copy_counts_from_where_its_command_can_have_come_first() {
+    fn late_duplicate_counts_from_the_earliest_value_of_its_command() {
         let seen = [seen(0, 0), seen(10, 5)];
-        let claim = Raise { again_after: Some(4), ..silent(1, None) };
-        assert_eq!(unaccounted(&seen, &[silent(1, Some(9)), silent(1, Some(9)), told(4), claim]), None);
+        let claim = Increment { again_after: Some(4), ..unanswered(1, None) };
+        assert_eq!(unaccounted(&seen, &[unanswered(1, Some(9)), unanswered(1, Some(9)), returned(4), claim]), None);
     }
 }

@@ -1,16 +1,17 @@
-//! Follows: a follower sees every event that it asked for once, in order, up to where it says that it has come, and no other.
+//! Follows: a subscriber receives every matching event exactly once, in order, up to its reported offset, and no other event.
 //!
-//! Contract 4.2, the live queries of one journal, and of a shard by its positions: all of it, or the events with a tag, or those of some
-//! slices; and of persistence ids, each once. None shows what was deleted before it began, and one that asks for what is there now
-//! ends behind all that was acknowledged by then. Whatever is deleted meanwhile, none sees the beginning of an atomic write without its end.
+//! This covers live queries of one journal, of a shard by position (optionally filtered by tag or slice range), and of
+//! persistence ids. No query returns an event that was deleted before it started. A current query ends after everything that was
+//! acknowledged before it started. A concurrent deletion never exposes the start of an atomic write without its end.
 //!
-//! And in a healed cluster a follower that waits is woken: those of the auditor end behind all that was acknowledged while they were open.
+//! In a healed cluster a waiting subscriber is woken: the auditor's follows must reach everything acknowledged while they were
+//! open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::check::final_reads::AUDITOR;
-use crate::check::index::{Attempt, Evidence, Fate, Followable, Followed, Journal, by_stamp, reached_before, slice_of};
+use crate::check::index::{Attempt, Evidence, Fate, FollowTarget, Followed, Journal, by_stamp, reached_before, slice_of};
 use crate::history::{Answer, Call, Filter, Outcome, ReadEvent};
 use crate::workload::payload::Stamp;
 
@@ -20,10 +21,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     let known = positions::known(evidence)?;
     for followed in &evidence.follows {
         match followed.what {
-            Followable::Journal(persistence_id, from) => check_journal(evidence, followed, persistence_id, from)
+            FollowTarget::Journal(persistence_id, from) => check_journal(evidence, followed, persistence_id, from)
                 .map_err(|what| format!("{persistence_id:?}: follow {} from {from} {what}", followed.operation))?,
-            Followable::Shard(shard, after, filter) => check_shard(evidence, followed, (shard, after, filter), known.get(&shard))
-                .map_err(|what| format!("follow {} of shard {shard} after {after}, {filter:?}, {what}", followed.operation))?,
+            FollowTarget::Shard(shard, after, filter) => {
+                check_shard(evidence, followed, (shard, after, filter), known.get(&shard))
+                    .map_err(|what| format!("follow {} of shard {shard} after {after}, {filter:?}, {what}", followed.operation))?
+            }
         }
         if evidence.operations[followed.operation].client == AUDITOR && !followed.is_complete {
             check_woken(evidence, followed)
@@ -36,13 +39,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         {
             check_beginnings(evidence, (shard, after), journals, *to)
                 .and_then(|()| if *is_complete { check_end(evidence, shard, operation.began, *to) } else { Ok(()) })
-                .map_err(|what| format!("follow {id} of the journals that begin in shard {shard} after {after} {what}"))?;
+                .map_err(|what| format!("follow {id} of first positions in shard {shard} after {after} {what}"))?;
         }
     }
     Ok(())
 }
 
-/// Each journal is named once, where its first event was stored, and none is left out.
+/// Every journal is listed exactly once, at the position of its first event.
 fn check_beginnings(
     evidence: &Evidence<'_>,
     (shard, after): (u16, u64),
@@ -52,11 +55,11 @@ fn check_beginnings(
     let positions: Vec<u64> = journals.iter().map(|(_, position)| *position).collect();
     check_order(&positions, after + 1, to)?;
     if let Some((foreign, _)) = journals.iter().find(|(id, _)| evidence.shard_of(id) != shard) {
-        return Err(format!("shows {foreign:?}, which lives elsewhere"));
+        return Err(format!("returned {foreign:?}, which belongs to another shard"));
     }
-    let may_have_begun = |journal: &Journal<'_>| journal.attempts.iter().any(Attempt::may_be_stored);
-    if let Some((invented, _)) = journals.iter().find(|(id, _)| !evidence.journals.get(id.as_str()).is_some_and(may_have_begun)) {
-        return Err(format!("shows {invented:?}, where nothing was stored"));
+    let may_exist = |journal: &Journal<'_>| journal.attempts.iter().any(Attempt::may_be_stored);
+    if let Some((invented, _)) = journals.iter().find(|(id, _)| !evidence.journals.get(id.as_str()).is_some_and(may_exist)) {
+        return Err(format!("returned {invented:?}, which has no stored event"));
     }
     for (persistence_id, journal) in evidence.journals.iter().filter(|(id, _)| evidence.shard_of(id) == shard) {
         let named: Vec<u64> = journals.iter().filter(|(id, _)| id == persistence_id).map(|(_, position)| *position).collect();
@@ -66,57 +69,61 @@ fn check_beginnings(
         });
         let is_right = match (began, named.as_slice()) {
             (Some(began), _) => named.iter().copied().eq(Some(began).filter(|began| (after + 1..=to).contains(began))),
-            // Nobody was told where its first event is: no later than any other.
+            // The first event's position was never returned, but it cannot be after any other event.
             (None, []) => after > 0 || least_position(journal).is_none_or(|least| least > to),
             (None, [named]) => least_position(journal).is_none_or(|least| *named <= least),
             (None, _) => false,
         };
         if !is_right {
-            return Err(format!("is at {to}, and shows {persistence_id:?} at {named:?}, which began at {began:?}"));
+            return Err(format!(
+                "reached {to} and returned {persistence_id:?} at {named:?}, but its first position is {began:?}"
+            ));
         }
     }
     Ok(())
 }
 
-/// Of the events that were acknowledged or read.
+/// The lowest position among the events that were acknowledged or read.
 fn least_position(journal: &Journal<'_>) -> Option<u64> {
     let acknowledged = journal.attempts.iter().filter_map(Attempt::position);
     acknowledged.chain(journal.known.values().map(|(_, event)| event.position)).min()
 }
 
-/// Of a follower that has waited for what was written meanwhile.
+/// A subscriber that waited must have received the concurrent writes.
 fn check_woken(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Result<(), String> {
     let Followed { ended, to, .. } = *followed;
     match followed.what {
-        Followable::Shard(shard, ..) => check_end(evidence, shard, ended, to),
-        Followable::Journal(persistence_id, _) => {
+        FollowTarget::Shard(shard, ..) => check_end(evidence, shard, ended, to),
+        FollowTarget::Journal(persistence_id, _) => {
             let highest = evidence.journals.get(persistence_id).map_or(0, |journal| reached_before(&journal.highest_seen, ended));
-            if to < highest { Err(format!("ends at {to}, before event {highest} of {persistence_id:?}")) } else { Ok(()) }
+            if to < highest { Err(format!("ended at {to}, before event {highest} of {persistence_id:?}")) } else { Ok(()) }
         }
     }
 }
 
-/// Of a follower that is to end behind all that was acknowledged before a moment.
+/// A subscriber must have reached everything that was acknowledged before `moment`.
 fn check_end(evidence: &Evidence<'_>, shard: u16, moment: Duration, to: u64) -> Result<(), String> {
     let journals = evidence.journals.iter().filter(|(id, _)| evidence.shard_of(id) == shard);
     let mut before =
         journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.ended.is_some_and(|ended| ended < moment));
     match before.find(|attempt| attempt.position().is_some_and(|first| first + attempt.events.len() as u64 > to + 1)) {
-        Some(missed) => Err(format!("ends at {to}, before what operation {} was told: {:?}", missed.operation, missed.fate)),
+        Some(missed) => {
+            Err(format!("ended at {to}, before the write acknowledged to operation {}: {:?}", missed.operation, missed.fate))
+        }
         None => Ok(()),
     }
 }
 
-/// Of any follower.
+/// No subscriber receives a deleted event.
 fn check_nothing_deleted(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Result<(), String> {
     if let Some((persistence_id, event)) = followed.events.iter().find(|(_, event)| event.deleted) {
-        return Err(format!("shows event {} of {persistence_id:?} as deleted", event.number));
+        return Err(format!("returned event {} of {persistence_id:?} marked as deleted", event.number));
     }
     let deleted_to = |persistence_id: &str| reached_before(&evidence.journals[persistence_id].watermark_seen, followed.began);
     let mut shown = BTreeSet::new();
     let mut first_ones = followed.events.iter().filter(|(persistence_id, _)| shown.insert(persistence_id));
     match first_ones.find(|(persistence_id, event)| event.number <= deleted_to(persistence_id)) {
-        Some((persistence_id, event)) => Err(format!("shows event {} of {persistence_id:?}, which was deleted", event.number)),
+        Some((persistence_id, event)) => Err(format!("returned event {} of {persistence_id:?}, which was deleted", event.number)),
         None => Ok(()),
     }
 }
@@ -124,14 +131,14 @@ fn check_nothing_deleted(evidence: &Evidence<'_>, followed: &Followed<'_>) -> Re
 fn check_journal(evidence: &Evidence<'_>, followed: &Followed<'_>, persistence_id: &str, from: u64) -> Result<(), String> {
     let numbers: Vec<u64> = followed.events.iter().map(|(_, event)| event.number).collect();
     check_order(&numbers, from, followed.to)?;
-    check_writes_go_on(evidence, followed, |_, number, _, _| number <= followed.to)?;
+    check_atomic_writes_complete(evidence, followed, |_, number, _, _| number <= followed.to)?;
     check_nothing_deleted(evidence, followed)?;
     let Some(journal) = evidence.journals.get(persistence_id).filter(|_| from <= followed.to) else { return Ok(()) };
     let stored = journal.stored();
     let skipped = stored
         .range(from..=followed.to)
         .find(|number| numbers.binary_search(number).is_err() && !journal.may_be_deleted(**number, followed.ended, false));
-    skipped.map_or(Ok(()), |number| Err(format!("is at {}, and has skipped event {number}, which is stored", followed.to)))
+    skipped.map_or(Ok(()), |number| Err(format!("reached {} but skipped stored event {number}", followed.to)))
 }
 
 fn check_shard(
@@ -144,21 +151,21 @@ fn check_shard(
     let positions: Vec<u64> = followed.events.iter().map(|(_, event)| event.position).collect();
     check_order(&positions, after + 1, to)?;
     if to < after {
-        return Err(format!("is back at {to}"));
+        return Err(format!("moved back to {to}"));
     }
-    let is_asked_for = |persistence_id: &str, stamp: Stamp| {
+    let matches_filter = |persistence_id: &str, stamp: Stamp| {
         let has_tag = filter.tag.as_ref().is_none_or(|tag| stamp.tags().contains(tag));
         has_tag && filter.slices.is_none_or(|(first, last)| (first..=last).contains(&slice_of(persistence_id).number()))
     };
-    let is_foreign = |id: &str, stamp| evidence.shard_of(id) != shard || !is_asked_for(id, stamp);
+    let is_foreign = |id: &str, stamp| evidence.shard_of(id) != shard || !matches_filter(id, stamp);
     if let Some((foreign, event)) = followed.events.iter().find(|(id, event)| is_foreign(id, event.stamp)) {
-        return Err(format!("shows event {} of {foreign:?}, for which it did not ask", event.number));
+        return Err(format!("returned event {} of {foreign:?}, which does not match the query", event.number));
     }
-    check_writes_go_on(evidence, followed, |id, _, position, stamp| position <= to && is_asked_for(id, stamp))?;
+    check_atomic_writes_complete(evidence, followed, |id, _, position, stamp| position <= to && matches_filter(id, stamp))?;
     for (position, (persistence_id, number, stamp)) in known.into_iter().flat_map(|known| known.range(after + 1..to + 1)) {
         let may_be_deleted = || evidence.journals[persistence_id].may_be_deleted(*number, followed.ended, false);
-        if positions.binary_search(position).is_err() && is_asked_for(persistence_id, *stamp) && !may_be_deleted() {
-            return Err(format!("is at {to} and has skipped position {position}: event {number} of {persistence_id:?}"));
+        if positions.binary_search(position).is_err() && matches_filter(persistence_id, *stamp) && !may_be_deleted() {
+            return Err(format!("reached {to} but skipped position {position}: event {number} of {persistence_id:?}"));
         }
     }
     if followed.is_complete {
@@ -167,8 +174,8 @@ fn check_shard(
     check_nothing_deleted(evidence, followed)
 }
 
-/// Behind each event comes the next one of its atomic write that is due, by its journal, number, position and stamp.
-fn check_writes_go_on(
+/// Each event must be followed by the next event of its atomic write for which `is_due(journal, number, position, stamp)` holds.
+fn check_atomic_writes_complete(
     evidence: &Evidence<'_>,
     followed: &Followed<'_>,
     is_due: impl Fn(&str, u64, u64, Stamp) -> bool,
@@ -177,27 +184,27 @@ fn check_writes_go_on(
     for (index, (persistence_id, event)) in followed.events.iter().enumerate() {
         let ReadEvent { number, position, stamp, .. } = *event;
         let attempts = sent.entry(persistence_id).or_insert_with(|| by_stamp(&evidence.journals[persistence_id.as_str()]));
-        // That nobody wrote it is for J2 to say.
+        // J2 reports events that were never written.
         let Some(write) = attempts.get(&stamp).and_then(|attempts| attempts.first()) else { continue };
         let mut rest = write.events.iter().filter(|(later, _)| *later > number).zip(position + 1..);
         let Some(((due, _), at)) = rest.find(|((later, stamp), at)| is_due(persistence_id, *later, *at, *stamp)) else {
             continue;
         };
         if followed.events.get(index + 1).is_none_or(|(_, next)| next.position != at) {
-            return Err(format!("shows event {number} of {persistence_id:?} and not event {due} of the same atomic write"));
+            return Err(format!("returned event {number} of {persistence_id:?} but not event {due} of the same atomic write"));
         }
     }
     Ok(())
 }
 
-/// Numbers or positions as they were shown: each once, rising, and none outside of what was asked for and come to. Whoever resumes where it
-/// says that it is must not miss anything.
+/// Sequence numbers or positions must strictly increase and lie in `from..=to`, so that a subscriber can resume from its reported
+/// offset.
 fn check_order(shown: &[u64], from: u64, to: u64) -> Result<(), String> {
     if let Some(pair) = shown.windows(2).find(|pair| pair[0] >= pair[1]) {
-        return Err(format!("shows {} after {}", pair[1], pair[0]));
+        return Err(format!("returned {} after {}", pair[1], pair[0]));
     }
     match shown.iter().find(|number| !(from..=to).contains(number)) {
-        Some(outside) => Err(format!("shows {outside}, and is at {to}")),
+        Some(outside) => Err(format!("returned {outside}, which is out of range: its offset is {to}")),
         None => Ok(()),
     }
 }
@@ -210,20 +217,20 @@ mod tests {
 
     const STAMP: Stamp = Stamp { client: 1, operation: 1, index: 0, padding: 0, fold: None };
 
-    /// Whether a follower of a journal may see these numbers and say that it has come so far, where 1 to 3 are stored.
+    /// Whether a journal subscriber may receive `shown` and report offset `to` when events 1 to 3 are stored.
     fn holds(from: u64, shown: &[u64], to: u64) -> bool {
         may_see(Call::Follow { from }, [STAMP; 3], shown, to)
     }
 
-    /// The same of a follower who asked so, where these three are stored, each at the position of its number.
+    /// The same for any query and any three stored events. Each event's position equals its sequence number.
     fn may_see(call: Call, stored: [Stamp; 3], shown: &[u64], to: u64) -> bool {
-        may_be_told(writes(stored), call, Answer::Followed { events: read(stored, shown), to, is_complete: false })
+        is_allowed(writes(stored), call, Answer::Followed { events: read(stored, shown), to, is_complete: false })
     }
 
     fn read(stored: [Stamp; 3], shown: &[u64]) -> Vec<(String, ReadEvent)> {
         let event = |number: &u64| {
             let (number, writer, timestamp, deleted) = (*number, "writer".to_owned(), 0, false);
-            let stamp = stored[usize::try_from(number - 1).expect("is small")];
+            let stamp = stored[usize::try_from(number - 1).expect("the number is small")];
             let read = ReadEvent { number, stamp, position: number, write_first: number, writer, timestamp, deleted };
             ("account-1".to_owned(), read)
         };
@@ -240,45 +247,45 @@ mod tests {
         (1..).zip(stored).map(write).collect()
     }
 
-    fn may_be_told(mut before: Vec<Operation>, call: Call, answer: Answer) -> bool {
+    fn is_allowed(mut before: Vec<Operation>, call: Call, answer: Answer) -> bool {
         before.push(Operation::of_test((7, 8), call, Some(answer)));
         check(&Evidence::new(&before, 1)).is_ok()
     }
 
-    fn begun(persistence_id: &str, positions: &[u64], to: u64) -> Answer {
+    fn first_positions(persistence_id: &str, positions: &[u64], to: u64) -> Answer {
         let journals = positions.iter().map(|position| (persistence_id.to_owned(), *position)).collect();
         Answer::Begun { journals, to, is_complete: false }
     }
 
     #[test]
-    fn a_follower_is_shown_no_event_as_deleted() {
+    fn subscriber_receives_no_event_marked_as_deleted() {
         let may_be_shown = |deleted| {
             let mut events = read([STAMP; 3], &[1, 2, 3]);
             events[1].1.deleted = deleted;
             let call = Call::FollowShard { shard: 0, after: 0, filter: Filter::default() };
-            may_be_told(writes([STAMP; 3]), call, Answer::Followed { events, to: 3, is_complete: false })
+            is_allowed(writes([STAMP; 3]), call, Answer::Followed { events, to: 3, is_complete: false })
         };
         assert!(may_be_shown(false) && !may_be_shown(true));
     }
 
     #[test]
-    fn a_follower_of_what_is_there_ends_behind_all_that_was_acknowledged_and_shows_nothing_deleted() {
+    fn current_query_reaches_all_acknowledged_writes_and_omits_deleted_events() {
         let sees = |deleted_to, shown: &[u64], to| {
             let deletion = Call::DeleteTo { to: deleted_to, permanent: false, epoch: None };
             let deletion = Operation::of_test((5, 6), deletion, Some(Answer::Deleted { to: deleted_to }));
             let call = Call::FollowShard { shard: 0, after: 0, filter: Filter::default() };
             let answer = Answer::Followed { events: read([STAMP; 3], shown), to, is_complete: true };
-            may_be_told([writes([STAMP; 3]), vec![deletion]].concat(), call, answer)
+            is_allowed([writes([STAMP; 3]), vec![deletion]].concat(), call, answer)
         };
         assert!(sees(0, &[1, 2, 3], 3) && sees(1, &[2, 3], 3));
         assert!(!sees(0, &[1, 2], 2) && !sees(0, &[], 0), "it ends early");
         assert!(!sees(1, &[1, 2, 3], 3), "the first one is deleted");
         let early = Answer::Begun { journals: Vec::new(), to: 0, is_complete: true };
-        assert!(!may_be_told(writes([STAMP; 3]), Call::FollowBeginnings { shard: 0, after: 0 }, early));
+        assert!(!is_allowed(writes([STAMP; 3]), Call::FollowBeginnings { shard: 0, after: 0 }, early));
     }
 
     #[test]
-    fn a_follower_of_the_auditor_is_shown_what_is_acknowledged_while_it_waits() {
+    fn auditor_receives_writes_acknowledged_while_it_waits() {
         for call in [Call::Follow { from: 1 }, Call::FollowShard { shard: 0, after: 0, filter: Filter::default() }] {
             let sees = |client, shown: &[u64], to| {
                 let answer = Answer::Followed { events: read([STAMP; 3], shown), to, is_complete: false };
@@ -288,42 +295,46 @@ mod tests {
             };
             assert!(sees(AUDITOR, &[1, 2, 3], 3));
             assert!(!sees(AUDITOR, &[1, 2], 2), "{call:?}");
-            assert!(sees(1, &[1, 2], 2), "others leave when they like, and follow under faults");
+            assert!(sees(1, &[1, 2], 2), "other clients may stop at any time and run under faults");
         }
     }
 
     #[test]
-    fn a_journal_whose_first_answer_was_lost_begins_no_later_than_its_other_events_and_none_is_invented() {
+    fn first_position_is_bounded_when_its_response_was_lost_and_no_journal_is_invented() {
         let mut before = writes([STAMP; 3]);
         before[0].outcome = Outcome::Unknown("no answer".to_owned());
-        let holds = |answer| may_be_told(before.clone(), Call::FollowBeginnings { shard: 0, after: 0 }, answer);
-        assert!(holds(begun("account-1", &[1], 3)) && holds(begun("account-1", &[], 1)));
-        assert!(!holds(begun("account-1", &[], 2)) && !holds(begun("account-1", &[3], 3)));
-        assert!(!holds(begun("never written", &[1], 1)));
+        let holds = |answer| is_allowed(before.clone(), Call::FollowBeginnings { shard: 0, after: 0 }, answer);
+        assert!(holds(first_positions("account-1", &[1], 3)) && holds(first_positions("account-1", &[], 1)));
+        assert!(!holds(first_positions("account-1", &[], 2)) && !holds(first_positions("account-1", &[3], 3)));
+        assert!(!holds(first_positions("never written", &[1], 1)));
     }
 
     #[test]
-    fn a_follower_of_beginnings_is_told_of_a_journal_once_where_its_first_event_is() {
+    fn each_journal_is_listed_once_at_its_first_position() {
         let holds = |after, positions: &[u64], to| {
-            may_be_told(writes([STAMP; 3]), Call::FollowBeginnings { shard: 0, after }, begun("account-1", positions, to))
+            is_allowed(
+                writes([STAMP; 3]),
+                Call::FollowBeginnings { shard: 0, after },
+                first_positions("account-1", positions, to),
+            )
         };
         assert!(holds(0, &[1], 3) && holds(0, &[], 0) && holds(1, &[], 3));
-        assert!(!holds(0, &[], 3), "it is left out");
-        assert!(!holds(0, &[1, 2], 3), "it begins twice");
-        assert!(!holds(0, &[2], 3) && !holds(1, &[2], 3), "it begins elsewhere");
+        assert!(!holds(0, &[], 3), "the journal is missing");
+        assert!(!holds(0, &[1, 2], 3), "the journal is listed twice");
+        assert!(!holds(0, &[2], 3) && !holds(1, &[2], 3), "the position is wrong");
     }
 
     #[test]
-    fn a_follower_skips_nothing_up_to_where_it_says_that_it_is() {
+    fn subscriber_skips_nothing_up_to_its_offset() {
         assert!(holds(1, &[1, 2, 3], 3));
         assert!(holds(2, &[2, 3], 3));
-        assert!(holds(1, &[1, 2], 2), "it has not come to the third yet");
+        assert!(holds(1, &[1, 2], 2), "it has not reached the third event yet");
         assert!(!holds(1, &[1, 3], 3));
         assert!(!holds(1, &[1, 2], 3));
     }
 
     #[test]
-    fn a_deletion_excuses_no_beginning_of_an_atomic_write_without_its_end() {
+    fn deletion_does_not_excuse_a_truncated_atomic_write() {
         let stamps = [0, 1, 2].map(|index| Stamp { index, ..STAMP });
         let atomic_writes = vec![(1..).zip(stamps).collect()];
         let write = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
@@ -335,7 +346,7 @@ mod tests {
         ];
         for call in [Call::Follow { from: 1 }, Call::FollowShard { shard: 0, after: 0, filter: Filter::default() }] {
             let sees = |shown: &[u64], to| {
-                may_be_told(
+                is_allowed(
                     before.to_vec(),
                     call.clone(),
                     Answer::Followed { events: read(stamps, shown), to, is_complete: false },
@@ -347,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_sees_nothing_twice_out_of_order_or_outside_of_what_it_asked_for() {
+    fn subscriber_receives_no_duplicate_reordered_or_out_of_range_event() {
         assert!(!holds(1, &[1, 1, 2, 3], 3));
         assert!(!holds(1, &[2, 1, 3], 3));
         assert!(!holds(2, &[1, 2, 3], 3));
@@ -355,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_of_a_tag_or_of_slices_sees_all_that_it_asked_for_and_nothing_else() {
+    fn filtered_subscriber_receives_exactly_the_matching_events() {
         let stamps = || (1..).map(|operation| Stamp { operation, ..STAMP });
         let tagged = stamps().find(|stamp| !stamp.tags().is_empty()).expect("some events have tags");
         let tag = tagged.tags().remove(0);

@@ -1,7 +1,7 @@
 //! J1: an acknowledged atomic write is returned by every later replay that covers it, unless a deletion covers it.
 //!
-//! Contract 1.4, rule 3: success only after the events are durable and will be seen by any later replay. That what is returned equals
-//! what was written byte for byte is checked when it is read.
+//! A write succeeds only once its events are durable and visible to any later replay. Payloads are verified byte for byte as they
+//! are read.
 
 use crate::check::index::{Evidence, Fate};
 
@@ -19,7 +19,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                     let may_be_gone = journal.may_be_deleted(*number, replay.ended, replay.include_deleted);
                     if is_covered && !may_be_gone && !replay.shows(*number) {
                         return Err(format!(
-                            "{persistence_id:?}: event {number} ({stamp}) was acknowledged to operation {} and is missing in replay {}",
+                            "{persistence_id:?}: event {number} ({stamp}) was acknowledged to operation {} but is missing \
+                             from replay {}",
                             attempt.operation, replay.operation
                         ));
                     }

@@ -1,6 +1,6 @@
 //! J2: all or none of an atomic write is visible, to any replay, on any node, after any restart.
 //!
-//! Contract 1.4, rule 1. A deletion may end within an atomic write, and so may the bounds of a replay; what is left is all there.
+//! A deletion or a replay's bounds may split an atomic write. The remaining part must be complete.
 
 use crate::check::index::{Attempt, Evidence, by_stamp};
 use crate::history::ReadEvent;
@@ -8,7 +8,7 @@ use crate::history::ReadEvent;
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         let attempts = by_stamp(journal);
-        // That every other read shows the same is J3.
+        // J3 checks that all other reads return the same event.
         for (operation, event) in journal.known.values() {
             is_as_written(event, attempts.get(&event.stamp).map_or(&[], Vec::as_slice))
                 .map_err(|what| format!("{persistence_id:?}: operation {operation} read {event:?}, {what}"))?;
@@ -17,25 +17,27 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let Some(covers_to) = replay.covers_to() else { continue };
             for event in replay.events {
                 let Some(attempt) = attempts.get(&event.stamp).and_then(|attempts| attempts.first()) else { continue };
-                // Deletions take prefixes: what follows an event that is there is there too.
+                // Deletions remove prefixes, so the events after a visible event must be visible.
                 let missing = attempt
                     .events
                     .iter()
                     .find(|(number, _)| *number > event.number && *number <= covers_to && !replay.shows(*number));
                 if let Some((number, _)) = missing {
                     return Err(format!(
-                        "{persistence_id:?}: replay {} shows event {} of an atomic write and not event {number} of it",
+                        "{persistence_id:?}: replay {} returned event {} of an atomic write but not its later event \
+                         {number}",
                         replay.operation, event.number
                     ));
                 }
-                // And what precedes it, unless a deletion may have taken it.
+                // So must the events before it, unless they may have been deleted.
                 let missing = attempt.events.iter().find(|(number, _)| {
                     let is_gone = journal.may_be_deleted(*number, replay.ended, replay.include_deleted);
                     *number < event.number && *number >= replay.from && !is_gone && !replay.shows(*number)
                 });
                 if let Some((number, _)) = missing {
                     return Err(format!(
-                        "{persistence_id:?}: replay {} shows event {} of an atomic write and not event {number} before it",
+                        "{persistence_id:?}: replay {} returned event {} of an atomic write but not its earlier event \
+                         {number}",
                         replay.operation, event.number
                     ));
                 }
@@ -45,10 +47,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether an event names the atomic write and the writer that it was sent with; all `attempts` are of one write.
+/// Checks that an event names the atomic write and writer that it was sent with. All `attempts` belong to one write.
 fn is_as_written(event: &ReadEvent, attempts: &[&Attempt<'_>]) -> Result<(), String> {
     match attempts.first() {
-        None => Err("which nobody wrote".to_owned()),
+        None => Err("which was never written".to_owned()),
         Some(sent) if (event.write_first, event.writer.as_str()) == (sent.first(), sent.writer) => Ok(()),
         Some(sent) => Err(format!("but {:?} wrote it in the atomic write at {}", sent.writer, sent.first())),
     }

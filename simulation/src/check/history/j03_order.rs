@@ -1,6 +1,7 @@
-//! J3: replayed sequence numbers strictly ascend, and each (persistence id, sequence number) holds one event for ever.
+//! J3: replayed sequence numbers strictly increase, and a (persistence id, sequence number) pair always identifies the same
+//! event.
 //!
-//! Contract 1.5, rule 2. Position, writer, time and atomic write are part of what an event is.
+//! The comparison includes the event's position, writer, timestamp and atomic write.
 
 use crate::check::index::Evidence;
 use crate::history::ReadEvent;
@@ -10,7 +11,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         for replay in &journal.replays {
             if let Some(pair) = replay.events.windows(2).find(|pair| pair[0].number >= pair[1].number) {
                 return Err(format!(
-                    "{persistence_id:?}: replay {} shows event {} after event {}",
+                    "{persistence_id:?}: replay {} returned event {} after event {}",
                     replay.operation, pair[1].number, pair[0].number
                 ));
             }
@@ -29,10 +30,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 }
 
 fn same(persistence_id: &str, known: (usize, &ReadEvent), read: (usize, &ReadEvent)) -> Result<(), String> {
-    // Whether it is deleted is not part of what it is.
+    // The deletion flag may differ between reads.
     let plain = |event: &ReadEvent| ReadEvent { deleted: false, ..event.clone() };
     if plain(known.1) == plain(read.1) {
         return Ok(());
     }
-    Err(format!("{persistence_id:?}: operation {} read {:?}, and operation {} read {:?}", known.0, known.1, read.0, read.1))
+    Err(format!("{persistence_id:?}: operation {} read {:?}, but operation {} read {:?}", known.0, known.1, read.0, read.1))
 }

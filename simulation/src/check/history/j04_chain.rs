@@ -1,8 +1,9 @@
-//! J4: an acknowledged atomic write is told the highest number before it, so that loss between two acknowledgements shows.
+//! J4: an acknowledgement carries the previous highest sequence number, so that a loss between two acknowledgements is
+//! detectable.
 //!
-//! Contract 1.4, rules 3 and 5: what is acknowledged is seen by all that comes later, and in the order in which it was sent. No event lies
-//! between what it was told and its first one, and what it was told is what its request expected, if it did. It is 0, or where an atomic
-//! write ends, and so no number in a gap; that a refused one is not stored is J9.
+//! An acknowledged write is visible to all later operations, in the order sent. No event lies between the returned number and the
+//! write's first event. The number equals the one that the request expected, if any. It is 0 or the end of an atomic write, never
+//! a number in a gap. J9 checks that rejected writes are not stored.
 
 use std::collections::BTreeSet;
 
@@ -16,28 +17,31 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let Fate::Stored { previous, .. } = attempt.fate else { continue };
             if let Some(after) = attempt.after.filter(|after| *after != previous) {
                 return Err(format!(
-                    "{persistence_id:?}: operation {} expected the highest number {after}, and event {} was stored after {previous}",
+                    "{persistence_id:?}: operation {} expected highest sequence number {after}, but event {} was stored \
+                     after {previous}",
                     attempt.operation,
                     attempt.first()
                 ));
             }
             if previous >= attempt.first() {
                 return Err(format!(
-                    "{persistence_id:?}: operation {} stored event {} when the highest number was {previous}",
+                    "{persistence_id:?}: operation {} stored event {} when the highest sequence number was {previous}",
                     attempt.operation,
                     attempt.first()
                 ));
             }
             if previous > 0 && !ends.contains(&previous) {
                 return Err(format!(
-                    "{persistence_id:?}: operation {} was told that event {} follows {previous}, where no write ends",
+                    "{persistence_id:?}: the response to operation {} says that event {} follows {previous}, but no write \
+                     ends there",
                     attempt.operation,
                     attempt.first()
                 ));
             }
             if let Some(between) = stored.range(previous + 1..attempt.first()).next() {
                 return Err(format!(
-                    "{persistence_id:?}: operation {} was told that event {} follows {previous}, but event {between} is there",
+                    "{persistence_id:?}: the response to operation {} says that event {} follows {previous}, but event \
+                     {between} exists",
                     attempt.operation,
                     attempt.first()
                 ));

@@ -1,6 +1,6 @@
-//! J5: the highest sequence number never decreases: across leaders, deletions, restarts, checkpoints and purges.
+//! J5: the highest sequence number never decreases, across leader changes, deletions, restarts, checkpoints and log purges.
 //!
-//! Contract 1.2, rule 3. The same holds for the delete watermark, the writer's epoch and the count of saves.
+//! The same holds for the delete watermark, the writer epoch and the save count.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::check::index::{Evidence, Seen};
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         let rising = [
-            ("the highest number", &journal.highest_seen),
+            ("the highest sequence number", &journal.highest_seen),
             ("the delete watermark", &journal.watermark_seen),
             ("the epoch", &journal.epochs_seen),
-            ("the count of saves", &journal.snapshots.saves_seen),
+            ("the save count", &journal.snapshots.saves_seen),
         ];
         for (name, seen) in rising {
             never_decreases(seen).map_err(|what| format!("{persistence_id:?}: {name}: {what}"))?;
@@ -21,7 +21,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Every exact reading is at least what anybody knew before it began.
+/// Every exact read returns at least the highest value observed before it started.
 fn never_decreases(seen: &[Seen]) -> Result<(), String> {
     let mut ended: Vec<&Seen> = seen.iter().collect();
     ended.sort_by_key(|seen| seen.ended);
@@ -38,7 +38,7 @@ fn never_decreases(seen: &[Seen]) -> Result<(), String> {
         }
         if let Some(known) = known.filter(|known| known.at_least > reading.at_least) {
             return Err(format!(
-                "operation {} was told {} at {:?}, then operation {} {} (from {:?})",
+                "operation {} observed {} at {:?}, then operation {} observed {} (started at {:?})",
                 known.operation,
                 known.at_least,
                 millis(known.ended),

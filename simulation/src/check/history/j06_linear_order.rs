@@ -1,9 +1,10 @@
-//! J6: a journal is linearizable: every reading of its highest number fits one order of all writes that agrees with real time.
+//! J6: a journal is linearizable. Every read of its highest sequence number fits one order of all writes that agrees with real
+//! time.
 //!
-//! Contract 1.6: readings of the highest number are linearizable, and in order with the writes. The writes of a journal have an order
-//! already, their numbers. So it suffices that no reading is older than what was acknowledged before it began (that is J5), that none is of
-//! a write that had not begun when it ended, and that of two writes the one acknowledged before the other began has the lower numbers. It
-//! takes no longer than to sort them.
+//! Sequence numbers already order the writes, so three conditions suffice, and checking them costs no more than a sort:
+//! - No read is older than a write acknowledged before the read started (J5).
+//! - No read observes a write that started after the read ended.
+//! - A write acknowledged before another started has the lower sequence numbers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +14,15 @@ use crate::workload::payload::Stamp;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
-        readings_are_of_writes(journal)
+        reads_observe_started_writes(journal)
             .and_then(|()| numbers_agree_with_time(journal))
             .map_err(|what| format!("{persistence_id:?}: {what}"))?;
     }
     Ok(())
 }
 
-fn readings_are_of_writes(journal: &Journal<'_>) -> Result<(), String> {
-    // When the first write began that may have reached a number.
+fn reads_observe_started_writes(journal: &Journal<'_>) -> Result<(), String> {
+    // For each sequence number, the earliest start of a write that may have ended there.
     let mut reached: BTreeMap<u64, Duration> = BTreeMap::new();
     for attempt in journal.attempts.iter().filter(|attempt| attempt.may_be_stored()) {
         let began = reached.entry(attempt.last()).or_insert(attempt.began);
@@ -29,9 +30,10 @@ fn readings_are_of_writes(journal: &Journal<'_>) -> Result<(), String> {
     }
     let is_of_write = |number, ended| number == 0 || reached.get(&number).is_some_and(|began| *began <= ended);
     match journal.highest_seen.iter().find(|seen| !is_of_write(seen.at_least, seen.ended)) {
-        Some(seen) => {
-            Err(format!("operation {} was told the highest number {}, which no write reaches", seen.operation, seen.at_least))
-        }
+        Some(seen) => Err(format!(
+            "operation {} observed highest sequence number {}, which no write explains",
+            seen.operation, seen.at_least
+        )),
         None => Ok(()),
     }
 }
@@ -41,17 +43,17 @@ fn numbers_agree_with_time(journal: &Journal<'_>) -> Result<(), String> {
     let mut acknowledged: Vec<_> =
         journal.attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. })).collect();
     acknowledged.sort_by_key(|attempt| attempt.first());
-    // Among writes with higher numbers, the one that was acknowledged first must not have ended before this one began.
+    // No write with higher sequence numbers may have been acknowledged before this one started.
     let mut earliest: Option<(Duration, usize, u64)> = None;
     for attempt in acknowledged.iter().rev() {
-        // What another operation sent too may have been stored before this one began.
+        // If another operation sent the same write, it may have been stored before this one started.
         let (first_sender, last_sender) = senders[&attempt.events[0].1];
         if let Some((ended, operation, first)) = earliest
             && ended < attempt.began
             && first_sender == last_sender
         {
             return Err(format!(
-                "operation {operation} stored event {first} before operation {} began, which stored event {}",
+                "operation {operation} stored event {first} before the start of operation {}, which stored event {}",
                 attempt.operation,
                 attempt.first()
             ));
@@ -93,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_of_a_number_that_no_write_had_begun_to_reach_breaks_it() {
+    fn reading_a_number_before_its_write_started_is_a_violation() {
         let read = |times, highest| {
             let answer = Answer::Highest { highest, deleted_to: 0, epoch: 1, saves: 0 };
             Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_behind_one_that_had_not_begun_breaks_it_unless_it_was_sent_before() {
+    fn write_order_must_agree_with_real_time_unless_the_write_was_resent() {
         assert!(holds(&[write((0, 3), 2, 1), write((1, 4), 1, 2)]));
         let late = [write((0, 1), 2, 1), write((2, 3), 1, 2)];
         assert!(!holds(&late));

@@ -1,8 +1,8 @@
-//! J7: a replay equals the state at one moment not older than the last write acknowledged before it began.
+//! J7: a replay returns the state at a single point in time, no older than the last write acknowledged before it started.
 //!
-//! Contract 1.5, rule 5: no success after a part; and 1.8, rule 4: all of a deletion or none. Numbers rise, so what is stored up to a
-//! highest number never changes: a replay that says how far the journal went and how much of it was deleted must show exactly what is
-//! stored in between.
+//! A partial replay never reports success, and a deletion is seen entirely or not at all. Sequence numbers only increase, so the
+//! events up to a given highest number never change. A replay must therefore return exactly the stored events between its
+//! reported delete watermark and its reported highest number.
 
 use crate::check::index::{Evidence, Journal, Replayed};
 use crate::history::ReadEvent;
@@ -20,17 +20,17 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 
 fn one_state(journal: &Journal<'_>, stored: &std::collections::BTreeSet<u64>, replay: &Replayed<'_>) -> Result<(), String> {
     let Some(covers_to) = replay.covers_to() else { return Ok(()) };
-    // One that broke off shows a beginning of a state, and does not say how much of that was deleted.
+    // An aborted replay returns a prefix of the state and reports no delete watermark.
     let (highest, deleted_to) = replay.end.watermarks().unwrap_or((covers_to, 0));
     let outside = |number: u64| number > highest || !replay.include_deleted && number <= deleted_to;
     if let Some(event) = replay.events.iter().find(|event| outside(event.number)) {
-        return Err(format!("shows event {}, but ends at {highest}, deleted to {deleted_to}", event.number));
+        return Err(format!("returned event {}, but reported highest {highest} and delete watermark {deleted_to}", event.number));
     }
     let is_marked_wrongly =
         |event: &&ReadEvent| replay.end.watermarks().is_some() && event.deleted != (event.number <= deleted_to);
     if let Some(event) = replay.events.iter().find(is_marked_wrongly) {
         return Err(format!(
-            "says of event {} that deleted is {}, but ends deleted to {deleted_to}",
+            "returned event {} with deleted = {}, but reported delete watermark {deleted_to}",
             event.number, event.deleted
         ));
     }
@@ -44,7 +44,9 @@ fn one_state(journal: &Journal<'_>, stored: &std::collections::BTreeSet<u64>, re
         let is_above_watermark = replay.end.watermarks().is_some() && *number > deleted_to;
         let may_be_gone = !is_above_watermark && journal.may_be_deleted(*number, replay.ended, replay.include_deleted);
         if !is_there && !may_be_gone {
-            return Err(format!("ends at {highest}, deleted to {deleted_to}, and does not show event {number}, which is stored"));
+            return Err(format!(
+                "reported highest {highest} and delete watermark {deleted_to}, but omitted stored event {number}"
+            ));
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
-//! J8: delete-to is atomic and final: it takes all that it was asked for and that was there, nothing at or below an acknowledged watermark
-//! comes back, and nothing above what was asked for is ever deleted.
+//! J8: delete-to is atomic and final. It deletes every existing event up to its bound, nothing at or below an acknowledged
+//! watermark reappears, and nothing above the bound is deleted.
 //!
-//! Contract 1.8, rules 1, 2, 4 and 8. That the watermark itself never goes back is part of J5.
+//! J5 checks that the watermark never decreases.
 
 use crate::check::index::{Deleted, Evidence, reached_before};
 use crate::history::{Answer, Ending, Outcome};
@@ -16,20 +16,22 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         if deleted_to > highest {
             let persistence_id = &operation.persistence_id;
             return Err(format!(
-                "{persistence_id:?}: operation {id} was told the delete watermark {deleted_to}, beyond the highest number {highest}"
+                "{persistence_id:?}: operation {id} observed delete watermark {deleted_to}, above highest sequence number \
+                 {highest}"
             ));
         }
     }
     for (persistence_id, journal) in &evidence.journals {
         let wrong = |what: String| Err(format!("{persistence_id:?}: {what}"));
-        // What it was told may be the watermark of another deletion. What was there when it was asked for is its own for certain.
-        let meant = |deletion: &Deleted| deletion.to.min(reached_before(&journal.highest_seen, deletion.began));
+        // The returned watermark may stem from another deletion. Only the events that existed at the start are certainly covered
+        // by this one.
+        let required_bound = |deletion: &Deleted| deletion.to.min(reached_before(&journal.highest_seen, deletion.began));
         for deletion in &journal.deletions {
-            if let Some(told) = deletion.told.filter(|told| *told < meant(deletion)) {
+            if let Some(returned) = deletion.returned.filter(|returned| *returned < required_bound(deletion)) {
                 return wrong(format!(
-                    "operation {} was to delete up to {}, and was told {told}",
+                    "operation {} had to delete up to {}, but returned watermark {returned}",
                     deletion.operation,
-                    meant(deletion)
+                    required_bound(deletion)
                 ));
             }
         }
@@ -37,12 +39,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let Some(first) = replay.events.iter().find(|event| !event.deleted) else { continue };
             let over = journal.deletions.iter().find(|deletion| {
                 let is_before = deletion.ended.is_some_and(|ended| ended < replay.began);
-                is_before && deletion.told.is_some_and(|told| told >= first.number)
+                is_before && deletion.returned.is_some_and(|returned| returned >= first.number)
             });
             if let Some(deletion) = over {
                 return wrong(format!(
-                    "replay {} shows event {} as not deleted after operation {} deleted up to {:?}",
-                    replay.operation, first.number, deletion.operation, deletion.told
+                    "replay {} returned event {} as not deleted after operation {} deleted up to {:?}",
+                    replay.operation, first.number, deletion.operation, deletion.returned
                 ));
             }
         }
@@ -50,22 +52,22 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let Some(first) = replay.events.first() else { continue };
             let over = journal.deletions.iter().find(|deletion| {
                 let is_before = deletion.ended.is_some_and(|ended| ended < replay.began);
-                deletion.permanent && is_before && deletion.told.is_some() && meant(deletion) >= first.number
+                deletion.permanent && is_before && deletion.returned.is_some() && required_bound(deletion) >= first.number
             });
             if let Some(deletion) = over {
                 return wrong(format!(
-                    "replay {} shows event {} after operation {} removed up to {:?}",
-                    replay.operation, first.number, deletion.operation, deletion.told
+                    "replay {} returned event {} after operation {} permanently deleted up to {:?}",
+                    replay.operation, first.number, deletion.operation, deletion.returned
                 ));
             }
         }
         for seen in &journal.watermark_seen {
-            // A number asked for beyond the highest one deletes no more than what is there at that time.
-            let asked =
+            // A bound above the highest sequence number deletes only the events that exist at that time.
+            let requested =
                 journal.deletions.iter().filter(|deletion| deletion.began <= seen.ended).map(|deletion| deletion.to).max();
-            if seen.at_least > asked.unwrap_or(0) {
+            if seen.at_least > requested.unwrap_or(0) {
                 return wrong(format!(
-                    "operation {} was told the delete watermark {}, but nobody asked for more than {asked:?}",
+                    "operation {} observed delete watermark {}, but the highest requested bound was {requested:?}",
                     seen.operation, seen.at_least
                 ));
             }
@@ -82,24 +84,24 @@ mod tests {
     use crate::history::{Call, Fresh, Operation, ReadEvent};
     use crate::workload::payload::Stamp;
 
-    /// A reading, which is over at 1, of a journal of five events.
-    fn five_are_there() -> Operation {
+    /// A read that ends at time 1 and observes five events.
+    fn read_of_five_events() -> Operation {
         let highest = Answer::Highest { highest: 5, deleted_to: 0, epoch: 1, saves: 0 };
         Operation::of_test((0, 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(highest))
     }
 
     #[test]
-    fn a_deletion_reaches_its_bound_or_the_last_event_that_was_there() {
-        let holds = |(to, told)| {
+    fn deletion_reaches_its_bound_or_the_last_existing_event() {
+        let holds = |(to, returned)| {
             let call = Call::DeleteTo { to, permanent: false, epoch: None };
-            let delete = Operation::of_test((2, 3), call, Some(Answer::Deleted { to: told }));
-            check(&Evidence::new(&[five_are_there(), delete], 1)).is_ok()
+            let delete = Operation::of_test((2, 3), call, Some(Answer::Deleted { to: returned }));
+            check(&Evidence::new(&[read_of_five_events(), delete], 1)).is_ok()
         };
         assert_eq!([(3, 3), (3, 2), (9, 5), (9, 4)].map(holds), [true, false, true, false]);
     }
 
     #[test]
-    fn a_removal_of_everything_takes_what_was_there_when_it_was_asked_for_whatever_watermark_it_is_told() {
+    fn permanent_delete_all_covers_the_events_at_its_start_regardless_of_the_returned_watermark() {
         let delete = |permanent| {
             let call = Call::DeleteTo { to: u64::MAX, permanent, epoch: None };
             Operation::of_test((2, 3), call, Some(Answer::Deleted { to: 9 }))
@@ -116,9 +118,9 @@ mod tests {
                 waited: Duration::ZERO,
             };
             let replay = Operation::of_test((4, 5), call, Some(answer));
-            check(&Evidence::new(&[five_are_there(), delete(true), delete(false), replay], 1)).is_ok()
+            check(&Evidence::new(&[read_of_five_events(), delete(true), delete(false), replay], 1)).is_ok()
         };
-        assert!(holds(6), "it came later, and the other deletion hides it");
+        assert!(holds(6), "event 6 was written later, and only the soft deletion covers it");
         assert!(!holds(5));
     }
 }

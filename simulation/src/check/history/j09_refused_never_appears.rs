@@ -1,6 +1,6 @@
-//! J9: what was refused, or told to be not applied, never appears.
+//! J9: a write that was rejected, or reported as not applied, never appears.
 //!
-//! Contract 1.4, rules 4 and 6: a rejection is a promise that the event is not and will never be stored.
+//! A rejection guarantees that the event is not stored and never will be.
 
 use crate::check::index::{Evidence, by_stamp};
 
@@ -9,12 +9,16 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         let attempts = by_stamp(journal);
         for (number, (operation, event)) in &journal.known {
             let Some(attempts) = attempts.get(&event.stamp) else { continue };
-            // The same write sent by another operation is another matter.
+            // Another operation may have sent the same write successfully.
             if attempts.iter().any(|attempt| attempt.may_be_stored()) {
                 continue;
             }
-            let told: Vec<_> = attempts.iter().map(|attempt| (attempt.operation, attempt.fate)).collect();
-            return Err(format!("{persistence_id:?}: operation {operation} read event {number} ({}), but {told:?}", event.stamp));
+            let returned: Vec<_> = attempts.iter().map(|attempt| (attempt.operation, attempt.fate)).collect();
+            return Err(format!(
+                "{persistence_id:?}: operation {operation} read event {number} ({}), but every attempt to write it was \
+             rejected: {returned:?}",
+                event.stamp
+            ));
         }
     }
     Ok(())

@@ -1,12 +1,12 @@
-//! J13: the atomic writes of one call are independent and in order: one may be refused while its neighbours are stored.
+//! J13: the atomic writes of one request are independent and ordered. One may be rejected while its neighbors are stored.
 //!
-//! Contract 1.4, rules 2, 5 and 6. Who expects no highest number meets a conflict only where its own number, or a greater one, may be
-//! taken: that the atomic write before it was refused is no reason. Order of numbers and order of positions agree, within a call and over
-//! a whole journal; time never goes back.
+//! A write without an expected highest number conflicts only if its own sequence number, or a higher one, may be taken. Rejection
+//! of the preceding atomic write is not a reason. Sequence numbers and positions have the same order, within a request and across
+//! the journal. Timestamps never decrease.
 
 use crate::check::index::{Evidence, Fate, Journal};
 
-/// How a refusal begins that is about numbers.
+/// Prefix of a rejection that is caused by sequence numbers.
 pub(super) const CONFLICT: &str = "Conflict";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
@@ -24,10 +24,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         }
         let known: Vec<_> = journal.known.values().map(|(_, event)| event).collect();
         if let Some(pair) = known.windows(2).find(|pair| pair[0].position >= pair[1].position) {
-            return wrong(format!("numbers and positions disagree: {:?}, then {:?}", pair[0], pair[1]));
+            return wrong(format!("sequence numbers and positions disagree: {:?}, then {:?}", pair[0], pair[1]));
         }
         if let Some(pair) = known.windows(2).find(|pair| pair[0].timestamp > pair[1].timestamp) {
-            return wrong(format!("time goes back: {:?}, then {:?}", pair[0], pair[1]));
+            return wrong(format!("timestamps decrease: {:?}, then {:?}", pair[0], pair[1]));
         }
         conflicts_have_a_cause(journal).or_else(wrong)?;
     }
@@ -35,7 +35,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 }
 
 fn conflicts_have_a_cause(journal: &Journal<'_>) -> Result<(), String> {
-    // How far a journal may have come, by when the write began that may have brought it there.
+    // The highest sequence number that the journal may have reached, by start time of the write.
     let mut reached: Vec<_> = journal
         .attempts
         .iter()
@@ -54,7 +54,7 @@ fn conflicts_have_a_cause(journal: &Journal<'_>) -> Result<(), String> {
         let highest = before.checked_sub(1).map_or(0, |last| reached[last].1);
         if why.starts_with(CONFLICT) && highest < attempt.first() {
             return Err(format!(
-                "operation {} met a conflict at event {}, and no write can have come further than {highest}: {why}",
+                "operation {} got a conflict at event {}, but the journal cannot have been beyond {highest}: {why}",
                 attempt.operation,
                 attempt.first()
             ));
@@ -69,10 +69,10 @@ mod tests {
     use crate::history::{Answer, Call, Operation, Written};
     use crate::workload::payload::Stamp;
 
-    /// Whether a request of two atomic writes, at 1 and 2, may be answered so where 1 is taken.
+    /// Whether a request with atomic writes at 1 and 2 may get `second` for the latter when 1 is taken.
     fn holds(after: Option<u64>, second: Written) -> bool {
         let write = |times, after, numbers: &[u64], operation, answers| {
-            let index = |number: &u64| u16::try_from(*number).expect("is small");
+            let index = |number: &u64| u16::try_from(*number).expect("the number is small");
             let stamp = |number: &u64| Stamp { client: 1, operation, index: index(number), padding: 0, fold: None };
             let atomic_writes = numbers.iter().map(|number| vec![(*number, stamp(number))]).collect();
             let call = Call::Write { writer: "writer".to_owned(), epoch: None, after, atomic_writes };
@@ -88,10 +88,10 @@ mod tests {
     }
 
     #[test]
-    fn an_atomic_write_that_is_refused_because_its_neighbour_is_breaks_it_unless_it_expects_that_one() {
+    fn rejection_spreads_to_the_next_write_only_with_an_expected_highest_number() {
         assert!(holds(None, Written::Stored { previous: 1, position: 2, timestamp: 1 }));
         assert!(!holds(None, refused()));
         assert!(holds(Some(0), refused()));
-        assert!(holds(None, Written::Refused("Fenced".to_owned())), "another one has the journal");
+        assert!(holds(None, Written::Refused("Fenced".to_owned())), "another writer owns the journal");
     }
 }

@@ -1,7 +1,7 @@
-//! J15: no answer mixes journals: names that are prefixes of each other, hold NUL or look alike have nothing in common.
+//! J15: journals are isolated, even if their ids are prefixes of each other, contain NUL or look alike.
 //!
-//! Contract 1.3: persistence ids are compared byte by byte, and never normalised. Everything that is read is made again from its stamp and
-//! its journal's name while it is read; what does not fit is recorded as wrong.
+//! Persistence ids are compared byte by byte and never normalized. The workload regenerates every payload that it reads from the
+//! stamp and the persistence id, and records a mismatch as `Outcome::Wrong`.
 
 use crate::check::index::Evidence;
 use crate::history::Outcome;

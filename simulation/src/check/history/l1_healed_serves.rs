@@ -1,7 +1,7 @@
-//! L1: a cluster that is whole serves: whatever the auditor asks is answered.
+//! L1: a fully healed cluster is available: every request of the auditor succeeds.
 //!
-//! Raft, section 2: a cluster is available as long as a majority of its servers run and reach each other and clients. What it asks while only
-//! a quorum is healed must be answered too, and is L2.
+//! Raft paper, section 2: a cluster is available as long as a majority of its servers are running and can reach each other and
+//! the clients. Requests sent while only a quorum is healed must succeed too, and are reported as L2.
 
 use crate::check::final_reads::{self, AUDITOR};
 use crate::history::{Operation, Outcome};
@@ -10,9 +10,9 @@ pub(super) fn check(operations: &[Operation]) -> Result<(), (&'static str, Strin
     let is_served = |operation: &Operation| operation.client != AUDITOR || matches!(operation.outcome, Outcome::Ok(_));
     match operations.iter().find(|operation| !is_served(operation)) {
         None => Ok(()),
-        Some(operation) if final_reads::is_of_witness(operation) => {
-            Err(("L2", format!("a connected quorum does not serve: {operation:?}")))
+        Some(operation) if final_reads::is_quorum_probe(operation) => {
+            Err(("L2", format!("a connected quorum failed to serve a request: {operation:?}")))
         }
-        Some(operation) => Err(("L1", format!("a healed cluster does not serve: {operation:?}"))),
+        Some(operation) => Err(("L1", format!("a healed cluster failed to serve a request: {operation:?}"))),
     }
 }

@@ -1,18 +1,17 @@
-//! L3: no operation outlives its deadline.
+//! L3: no operation exceeds its deadline.
 //!
-//! Contract 1.9: every call ends, and never in silence. The client library tries a call again until its outcome is known or its deadline
-//! ends; all its tries, the chunks of a large snapshot and the head of a recovery are within that one deadline.
+//! Every call returns a result or an error. The client retries until the outcome is known or the deadline expires. One deadline
+//! covers all attempts, the chunks of a large snapshot, and the first response of a recovery.
 //!
-//! Replays and follows are streams, which last for as long as there is something to read and somebody who reads: their documents promise
-//! that they go on by themselves, and no end. What the library does give up is a node that says nothing for half a deadline, and an outage
-//! that lasts a whole one. So a replay is held to how long its reader waited for what came next. A follower may wait for ever: nobody need
-//! write anything.
+//! Replays and follows are streams that resume automatically and have no overall time limit. The client abandons a node that is
+//! idle for half a deadline, and fails after an outage of a full deadline. A replay is therefore checked by how long its reader
+//! waited for the next item. A subscriber may wait indefinitely, because there may be no writes.
 
 use std::time::Duration;
 
 use crate::history::{Answer, Call, Operation, Outcome};
 
-/// Holds the operations of clients to the deadline that their calls had; answers may be so late where they are.
+/// Checks that every operation ended within its deadline plus `late_max`.
 pub(crate) fn check(
     operations: &[Operation],
     deadline: impl Fn(&Operation) -> Duration,
@@ -21,17 +20,17 @@ pub(crate) fn check(
     for (id, operation) in operations.iter().enumerate() {
         let Some((took, bound)) = taken(operation, deadline(operation)) else { continue };
         if took > bound + late_max {
-            return Err(format!("operation {id} took {took:?}, and had {bound:?}: {operation:?}"));
+            return Err(format!("operation {id} took {took:?}, but its limit was {bound:?}: {operation:?}"));
         }
     }
     Ok(())
 }
 
-/// How long an operation took of what is bounded, and the bound; none if it goes on.
+/// The measured time and its limit. `None` if the operation has no limit or has not ended.
 fn taken(operation: &Operation, deadline: Duration) -> Option<(Duration, Duration)> {
     match (&operation.call, &operation.outcome) {
         (Call::Follow { .. } | Call::FollowShard { .. } | Call::FollowBeginnings { .. }, _) => None,
-        // A node that falls silent, an outage, and another node that is silent.
+        // Worst case: an idle timeout, an outage, and another idle timeout.
         (Call::Replay { .. }, Outcome::Ok(Answer::Replayed { waited, .. })) => Some((*waited, 2 * deadline)),
         (Call::Replay { .. }, _) => None,
         _ => Some((operation.ended?.saturating_sub(operation.began), deadline)),
@@ -50,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_ends_after_its_deadline_breaks_it_whatever_it_is_told() {
+    fn call_that_ends_after_its_deadline_is_a_violation_for_any_outcome() {
         for answer in [None, Some(Answer::Deleted { to: 1 })] {
             let deletion = |ended| {
                 let call = Call::DeleteTo { to: 1, permanent: false, epoch: None };
@@ -62,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_may_take_its_time_but_must_not_keep_its_reader_waiting() {
+    fn replay_is_limited_by_its_longest_wait_not_its_duration() {
         let replay = |waited| {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };

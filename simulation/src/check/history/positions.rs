@@ -1,28 +1,31 @@
-//! Positions: each position of a shard holds one event for ever, and none is left out.
+//! Positions: each position of a shard always holds the same event, and there are no gaps.
 //!
-//! Contract 4.2, the guarantee for streams: an index without gaps, given by consensus. What its followers see is the property of that name.
+//! Positions are assigned by consensus. The `follows` property covers what subscribers see.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::index::{Evidence, Fate};
 use crate::workload::payload::Stamp;
 
-/// The event that is known to stand at each position of a shard: its journal, its number and what it holds.
+/// The known event at each position of a shard: persistence id, sequence number and stamp.
 pub(super) type Known<'a> = BTreeMap<u64, (&'a str, u64, Stamp)>;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (shard, known) in known(evidence)? {
         let Some(last) = known.keys().next_back() else { continue };
-        let (unknown, untold) = (last.saturating_sub(known.len() as u64), untold(evidence, shard, &known));
-        if known.contains_key(&0) || unknown > untold {
-            return Err(format!("shard {shard} has come to position {last} with {} events, and {untold} in doubt", known.len()));
+        let (unknown, in_doubt_count) = (last.saturating_sub(known.len() as u64), in_doubt_count(evidence, shard, &known));
+        if known.contains_key(&0) || unknown > in_doubt_count {
+            return Err(format!(
+                "shard {shard} reached position {last} with {} known events and {in_doubt_count} with an unknown outcome",
+                known.len()
+            ));
         }
     }
     Ok(())
 }
 
-/// How many events may be stored in a shard besides the known ones.
-fn untold(evidence: &Evidence<'_>, shard: u16, known: &Known<'_>) -> u64 {
+/// How many events may be stored in a shard in addition to the known ones.
+fn in_doubt_count(evidence: &Evidence<'_>, shard: u16, known: &Known<'_>) -> u64 {
     let known: BTreeSet<Stamp> = known.values().map(|(.., stamp)| *stamp).collect();
     let journals = evidence.journals.iter().filter(|(persistence_id, _)| evidence.shard_of(persistence_id) == shard);
     let in_doubt = journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.fate == Fate::Unknown);

@@ -1,13 +1,14 @@
-//! Refusals: nobody is refused without a reason: the journal had another owner, or another highest number, than its sender went by.
+//! Rejections: every rejection has a cause. The journal had a different owner, or a different highest sequence number, than the
+//! request assumed.
 //!
-//! Contract 1.4, rule 4, and 1.7: who meets a conflict decides anew, and who is fenced stops for good. Neither may be said without need.
-//! Epochs and highest numbers only rise: what a later reading has not come to was not reached before it either, whatever became of all that
-//! was sent meanwhile, once, twice or late. A claim is such a reading, too: it found the epoch before its own.
+//! A conflict makes the caller recompute its write, and fencing stops a writer permanently, so neither may be spurious. Epochs
+//! and highest sequence numbers only increase. A value that a later read has not reached was not reached earlier either,
+//! regardless of duplicate or delayed requests. A claim counts as such a read: it observed the epoch before its own.
 //!
-//! And nobody is told that its write is forgotten unless a permanent deletion may have taken it. Nor does a replay end as gone unless a
-//! deletion may have taken what was to come next: a logical one will do, unless deleted events were asked for.
+//! A write gets `Forgotten` only if a permanent deletion may have removed it. A replay ends with `Gone` only if a deletion may
+//! have removed its next event. A soft deletion suffices, unless the replay includes deleted events.
 //!
-//! Conflicts of those who expect no number are judged by J13.
+//! J13 covers conflicts of writes without an expected highest number.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,14 +19,14 @@ use super::j13_independent_entries::CONFLICT;
 use crate::check::index::{Attempt, Ceilings, Evidence, Fate, Journal, Seen};
 use crate::history::{Call, Ending, Operation, Outcome};
 
-/// How refusals begin that are about writers.
+/// Prefixes of the rejections that are caused by ownership.
 const FENCED: &str = "Fenced";
 const EPOCH_MOVED: &str = "EpochMoved";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     let known: BTreeMap<&str, Known<'_>> = evidence.journals.iter().map(|(id, journal)| (*id, Known::new(journal))).collect();
     let wrong = |persistence_id: &str, operation: usize, why: &str| {
-        Err(format!("{persistence_id:?}: operation {operation} was refused without a reason: {why}"))
+        Err(format!("{persistence_id:?}: operation {operation} was rejected without cause: {why}"))
     };
     for (persistence_id, known) in &known {
         for attempt in &known.journal.attempts {
@@ -44,7 +45,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         for replay in known.journal.replays.iter().filter(|replay| replay.end == Ending::Gone) {
             let next = replay.events.last().map_or(replay.from.max(1), |last| last.number + 1);
             if !known.journal.may_be_deleted(next, replay.ended, replay.include_deleted) {
-                return wrong(persistence_id, replay.operation, &format!("events from {next} on are said to be gone"));
+                return wrong(persistence_id, replay.operation, &format!("events from {next} on were reported as gone"));
             }
         }
     }
@@ -58,12 +59,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// A journal, with what is known of its epochs and its highest number.
+/// A journal, with upper bounds on its epoch and highest sequence number over time.
 struct Known<'a> {
     journal: &'a Journal<'a>,
     epochs: Ceilings,
     highest: Ceilings,
-    /// When the first claim under each name began.
+    /// Start time of the first claim under each writer name.
     claimed_from: BTreeMap<&'a str, Duration>,
 }
 
@@ -77,7 +78,7 @@ impl<'a> Known<'a> {
             }
         }
         let found_by_claims = journal.claims.iter().filter_map(|claim| {
-            // Whoever asks again under its name may be told of what was granted before.
+            // A repeated claim under the same name may return the epoch that was granted earlier.
             let from = claim.writer.map_or(claim.began, |writer| claimed_from[writer]);
             Some((from, claim.epoch?.saturating_sub(1)))
         });
@@ -95,7 +96,7 @@ impl<'a> Known<'a> {
                 let was_owner = was_claimed || of_writer.any(has_stored);
                 !was_owner || self.epochs.greatest_until(ended) > epoch
             }
-            // It is known by its name alone, and must have had the journal to lose it.
+            // A writer without an epoch can only be fenced if it once owned the journal.
             None if why.starts_with(FENCED) => of_writer.any(Attempt::may_be_stored),
             epoch if why.starts_with(EPOCH_MOVED) => epoch > Some(reached_by(&self.journal.epochs_seen, write.began)),
             _ if why.starts_with(CONFLICT) => write.after.filter(|after| write.first() > *after).is_none_or(|after| {
@@ -106,11 +107,11 @@ impl<'a> Known<'a> {
         }
     }
 
-    /// Whether a write may be left in doubt by what it was told: it is forgotten only behind a permanent deletion.
+    /// Whether a write's unknown outcome is justified. `Forgotten` requires a permanent deletion.
     fn may_leave_in_doubt(&self, write: &Attempt<'_>, outcome: &Outcome, ended: Duration) -> bool {
         let forgotten = match outcome {
             Outcome::Ok(_) => write.first(),
-            // A writer ends with what its first write in flight is told, and tells that to those behind it, too.
+            // A writer fails with the error of its first write in flight, and reports the same error for the later ones.
             Outcome::Unknown(why) if *why == Error::Forgotten.to_string() => {
                 let of_writer =
                     self.journal.attempts.iter().filter(|other| (other.writer, other.epoch) == (write.writer, write.epoch));
@@ -121,7 +122,7 @@ impl<'a> Known<'a> {
         self.journal.may_be_deleted(forgotten, ended, true)
     }
 
-    /// Whether any other command may be refused: none is for a number, and none that says no epoch is for its writer.
+    /// Whether the rejection of any other command is justified. None may get a conflict, and none without an epoch may be fenced.
     fn may_refuse(&self, operation: &Operation, why: &str, ended: Duration) -> bool {
         let epoch = match &operation.call {
             Call::DeleteTo { epoch, .. } | Call::SaveSnapshot { epoch, .. } => *epoch,
@@ -138,7 +139,7 @@ impl<'a> Known<'a> {
     }
 }
 
-/// What a number had reached by a moment at least: a client may begin a call in the very moment in which it has heard the one before.
+/// Lower bound on a counter at `moment`, inclusive: a client may start a call at the instant the previous one returns.
 fn reached_by(seen: &[Seen], moment: Duration) -> u64 {
     crate::check::index::reached_before(seen, moment.saturating_add(Duration::from_nanos(1)))
 }
@@ -162,12 +163,12 @@ mod tests {
         Error::Conflict { highest: NUMBER, writer: WriterId::default(), epoch: WriterEpoch(0) }
     }
 
-    /// A command that takes a second, and is refused.
+    /// A command that is rejected after one second.
     fn refused(at: u64, call: Call, error: Error) -> Operation {
         Operation { outcome: outcome_of(Err(error)), ..Operation::of_test((at, at + 1), call, None) }
     }
 
-    /// A write of event 1 that expects none.
+    /// A write of event 1 that expects an empty journal.
     fn write(writer: &str, epoch: Option<u64>) -> Call {
         let stamp = Stamp { client: 1, operation: 1, index: 0, padding: 0, fold: None };
         Call::Write { writer: writer.to_owned(), epoch, after: Some(0), atomic_writes: vec![vec![(1, stamp)]] }
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_is_fenced_only_if_another_one_may_have_come_by_then() {
+    fn owner_is_fenced_only_if_a_newer_epoch_may_exist() {
         let deletion = Call::DeleteTo { to: 1, permanent: false, epoch: Some(1) };
         let resumption = Call::Claim { writer: None, recovers: false, former: Some(1) };
         for call in [write("owner", Some(1)), deletion, resumption.clone()] {
@@ -199,7 +200,7 @@ mod tests {
                 let owned = [claimed(0, claim("owner"), 1), refused(1, call.clone(), fenced())];
                 holds(&[owned.as_slice(), later].concat())
             };
-            assert!(then(&[]), "nobody knows");
+            assert!(then(&[]), "no later observation bounds the epoch");
             assert!(then(&[read(2, 0, 2)]) && !then(&[read(2, 0, 1)]), "{call:?}");
             assert!(then(&[claimed(2, resumption.clone(), 3)]) && !then(&[claimed(2, resumption.clone(), 2)]), "{call:?}");
         }
@@ -207,17 +208,17 @@ mod tests {
     }
 
     #[test]
-    fn who_says_no_epoch_is_fenced_only_if_it_may_have_had_the_journal() {
+    fn writer_without_an_epoch_is_fenced_only_if_it_may_have_owned_the_journal() {
         let late = || refused(5, write("writer", None), fenced());
         let lost = Operation::of_test((0, 1), write("writer", None), None);
         assert!(holds(&[lost, late()]));
         assert!(!holds(&[read(0, 0, 1), late()]));
         let deletion = Call::DeleteSnapshot { number: 1, timestamp: 0 };
-        assert!(!holds(&[read(0, 0, 1), refused(5, deletion, fenced())]), "operators are no writers");
+        assert!(!holds(&[read(0, 0, 1), refused(5, deletion, fenced())]), "an operator's deletion cannot be fenced");
     }
 
     #[test]
-    fn a_write_meets_a_conflict_only_if_the_highest_number_may_have_been_another_than_it_expects() {
+    fn write_conflicts_only_if_the_highest_number_may_differ_from_the_expected_one() {
         let then = |highest| {
             let refused = refused(1, write("owner", Some(1)), conflict());
             holds(&[claimed(0, claim("owner"), 1), refused, read(2, highest, 1)])
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_forgotten_only_behind_a_permanent_deletion() {
+    fn forgotten_write_requires_a_permanent_deletion() {
         let after = |permanent| {
             let deletion = Call::DeleteTo { to: 1, permanent, epoch: None };
             let forgotten = Answer::Written(vec![written(WriteOutcome::Refused(Refusal::Forgotten))]);
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_hears_that_its_writes_are_forgotten_only_behind_a_permanent_deletion_of_the_first_one() {
+    fn forgotten_pipeline_requires_a_permanent_deletion_of_its_first_write() {
         let after = |permanent, writer_of_second| {
             let deletion = Call::DeleteTo { to: 1, permanent, epoch: None };
             let mut second = write(writer_of_second, Some(1));
@@ -256,18 +257,18 @@ mod tests {
         };
         assert!(after(true, "owner"));
         assert!(!after(false, "owner"));
-        assert!(!after(true, "another"), "its own first one is not deleted");
+        assert!(!after(true, "another"), "that writer's first write is not deleted");
     }
 
     #[test]
-    fn a_claim_is_refused_only_if_another_one_may_have_come_since_it_was_asked_for_first() {
+    fn claim_is_rejected_only_if_another_may_have_followed_its_first_attempt() {
         let moved = || Error::EpochMoved { epoch: WriterEpoch(0), writer: WriterId::default() };
         for error in [fenced(), moved()] {
             let then = |epoch| holds(&[read(0, 0, 1), refused(1, claim("new"), error.clone()), read(2, 0, epoch)]);
             assert!(then(2));
             assert!(!then(1));
         }
-        let asked_again = [claimed(1, claim("new"), 2), read(4, 0, 3), refused(5, claim("new"), fenced()), read(6, 0, 3)];
-        assert!(holds(&asked_again), "it had the journal, and lost it");
+        let repeated = [claimed(1, claim("new"), 2), read(4, 0, 3), refused(5, claim("new"), fenced()), read(6, 0, 3)];
+        assert!(holds(&repeated), "it owned the journal and lost it");
     }
 }

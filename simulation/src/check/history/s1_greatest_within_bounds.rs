@@ -1,7 +1,6 @@
-//! S1: a load returns the snapshot with the greatest sequence number within all four bounds, else none.
+//! S1: a load returns the snapshot with the greatest sequence number within all four bounds, or none if there is no match.
 //!
-//! Contract 2.3, cases S1 to S6. Deletions of events excuse nothing here (S5). A save that somebody has found counts as one that was
-//! acknowledged.
+//! Event deletions never excuse a missing snapshot (S5). A save that any load has found counts as acknowledged.
 
 use crate::check::index::Evidence;
 
@@ -21,7 +20,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                 save.number >= least && fits && save.is_done_by(load.began) && !snapshots.may_miss(load, save)
             });
             if let Some(save) = missed {
-                return Err(format!("{persistence_id:?}: load {} found {:?} and not {save:?}", load.operation, load.found));
+                return Err(format!("{persistence_id:?}: load {} found {:?} instead of {save:?}", load.operation, load.found));
             }
         }
     }

@@ -1,6 +1,6 @@
-//! S3: what an acknowledged deletion of snapshots covers is never found again; timestamp 0 stands for any.
+//! S3: a snapshot that an acknowledged deletion covers is never found again. Timestamp 0 matches any timestamp.
 //!
-//! Contract 2.3, cases S7 to S9. It covers what was acknowledged or found before it began. That nothing else is deleted is part of S1.
+//! A deletion covers the saves that were acknowledged or found before it started. S1 checks that nothing else is deleted.
 
 use crate::check::index::Evidence;
 

@@ -1,6 +1,6 @@
-//! S6: a snapshot's timestamp is assigned once: the caller's if it gave one, the same to whoever asks and on every replica.
+//! S6: a snapshot's timestamp is assigned once, and is the same for every reader on every replica.
 //!
-//! Contract 2.3, equality of metadata, and 2.6: the timestamp that a save was told, or gave, is the one that loads show.
+//! It is the caller's timestamp if one was given. Loads return the timestamp that the save supplied or received.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         let mut known = BTreeMap::new();
         for save in &journal.snapshots.saves {
-            if let Some(told) = save.told {
-                if save.given.is_some_and(|given| given != told) {
-                    return Err(format!("{persistence_id:?}: {save:?} was told another timestamp than it gave"));
+            if let Some(returned) = save.returned {
+                if save.given.is_some_and(|given| given != returned) {
+                    return Err(format!("{persistence_id:?}: {save:?} received a different timestamp than it supplied"));
                 }
-                known.insert(save.stamp, (told, save.operation));
+                known.insert(save.stamp, (returned, save.operation));
             } else if let Some(given) = save.given {
                 known.insert(save.stamp, (given, save.operation));
             }
@@ -24,7 +24,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let (timestamp, operation) = *known.entry(found.stamp).or_insert((found.timestamp, load.operation));
             if timestamp != found.timestamp {
                 return Err(format!(
-                    "{persistence_id:?}: load {} found {found:?}, but operation {operation} knows timestamp {timestamp}",
+                    "{persistence_id:?}: load {} found {found:?}, but operation {operation} observed timestamp {timestamp}",
                     load.operation
                 ));
             }

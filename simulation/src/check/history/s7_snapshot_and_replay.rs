@@ -1,7 +1,6 @@
-//! S7: a snapshot at n and the events from n + 1 on come to the same state as all events.
+//! S7: a snapshot at n plus the events from n + 1 yields the same state as replaying all events.
 //!
-//! Contract 3.4: recovery. What the owner of a journal saves holds the fold of the events that it knows; a recovery gives such a
-//! snapshot and the events after it.
+//! A journal's owner saves the fold of the events that it knows. A recovery returns such a snapshot and the events after it.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             events.range(..=highest).for_each(|(number, stamp)| whole.take(*number, *stamp));
             if recovered != whole {
                 return Err(format!(
-                    "{persistence_id:?}: recovery {} of {:?} and the events after it comes to {recovered}, all events to {whole}",
+                    "{persistence_id:?}: recovery {} from {:?} yields state {recovered}, but replaying all events yields \
+                     {whole}",
                     replay.operation, replay.after
                 ));
             }
@@ -27,8 +27,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The state that a recovery led to and the highest number; none if it began at no state, did not come to its end, or if events after the
-/// snapshot had been deleted.
+/// The recovered state and the highest sequence number. `None` if the snapshot holds no state, the replay did not complete, or
+/// events after the snapshot were deleted.
 fn recovered(replay: &Replayed<'_>) -> Option<(Fold, u64)> {
     let snapshot = replay.after?;
     let (highest, deleted_to) = replay.end.watermarks()?;
@@ -39,11 +39,11 @@ fn recovered(replay: &Replayed<'_>) -> Option<(Fold, u64)> {
     (deleted_to <= snapshot.number).then_some((fold, highest))
 }
 
-/// Every event that is certainly stored.
+/// Every event that is known to be stored.
 fn stored(journal: &Journal<'_>) -> BTreeMap<u64, Stamp> {
     let acknowledged = journal.attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. }));
-    let told = acknowledged.flat_map(|attempt| attempt.events.iter().copied());
-    told.chain(journal.known.iter().map(|(number, (_, event))| (*number, event.stamp))).collect()
+    let returned = acknowledged.flat_map(|attempt| attempt.events.iter().copied());
+    returned.chain(journal.known.iter().map(|(number, (_, event))| (*number, event.stamp))).collect()
 }
 
 #[cfg(test)]
@@ -60,7 +60,7 @@ mod tests {
     fn replay(numbers: &[u64], after: Option<ReadSnapshot>) -> Operation {
         let event = |number: &u64| ReadEvent {
             number: *number,
-            stamp: stamp(u32::try_from(*number).expect("is small"), None),
+            stamp: stamp(u32::try_from(*number).expect("the number is small"), None),
             position: *number,
             write_first: *number,
             writer: "writer".to_owned(),
@@ -84,15 +84,15 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_that_lacks_an_event_or_begins_at_another_state_breaks_it() {
+    fn recovery_with_a_missing_event_or_wrong_snapshot_is_a_violation() {
         let mut state = Fold::since(0);
         for number in 1..=2 {
-            state.take(number, stamp(u32::try_from(number).expect("is small"), None));
+            state.take(number, stamp(u32::try_from(number).expect("the number is small"), None));
         }
         let snapshot = |fold| Some(ReadSnapshot { number: 2, timestamp: 1, stamp: stamp(9, fold) });
         let checked = |recovery: Operation| check(&Evidence::new(&[replay(&[1, 2, 3, 4], None), recovery], 1));
         assert_eq!(checked(replay(&[3, 4], snapshot(Some(state)))), Ok(()));
-        assert_eq!(checked(replay(&[4], snapshot(None))), Ok(()), "a snapshot that holds no state says nothing");
+        assert_eq!(checked(replay(&[4], snapshot(None))), Ok(()), "a snapshot without state is not checked");
         assert!(checked(replay(&[4], snapshot(Some(state)))).is_err());
         assert!(checked(replay(&[3, 4], snapshot(Some(Fold::since(0))))).is_err());
     }

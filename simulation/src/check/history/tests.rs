@@ -1,4 +1,4 @@
-//! Histories that no cluster may show, where one property says so: others may, too.
+//! Illegal histories. Each test checks that one particular property rejects its history; others may reject it too.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use cairn_machine::ShardId;
 
 use super::{
     j01_durability, j02_atomicity, j03_order, j04_chain, j05_highest_never_decreases, j07_one_state, j10_applied_once,
-    j12_unknown_is_superseded, j14_edges, positions, refusals, s1_greatest_within_bounds, s3_deletions_are_exact,
-    s4_whole_or_not, s5_deletions_keep_apart, s6_timestamps,
+    j12_unknown_is_superseded, j14_replay_bounds, positions, refusals, s1_greatest_within_bounds, s3_deletions_are_exact,
+    s4_complete_snapshots, s5_independent_deletions, s6_timestamps,
 };
 use crate::check::final_reads::{self, AUDITOR};
 use crate::check::index::Evidence;
@@ -22,12 +22,12 @@ fn holds(check: Check, operations: &[Operation]) -> bool {
     check(&Evidence::new(operations, 1)).is_ok()
 }
 
-/// Made by this operation of the one client.
+/// The stamp of this operation of client 1.
 fn stamp(operation: u32) -> Stamp {
     Stamp { client: 1, operation, index: 0, padding: 0, fold: None }
 }
 
-/// One atomic write: at each number an event of that operation.
+/// One atomic write. `events` holds (sequence number, operation) pairs.
 fn write(times: (u64, u64), events: &[(u64, u32)], answer: Written) -> Operation {
     let atomic_writes = vec![events.iter().map(|(number, operation)| (*number, stamp(*operation))).collect()];
     let call = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
@@ -38,7 +38,7 @@ fn stored(previous: u64) -> Written {
     Written::Stored { previous, position: previous + 1, timestamp: 1 }
 }
 
-/// A replay from a number on that shows these events, of atomic writes that begin at 1.
+/// A replay starting at `from` that returns `events`, all from an atomic write that starts at 1.
 fn replay(times: (u64, u64), from: u64, events: &[(u64, u32)], end: Option<(u64, u64)>) -> Operation {
     let (to, max, include_deleted, fresh) = (u64::MAX, u64::MAX, false, Fresh::Strong);
     let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
@@ -56,9 +56,9 @@ fn replay(times: (u64, u64), from: u64, events: &[(u64, u32)], end: Option<(u64,
     Operation::of_test(times, call, Some(Answer::Replayed { events, end, waited: Duration::ZERO }))
 }
 
-fn save(times: (u64, u64), number: u64, operation: u32, told: Option<i64>) -> Operation {
+fn save(times: (u64, u64), number: u64, operation: u32, returned: Option<i64>) -> Operation {
     let call = Call::SaveSnapshot { number, timestamp: None, stamp: stamp(operation), epoch: None };
-    Operation::of_test(times, call, told.map(|timestamp| Answer::Saved { timestamp, save_number: u64::from(operation) }))
+    Operation::of_test(times, call, returned.map(|timestamp| Answer::Saved { timestamp, save_number: u64::from(operation) }))
 }
 
 fn load(times: (u64, u64), bounds: Bounds, found: Option<(u64, i64, u32)>) -> Operation {
@@ -76,7 +76,7 @@ fn snapshots_deleted(times: (u64, u64)) -> Operation {
 }
 
 #[test]
-fn an_acknowledged_event_that_a_later_replay_lacks_breaks_j1_unless_it_was_deleted() {
+fn missing_acknowledged_event_violates_j1_unless_deleted() {
     let shows = |events: &[(u64, u32)], deletion: &[Operation]| {
         let (write, replay) = (write((0, 1), &[(1, 1)], stored(0)), replay((6, 7), 1, events, Some((1, 0))));
         holds(j01_durability::check, &[[write].as_slice(), deletion, &[replay]].concat())
@@ -87,7 +87,7 @@ fn an_acknowledged_event_that_a_later_replay_lacks_breaks_j1_unless_it_was_delet
 }
 
 #[test]
-fn a_part_of_an_atomic_write_breaks_j2() {
+fn partial_atomic_write_violates_j2() {
     let both = [(1, 1), (2, 2)];
     let shows = |events| holds(j02_atomicity::check, &[write((0, 1), &both, stored(0)), replay((2, 3), 1, events, Some((2, 0)))]);
     assert!(shows(&both));
@@ -96,7 +96,7 @@ fn a_part_of_an_atomic_write_breaks_j2() {
 }
 
 #[test]
-fn another_event_at_a_number_and_numbers_that_fall_break_j3() {
+fn changed_event_or_decreasing_numbers_violate_j3() {
     let then = |events| {
         let replays = [replay((0, 1), 1, &[(1, 1), (2, 2)], Some((2, 0))), replay((2, 3), 1, events, Some((2, 0)))];
         holds(j03_order::check, &replays)
@@ -107,23 +107,23 @@ fn another_event_at_a_number_and_numbers_that_fall_break_j3() {
 }
 
 #[test]
-fn a_write_behind_a_gap_that_is_told_of_another_number_than_the_highest_before_it_breaks_j4() {
-    let told = |previous| {
+fn wrong_previous_number_after_a_gap_violates_j4() {
+    let returned = |previous| {
         holds(j04_chain::check, &[write((0, 1), &[(1, 1), (2, 2)], stored(0)), write((2, 3), &[(4, 3)], stored(previous))])
     };
-    assert!(told(2));
-    assert!(!told(0) && !told(1));
-    assert!(!told(3), "it is in the gap");
+    assert!(returned(2));
+    assert!(!returned(0) && !returned(1));
+    assert!(!returned(3), "it is in the gap");
 }
 
 #[test]
-fn an_event_that_is_marked_otherwise_than_the_watermark_says_breaks_j7() {
+fn deletion_flag_that_contradicts_the_watermark_violates_j7() {
     let shows = |marks: [bool; 2]| {
         let mut replay = replay((2, 3), 1, &[(1, 1), (2, 2)], Some((2, 1)));
         let (Call::Replay { include_deleted, .. }, Outcome::Ok(Answer::Replayed { events, .. })) =
             (&mut replay.call, &mut replay.outcome)
         else {
-            unreachable!("as it was made")
+            unreachable!("`replay` builds this operation")
         };
         *include_deleted = true;
         [events[0].deleted, events[1].deleted] = marks;
@@ -133,7 +133,7 @@ fn an_event_that_is_marked_otherwise_than_the_watermark_says_breaks_j7() {
 }
 
 #[test]
-fn a_stored_event_that_a_replay_leaves_out_breaks_j7_also_if_it_breaks_off() {
+fn omitted_event_violates_j7_even_in_an_aborted_replay() {
     let shows = |from, events, end| {
         let writes = [write((0, 9), &[(1, 1)], stored(0)), write((0, 9), &[(2, 2)], stored(1))];
         holds(j07_one_state::check, &[writes.as_slice(), &[replay((2, 3), from, events, end)]].concat())
@@ -149,7 +149,7 @@ fn a_stored_event_that_a_replay_leaves_out_breaks_j7_also_if_it_breaks_off() {
 }
 
 #[test]
-fn a_deletion_in_doubt_excuses_nothing_above_the_watermark_that_a_replay_of_deleted_events_tells() {
+fn deletion_with_unknown_outcome_excuses_nothing_above_the_replay_watermark() {
     let lacks_its_event = |deleted_to| {
         let in_doubt = Operation::of_test((2, 3), Call::DeleteTo { to: 9, permanent: true, epoch: None }, None);
         let mut replay = replay((4, 5), 1, &[], Some((1, deleted_to)));
@@ -163,7 +163,7 @@ fn a_deletion_in_doubt_excuses_nothing_above_the_watermark_that_a_replay_of_dele
 }
 
 #[test]
-fn a_deletion_in_doubt_excuses_nothing_above_a_watermark_that_is_read_later() {
+fn deletion_with_unknown_outcome_excuses_nothing_above_a_later_watermark() {
     let lacks_its_first_event = |times, fresh, deleted_to| {
         let answer = Answer::Highest { highest: 2, deleted_to, epoch: 1, saves: 0 };
         let history = [
@@ -176,12 +176,12 @@ fn a_deletion_in_doubt_excuses_nothing_above_a_watermark_that_is_read_later() {
     };
     assert!(lacks_its_first_event((7, 8), Fresh::Strong, 1));
     assert!(!lacks_its_first_event((7, 8), Fresh::Strong, 0));
-    assert!(lacks_its_first_event((5, 8), Fresh::Strong, 0), "it may have looked first");
-    assert!(lacks_its_first_event((7, 8), Fresh::Local, 0), "its node may be behind");
+    assert!(lacks_its_first_event((5, 8), Fresh::Strong, 0), "the read may precede the deletion");
+    assert!(lacks_its_first_event((7, 8), Fresh::Local, 0), "its node may lag");
 }
 
 #[test]
-fn a_replay_that_ends_as_gone_breaks_refusals_unless_a_deletion_may_have_taken_its_next_event() {
+fn gone_replay_violates_refusals_unless_its_next_event_may_be_deleted() {
     let is_excused = |with_deleted, deletions: &[Operation]| {
         let mut replay = replay((4, 5), 1, &[(1, 1)], None);
         if let Call::Replay { include_deleted, .. } = &mut replay.call
@@ -194,17 +194,17 @@ fn a_replay_that_ends_as_gone_breaks_refusals_unless_a_deletion_may_have_taken_i
     let in_doubt = |times, to, permanent| Operation::of_test(times, Call::DeleteTo { to, permanent, epoch: None }, None);
     for with_deleted in [false, true] {
         assert!(!is_excused(with_deleted, &[]));
-        assert!(is_excused(with_deleted, &[events_deleted((4, 9))]), "it was under way");
-        assert!(is_excused(with_deleted, &[in_doubt((2, 3), 2, true)]), "it may have come late");
-        assert!(!is_excused(with_deleted, &[in_doubt((2, 3), 1, true)]), "it takes only what was shown");
-        assert!(!is_excused(with_deleted, &[events_deleted((6, 7))]), "nobody had asked for it yet");
+        assert!(is_excused(with_deleted, &[events_deleted((4, 9))]), "the deletion was concurrent");
+        assert!(is_excused(with_deleted, &[in_doubt((2, 3), 2, true)]), "the deletion may have arrived late");
+        assert!(!is_excused(with_deleted, &[in_doubt((2, 3), 1, true)]), "it covers only the returned event");
+        assert!(!is_excused(with_deleted, &[events_deleted((6, 7))]), "the deletion started later");
         assert_eq!(is_excused(with_deleted, &[in_doubt((2, 3), 2, false)]), !with_deleted);
     }
-    assert!(holds(refusals::check, &[replay((4, 5), 1, &[(1, 1)], None)]), "it broke for another reason");
+    assert!(holds(refusals::check, &[replay((4, 5), 1, &[(1, 1)], None)]), "it failed for another reason");
 }
 
 #[test]
-fn an_event_in_the_name_of_another_writer_breaks_j2() {
+fn event_with_the_wrong_writer_violates_j2() {
     let sent_by = |name: &str| {
         let mut write = write((0, 1), &[(1, 1)], stored(0));
         if let Call::Write { writer, .. } = &mut write.call {
@@ -217,7 +217,7 @@ fn an_event_in_the_name_of_another_writer_breaks_j2() {
 }
 
 #[test]
-fn an_epoch_or_a_count_of_saves_that_goes_back_breaks_j5() {
+fn decreasing_epoch_or_save_count_violates_j5() {
     let read = |at, epoch, saves| {
         let answer = Answer::Highest { highest: 0, deleted_to: 0, epoch, saves };
         Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
@@ -228,7 +228,7 @@ fn an_epoch_or_a_count_of_saves_that_goes_back_breaks_j5() {
 }
 
 #[test]
-fn a_position_that_no_event_can_have_breaks_positions() {
+fn unexplained_gap_violates_positions() {
     let second = || write((2, 3), &[(2, 2)], stored(1));
     let in_doubt = Operation { outcome: Outcome::Unknown("no answer".to_owned()), ..write((0, 1), &[(1, 1)], stored(0)) };
     assert!(holds(positions::check, &[in_doubt, second()]));
@@ -236,7 +236,7 @@ fn a_position_that_no_event_can_have_breaks_positions() {
 }
 
 #[test]
-fn a_write_that_meets_itself_as_a_conflict_breaks_j10() {
+fn write_that_conflicts_with_itself_violates_j10() {
     let second = |answer| {
         let read = replay((4, 5), 1, &[(1, 1)], Some((1, 0)));
         holds(j10_applied_once::check, &[write((0, 1), &[(1, 1)], stored(0)), write((0, 3), &[(1, 1)], answer), read])
@@ -247,7 +247,7 @@ fn a_write_that_meets_itself_as_a_conflict_breaks_j10() {
 }
 
 #[test]
-fn a_write_of_unknown_outcome_that_appears_where_another_one_was_acknowledged_breaks_j12() {
+fn unknown_write_that_replaces_an_acknowledged_one_violates_j12() {
     let shows = |operation| {
         let lost = Operation { outcome: Outcome::Unknown("no answer".to_owned()), ..write((0, 1), &[(1, 1)], stored(0)) };
         let read = replay((4, 5), 1, &[(1, operation)], Some((1, 0)));
@@ -258,58 +258,58 @@ fn a_write_of_unknown_outcome_that_appears_where_another_one_was_acknowledged_br
 }
 
 #[test]
-fn an_event_outside_of_the_bounds_breaks_j14() {
-    let shows = |from| holds(j14_edges::check, &[replay((2, 3), from, &[(1, 1), (2, 2)], Some((2, 0)))]);
+fn event_outside_the_bounds_violates_j14() {
+    let shows = |from| holds(j14_replay_bounds::check, &[replay((2, 3), from, &[(1, 1), (2, 2)], Some((2, 0)))]);
     assert!(shows(1));
     assert!(!shows(2));
 }
 
 #[test]
-fn a_snapshot_that_was_replaced_by_one_that_would_be_found_breaks_s1_if_neither_is() {
+fn finding_neither_a_snapshot_nor_its_replacement_violates_s1() {
     let finds = |bounds, found| {
         let saves = [save((0, 1), 3, 1, Some(10)), save((2, 3), 3, 2, None)];
         holds(s1_greatest_within_bounds::check, &[saves.as_slice(), &[load((4, 5), bounds, found)]].concat())
     };
     assert!(finds(ALL, Some((3, 10, 1))) && finds(ALL, Some((3, 20, 2))));
     assert!(!finds(ALL, None));
-    assert!(finds(Bounds { timestamps: (0, 10), ..ALL }, None), "the second has a later time");
+    assert!(finds(Bounds { timestamps: (0, 10), ..ALL }, None), "the second save has a later timestamp");
 }
 
 #[test]
-fn a_snapshot_of_unknown_outcome_that_was_found_and_is_gone_breaks_s1() {
+fn losing_a_found_snapshot_with_unknown_outcome_violates_s1() {
     let (in_doubt, found) = (save((0, 1), 3, 1, None), load((2, 3), ALL, Some((3, 10, 1))));
     let then = |later: &[Operation]| {
         holds(s1_greatest_within_bounds::check, &[[in_doubt.clone(), found.clone()].as_slice(), later].concat())
     };
     assert!(!then(&[load((6, 7), ALL, None)]));
-    assert!(then(&[load((2, 7), ALL, None)]), "it may have looked first");
-    assert!(then(&[load((6, 7), Bounds { timestamps: (0, 9), ..ALL }, None)]), "it was found with a later time");
+    assert!(then(&[load((2, 7), ALL, None)]), "this load may precede the save");
+    assert!(then(&[load((6, 7), Bounds { timestamps: (0, 9), ..ALL }, None)]), "its timestamp is outside the bounds");
     assert!(then(&[snapshots_deleted((4, 5)), load((6, 7), ALL, None)]));
 }
 
 #[test]
-fn a_snapshot_of_unknown_outcome_that_was_found_and_deleted_and_is_back_breaks_s3() {
+fn deleted_snapshot_with_unknown_outcome_that_reappears_violates_s3() {
     let found_first = |times| {
         let found = |times| load(times, ALL, Some((3, 10, 1)));
         holds(s3_deletions_are_exact::check, &[save((0, 1), 3, 1, None), found(times), snapshots_deleted((4, 5)), found((6, 7))])
     };
     assert!(!found_first((2, 3)));
-    assert!(found_first((2, 6)), "it may have come behind the deletion");
+    assert!(found_first((2, 6)), "the save may have followed the deletion");
 }
 
 #[test]
-fn a_snapshot_that_nobody_saved_breaks_s4_and_one_with_another_time_s6() {
+fn invented_snapshot_violates_s4_and_changed_timestamp_violates_s6() {
     let finds = |check, found| holds(check, &[save((0, 1), 3, 1, Some(10)), load((2, 3), ALL, Some(found))]);
-    assert!(finds(s4_whole_or_not::check, (3, 10, 1)) && finds(s6_timestamps::check, (3, 10, 1)));
-    assert!(!finds(s4_whole_or_not::check, (3, 10, 2)) && !finds(s4_whole_or_not::check, (4, 10, 1)));
+    assert!(finds(s4_complete_snapshots::check, (3, 10, 1)) && finds(s6_timestamps::check, (3, 10, 1)));
+    assert!(!finds(s4_complete_snapshots::check, (3, 10, 2)) && !finds(s4_complete_snapshots::check, (4, 10, 1)));
     assert!(!finds(s6_timestamps::check, (3, 11, 1)));
 }
 
 #[test]
-fn a_snapshot_that_is_gone_after_a_deletion_of_events_breaks_s5() {
+fn snapshot_lost_to_an_event_deletion_violates_s5() {
     let holds_after = |deletion, then| {
         let history = [save((0, 1), 3, 1, Some(1)), load((2, 3), ALL, Some((3, 1, 1))), deletion, load((6, 7), ALL, then)];
-        holds(s5_deletions_keep_apart::check, &history)
+        holds(s5_independent_deletions::check, &history)
     };
     assert!(holds_after(events_deleted((4, 5)), Some((3, 1, 1))));
     assert!(!holds_after(events_deleted((4, 5)), None));
@@ -317,10 +317,10 @@ fn a_snapshot_that_is_gone_after_a_deletion_of_events_breaks_s5() {
 }
 
 #[test]
-fn an_event_that_is_gone_after_a_deletion_of_snapshots_breaks_s5() {
+fn event_lost_to_a_snapshot_deletion_violates_s5() {
     let holds_after = |deletion, then: &[(u64, u32)]| {
         let history = [replay((2, 3), 1, &[(3, 1)], Some((3, 0))), deletion, replay((6, 7), 1, then, Some((3, 0)))];
-        holds(s5_deletions_keep_apart::check, &history)
+        holds(s5_independent_deletions::check, &history)
     };
     assert!(holds_after(snapshots_deleted((4, 5)), &[(3, 1)]));
     assert!(!holds_after(snapshots_deleted((4, 5)), &[]));
@@ -328,11 +328,11 @@ fn an_event_that_is_gone_after_a_deletion_of_snapshots_breaks_s5() {
 }
 
 #[test]
-fn a_call_that_a_quorum_left_open_breaks_l2_and_one_that_the_whole_cluster_left_open_breaks_l1() {
+fn unanswered_call_violates_l2_on_a_quorum_and_l1_on_a_healed_cluster() {
     let broken = |client, persistence_id: &str| {
         let open = Operation { client, persistence_id: persistence_id.to_owned(), ..save((1, 2), 1, 1, None) };
         super::check_served(&[open]).err().map(|(property, _)| property)
     };
-    let witnessed = final_reads::journal_in(ShardId(0), 1);
-    assert_eq!([broken(AUDITOR, witnessed.as_str()), broken(AUDITOR, "a"), broken(1, "a")], [Some("L2"), Some("L1"), None]);
+    let probe_journal = final_reads::journal_in(ShardId(0), 1);
+    assert_eq!([broken(AUDITOR, probe_journal.as_str()), broken(AUDITOR, "a"), broken(1, "a")], [Some("L2"), Some("L1"), None]);
 }

@@ -1,4 +1,4 @@
-//! Everything about the snapshots of one persistence id.
+//! Index of all snapshot operations on one persistence id.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,59 +8,60 @@ use crate::workload::payload::Stamp;
 
 use super::Seen;
 
-/// Stands for a timestamp that the cluster gave and told nobody: it is later than all that clients give, or bound their questions by.
-pub(crate) const UNTOLD: i64 = i64::MAX;
+/// Placeholder for a server-assigned timestamp that no client observed. It is later than any timestamp that clients supply or use
+/// as a bound.
+pub(crate) const UNREPORTED: i64 = i64::MAX;
 
-/// A save, refused ones left out.
+/// A save that was not rejected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Save {
     pub operation: usize,
     pub began: Duration,
     pub ended: Option<Duration>,
     pub number: u64,
-    /// As the caller gave it.
+    /// The timestamp that the caller supplied.
     pub given: Option<i64>,
-    /// As the caller was told; none if the outcome is unknown.
-    pub told: Option<i64>,
-    /// Which save of the journal it is, as the caller was told.
+    /// The returned timestamp, or `None` if the outcome is unknown.
+    pub returned: Option<i64>,
+    /// The returned save number.
     pub save_number: Option<u64>,
     pub stamp: Stamp,
-    /// The epoch that it carries.
+    /// The epoch that it sent.
     pub epoch: Option<u64>,
-    /// None if no load found it.
+    /// `None` if no load found it.
     pub found: Option<Found>,
 }
 
-/// What the loads say that found a save.
+/// Summary of the loads that found a save.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found {
     /// When the first one ended.
     pub first_ended: Duration,
-    /// As that one showed it.
+    /// The timestamp that the first one returned.
     pub timestamp: i64,
-    /// When the last one began.
+    /// When the last one started.
     pub last_began: Duration,
 }
 
 impl Save {
-    /// When it was first acknowledged or found; none if nobody can know that it was done.
+    /// When it was first acknowledged or found. `None` if it is not known to have been applied.
     pub(crate) fn known(&self) -> Option<Duration> {
-        let acknowledged = self.ended.filter(|_| self.told.is_some());
+        let acknowledged = self.ended.filter(|_| self.returned.is_some());
         acknowledged.into_iter().chain(self.found.map(|found| found.first_ended)).min()
     }
 
-    /// Whether it was acknowledged or found before a moment.
+    /// Whether it was acknowledged or found before `moment`.
     pub(crate) fn is_done_by(&self, moment: Duration) -> bool {
         self.known().is_some_and(|known| known < moment)
     }
 
-    /// Its timestamp, if anybody can know it.
+    /// Its timestamp, if any client knows it.
     pub(crate) fn timestamp(&self) -> Option<i64> {
-        self.given.or(self.told).or(self.found.map(|found| found.timestamp))
+        self.given.or(self.returned).or(self.found.map(|found| found.timestamp))
     }
 }
 
-/// A load that was answered.
+/// A load that succeeded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load<'a> {
     pub operation: usize,
@@ -70,7 +71,7 @@ pub(crate) struct Load<'a> {
     pub found: Option<&'a ReadSnapshot>,
 }
 
-/// A deletion, refused ones left out.
+/// A snapshot deletion that was not rejected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Removal {
     pub operation: usize,
@@ -80,25 +81,25 @@ pub(crate) struct Removal {
     pub is_done: bool,
 }
 
-/// All of it.
+/// All snapshot operations on one persistence id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshots<'a> {
     pub saves: Vec<Save>,
     pub loads: Vec<Load<'a>>,
     pub removals: Vec<Removal>,
-    /// How many saves there were.
+    /// Observations of the save count.
     pub saves_seen: Vec<Seen>,
 }
 
 impl<'a> Snapshots<'a> {
-    pub(crate) fn take(&mut self, id: usize, operation: &'a Operation) {
+    pub(crate) fn record(&mut self, id: usize, operation: &'a Operation) {
         let (began, ended) = (operation.began, operation.ended);
         if matches!(operation.outcome, Outcome::NotApplied(_)) {
             return;
         }
         match &operation.call {
             Call::SaveSnapshot { number, timestamp, stamp, epoch } => {
-                let (told, save_number) = match operation.outcome {
+                let (returned, save_number) = match operation.outcome {
                     Outcome::Ok(Answer::Saved { timestamp, save_number }) => (Some(timestamp), Some(save_number)),
                     _ => (None, None),
                 };
@@ -109,7 +110,7 @@ impl<'a> Snapshots<'a> {
                     ended,
                     number,
                     given,
-                    told,
+                    returned,
                     save_number,
                     stamp,
                     epoch,
@@ -118,9 +119,9 @@ impl<'a> Snapshots<'a> {
             }
             Call::DeleteSnapshot { number, timestamp } => {
                 let timestamps = if *timestamp == 0 { (i64::MIN, i64::MAX) } else { (*timestamp, *timestamp) };
-                self.take_removal(id, operation, Bounds { numbers: (*number, *number), timestamps });
+                self.record_removal(id, operation, Bounds { numbers: (*number, *number), timestamps });
             }
-            Call::DeleteSnapshots(bounds) => self.take_removal(id, operation, *bounds),
+            Call::DeleteSnapshots(bounds) => self.record_removal(id, operation, *bounds),
             Call::LoadSnapshot(bounds) => {
                 let (Outcome::Ok(Answer::Loaded(found)), Some(ended)) = (&operation.outcome, ended) else { return };
                 self.loads.push(Load { operation: id, began, ended, bounds: *bounds, found: found.as_ref() });
@@ -129,12 +130,12 @@ impl<'a> Snapshots<'a> {
         }
     }
 
-    fn take_removal(&mut self, id: usize, operation: &Operation, bounds: Bounds) {
+    fn record_removal(&mut self, id: usize, operation: &Operation, bounds: Bounds) {
         let is_done = matches!(operation.outcome, Outcome::Ok(_));
         self.removals.push(Removal { operation: id, began: operation.began, ended: operation.ended, bounds, is_done });
     }
 
-    /// Once all is taken: each save learns of the loads that found it.
+    /// Links each save to the loads that found it. Call it after all operations are recorded.
     pub(super) fn note_found(&mut self) {
         let mut by_stamp: BTreeMap<Stamp, Found> = BTreeMap::new();
         for load in &self.loads {
@@ -148,8 +149,8 @@ impl<'a> Snapshots<'a> {
         }
     }
 
-    /// Whether a load may miss a save that was done before it and is within its bounds: it may have been taken away, or replaced by one
-    /// that is not within them or may have been taken away itself.
+    /// Whether a load may miss an earlier save within its bounds. The save may have been deleted, or replaced by one that is out
+    /// of bounds or may itself have been deleted.
     pub(crate) fn may_miss(&self, load: &Load<'_>, save: &Save) -> bool {
         let by = load.ended;
         let is_later = |began: Duration, ended: Option<Duration>| began <= by && ended.is_none_or(|ended| ended >= save.began);
@@ -158,9 +159,9 @@ impl<'a> Snapshots<'a> {
             is_later(removal.began, removal.ended) && admits
         });
         let replaced = self.saves.iter().any(|other| {
-            // A save with an unknown outcome may still come when its client has given up long ago; a deletion spares what is newer.
-            let ended = other.ended.filter(|_| other.told.is_some());
-            let is_within = load.bounds.admit(other.number, other.timestamp().unwrap_or(UNTOLD));
+            // A save with an unknown outcome may apply long after its client timed out. A late deletion spares newer saves.
+            let ended = other.ended.filter(|_| other.returned.is_some());
+            let is_within = load.bounds.admit(other.number, other.timestamp().unwrap_or(UNREPORTED));
             let mut removals = self.removals.iter().filter(|removal| removal.began <= by);
             other.operation != save.operation
                 && other.number == save.number

@@ -1,4 +1,4 @@
-//! What came of an entry where it was applied first: everybody else is held to it.
+//! The result of each entry on the node that applied it first. All other nodes must match it.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::Ballot;
 
-/// What was applied, by index.
+/// Applied entries by shard and index.
 pub(super) type AppliedEntries = BTreeMap<(ShardId, u64), Applied>;
 
 /// An entry as a node applied it.
@@ -18,11 +18,11 @@ pub(super) struct Applied {
     pub node: u64,
     pub shard: ShardId,
     pub entry: EntryId,
-    /// Whoever committed it led by this ballot, or by a smaller one.
+    /// Upper bound on the ballot of the leader that committed it.
     pub under: Ballot,
-    /// Over all decisions up to this one.
+    /// Hash of all decisions up to this one.
     pub state_hash: u128,
-    /// Over what its callers are told.
+    /// Hash of the replies to its callers.
     pub replies_hash: u64,
 }
 

@@ -1,11 +1,11 @@
-//! Checkpoints as the engines below them see them: what a shard held where one was taken, and what it holds where one was installed.
+//! Checkpoint tap: records a shard's rows at the storage engine when a checkpoint is taken and when one is installed.
 //!
-//! Nodes ask for a view of a table to make a checkpoint, and for nothing else. One that is installed fills a table of its own, whose last
-//! run is the row that says how far that table is, alone and for the first time. A first flush of entries that change nothing looks the same.
+//! Nodes request a keyspace view only to take a checkpoint. An installation fills a new keyspace, and ends with a run that holds
+//! only the keyspace's first metadata row. The first flush of entries that change nothing looks the same.
 //!
-//! Invariants
-//! - What is wrong on purpose stands above this: what is heard of here is what is stored.
-//! - Rows are kept and not views, which would hold the files of a node that is gone.
+//! Invariants:
+//! - Injected bugs wrap this tap, so it sees what is really stored.
+//! - It keeps rows rather than views, because a view would hold the files of a stopped node open.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,23 +20,23 @@ use cairn_storage::store::Generation;
 use cairn_storage::{Engine, EngineError, Table};
 use delegate::delegate;
 
-use super::{Known, Watch};
+use super::{InvariantChecker, Known};
 
-/// All rows of a table.
+/// All rows of a keyspace.
 pub(crate) type Rows = Arc<Vec<Row>>;
 
-/// What was taken and installed so far.
+/// The checkpoints taken and installed so far.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
-    /// By the shard, as its tables are named, and the last entry applied.
+    /// Keyed by the shard's keyspace name prefix and the last applied entry.
     taken: BTreeMap<(String, EntryId), Rows>,
     installed: Vec<Installed>,
-    /// How far the furthest one goes, by node and shard, whichever disk the node had.
+    /// The highest installed index by node and shard, across disk replacements.
     installed_to: BTreeMap<(u64, String), u64>,
 }
 
 impl Checkpoints {
-    /// How far a checkpoint has brought a shard of a node.
+    /// The highest index covered by a checkpoint that the node installed.
     pub fn installed_to(&self, node: u64, shard: ShardId) -> Option<u64> {
         let table = Generation { shard, number: 1 }.table_name();
         self.installed_to.get(&(node, shard_of(&table))).copied()
@@ -46,25 +46,25 @@ impl Checkpoints {
 /// A checkpoint that was installed.
 #[derive(Clone, Debug)]
 pub(crate) struct Installed {
-    /// Where.
+    /// The node that installed it.
     pub node: u64,
-    /// The table that it filled.
+    /// The keyspace that it filled.
     pub table: String,
-    /// The last entry whose effects it holds.
+    /// The last entry that it covers.
     pub applied: EntryId,
-    /// What that table holds.
+    /// The rows of that keyspace.
     pub rows: Rows,
-    /// What the table held that it was taken from.
+    /// The rows of the source keyspace when the checkpoint was taken.
     pub taken: Rows,
 }
 
-impl Watch {
-    /// Stands between a node and its engine.
+impl InvariantChecker {
+    /// Wraps a node's storage engine with the tap.
     pub(crate) fn engine(&self, node: u64, real: Arc<dyn EngineFactory>) -> Arc<dyn EngineFactory> {
-        Arc::new(WatchedFactory { node, real, watch: self.clone() })
+        Arc::new(TappedFactory { node, real, checker: self.clone() })
     }
 
-    /// The checkpoints that were installed; each is told once.
+    /// Takes the checkpoints installed since the last call.
     pub(crate) fn take_installed(&self) -> Vec<Installed> {
         std::mem::take(&mut self.lock().checkpoints.installed)
     }
@@ -76,7 +76,7 @@ impl Known {
     }
 
     fn installed(&mut self, node: u64, table: &str, applied: EntryId, rows: Rows) {
-        // The table that it replaces may still have its first flush.
+        // The keyspace that it replaces may still perform its first flush, so keep the maximum.
         let reached = self.checkpoints.installed_to.entry((node, shard_of(table))).or_default();
         *reached = (*reached).max(applied.index);
         let Some(taken) = self.checkpoints.taken.get(&(shard_of(table), applied)).cloned() else { return };
@@ -85,12 +85,12 @@ impl Known {
     }
 }
 
-/// A shard's tables are told apart by the number at the end.
+/// Strips the generation number from a keyspace name.
 fn shard_of(table: &str) -> String {
     table.trim_end_matches(|end: char| end.is_ascii_digit()).to_owned()
 }
 
-/// Everything that a table holds, and the last entry applied there; none if it holds nothing yet.
+/// The last applied entry and all rows of a keyspace. `None` if it is still empty.
 fn read(view: &dyn TableView) -> Result<Option<(EntryId, Rows)>, EngineError> {
     let Some(meta) = view.get(&meta::key())? else { return Ok(None) };
     let Some(applied) = meta::decode(&meta).ok().and_then(|meta| meta.applied) else { return Ok(None) };
@@ -98,28 +98,28 @@ fn read(view: &dyn TableView) -> Result<Option<(EntryId, Rows)>, EngineError> {
     Ok(Some((applied, Arc::new(rows))))
 }
 
-struct WatchedFactory {
+struct TappedFactory {
     node: u64,
     real: Arc<dyn EngineFactory>,
-    watch: Watch,
+    checker: InvariantChecker,
 }
 
-impl EngineFactory for WatchedFactory {
+impl EngineFactory for TappedFactory {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        Ok(Arc::new(WatchedEngine { node: self.node, real: self.real.open(dir, settings)?, watch: self.watch.clone() }))
+        Ok(Arc::new(TappedEngine { node: self.node, real: self.real.open(dir, settings)?, checker: self.checker.clone() }))
     }
 }
 
-struct WatchedEngine {
+struct TappedEngine {
     node: u64,
     real: Arc<dyn Engine>,
-    watch: Watch,
+    checker: InvariantChecker,
 }
 
-impl Engine for WatchedEngine {
+impl Engine for TappedEngine {
     fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
-        let (node, real, watch) = (self.node, self.real.open(name)?, self.watch.clone());
-        Ok(Arc::new(WatchedTable { node, name: name.to_owned(), real, watch }))
+        let (node, real, checker) = (self.node, self.real.open(name)?, self.checker.clone());
+        Ok(Arc::new(TappedTable { node, name: name.to_owned(), real, checker }))
     }
 
     delegate! {
@@ -132,14 +132,14 @@ impl Engine for WatchedEngine {
     }
 }
 
-struct WatchedTable {
+struct TappedTable {
     node: u64,
     name: String,
     real: Arc<dyn Table>,
-    watch: Watch,
+    checker: InvariantChecker,
 }
 
-impl TableView for WatchedTable {
+impl TableView for TappedTable {
     delegate! {
         to self.real {
             fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
@@ -149,23 +149,23 @@ impl TableView for WatchedTable {
     }
 }
 
-impl Table for WatchedTable {
+impl Table for TappedTable {
     fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let run: Vec<RunRow> = run.collect();
         let is_meta_alone = matches!(&run[..], [(key, Some(_))] if *key == meta::key());
         let ends_installation = is_meta_alone && self.real.get(&meta::key())?.is_none();
         self.real.ingest_in(manner, &mut run.into_iter())?;
         if ends_installation && let Some((applied, rows)) = read(&*self.real)? {
-            self.watch.lock().installed(self.node, &self.name, applied, rows);
+            self.checker.lock().installed(self.node, &self.name, applied, rows);
         }
         Ok(())
     }
 
     fn view(&self) -> Box<dyn TableView> {
         let view = self.real.view();
-        // Whoever made the view comes by what cannot be read too, and says so.
+        // Ignore read errors: the view's user will hit and report them too.
         if let Ok(Some((applied, rows))) = read(&*view) {
-            self.watch.lock().taken(&self.name, applied, rows);
+            self.checker.lock().taken(&self.name, applied, rows);
         }
         view
     }

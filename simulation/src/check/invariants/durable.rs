@@ -1,4 +1,4 @@
-//! What a shard's log durably holds on one node.
+//! Model of the durable contents of one shard's log on one node.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use cairn_storage::log::inspect::{Content, Frame};
 
 use super::Ballot;
 
-/// A shard's log as far as it was synced, or left by a power cut.
+/// A shard's log as far as it was synced or survived a power failure.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DurableShard {
     /// Live entries by index.
     pub entries: BTreeMap<u64, DurableEntry>,
-    /// The last entry that left the log.
+    /// The last purged entry.
     pub purged: Option<EntryId>,
-    /// The greatest index that was known to be committed.
+    /// The highest index known to be committed.
     pub committed: Option<u64>,
-    /// The vote, and whether that one was elected.
+    /// The vote, and whether that candidate was elected.
     pub vote: Option<(Ballot, bool)>,
-    /// The newest batch with anything of it.
+    /// The newest batch that holds a record of this shard.
     pub batch: u64,
 }
 
@@ -33,12 +33,12 @@ pub(super) struct DurableEntry {
 }
 
 impl DurableShard {
-    /// Whether an index is there, or has left the log for the tables.
+    /// Whether an index is in the log or was purged.
     pub fn has(&self, index: u64) -> bool {
         self.is_purged(index) || self.entries.contains_key(&index)
     }
 
-    /// Whether this very entry is there, or has left the log for the tables.
+    /// Whether this exact entry is in the log, or its index was purged.
     pub fn has_entry(&self, id: EntryId) -> bool {
         self.is_purged(id.index) || self.entries.get(&id.index).is_some_and(|entry| entry.id == id)
     }
@@ -51,7 +51,7 @@ impl DurableShard {
         }
     }
 
-    /// The last index that is there, or has left the log.
+    /// The last index that is in the log or was purged.
     pub fn last(&self) -> Option<u64> {
         let purged = self.purged.map(|purged| purged.index);
         self.entries.last_key_value().map(|(index, _)| *index).max(purged)
@@ -65,7 +65,7 @@ impl DurableShard {
         self.purged.is_some_and(|purged| purged.index >= index)
     }
 
-    /// Takes over a record that has become durable, which was checked before.
+    /// Applies a record that has become durable and has been checked.
     pub fn take(&mut self, frame: &Frame, content: &Content, vote: Option<(Ballot, bool)>) {
         let Frame { segment, batch, .. } = *frame;
         self.batch = self.batch.max(batch);
@@ -74,7 +74,7 @@ impl DurableShard {
                 self.entries.insert(id.index, DurableEntry { id: *id, segment, batch });
             }
             Content::Copied { id, .. } => {
-                // What was truncated or purged after it was chosen for copying stays away.
+                // An entry that was truncated or purged after it was selected for copying stays removed.
                 if let Some(entry) = self.entries.get_mut(&id.index).filter(|entry| entry.id == *id) {
                     entry.segment = segment;
                 }

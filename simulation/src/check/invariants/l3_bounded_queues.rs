@@ -1,25 +1,25 @@
-//! L3: what a node has in flight stays within its settings at every moment: commands, their bytes, replays and follows.
+//! L3: a node's in-flight commands, command bytes, replays and follows never exceed their configured limits.
 //!
-//! Little's law, L = λW: however much is done in a second, everybody's wait grows with what is let in. So overload is refused early, and not
-//! kept waiting. Replays and follows are told as the places that they take of a fixed number: of them it is seen that this number is the one
-//! of the settings. That all of it comes to nothing once nobody asks, so that no place is ever lost, is seen at the end of a world. No world
-//! writes enough to come to the bound of bytes: a test of the node does (`node/tests/all/bad_input.rs`).
+//! By Little's law (L = λW), latency at a given throughput grows with the work admitted, so a node must reject overload early
+//! instead of queueing it. Replays and follows are reported as permits taken from a fixed pool, so for them this checks that the
+//! pool has the configured size. The end of a run checks that no permit leaked. No run writes enough to reach the byte limit;
+//! `node/tests/all/bad_input.rs` covers it.
 
 use super::{Broken, Seen, broken};
 
-/// Whether anything has come to its bound. A node lets one message in, however much it holds, when nothing else is there.
-pub(super) fn look(seen: &Seen, message_commands_max: usize) -> Result<bool, Broken> {
+/// Returns whether any limit is reached. An idle node admits one message regardless of its size.
+pub(super) fn check_status(seen: &Seen, message_commands_max: usize) -> Result<bool, Broken> {
     let (in_flight, limits) = (seen.in_flight, &seen.limits);
     let commands_max = limits.in_flight_commands_max.max(message_commands_max);
-    for (what, is, most) in [
+    for (what, count, limit) in [
         ("commands", in_flight.commands, commands_max),
-        ("bytes of commands", in_flight.command_bytes, limits.in_flight_bytes_max),
+        ("command bytes", in_flight.command_bytes, limits.in_flight_bytes_max),
         ("replays", in_flight.replays, limits.replays_max),
-        ("short reads", in_flight.short_reads, limits.replays_max),
+        ("inline reads", in_flight.short_reads, limits.replays_max),
         ("follows", in_flight.follows, limits.follows_max),
     ] {
-        if is > most {
-            return broken("L3", format!("node {}: {is} {what} are in flight, of {most} at most", seen.node));
+        if count > limit {
+            return broken("L3", format!("node {}: {count} {what} are in flight, but the limit is {limit}", seen.node));
         }
     }
     Ok(in_flight.commands >= limits.in_flight_commands_max
@@ -34,10 +34,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_the_settings_allow_breaks_it() {
+    fn exceeding_a_limit_is_a_violation() {
         let holds = |in_flight| {
             let limits = LimitSettings { in_flight_commands_max: 50, replays_max: 4, ..LimitSettings::default() };
-            look(&Seen { node: 1, life: 1, in_flight, limits, shards: Vec::new() }, 48).ok()
+            check_status(&Seen { node: 1, incarnation: 1, in_flight, limits, shards: Vec::new() }, 48).ok()
         };
         assert_eq!(holds(InFlight { commands: 49, replays: 3, ..InFlight::default() }), Some(false));
         assert_eq!(holds(InFlight { replays: 4, ..InFlight::default() }), Some(true));

@@ -1,4 +1,4 @@
-//! What a shard of a node must not fall behind: what the node said last in this life or, when a life begins, what its disk held then.
+//! The baseline for monotonicity checks: the node's previous status in this incarnation or, after a start, its durable state.
 
 use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
@@ -6,7 +6,7 @@ use cairn_node::GroupStatus;
 use super::durable::DurableShard;
 use super::{Ballot, Known, ballot_of};
 
-/// What a shard had come to.
+/// Progress that a shard must not fall behind.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Past {
     pub ballot: Ballot,
@@ -14,17 +14,17 @@ pub(super) struct Past {
     pub is_elected: bool,
     pub committed: Option<u64>,
     pub purged: Option<u64>,
-    /// Where the log ended.
+    /// The last log index.
     pub last: Option<u64>,
 }
 
 impl Past {
-    pub fn said(status: &GroupStatus) -> Self {
+    pub fn reported(status: &GroupStatus) -> Self {
         let GroupStatus { committed, purged, last, .. } = *status;
         Self { ballot: ballot_of(status), is_elected: status.vote.is_elected, committed, purged, last }
     }
 
-    /// A ballot that was not durable has not left the node, and may be forgotten; so may that it won.
+    /// A ballot that was not durable was never sent, and may be lost. So may the fact that it won.
     fn on_disk(durable: &DurableShard) -> Self {
         let purged = durable.purged.map(|purged| purged.index);
         let (ballot, committed, last) = (durable.ballot(), durable.committed, durable.last());
@@ -32,8 +32,8 @@ impl Past {
     }
 }
 
-/// Another life of a node begins, with what its disk holds now.
-pub(super) fn begin_life(known: &mut Known, node: u64) {
+/// Records the durable state with which a node's new incarnation starts.
+pub(super) fn begin_incarnation(known: &mut Known, node: u64) {
     let of_node = known.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX)));
     known.at_start.extend(of_node.map(|(key, durable)| (*key, Past::on_disk(durable))));
 }

@@ -1,23 +1,24 @@
-//! R1: only the node that a ballot names leads in it, and a quorum has durably voted for it, or for a greater ballot since.
+//! R1: only the node that a ballot names leads in it, and a quorum has durably voted for that ballot or a higher one.
 //!
-//! Raft, section 5.2, "election safety"; a vote is durable before anybody hears of it: section 5.1, persistent state.
+//! Raft paper, section 5.2, "election safety". A vote is durable before it is sent (section 5.1, persistent state).
 
 use cairn_node::{GroupStatus, Role};
 
 use super::{Checked, Known, ballot_of, broken, is_leader};
 
-pub(super) fn look(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
     let ballot = ballot_of(status);
     if status.role == Role::Leader && status.vote.is_elected && ballot.node != node {
-        return broken("R1", format!("node {node} leads {} by {ballot:?}, which names another", status.shard));
+        return broken("R1", format!("node {node} leads {} with {ballot:?}, which names another node", status.shard));
     }
     if !is_leader(node, status) || known.leaders.contains(&(status.shard, ballot)) {
         return Ok(());
     }
     match known.holders(status.shard, |durable| durable.ballot() >= ballot) {
-        Some(voted) if !voted.are_a_quorum() => {
-            broken("R1", format!("node {node} leads {} by {ballot:?}, but only {voted} have durably voted so", status.shard))
-        }
+        Some(voted) if !voted.are_a_quorum() => broken(
+            "R1",
+            format!("node {node} leads {} with {ballot:?}, but only {voted} have durably voted for it", status.shard),
+        ),
         _ => Ok(()),
     }
 }

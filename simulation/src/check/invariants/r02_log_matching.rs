@@ -1,6 +1,6 @@
-//! R2: entries with the same index, of the same ballot, follow the same entry on all nodes, and no log has a gap.
+//! R2: entries with the same index and ballot have the same predecessor on all nodes, and no log has a gap.
 //!
-//! Raft, section 5.3, "log matching". By induction all that is before them is the same too; that they hold the same is R16.
+//! Raft paper, section 5.3, "log matching". By induction, all earlier entries match too. R16 compares their contents.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use cairn_storage::log::inspect::{Content, Record};
 
 use super::{Checked, Known, broken, named};
 
-/// What each entry that was ever durable follows.
+/// The predecessor of every entry that was ever durable.
 pub(super) type Predecessors = BTreeMap<(ShardId, EntryId), EntryId>;
 
 pub(super) fn durable(known: &mut Known, node: u64, record: &Record) -> Checked {
     let (shard, Content::Entry { id, .. }) = (record.shard, &record.content) else { return Ok(()) };
     let Some(index_before) = id.index.checked_sub(1) else { return Ok(()) };
     let Some(before) = known.durable.get(&(node, shard)).and_then(|durable| durable.id_at(index_before)) else {
-        // What a node has whose disk was changed under it is not known.
+        // After a disk replacement, the node's log contents are unknown.
         if known.forgotten.contains_key(&node) {
             return Ok(());
         }
-        return broken("R2", format!("entry {} of {shard} follows nothing on node {node}", named(*id)));
+        return broken("R2", format!("entry {} of {shard} has no predecessor on node {node}", named(*id)));
     };
     let seen = *known.predecessors.entry((shard, *id)).or_insert(before);
     if seen == before {
         return Ok(());
     }
     let (id, before, seen) = (named(*id), named(before), named(seen));
-    broken("R2", format!("entry {id} of {shard} follows {before} on node {node}, elsewhere {seen}"))
+    broken("R2", format!("entry {id} of {shard} follows {before} on node {node}, but {seen} on another node"))
 }

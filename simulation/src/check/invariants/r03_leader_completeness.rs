@@ -1,15 +1,15 @@
-//! R3: a new leader's log has every entry that was committed under smaller ballots.
+//! R3: a new leader's log has every entry that was committed under lower ballots.
 //!
-//! Raft, section 5.4, "leader completeness". An entry that was applied anywhere was committed, by whoever led then: perhaps long after it
-//! was made, so that a leader in between need not have it. The end of a new leader's log may be on its way to the disk still: what it was
-//! is seen once it is there, and nothing that this leader makes may stand in the place of what was applied.
+//! Raft paper, section 5.4, "leader completeness". An applied entry was committed by the leader at that time, possibly long after
+//! the entry was created, so an intermediate leader need not have it. The tail of a new leader's log may not be durable yet. That
+//! case is checked once it is: no entry of this leader may replace an applied one.
 
 use cairn_node::{EntryId, GroupStatus};
 use cairn_storage::log::inspect::{Content, Record};
 
 use super::{Checked, Known, ballot_of, ballot_of_entry, broken, is_leader, named};
 
-pub(super) fn look(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
     let (shard, ballot) = (status.shard, ballot_of(status));
     if !is_leader(node, status) || known.leaders.contains(&(shard, ballot)) || known.forgotten.contains_key(&node) {
         return Ok(());
@@ -18,22 +18,20 @@ pub(super) fn look(known: &Known, node: u64, status: &GroupStatus) -> Checked {
     let in_log = durable.purged.map_or(0, |purged| purged.index + 1);
     let committed = known.applied.range((shard, in_log)..=(shard, u64::MAX)).map(|(_, applied)| applied);
     let mut before = committed.filter(|applied| applied.under < ballot).map(|applied| applied.entry);
-    let may_be_on_its_way = |id: &EntryId| durable.last() < Some(id.index) && status.last >= Some(id.index);
-    match before.find(|id| !durable.has_entry(*id) && !may_be_on_its_way(id)) {
-        Some(id) => {
-            broken("R3", format!("node {node} leads {shard} by {ballot:?} without entry {}, which was applied", named(id)))
-        }
+    let may_be_unsynced = |id: &EntryId| durable.last() < Some(id.index) && status.last >= Some(id.index);
+    match before.find(|id| !durable.has_entry(*id) && !may_be_unsynced(id)) {
+        Some(id) => broken("R3", format!("node {node} leads {shard} with {ballot:?} but lacks applied entry {}", named(id))),
         None => Ok(()),
     }
 }
 
-/// An entry became durable: no leader has made it who lacked what was applied there before.
+/// Checks that a newly durable entry was not created by a leader that lacked the entry applied at its index.
 pub(super) fn durable(known: &Known, node: u64, record: &Record) -> Checked {
     let (shard, Content::Entry { id, .. }) = (record.shard, &record.content) else { return Ok(()) };
     match known.applied.get(&(shard, id.index)) {
         Some(applied) if applied.under < ballot_of_entry(id) => {
             let (id, applied) = (named(*id), named(applied.entry));
-            broken("R3", format!("node {node} has entry {id} of {shard}, whose leader lacked entry {applied}, which was applied"))
+            broken("R3", format!("node {node} has entry {id} of {shard}, whose leader lacked applied entry {applied}"))
         }
         _ => Ok(()),
     }

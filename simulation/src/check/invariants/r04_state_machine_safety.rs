@@ -1,6 +1,6 @@
-//! R4: what is applied at an index is the same entry on all nodes, and again when a node applies it a second time.
+//! R4: all nodes apply the same entry at an index, including when a node reapplies it.
 //!
-//! Raft, section 5.4, "state machine safety".
+//! Raft paper, section 5.4, "state machine safety".
 
 use super::applied::Applied;
 use super::{Checked, broken, named};
@@ -10,5 +10,5 @@ pub(super) fn applied(first: &Applied, now: &Applied) -> Checked {
         return Ok(());
     }
     let (shard, one, other) = (now.shard, named(first.entry), named(now.entry));
-    broken("R4", format!("{shard}: node {} applied entry {one}, node {} entry {other}", first.node, now.node))
+    broken("R4", format!("{shard}: node {} applied entry {one}, but node {} applied entry {other}", first.node, now.node))
 }

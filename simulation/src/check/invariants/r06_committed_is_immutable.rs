@@ -1,6 +1,7 @@
-//! R6: an entry that was applied anywhere is never cut off a log, and no other is written in its place.
+//! R6: an entry that any node has applied is never truncated or overwritten in any log.
 //!
-//! Raft, section 5.3: a leader never removes committed entries, and followers only what conflicts with a leader's log.
+//! Raft paper, section 5.3: a leader never removes committed entries, and a follower removes only those that conflict with the
+//! leader's log.
 
 use cairn_node::EntryId;
 use cairn_storage::log::inspect::{Content, Record};
@@ -16,12 +17,12 @@ pub(super) fn durable(known: &Known, node: u64, record: &Record) -> Checked {
         Content::Truncated { last_kept } => {
             let mut cut = durable.entries.range(first_gone(*last_kept)..).map(|(_, entry)| entry.id);
             let Some(entry) = cut.find(was_applied) else { return Ok(()) };
-            broken("R6", format!("node {node} cut entry {} off the log of {shard}, which was applied", named(entry)))
+            broken("R6", format!("node {node} truncated applied entry {} from the log of {shard}", named(entry)))
         }
         Content::Entry { id, .. } => {
             let Some(entry) = durable.id_at(id.index).filter(|entry| entry != id && was_applied(entry)) else { return Ok(()) };
             let (entry, id) = (named(entry), named(*id));
-            broken("R6", format!("node {node} wrote entry {id} of {shard} in the place of entry {entry}, which was applied"))
+            broken("R6", format!("node {node} wrote entry {id} of {shard} over applied entry {entry}"))
         }
         _ => Ok(()),
     }

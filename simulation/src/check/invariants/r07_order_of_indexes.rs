@@ -1,10 +1,10 @@
-//! R7: purged <= checkpoint <= applied <= committed <= last, and purged <= flushed <= applied; and nothing is flushed that is not durable in
-//! the own log.
+//! R7: `purged <= checkpoint <= applied <= committed <= last` and `purged <= flushed <= applied`. Nothing is flushed before it is
+//! durable in the node's own log.
 //!
-//! Raft, section 7: a checkpoint covers committed entries, and what has left the log is in tables that survive. A node tells these at
-//! slightly different moments, each rising: the lesser of a pair that is held to it at every moment is the one that may be told too late.
-//! It may tell an installed checkpoint too early and the committed index too late, so the whole order is asked for when nothing moves any
-//! more.
+//! Raft paper, section 7: a checkpoint covers committed entries, and purged entries are in a durable state store. A node
+//! publishes these indexes at slightly different times. Each sample therefore checks only the pairs in which the lower index is
+//! the one that can lag. An installed checkpoint may be published early and the committed index late, so the full order is
+//! checked only once the cluster is idle.
 
 use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
@@ -12,7 +12,7 @@ use cairn_storage::log::inspect::Content;
 
 use super::{Checked, Known, broken, named};
 
-pub(super) fn look(node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(node: u64, status: &GroupStatus) -> Checked {
     let pairs = [
         ("purged", status.purged, "flushed", status.flushed),
         ("flushed", status.flushed, "applied", status.applied),
@@ -22,15 +22,15 @@ pub(super) fn look(node: u64, status: &GroupStatus) -> Checked {
     ];
     for (lesser, less, greater, great) in pairs {
         if less > great {
-            return broken("R7", format!("node {node}, {}: {lesser} {less:?} is beyond {greater} {great:?}", status.shard));
+            return broken("R7", format!("node {node}, {}: {lesser} {less:?} exceeds {greater} {great:?}", status.shard));
         }
     }
     Ok(())
 }
 
-/// What a node has flushed since it was looked at is durable in its log, or a power cut would leave tables that are ahead of it. Of a disk
-/// that was changed under its node nobody knows all that it holds.
-pub(super) fn look_at_flush(known: &Known, node: u64, before: &GroupStatus, status: &GroupStatus) -> Checked {
+/// Newly flushed entries must be durable in the node's log, or a power failure would leave the state store ahead of the log.
+/// Skipped after a disk replacement, when the log's contents are unknown.
+pub(super) fn check_flush(known: &Known, node: u64, before: &GroupStatus, status: &GroupStatus) -> Checked {
     let shard = status.shard;
     let Some(flushed) = status.flushed.filter(|_| before.flushed < status.flushed) else { return Ok(()) };
     if known.forgotten.contains_key(&node) || known.keeps(node, shard, flushed, |durable| durable.has(flushed)) {
@@ -39,16 +39,16 @@ pub(super) fn look_at_flush(known: &Known, node: u64, before: &GroupStatus, stat
     broken("R7", format!("node {node} has flushed {shard} to {flushed}, which is not durable in its log"))
 }
 
-/// Whether the whole order is there, as it must be at last where nothing moves.
+/// Whether the full order holds, as it eventually must in an idle cluster.
 pub(crate) fn are_indexes_in_order(status: &GroupStatus) -> bool {
     [status.purged, status.checkpoint, status.applied, status.committed, status.last].is_sorted()
 }
 
-/// Entries have left a log: somebody has applied them.
+/// Purged entries must have been applied on some node.
 pub(super) fn durable(known: &Known, node: u64, shard: ShardId, content: &Content) -> Checked {
     match content {
         Content::Purged { up_to } if known.applied_to.get(&shard).is_none_or(|reached| *reached < up_to.index) => {
-            broken("R7", format!("node {node} purged the log of {shard} to {}, which nobody has applied", named(*up_to)))
+            broken("R7", format!("node {node} purged the log of {shard} up to {}, which no node has applied", named(*up_to)))
         }
         _ => Ok(()),
     }

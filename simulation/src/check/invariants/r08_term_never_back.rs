@@ -1,12 +1,12 @@
-//! R8: a node's term never goes back, in a life or after a restart.
+//! R8: a node's term never decreases, even across restarts.
 //!
-//! Raft, section 5.1: the current term "increases monotonically", and is persistent.
+//! Raft paper, section 5.1: the current term "increases monotonically" and is persistent.
 
 use cairn_node::GroupStatus;
 
 use super::past::Past;
-use super::{Checked, ballot_of, rises};
+use super::{Checked, ballot_of, check_monotonic};
 
-pub(super) fn look(node: u64, past: &Past, status: &GroupStatus) -> Checked {
-    rises("R8", (node, status.shard), "the term", past.ballot.term, ballot_of(status).term)
+pub(super) fn check_status(node: u64, past: &Past, status: &GroupStatus) -> Checked {
+    check_monotonic("R8", (node, status.shard), "the term", past.ballot.term, ballot_of(status).term)
 }

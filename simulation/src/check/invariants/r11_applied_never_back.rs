@@ -1,14 +1,14 @@
-//! R11: what a node has applied never goes back in a life, and neither does what of it is flushed, or has left the log.
+//! R11: a node's applied, flushed and purged indexes never decrease while it runs.
 //!
-//! Raft, figure 2: the last applied index "increases monotonically".
+//! Raft paper, figure 2: the last applied index "increases monotonically".
 
 use cairn_node::GroupStatus;
 
-use super::{Checked, rises};
+use super::{Checked, check_monotonic};
 
-pub(super) fn look(node: u64, before: &GroupStatus, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(node: u64, before: &GroupStatus, status: &GroupStatus) -> Checked {
     let of = (node, status.shard);
-    rises("R11", of, "applied", before.applied, status.applied)?;
-    rises("R11", of, "flushed", before.flushed, status.flushed)?;
-    rises("R11", of, "purged", before.purged, status.purged)
+    check_monotonic("R11", of, "applied", before.applied, status.applied)?;
+    check_monotonic("R11", of, "flushed", before.flushed, status.flushed)?;
+    check_monotonic("R11", of, "purged", before.purged, status.purged)
 }

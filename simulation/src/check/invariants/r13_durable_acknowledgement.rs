@@ -1,7 +1,8 @@
-//! R13: what a node says that it has stored is durable there by then, and so is what a leader counts as held by it; what is durable stays.
+//! R13: an entry is durable on a node before the node acknowledges it and before a leader counts it as replicated there. Durable
+//! entries are never lost.
 //!
-//! Contract 1.4: acknowledged means synced on a quorum. It is the check that matters most: an acknowledgement before the sync
-//! is invisible until a power cut meets it.
+//! An acknowledged write must be synced on a quorum. This is the most important check: an acknowledgement before the fsync goes
+//! unnoticed until a power failure hits that window.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +11,22 @@ use cairn_node::{EntryId, GroupStatus};
 
 use super::durable::{DurableEntry, DurableShard};
 use super::past::Past;
-use super::{Ballot, Checked, Held, Known, ballot_of, broken, is_leader, named, rises};
+use super::{Ballot, Checked, Held, Known, ballot_of, broken, check_monotonic, is_leader, named};
 
-/// Acknowledgements that were held against the disk of whoever gave them.
+/// Counter of acknowledgements that were checked against the sender's disk.
 pub(super) const MARK: &str = "acknowledgement sought on its disk";
 
-/// A node tells the leader of a ballot that it has stored everything up to an entry, which may be of an earlier one.
+/// Checks a node's acknowledgement, to the leader of `ballot`, of all entries up to `stored`. That entry may be from an earlier
+/// ballot.
 pub(super) fn acknowledges(known: &mut Known, node: u64, shard: ShardId, ballot: Ballot, stored: EntryId) -> Checked {
     known.mark(MARK);
     if is_held(known, (node, shard), ballot, stored.index, |durable| durable.has_entry(stored)) {
         return Ok(());
     }
-    broken("R13", format!("node {node} says that it has stored entry {} of {shard}, which is not durable there", named(stored)))
+    broken("R13", format!("node {node} acknowledged entry {} of {shard} before it was durable", named(stored)))
 }
 
-pub(super) fn look(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
     if !is_leader(node, status) {
         return Ok(());
     }
@@ -32,14 +34,15 @@ pub(super) fn look(known: &Known, node: u64, status: &GroupStatus) -> Checked {
     for (other, replication) in &status.replication {
         let Some(matched) = replication.matched else { continue };
         if !is_held(known, (other.0, shard), ballot, matched, |durable| durable.has(matched)) {
-            let what = format!("node {node} counts {matched} of {shard} on node {other}, where it is not durable");
+            let what =
+                format!("node {node} counts index {matched} of {shard} as replicated to node {other}, where it is not durable");
             return broken("R13", what);
         }
     }
     Ok(())
 }
 
-/// Whether a node has what was there at an index under a ballot.
+/// Whether a node holds the entry that was at `index` under `ballot`.
 fn is_held(
     known: &Known,
     (node, shard): (u64, ShardId),
@@ -47,20 +50,20 @@ fn is_held(
     index: u64,
     has: impl Fn(&DurableShard) -> bool,
 ) -> bool {
-    // Who follows a greater ballot may have cut off since what only the smaller one knows.
+    // A node that follows a higher ballot may since have truncated entries of the lower one.
     let has_moved_on = known.durable.get(&(node, shard)).is_some_and(|durable| durable.ballot() > ballot);
     has_moved_on || known.keeps(node, shard, index, has)
 }
 
-/// After a restart a log ends where it did; what it was made to cut off since is not missed.
-pub(super) fn look_at_start(known: &Known, node: u64, past: &Past, status: &GroupStatus) -> Checked {
+/// After a restart, the log must reach as far as before, unless it has been truncated since.
+pub(super) fn check_restart(known: &Known, node: u64, past: &Past, status: &GroupStatus) -> Checked {
     let of = (node, status.shard);
     let held = known.durable.get(&of).and_then(DurableShard::last).min(past.last);
-    rises("R13", of, "the log, over a restart,", held, status.last)
+    check_monotonic("R13", of, "the last log index, across a restart,", held, status.last)
 }
 
-/// What a node surely has however its log is damaged, or it says so: entries that were committed, but for those of the last batch. Damage
-/// to that one cannot be told from a write that a crash tore.
+/// For each shard, the last entry that corruption cannot remove undetected: the last committed entry outside the newest batch.
+/// Corruption of that batch is indistinguishable from a torn write.
 pub(super) fn kept(known: &Known, node: u64) -> BTreeMap<ShardId, u64> {
     let of_node = || known.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX)));
     let last_batch = of_node().map(|(_, durable)| durable.batch).max();
@@ -76,8 +79,8 @@ pub(super) fn kept(known: &Known, node: u64) -> BTreeMap<ShardId, u64> {
 }
 
 impl Held {
-    /// Keeps no more than what was written up to a batch: an older copy of a segment lacks many, and those since the log last noted how far it
-    /// was leave no trace.
+    /// Requires only the entries written up to `batch`. A stale copy of a segment lacks many batches, and the loss of those after
+    /// the WAL's last high-water mark is undetectable.
     pub(crate) fn keep_up_to(&mut self, batch: Option<u64>) {
         let last = |(&(_, shard), durable): (&(u64, ShardId), &DurableShard)| {
             let (index, _) = durable.entries.range(..=*self.kept.get(&shard)?).rfind(|(_, entry)| Some(entry.batch) <= batch)?;
@@ -87,21 +90,22 @@ impl Held {
     }
 }
 
-/// What a node that runs with damaged files, and has not said so, lacks of that.
-pub(crate) fn lost_in_silence(held: &Held, said: &[GroupStatus]) -> Option<String> {
-    said.iter().find_map(|status| {
+/// Describes the entries that a node has silently lost, if it runs on corrupt files without reporting an error.
+pub(crate) fn silent_loss(held: &Held, statuses: &[GroupStatus]) -> Option<String> {
+    statuses.iter().find_map(|status| {
         let kept = held.kept.get(&status.shard).copied();
-        let what = format!("runs without the end of its log of {}: it is at {:?}, and had {kept:?}", status.shard, status.last);
+        let what =
+            format!("runs with a truncated log of {}: its last index is {:?}, but it had {kept:?}", status.shard, status.last);
         (status.last < kept).then_some(what)
     })
 }
 
-/// A segment was given back: no live entry may have been in it.
-pub(super) fn given_back(known: &Known, node: u64, segment: u32) -> Checked {
+/// A released segment must not hold a live entry.
+pub(super) fn segment_released(known: &Known, node: u64, segment: u32) -> Checked {
     for ((_, shard), durable) in known.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX))) {
         if let Some(entry) = durable.entries.values().find(|entry| entry.segment == segment) {
             let index = entry.id.index;
-            return broken("R13", format!("node {node} gave segment {segment} back, where entry {index} of {shard} is"));
+            return broken("R13", format!("node {node} released segment {segment}, which holds live entry {index} of {shard}"));
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
-//! R14: at the same applied entry all nodes have the same hash over everything that was decided.
+//! R14: at the same applied entry, all nodes have the same state hash.
 //!
-//! Raft, section 2: replicated state machines "compute identical copies of the same state". What is compared is a chain over decisions
-//! and not over what is stored: removed events leave each node in their own time.
+//! Raft paper, section 2: replicated state machines "compute identical copies of the same state". The hash is a chain over
+//! decisions, not over stored data, because each node garbage-collects deleted events on its own schedule.
 
 use cairn_node::GroupStatus;
 
@@ -13,16 +13,16 @@ pub(super) fn applied(first: &Applied, now: &Applied) -> Checked {
         return Ok(());
     }
     let (shard, one, other) = (now.shard, first.node, now.node);
-    broken("R14", format!("{shard}: nodes {one} and {other} decided differently up to entry {}", named(now.entry)))
+    broken("R14", format!("{shard}: nodes {one} and {other} have different state hashes at entry {}", named(now.entry)))
 }
 
-/// The same for nodes that an installed checkpoint brought there: what they say their hash is.
-pub(super) fn look(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+/// Checks the hash that a node reports, which also covers nodes that installed a checkpoint.
+pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
     let Some((index, state_hash)) = status.state_hash else { return Ok(()) };
     match known.applied.get(&(status.shard, index)) {
         Some(first) if first.state_hash != state_hash => {
             let (one, shard) = (first.node, status.shard);
-            broken("R14", format!("{shard}: nodes {one} and {node} have decided differently up to entry {index}"))
+            broken("R14", format!("{shard}: nodes {one} and {node} report different state hashes at entry {index}"))
         }
         _ => Ok(()),
     }

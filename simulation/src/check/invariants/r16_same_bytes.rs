@@ -1,7 +1,6 @@
-//! R16: entries with the same index, of the same ballot, hold the same bytes on all nodes.
+//! R16: entries with the same index and ballot have the same bytes on all nodes.
 //!
-//! Raft, section 5.3: such entries "store the same command". As each of them follows the same one everywhere (R2), equal hashes of the
-//! entries are equal logs.
+//! Raft paper, section 5.3: such entries "store the same command". Together with R2, equal entry hashes imply equal logs.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Checked, Known, broken, named};
 
-/// What each entry that was ever durable holds, as a hash.
+/// The payload hash of every entry that was ever durable.
 pub(super) type Hashes = BTreeMap<(ShardId, EntryId), u64>;
 
 pub(super) fn durable(known: &mut Known, node: u64, record: &Record) -> Checked {
@@ -21,5 +20,5 @@ pub(super) fn durable(known: &mut Known, node: u64, record: &Record) -> Checked 
     if *known.hashes.entry((shard, *id)).or_insert(hash) == hash {
         return Ok(());
     }
-    broken("R16", format!("entry {} of {shard} is another on node {node} than elsewhere", named(*id)))
+    broken("R16", format!("entry {} of {shard} on node {node} differs from its copy on another node", named(*id)))
 }

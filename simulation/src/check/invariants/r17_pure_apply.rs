@@ -1,7 +1,6 @@
-//! R17: applying an entry is pure: everybody who applies it gives the same replies, at any time and as often as it is applied.
+//! R17: applying an entry is deterministic. It yields the same replies on every node, every time.
 //!
-//! Raft, section 2: state machines are deterministic. No time, randomness, order of hashes or setting of a node has a part in what a
-//! command comes to.
+//! Raft paper, section 2. A command's result must not depend on time, randomness, hash map order or a node's settings.
 
 use super::applied::Applied;
 use super::{Checked, broken, named};
@@ -11,5 +10,5 @@ pub(super) fn applied(first: &Applied, now: &Applied) -> Checked {
         return Ok(());
     }
     let (shard, one, other) = (now.shard, first.node, now.node);
-    broken("R17", format!("{shard}: nodes {one} and {other} answer differently at entry {}", named(now.entry)))
+    broken("R17", format!("{shard}: nodes {one} and {other} produced different replies for entry {}", named(now.entry)))
 }

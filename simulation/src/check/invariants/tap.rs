@@ -1,7 +1,7 @@
-//! What a machine's disk tells of the log: which frames were written, and which of them a power cut leaves.
+//! WAL tap: tracks which frames a node has written, and which of them are durable.
 //!
-//! Frames are decoded by the log's own decoder as they are written. A frame is durable when a sync of its file has succeeded, or when it
-//! is whole after the power was cut; a killed process leaves it as it was.
+//! The WAL's own decoder parses frames as they are written. A frame is durable once an fsync of its file succeeds, or if it is
+//! intact after a power failure. Killing the process does not change its state.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,20 +13,20 @@ use cairn_node::Voted;
 use cairn_storage::log::inspect::{self, Content, Frame};
 
 use super::{
-    Ballot, Broken, Checked, Held, Known, Watch, broken, past, r02_log_matching, r03_leader_completeness,
+    Ballot, Broken, Checked, Held, InvariantChecker, Known, broken, past, r02_log_matching, r03_leader_completeness,
     r06_committed_is_immutable, r07_order_of_indexes, r09_vote_never_back, r10_committed_never_back, r13_durable_acknowledgement,
-    r16_same_bytes, r18_silent_after_damage,
+    r16_same_bytes, r18_no_write_after_io_error,
 };
 
-/// Listens to one machine's disk; clones are the same one.
+/// Taps one machine's disk. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct LogTap {
     node: u64,
-    watch: Watch,
+    checker: InvariantChecker,
     files: Arc<Mutex<Files>>,
 }
 
-/// A file whatever its name is: handles outlive a renaming.
+/// Identifies a file independently of its name, because open handles survive a rename.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FileId(u64);
 
@@ -34,9 +34,9 @@ pub(crate) struct FileId(u64);
 struct Files {
     names: BTreeMap<PathBuf, FileId>,
     next: u64,
-    /// Written and not synced.
+    /// Frames written but not yet synced.
     pending: Vec<Pending>,
-    /// The log's writer was told that a write or a sync failed, in this life.
+    /// Whether a WAL write or fsync has failed in this incarnation.
     failed: bool,
 }
 
@@ -45,16 +45,16 @@ struct Pending {
     file: FileId,
     path: PathBuf,
     frame: Frame,
-    /// A sync that had to write it has failed: the next one does not write it either.
-    is_given_up: bool,
+    /// An fsync that covered it failed, so later ones will not persist it either.
+    sync_has_failed: bool,
 }
 
 impl LogTap {
-    pub(super) fn new(node: u64, watch: Watch) -> Self {
-        Self { node, watch, files: Arc::default() }
+    pub(super) fn new(node: u64, checker: InvariantChecker) -> Self {
+        Self { node, checker, files: Arc::default() }
     }
 
-    /// A file was opened under this name.
+    /// Records that a file was opened.
     pub(crate) fn opened(&self, path: &Path) -> FileId {
         let mut files = self.lock();
         if let Some(id) = files.names.get(path) {
@@ -66,43 +66,43 @@ impl LogTap {
         id
     }
 
-    /// A file has another name: a segment that gets a new number is gone under its old one.
+    /// Records a rename. Renumbering a segment releases its old number.
     pub(crate) fn renamed(&self, from: &Path, to: &Path) {
         let mut files = self.lock();
         if let Some(id) = files.names.remove(from) {
             files.names.insert(to.to_owned(), id);
         }
         drop(files);
-        self.given_back(from);
+        self.segment_released(from);
     }
 
-    /// A file is gone.
+    /// Records that a file was removed.
     pub(crate) fn removed(&self, path: &Path) {
         self.lock().names.remove(path);
-        self.given_back(path);
+        self.segment_released(path);
     }
 
-    /// Bytes were written: they replace what stood there.
+    /// Records a write, which replaces any pending frames that it overlaps.
     pub(crate) fn written(&self, file: FileId, path: &Path, offset: u64, bytes: &Bytes) {
         let Some(dir) = path.parent().filter(|dir| dir.ends_with("log")) else { return };
         let mut files = self.lock();
         let (start, end) = (offset, offset + bytes.len() as u64);
-        let is_over = |pending: &Pending| {
+        let overlaps = |pending: &Pending| {
             let at = pending.frame.offset as u64;
             pending.file == file && at < end && start < at + pending.frame.bytes as u64
         };
-        files.pending.retain(|pending| !is_over(pending));
+        files.pending.retain(|pending| !overlaps(pending));
         let Some(frame) = inspect::frame(bytes) else { return };
         let failed = files.failed;
         let path = dir.join(format!("{:010}.segment", frame.segment));
-        self.watch.check(|_| r18_silent_after_damage::written(self.node, failed, &frame));
-        files.pending.push(Pending { file, path, frame, is_given_up: false });
+        self.checker.check(|_| r18_no_write_after_io_error::written(self.node, failed, &frame));
+        files.pending.push(Pending { file, path, frame, sync_has_failed: false });
     }
 
-    /// A file was synced: what was written to it is durable.
+    /// Records a successful fsync, which makes the file's pending frames durable.
     pub(crate) fn synced(&self, file: FileId) {
         let mut files = self.lock();
-        let is_durable = |pending: &Pending| pending.file == file && !pending.is_given_up;
+        let is_durable = |pending: &Pending| pending.file == file && !pending.sync_has_failed;
         if !files.pending.iter().any(is_durable) {
             return;
         }
@@ -112,50 +112,50 @@ impl LogTap {
         self.make_durable(durable);
     }
 
-    /// Whether something was written to the log and not synced.
+    /// Whether the WAL has unsynced frames.
     pub(crate) fn has_unsynced(&self) -> bool {
         !self.lock().pending.is_empty()
     }
 
-    /// A sync of a file failed.
+    /// Records a failed fsync.
     pub(crate) fn sync_failed(&self, file: FileId) {
-        self.lock().pending.iter_mut().filter(|pending| pending.file == file).for_each(|pending| pending.is_given_up = true);
+        self.lock().pending.iter_mut().filter(|pending| pending.file == file).for_each(|pending| pending.sync_has_failed = true);
     }
 
-    /// The log's writer is told that a write to a segment or its sync failed.
+    /// Records that an I/O error was returned for `path`. Only segments count.
     pub(crate) fn failed(&self, path: &Path) {
         if is_segment(path) {
             self.lock().failed = true;
         }
     }
 
-    /// Another life of the node begins.
-    pub(crate) fn reborn(&self) {
+    /// Records that the node started a new incarnation.
+    pub(crate) fn restarted(&self) {
         self.lock().failed = false;
-        self.watch.check(|known| {
-            past::begin_life(known, self.node);
+        self.checker.check(|known| {
+            past::begin_incarnation(known, self.node);
             Ok(())
         });
     }
 
-    /// The disk is another one now: nothing is known of it, and its node is not held to what it had. Gives that.
+    /// Records a disk replacement: the contents are now unknown. Returns the previous state.
     pub(crate) fn forget(&self) -> Held {
         *self.lock() = Files::default();
-        self.watch.forget(self.node)
+        self.checker.forget(self.node)
     }
 
-    /// The tables are gone: what the node had flushed is not held against it.
+    /// Records the loss of the state store, so that the flushed index may regress.
     pub(crate) fn forget_tables(&self) {
-        self.watch.forget_tables(self.node);
+        self.checker.forget_tables(self.node);
     }
 
-    /// The disk is again what it was when this was known.
+    /// Records that the disk was restored to the state in `held`.
     pub(crate) fn remember(&self, held: Held) {
         *self.lock() = Files::default();
-        self.watch.remember(self.node, held);
+        self.checker.remember(self.node, held);
     }
 
-    /// The power was cut: a frame is durable if its bytes are all there; `read` reads what the cut left of a file.
+    /// Records a power failure. A pending frame is durable if it is intact; `read` reads the surviving file contents.
     pub(crate) fn power_cut(&self, read: impl Fn(&Path, u64, usize) -> Option<Bytes>) {
         let mut files = self.lock();
         files.names.clear();
@@ -168,7 +168,7 @@ impl LogTap {
         let before = pending.len();
         let durable: Vec<_> = pending.into_iter().filter(survived).collect();
         if durable.len() < before {
-            self.watch.check(|known| {
+            self.checker.check(|known| {
                 known.mark("frame lost with the power");
                 Ok(())
             });
@@ -178,16 +178,16 @@ impl LogTap {
 
     fn make_durable(&self, mut frames: Vec<Pending>) {
         frames.sort_by_key(|pending| pending.frame.batch);
-        self.watch.check(|known| frames.iter().try_for_each(|pending| take_frame(known, self.node, &pending.frame)));
+        self.checker.check(|known| frames.iter().try_for_each(|pending| take_frame(known, self.node, &pending.frame)));
     }
 
-    /// A segment is given back only when no live entry is in it alone.
-    fn given_back(&self, path: &Path) {
+    /// Checks that a released segment holds no entry's only live copy.
+    fn segment_released(&self, path: &Path) {
         let number = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
         let Some(number) = number.filter(|_| is_segment(path)) else { return };
-        self.watch.check(|known| {
+        self.checker.check(|known| {
             known.mark("segment given back");
-            r13_durable_acknowledgement::given_back(known, self.node, number)
+            r13_durable_acknowledgement::segment_released(known, self.node, number)
         });
     }
 
@@ -229,6 +229,6 @@ fn take_frame(known: &mut Known, node: u64, frame: &Frame) -> Checked {
 fn read_vote(node: u64, shard: ShardId, bytes: &Bytes) -> Result<(Ballot, bool), Broken> {
     match Voted::decode(bytes) {
         Some(voted) => Ok((Ballot { term: voted.term, node: voted.node_id.0 }, voted.is_elected)),
-        None => broken("R9", format!("node {node} wrote a vote in {shard} that is none: {bytes:?}")),
+        None => broken("R9", format!("node {node} wrote an undecodable vote in {shard}: {bytes:?}")),
     }
 }

@@ -1,24 +1,24 @@
-//! What a simulated disk keeps, loses and holds back.
+//! Tests of the simulated disk's faults.
 
 use super::*;
-use crate::check::invariants::Watch;
+use crate::check::invariants::InvariantChecker;
 
 fn disk() -> SimulatedDisk {
-    SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, Watch::default().tap(1))
+    SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, InvariantChecker::default().tap(1))
 }
 
 #[tokio::test]
-async fn after_a_power_cut_a_disk_is_as_stuck_and_full_as_before() {
+async fn stall_and_space_limit_survive_a_power_failure() {
     let disk = disk();
     disk.set_stuck(true);
-    disk.set_room(Some(7));
+    disk.set_free_space(Some(7));
     disk.cut_power();
     assert!(disk.exists(Path::new("file")).now_or_never().is_none());
     assert_eq!(disk.free_bytes(Path::new("")).await.expect("known").available, 7);
 }
 
 #[tokio::test]
-async fn what_a_failed_sync_had_to_write_is_lost_with_the_power_though_the_next_sync_succeeds() {
+async fn data_of_a_failed_sync_is_lost_on_power_failure_despite_a_later_sync() {
     let disk = disk();
     let path = Path::new("file");
     let file = disk.open(path, OpenMode::Create).await.expect("made");
@@ -34,19 +34,19 @@ async fn what_a_failed_sync_had_to_write_is_lost_with_the_power_though_the_next_
 }
 
 #[tokio::test]
-async fn once_a_node_has_died_in_a_call_nothing_reaches_its_disk_and_not_before() {
+async fn calls_take_effect_up_to_the_crash_point_and_not_after() {
     let disk = disk();
     let dirs = ["one", "two", "three"].map(Path::new);
-    disk.strike(Some(Deadly { access: Access::Write, moment: Moment::After, calls_before: 1 }));
+    disk.set_crash_point(Some(CrashPoint { access: Access::Write, moment: Moment::After, calls_before: 1 }));
     let returned = dirs.map(|dir| disk.create_dir_all(dir).now_or_never().is_some());
-    assert_eq!((returned, disk.is_struck()), ([true, false, false], true));
-    disk.end_life();
+    assert_eq!((returned, disk.has_crashed()), ([true, false, false], true));
+    disk.end_incarnation();
     let are_there = dirs.map(|dir| disk.exists(dir).now_or_never().expect("it lives").expect("reads"));
     assert_eq!(are_there, [true, true, false]);
 }
 
 #[tokio::test]
-async fn damage_is_read_for_as_long_as_it_is_there_and_changes_nothing() {
+async fn corruption_affects_reads_only_while_it_is_set() {
     let disk = disk();
     let path = Path::new("file");
     let file = disk.open(path, OpenMode::Create).await.expect("made");
@@ -58,36 +58,36 @@ async fn damage_is_read_for_as_long_as_it_is_there_and_changes_nothing() {
         assert!(disk.has_read_damage());
         disk.set_damage(None);
         assert_eq!(seen().await, (5, Bytes::from("ytes")));
-        disk.begin_life();
+        disk.begin_incarnation();
         assert!(!disk.has_read_damage());
     }
 }
 
 #[tokio::test]
-async fn syncs_stay_held_when_a_disk_is_said_not_to_be_stuck_and_a_stuck_one_stays_so_when_they_are_let_go() {
+async fn held_syncs_and_a_full_stall_are_released_independently() {
     let disk = disk();
-    let answers = || [Access::Write, Access::Sync].map(|access| disk.wait_while_stuck(access).now_or_never().is_some());
+    let completes = || [Access::Write, Access::Sync].map(|access| disk.wait_while_stuck(access).now_or_never().is_some());
     disk.hold_syncs(true);
     disk.set_stuck(false);
-    assert_eq!(answers(), [true, false]);
+    assert_eq!(completes(), [true, false]);
     disk.set_stuck(true);
     disk.hold_syncs(false);
-    assert_eq!(answers(), [false, false]);
+    assert_eq!(completes(), [false, false]);
     disk.set_stuck(false);
-    assert_eq!(answers(), [true, true]);
+    assert_eq!(completes(), [true, true]);
 }
 
 #[tokio::test]
-async fn a_refusal_of_room_counts_for_one_life_and_not_where_a_segment_is_made_ready() {
+async fn enospc_counts_per_incarnation_and_not_for_preallocation() {
     let disk = disk();
-    disk.set_room(Some(0));
+    disk.set_free_space(Some(0));
     for (name, counts) in [(format!("1{PREPARING_ENDING}"), false), ("1.segment".to_owned(), true)] {
         let file = disk.open(Path::new(&name), OpenMode::Create).await.expect("made");
-        file.write_at(0, Bytes::from_static(b"too much")).await.expect_err("there is no room");
-        assert_eq!(disk.was_refused_room(), counts, "{name}");
+        file.write_at(0, Bytes::from_static(b"too much")).await.expect_err("the disk is full");
+        assert_eq!(disk.had_fatal_enospc(), counts, "{name}");
     }
-    disk.set_room(None);
-    assert!(disk.was_refused_room(), "the node may end only after room has come");
-    disk.begin_life();
-    assert!(!disk.was_refused_room());
+    disk.set_free_space(None);
+    assert!(disk.had_fatal_enospc(), "the node may stop after space has been freed");
+    disk.begin_incarnation();
+    assert!(!disk.had_fatal_enospc());
 }

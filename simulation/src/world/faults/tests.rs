@@ -1,4 +1,4 @@
-//! Faults that overlap on one machine, and that a script asks for at odd moments.
+//! Tests of overlapping faults, and of faults that a script injects at unusual times.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use crate::{Access, Cluster, Cut, Detail, Fault, Moment, Plan, Scheduled, Simula
 const WHO: Who = Who::Node(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Begins a fault that stays, and waits until another one has come and gone.
+/// Injects a lasting fault, then a second one, and waits until the second has ended.
 async fn overlap(cluster: &Cluster, stays: Fault, passes: Fault) {
     cluster.begin(stays).await;
     cluster.begin_for(passes, SECOND).await;
     sleep(2 * SECOND).await;
 }
 
-/// Whether a write is acknowledged within some seconds.
+/// Whether a claim and a write succeed, each within 5 s.
 async fn takes_writes(cluster: &Cluster) -> bool {
-    let journal = cluster.client().with_deadline(5 * SECOND).journal("account-1").expect("is legal");
+    let journal = cluster.client().with_deadline(5 * SECOND).journal("account-1").expect("valid persistence id");
     async { journal.claim().await?.append("event").await }.await.is_ok()
 }
 
-/// The node dies in a write, after so many.
+/// The node crashes in a write, after `calls_before` successful ones.
 fn dies(calls_before: u64) -> Fault {
     Fault::DiesIn { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false }
 }
 
-/// After these steps a node makes more than ten writes, and dies in none.
+/// Asserts that after `steps`, the node performs more than ten writes without crashing.
 fn no_death_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) {
     let report = Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(move |cluster| async move {
         steps(cluster.clone()).await;
@@ -40,7 +40,7 @@ fn no_death_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> 
 }
 
 #[test]
-fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
+fn ending_one_fault_does_not_undo_another() {
     let (stuck, full, mute) =
         (Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }, Fault::LostAnswers { who: WHO });
     for (stays, passes) in [(stuck, Fault::Pause { who: WHO }), (stuck, stuck), (full, full), (mute, mute)] {
@@ -53,7 +53,7 @@ fn the_end_of_one_fault_leaves_a_machine_as_another_one_keeps_it() {
 }
 
 #[test]
-fn a_disk_has_the_room_of_the_fault_that_stays_and_not_that_of_one_that_is_over() {
+fn free_space_reverts_to_that_of_the_remaining_fault() {
     Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(|cluster| async move {
         let full = |bytes| Fault::FullDisk { who: WHO, bytes };
         overlap(&cluster, full(9_000_000), full(15_000)).await;
@@ -63,26 +63,26 @@ fn a_disk_has_the_room_of_the_fault_that_stays_and_not_that_of_one_that_is_over(
 }
 
 #[test]
-fn a_link_stays_slow_when_other_trouble_on_it_is_over() {
+fn link_stays_slow_after_another_latency_fault_ends() {
     const READS: u32 = 20;
     Simulation::new(1).nodes(1).run(|cluster| async move {
         let passes = Fault::Spikes { who: WHO, latency_max: SECOND / 20 };
         overlap(&cluster, Fault::SlowLinks { who: WHO, latency_max: SECOND }, passes).await;
-        let (journal, begun) = (cluster.client().with_deadline(60 * SECOND).journal("account-1")?, Instant::now());
+        let (journal, started) = (cluster.client().with_deadline(60 * SECOND).journal("account-1")?, Instant::now());
         for _ in 0..READS {
             journal.highest().await?;
         }
-        // No world has links of more than 40 ms by itself.
-        assert!(begun.elapsed() > SECOND / 5 * READS, "{:?}", begun.elapsed());
+        // Without faults, latency never exceeds 40 ms.
+        assert!(started.elapsed() > SECOND / 5 * READS, "{:?}", started.elapsed());
         Ok(())
     });
 }
 
 #[test]
-fn beside_a_minority_that_is_apart_the_others_serve_and_can_do_without_nobody() {
+fn majority_serves_during_a_minority_partition_but_tolerates_no_further_failure() {
     for (nodes, of_the_others) in [(5, 2), (7, 3)] {
         Simulation::new(1).nodes(nodes).run(move |cluster| async move {
-            // Those after the last one are the first ones.
+            // The minority wraps around from the last node to the first ones.
             cluster.partition(Who::Node(nodes), Cut::Minority).await;
             sleep(5 * SECOND).await;
             assert!(takes_writes(&cluster).await);
@@ -94,7 +94,7 @@ fn beside_a_minority_that_is_apart_the_others_serve_and_can_do_without_nobody() 
 }
 
 #[test]
-fn a_pause_ends_with_the_process_that_was_paused() {
+fn pause_ends_when_the_process_is_killed() {
     Simulation::new(1).nodes(1).run(|cluster| async move {
         cluster.pause(WHO).await;
         cluster.restart(cluster.crash(WHO).await).await;
@@ -104,45 +104,45 @@ fn a_pause_ends_with_the_process_that_was_paused() {
 }
 
 #[test]
-fn a_death_that_lay_in_wait_ends_in_its_time_beside_another_one() {
+fn crash_point_expires_while_another_is_armed() {
     no_death_follows(|cluster| async move {
         overlap(&cluster, dies(u64::MAX), dies(10)).await;
     });
 }
 
 #[test]
-fn a_death_that_lay_in_wait_ends_with_the_life_that_it_was_meant_for() {
+fn crash_point_does_not_survive_a_restart() {
     no_death_follows(|cluster| async move {
         cluster.begin(dies(10)).await;
         cluster.restart(cluster.crash(WHO).await).await;
         cluster.ready().await;
-        // At its end it would leave the disk to the first one, if that still went on.
+        // When this fault ends, it would rearm the first one if that were still active.
         cluster.begin_for(dies(u64::MAX), SECOND).await;
         sleep(2 * SECOND).await;
     });
 }
 
 #[test]
-fn after_a_power_cut_some_disks_are_as_stuck_or_full_as_before_and_the_others_are_whole() {
+fn power_cycle_clears_disk_faults_on_some_machines() {
     for fault in [Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }] {
-        let is_whole = |seed| {
+        let is_healed = |seed| {
             let report = Simulation::new(seed).nodes(1).run(move |cluster| async move {
                 cluster.begin(fault).await;
                 cluster.restart(cluster.cut_power(WHO).await).await;
-                // A node that has just started may not have looked at its disk yet.
+                // A node that has just started may not have checked its disk yet.
                 sleep(2 * SECOND).await;
                 tracing::info!(target: "world", "is whole: {}", takes_writes(&cluster).await);
                 Ok(())
             });
             report.chronicle.lines.iter().any(|line| line.text == "is whole: true")
         };
-        assert!((1..=20).any(is_whole), "no power cut ends {fault:?}");
-        assert!(!(1..=20).all(is_whole), "every power cut ends {fault:?}");
+        assert!((1..=20).any(is_healed), "no power cut ends {fault:?}");
+        assert!(!(1..=20).all(is_healed), "every power cut ends {fault:?}");
     }
 }
 
 #[test]
-fn a_node_that_is_down_is_not_stopped_in_its_next_life_and_one_that_stops_is_waited_for_before_a_quorum_must_serve() {
+fn stop_of_a_down_node_is_ignored_and_the_quorum_check_waits_for_a_stopping_node() {
     let step = |at, fault| Scheduled { at, lasts: 2 * SECOND, fault };
     let (stop, faults_end) = (|node| Fault::Stop { who: Who::Node(node) }, 8 * SECOND);
     let faults = vec![
@@ -153,16 +153,16 @@ fn a_node_that_is_down_is_not_stopped_in_its_next_life_and_one_that_stops_is_wai
     ];
     let remainder = vec![Fault::Pause { who: Who::Node(3) }];
     let plan = Plan { fjall: false, faults, faults_end, remainder, ..Plan::draw_of(1, 3) };
-    let report = crate::run(plan, Detail::Lines).expect("worlds repeat here");
+    let report = crate::run(plan, Detail::Lines).expect("runs are deterministic");
     assert_eq!(report.violation, None);
     let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
     assert_eq!(when("node-1 ended"), None);
-    assert!(when("node-2 starts").expect("said") <= when("Pause").expect("said"));
+    assert!(when("node-2 starts").expect("logged") <= when("Pause").expect("logged"));
 }
 
 #[test]
-#[should_panic = "\"death in a write\" was begun and never struck"]
-fn a_script_whose_fault_never_strikes_fails() {
+#[should_panic = "\"death in a write\" was injected but never took effect"]
+fn script_fails_if_its_fault_never_takes_effect() {
     Simulation::new(1).nodes(1).run(|cluster| async move {
         cluster.begin(dies(u64::MAX)).await;
         assert!(takes_writes(&cluster).await);
@@ -171,8 +171,8 @@ fn a_script_whose_fault_never_strikes_fails() {
 }
 
 #[test]
-#[should_panic = "a rolling restart was not over"]
-fn a_script_that_does_not_wait_for_its_rolling_restart_fails() {
+#[should_panic = "a rolling restart had not finished"]
+fn script_fails_if_it_does_not_wait_for_its_rolling_restart() {
     Simulation::new(1).run(|cluster| async move {
         cluster.begin(Fault::RollingRestart).await;
         Ok(())
@@ -180,7 +180,7 @@ fn a_script_that_does_not_wait_for_its_rolling_restart_fails() {
 }
 
 #[test]
-fn a_cluster_is_ready_when_its_rolling_restart_has_come_to_every_node() {
+fn ready_waits_until_a_rolling_restart_has_restarted_every_node() {
     let report = Simulation::new(1).run(|cluster| async move {
         cluster.begin(Fault::RollingRestart).await;
         cluster.ready().await;
@@ -192,7 +192,7 @@ fn a_cluster_is_ready_when_its_rolling_restart_has_come_to_every_node() {
 }
 
 #[test]
-fn a_node_that_a_script_has_stopped_stays_down_until_it_is_started_and_can_be_killed_while_it_starts() {
+fn stopped_node_stays_down_until_restarted_and_can_be_killed_during_startup() {
     Simulation::new(1).nodes(1).run(|cluster| async move {
         let node = cluster.begin_for(Fault::Stop { who: WHO }, Duration::MAX).await;
         sleep(5 * SECOND).await;
@@ -205,7 +205,7 @@ fn a_node_that_a_script_has_stopped_stays_down_until_it_is_started_and_can_be_ki
 }
 
 #[test]
-fn a_call_to_a_disk_that_would_take_hours_ends_when_the_disk_is_healed() {
+fn healing_ends_a_very_slow_disk_call() {
     Simulation::new(1).nodes(1).run(|cluster| async move {
         cluster.slow_disk(WHO, 100_000 * SECOND).await;
         assert!(!takes_writes(&cluster).await);
@@ -216,7 +216,7 @@ fn a_call_to_a_disk_that_would_take_hours_ends_when_the_disk_is_healed() {
 }
 
 #[test]
-#[should_panic = "there is nothing that it could hit"]
+#[should_panic = "it has no possible target"]
 fn two_nodes_have_no_minority() {
     Simulation::new(1).nodes(2).run(|cluster| async move {
         cluster.partition(WHO, Cut::Minority).await;
@@ -224,12 +224,12 @@ fn two_nodes_have_no_minority() {
     });
 }
 
-/// The node dies in a flush, after so many.
+/// The node crashes in a flush, after `flushes` successful ones.
 fn dies_in_flush(flushes: u64) -> Fault {
     Fault::DiesInFlush { who: WHO, flushes }
 }
 
-/// How often a node has died in a flush: after a write, these steps, and a stop, which flushes.
+/// How often the node crashed in a flush during a write, `steps`, and a shutdown, which flushes.
 fn deaths_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) -> Option<u64> {
     let report = Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(move |cluster| async move {
         assert!(takes_writes(&cluster).await);
@@ -243,17 +243,17 @@ fn deaths_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) ->
 }
 
 #[test]
-fn a_node_that_breaks_while_it_stops_has_not_stopped_in_order() {
+fn flush_failure_during_shutdown_is_not_a_graceful_stop() {
     assert_eq!(deaths_in_a_flush(|cluster| async move { _ = cluster.begin(dies_in_flush(0)).await }), Some(1));
 }
 
 #[test]
-fn no_node_dies_in_a_flush_for_a_fault_that_is_over() {
+fn expired_fault_does_not_fail_a_flush() {
     assert_eq!(deaths_in_a_flush(|cluster| async move { overlap(&cluster, dies_in_flush(1_000), dies_in_flush(0)).await }), None);
 }
 
 #[test]
-fn a_node_that_dies_of_its_log_has_not_died_in_a_flush() {
+fn wal_failure_does_not_count_as_a_flush_crash() {
     let deaths = deaths_in_a_flush(|cluster| async move {
         cluster.begin(dies_in_flush(1_000)).await;
         cluster.begin(Fault::DiskError { who: WHO, access: Access::Sync }).await;

@@ -1,7 +1,7 @@
-//! Whoever has lost the journal deletes nothing, saves no snapshot, and does not take it back by a claim that follows its own.
+//! A superseded writer cannot delete events, save a snapshot, or regain the journal with a claim conditional on its former epoch.
 //!
-//! A command is stale for certain if somebody was told of a higher epoch than it carries before it began. A stale deletion may be answered
-//! all the same, where it has nothing left to do: it is judged by the watermark.
+//! A command is certainly stale if a higher epoch than its own was observed before it started. A stale deletion may still succeed
+//! as a no-op, so it is checked by its effect on the watermark.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ fn is_stale(journal: &Journal<'_>, epoch: Option<u64>, began: Duration) -> bool 
 }
 
 fn deletions(journal: &Journal<'_>) -> Result<(), String> {
-    let (stale, lawful): (Vec<_>, Vec<_>) =
+    let (stale, valid): (Vec<_>, Vec<_>) =
         journal.deletions.iter().copied().partition(|deletion| is_stale(journal, deletion.epoch, deletion.began));
     for seen in journal.watermark_seen.iter().filter(|seen| seen.at_least > 0) {
         let explains = |deletion: &&Deleted| deletion.began <= seen.ended && deletion.reach >= seen.at_least;
-        if let Some(deletion) = stale.iter().find(explains).filter(|_| !lawful.iter().any(|other| explains(&other))) {
+        if let Some(deletion) = stale.iter().find(explains).filter(|_| !valid.iter().any(|other| explains(&other))) {
             return Err(format!(
-                "operation {} was told the delete watermark {}, which only operation {} asked for: it had lost the journal",
+                "operation {} observed delete watermark {}, which only operation {} requested, and that writer was fenced",
                 seen.operation, seen.at_least, deletion.operation
             ));
         }
@@ -34,19 +34,24 @@ fn saves(journal: &Journal<'_>) -> Result<(), String> {
     let snapshots = &journal.snapshots;
     let is_found = |stamp| snapshots.loads.iter().any(|load| load.found.is_some_and(|found| found.stamp == stamp));
     let mut stale = snapshots.saves.iter().filter(|save| is_stale(journal, save.epoch, save.began));
-    match stale.find(|save| save.told.is_some() || is_found(save.stamp)) {
-        Some(save) => Err(format!("operation {} saved a snapshot at {}: it had lost the journal", save.operation, save.number)),
+    match stale.find(|save| save.returned.is_some() || is_found(save.stamp)) {
+        Some(save) => {
+            Err(format!("operation {} saved a snapshot at {} although its writer was fenced", save.operation, save.number))
+        }
         None => Ok(()),
     }
 }
 
-/// An epoch may lie between the former one and its own, of a try whose answer was lost: then nobody was told it.
+/// An attempt whose response was lost may consume an epoch between the former and the new one. No client observes that epoch.
 fn claims(journal: &Journal<'_>) -> Result<(), String> {
     for claim in &journal.claims {
         let (Some(former), Some(epoch)) = (claim.former, claim.epoch) else { continue };
-        if let Some(other) = journal.claims.iter().find(|other| other.epoch.is_some_and(|told| former < told && told < epoch)) {
+        if let Some(other) =
+            journal.claims.iter().find(|other| other.epoch.is_some_and(|returned| former < returned && returned < epoch))
+        {
             return Err(format!(
-                "operation {} was to follow epoch {former} and got epoch {epoch}, though operation {} had claimed in between",
+                "operation {} was conditional on epoch {former} and got epoch {epoch}, although operation {} claimed in \
+                 between",
                 claim.operation, other.operation
             ));
         }

@@ -1,7 +1,7 @@
-//! Freshness: who asks for a state that has come to a number at least is not told of an older one, whichever node answers. Nor is a
-//! recovery, of one that is older than its claim.
+//! Freshness: a read with a minimum sequence number never returns older state, on any node. A recovery never returns state older
+//! than its claim.
 //!
-//! Contract 1.6: a reader that knows of a write finds it. What a linearizable read must show is J5 to J7.
+//! This gives read-your-writes to a reader that knows of a write. J5 to J7 cover linearizable reads.
 
 use crate::check::index::Evidence;
 use crate::history::{Answer, Call, Ending, Fresh, Outcome};
@@ -14,15 +14,17 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         else {
             continue;
         };
-        let told = match &operation.outcome {
+        let returned = match &operation.outcome {
             Outcome::Ok(Answer::Highest { highest, .. } | Answer::Replayed { end: Ending::Whole { highest, .. }, .. }) => {
                 *highest
             }
             _ => continue,
         };
-        if told < number {
+        if returned < number {
             let persistence_id = &operation.persistence_id;
-            return Err(format!("{persistence_id:?}: operation {id} was to show {number} at least, and was told {told}"));
+            return Err(format!(
+                "{persistence_id:?}: operation {id} required sequence number {number} or higher but got {returned}"
+            ));
         }
     }
     Ok(())
@@ -34,7 +36,7 @@ mod tests {
     use crate::history::Operation;
 
     #[test]
-    fn an_answer_from_before_the_number_that_was_asked_for_breaks_it() {
+    fn response_below_the_minimum_sequence_number_is_a_violation() {
         let holds = |fresh, highest| {
             let answer = Answer::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
             let operations = [Operation::of_test((0, 1), Call::Highest { fresh, node: Some(2) }, Some(answer))];
@@ -46,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_that_ends_before_what_its_claim_has_seen_breaks_it() {
+    fn recovery_that_ends_before_its_claim_is_a_violation() {
         let holds = |highest| {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: Some(7) };

@@ -1,7 +1,7 @@
-//! S5: deleting events never deletes snapshots, nor the reverse.
+//! S5: deleting events never deletes snapshots, and deleting snapshots never deletes events.
 //!
-//! Contract 3.7, store operations. What somebody had read when a deletion of the other kind began is there for the first who looks once it
-//! has ended. J1 and S1 hold everybody to what was stored, whatever happened; here the deletion has a name.
+//! Anything read before a deletion of the other kind started must be visible to the first read after it ends. J1 and S1 also
+//! detect such a loss, but this check names the deletion.
 
 use crate::check::index::{Evidence, Journal};
 
@@ -16,9 +16,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 
 fn snapshots_stay(journal: &Journal<'_>) -> Result<(), String> {
     let snapshots = &journal.snapshots;
-    for deletion in journal.deletions.iter().filter(|deletion| deletion.told.is_some()) {
-        let looks = snapshots.loads.iter().filter(|load| Some(load.began) > deletion.ended);
-        let Some(load) = looks.min_by_key(|load| load.began) else { continue };
+    for deletion in journal.deletions.iter().filter(|deletion| deletion.returned.is_some()) {
+        let later_reads = snapshots.loads.iter().filter(|load| Some(load.began) > deletion.ended);
+        let Some(load) = later_reads.min_by_key(|load| load.began) else { continue };
         let before = snapshots.loads.iter().filter(|before| before.ended < deletion.began);
         let lost = before.filter_map(|before| before.found).find(|found| {
             let is_missing = load.found.is_none_or(|there| there.number < found.number);
@@ -27,7 +27,7 @@ fn snapshots_stay(journal: &Journal<'_>) -> Result<(), String> {
         });
         if let Some(found) = lost {
             return Err(format!(
-                "load {} does not find {found:?} since operation {} deleted events up to {}",
+                "load {} did not find {found:?} after operation {} deleted events up to {}",
                 load.operation, deletion.operation, deletion.to
             ));
         }
@@ -37,8 +37,8 @@ fn snapshots_stay(journal: &Journal<'_>) -> Result<(), String> {
 
 fn events_stay(evidence: &Evidence<'_>, journal: &Journal<'_>) -> Result<(), String> {
     for removal in journal.snapshots.removals.iter().filter(|removal| removal.is_done) {
-        let looks = journal.replays.iter().filter(|replay| replay.is_strong && Some(replay.began) > removal.ended);
-        let Some(replay) = looks.min_by_key(|replay| replay.began) else { continue };
+        let later_reads = journal.replays.iter().filter(|replay| replay.is_strong && Some(replay.began) > removal.ended);
+        let Some(replay) = later_reads.min_by_key(|replay| replay.began) else { continue };
         let lost = journal.known.iter().find(|(number, (reader, _))| {
             let is_covered = replay.covers_to().is_some_and(|to| (replay.from..=to).contains(*number));
             is_covered
@@ -48,7 +48,7 @@ fn events_stay(evidence: &Evidence<'_>, journal: &Journal<'_>) -> Result<(), Str
         });
         if let Some((number, _)) = lost {
             return Err(format!(
-                "replay {} does not show event {number} since operation {} deleted snapshots",
+                "replay {} omitted event {number} after operation {} deleted snapshots",
                 replay.operation, removal.operation
             ));
         }

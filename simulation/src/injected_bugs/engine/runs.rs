@@ -1,4 +1,4 @@
-//! What is written, wrongly.
+//! Injected bugs in the sorted runs that a flush writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::injected_bugs::Bug;
 
-/// The heads of one journal of so many are lost, or its beginning.
+/// The head or first-position row of one in this many journals is lost.
 const LOST_ONE_OF: u64 = 3;
-/// One position of so many is passed over.
+/// One in this many positions is skipped.
 const POSITIONS_SKIPPED_ONE_OF: u64 = 50;
 
-pub(super) fn is_wrong(bug: Bug) -> bool {
+pub(super) fn handles(bug: Bug) -> bool {
     matches!(
         bug,
         Bug::AppliedBeforeData
@@ -31,7 +31,7 @@ pub(super) fn is_wrong(bug: Bug) -> bool {
     )
 }
 
-/// The run that is written in the place of another one.
+/// Returns the run to write instead of `run`.
 pub(super) fn wrong(bug: Bug, real: &dyn Table, mut run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineError> {
     match bug {
         Bug::HeadRowsLost => lose(&mut run, Family::Head),
@@ -75,7 +75,7 @@ fn damage(value: &mut Bytes) {
     *value = changed.into();
 }
 
-/// Names number 0 in the place of some writes: whoever reads by position takes them for removed, and goes on behind them.
+/// Points some position records at sequence number 0. Readers treat those writes as deleted and skip them.
 fn skip_positions(key: &Bytes, value: &mut Bytes) {
     let Ok(mut writes) = position::decode(key, value) else { return };
     for write in writes.iter_mut().filter(|write| write.position.0.is_multiple_of(POSITIONS_SKIPPED_ONE_OF)) {
@@ -84,12 +84,12 @@ fn skip_positions(key: &Bytes, value: &mut Bytes) {
     *value = position::encode(&writes).1;
 }
 
-/// Whether a journal's events are all gone.
+/// Whether all of a journal's events are permanently deleted.
 fn is_empty(value: &Bytes) -> bool {
     head::decode(value).is_ok_and(|head| head.removed_to == head.highest)
 }
 
-/// Where chunks of events go, all snapshots of the journal go too.
+/// Also deletes all snapshots of every journal whose event chunks the run deletes.
 fn take_more(real: &dyn Table, run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineError> {
     let removed = run.iter().filter(|(_, value)| value.is_none());
     let journals: BTreeSet<_> = removed.filter_map(|(key, _)| chunk::decode_key(key).ok()).map(|chunk| chunk.journal).collect();
@@ -102,7 +102,7 @@ fn take_more(real: &dyn Table, run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineEr
     Ok(rows.into_iter().collect())
 }
 
-/// What a crash takes back of a run that is about to be written: rows as they were before it.
+/// The previous values of the rows in `run` that a crash will revert.
 pub(super) fn lost_in_a_crash(bug: Bug, real: &dyn Table, run: &[RunRow]) -> Result<Option<Vec<RunRow>>, EngineError> {
     let is_lost = |key: &Bytes| match (bug, Family::of(key)) {
         (Bug::AppliedBeforeData, family) => family != Some(Family::Meta),

@@ -1,4 +1,4 @@
-//! A node whose consensus stands still.
+//! Injected bug that pauses a node's Raft groups permanently.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,25 +9,25 @@ use tokio::time::Instant;
 
 use super::Bug;
 
-/// Which node.
+/// The affected node.
 const NODE: u64 = 1;
-/// How long it works.
+/// How long it runs before the pause.
 const WORKS_FOR: Duration = Duration::from_secs(20);
 
-/// A wrong pace in the place of the real one, if the bug is one of time.
+/// Wraps the node's time control if the bug is `PaceStops`.
 pub(super) fn wrap(bug: Bug, node: u64, real: Option<Arc<dyn TimeControl>>) -> Option<Arc<dyn TimeControl>> {
     if bug != Bug::PaceStops || node != NODE {
         return real;
     }
-    Some(Arc::new(StopsForEver { ends: Instant::now() + WORKS_FOR, real }))
+    Some(Arc::new(PermanentPause { ends: Instant::now() + WORKS_FOR, real }))
 }
 
-struct StopsForEver {
+struct PermanentPause {
     ends: Instant,
     real: Option<Arc<dyn TimeControl>>,
 }
 
-impl TimeControl for StopsForEver {
+impl TimeControl for PermanentPause {
     fn now(&self) -> Instant {
         self.real.as_ref().map_or_else(Instant::now, |real| real.now())
     }

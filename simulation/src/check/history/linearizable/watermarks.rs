@@ -1,7 +1,8 @@
-//! A journal's edges as a specification: writes, deletions, and fresh reads of the highest number and the delete watermark.
+//! Sequential specification of a journal's two watermarks, the highest sequence number and the delete watermark, under writes,
+//! deletions and linearizable reads.
 //!
-//! A deletion is three steps: it looks how far the journal goes, it deletes no more than that, and it is told the watermark. The last of
-//! its tries is told, while the first may have deleted already, and others more between the two.
+//! A deletion is three steps: it reads the highest sequence number, deletes no further than that, and receives the watermark. The
+//! response comes from its last attempt. An earlier attempt may already have deleted, and other deletions may run in between.
 
 use std::collections::BTreeMap;
 
@@ -9,79 +10,79 @@ use todc_utils::Specification;
 
 use crate::check::index::{Evidence, Fate, Journal};
 
-use super::{Done, Told, within_budget};
+use super::{Done, ObservedStep, within_budget};
 
-/// What an operation did, as its client was told.
+/// An operation with the result that its client observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It was stored behind `previous`, or it had been: the same write was sent more than once.
+    /// A write stored after `previous`. If `may_repeat`, it was sent more than once and may already have been stored.
     Stored { previous: u64, first: u64, last: u64, may_repeat: bool },
-    /// It may have been stored.
+    /// A write with an unknown outcome.
     MayStore { after: Option<u64>, first: u64, last: u64 },
-    /// Both edges were read.
-    Edges { highest: u64, deleted_to: Option<u64> },
-    /// The deletion of this number, of everything up to `to`, looked how far the journal goes.
-    Looked { deletion: usize, to: u64 },
-    /// It deleted.
+    /// A read of both watermarks.
+    Watermarks { highest: u64, deleted_to: Option<u64> },
+    /// Deletion number `deletion`, with bound `to`, read the highest sequence number.
+    Scanned { deletion: usize, to: u64 },
+    /// The deletion took effect.
     Deleted { deletion: usize },
-    /// It was told the watermark.
-    Told { deletion: usize, deleted_to: u64 },
-    /// It may have deleted.
+    /// The deletion received the watermark.
+    Responded { deletion: usize, deleted_to: u64 },
+    /// The deletion may have taken effect.
     MayDelete { deletion: usize },
-    /// All operations whose outcome is known have ended: what has not happened yet never does.
+    /// End of all operations with a known outcome. Steps ordered after it never took effect.
     End,
 }
 
-impl Told for Step {
+impl ObservedStep for Step {
     const END: Self = Self::End;
 
-    fn untold(self) -> Option<Self> {
+    fn without_outcome(self) -> Option<Self> {
         match self {
             Self::Stored { previous, first, last, .. } => Some(Self::MayStore { after: Some(previous), first, last }),
             Self::Deleted { deletion } => Some(Self::MayDelete { deletion }),
-            Self::Edges { .. } | Self::Told { .. } => None,
-            Self::MayStore { .. } | Self::Looked { .. } | Self::MayDelete { .. } | Self::End => Some(self),
+            Self::Watermarks { .. } | Self::Responded { .. } => None,
+            Self::MayStore { .. } | Self::Scanned { .. } | Self::MayDelete { .. } | Self::End => Some(self),
         }
     }
 }
 
-/// A journal's edges.
+/// A journal's watermarks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Edges {
+pub(super) struct Watermarks {
     highest: u64,
     deleted_to: u64,
-    /// Deletions under way.
+    /// Deletions in progress.
     deletions: BTreeMap<usize, Deletion>,
     ended: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Deletion {
-    /// It is going to delete up to this.
+    /// Will delete up to this sequence number.
     Of(u64),
     Done,
 }
 
-pub(super) struct Edged;
+pub(super) struct WatermarkSpec;
 
-impl Specification for Edged {
-    type State = Edges;
+impl Specification for WatermarkSpec {
+    type State = Watermarks;
     type Operation = Step;
 
-    fn init() -> Edges {
-        Edges::default()
+    fn init() -> Watermarks {
+        Watermarks::default()
     }
 
-    fn apply(step: &Step, state: &Edges) -> (bool, Edges) {
+    fn apply(step: &Step, state: &Watermarks) -> (bool, Watermarks) {
         within_budget(state, || applied(*step, state))
     }
 }
 
-/// The edges after a step; none if it does not fit.
-fn applied(step: Step, state: &Edges) -> Option<Edges> {
+/// The state after a step, or `None` if the step is not valid here.
+fn applied(step: Step, state: &Watermarks) -> Option<Watermarks> {
     let mut next = state.clone();
     let fits = match step {
-        Step::MayStore { .. } | Step::Looked { .. } | Step::MayDelete { .. } if state.ended => true,
+        Step::MayStore { .. } | Step::Scanned { .. } | Step::MayDelete { .. } if state.ended => true,
         Step::Stored { previous, last, .. } if state.highest == previous => {
             next.highest = last;
             true
@@ -91,10 +92,10 @@ fn applied(step: Step, state: &Edges) -> Option<Edges> {
             next.highest = last;
             after.is_none_or(|after| after == state.highest) && first > state.highest
         }
-        Step::Edges { highest, deleted_to } => {
+        Step::Watermarks { highest, deleted_to } => {
             highest == state.highest && deleted_to.is_none_or(|deleted_to| deleted_to == state.deleted_to)
         }
-        Step::Looked { deletion, to } => {
+        Step::Scanned { deletion, to } => {
             next.deletions.insert(deletion, Deletion::Of(to.min(state.highest)));
             true
         }
@@ -103,13 +104,13 @@ fn applied(step: Step, state: &Edges) -> Option<Edges> {
             next.deleted_to = state.deleted_to.max(to);
             true
         }
-        Step::Told { deletion, deleted_to } => {
+        Step::Responded { deletion, deleted_to } => {
             next.deletions.remove(&deletion) == Some(Deletion::Done) && deleted_to == state.deleted_to
         }
         Step::MayDelete { deletion } => {
             let Some(Deletion::Of(to)) = next.deletions.remove(&deletion) else { return None };
             next.deleted_to = to;
-            // Where it changes nothing it may as well never happen.
+            // Prune the search: a deletion without effect is equivalent to one that never happens.
             to > state.deleted_to
         }
         Step::End => {
@@ -120,29 +121,29 @@ fn applied(step: Step, state: &Edges) -> Option<Edges> {
     fits.then_some(next)
 }
 
-/// The steps of a deletion of everything up to `to`; `told` is none if its outcome is unknown.
-fn deletion_steps(deletion: usize, (began, ended): (u128, Option<u128>), to: u64, told: Option<u64>) -> Vec<Done<Step>> {
-    // It has looked before anything is sent that may come late.
-    let looked = Done { began, ended, step: Step::Looked { deletion, to } };
-    let Some(deleted_to) = told else {
-        return vec![looked, Done { began, ended: None, step: Step::MayDelete { deletion } }];
+/// The steps of a deletion up to `to`. `returned` is `None` if its outcome is unknown.
+fn deletion_steps(deletion: usize, (began, ended): (u128, Option<u128>), to: u64, returned: Option<u64>) -> Vec<Done<Step>> {
+    // The read completes before the client sends any request that could be delayed.
+    let scanned = Done { began, ended, step: Step::Scanned { deletion, to } };
+    let Some(deleted_to) = returned else {
+        return vec![scanned, Done { began, ended: None, step: Step::MayDelete { deletion } }];
     };
-    let rest = [Step::Deleted { deletion }, Step::Told { deletion, deleted_to }].map(|step| Done { began, ended, step });
-    std::iter::once(looked).chain(rest).collect()
+    let rest = [Step::Deleted { deletion }, Step::Responded { deletion, deleted_to }].map(|step| Done { began, ended, step });
+    std::iter::once(scanned).chain(rest).collect()
 }
 
 pub(super) fn operations(evidence: &Evidence<'_>, journal: &Journal<'_>) -> Vec<Done<Step>> {
     let mut done = Vec::new();
-    let twins = crate::check::index::by_stamp(journal);
+    let by_first_stamp = crate::check::index::by_stamp(journal);
     for attempt in &journal.attempts {
         let stamp = attempt.events[0].1;
-        let may_repeat = twins.get(&stamp).is_some_and(|same| same.len() > 1);
+        let may_repeat = by_first_stamp.get(&stamp).is_some_and(|same| same.len() > 1);
         let (began, mut ended) = (attempt.began.as_nanos(), attempt.ended.map(|ended| ended.as_nanos()));
         let step = match attempt.fate {
             Fate::Not(_) => continue,
             Fate::Stored { previous, .. } => Step::Stored { previous, first: attempt.first(), last: attempt.last(), may_repeat },
             Fate::Unknown => {
-                // Who reads another write at its number knows that it was never stored.
+                // If another write was read at its sequence number, this one was never stored.
                 if journal.known.get(&attempt.first()).is_some_and(|(_, event)| event.stamp != stamp) {
                     continue;
                 }
@@ -162,12 +163,12 @@ pub(super) fn operations(evidence: &Evidence<'_>, journal: &Journal<'_>) -> Vec<
     }
     for (number, deletion) in journal.deletions.iter().enumerate() {
         let times = (deletion.began.as_nanos(), deletion.ended.map(|ended| ended.as_nanos()));
-        done.extend(deletion_steps(number, times, deletion.to, deletion.told));
+        done.extend(deletion_steps(number, times, deletion.to, deletion.returned));
     }
     for seen in journal.highest_seen.iter().filter(|seen| seen.is_exact) {
         let same = |other: &&crate::check::index::Seen| other.operation == seen.operation && other.is_exact;
         let deleted_to = journal.watermark_seen.iter().find(same).map(|seen| seen.at_least);
-        let step = Step::Edges { highest: seen.at_least, deleted_to };
+        let step = Step::Watermarks { highest: seen.at_least, deleted_to };
         done.push(Done { began: seen.began.as_nanos(), ended: Some(seen.ended.as_nanos()), step });
     }
     done
@@ -175,11 +176,11 @@ pub(super) fn operations(evidence: &Evidence<'_>, journal: &Journal<'_>) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Verdict, beginning, done};
+    use super::super::{Verdict, done, prefix};
     use super::*;
 
     fn search(done: Vec<Done<Step>>) -> Verdict {
-        super::super::search::<Edged>(done, super::super::Effort::SAMPLE.budget)
+        super::super::search::<WatermarkSpec>(done, super::super::Effort::SAMPLE.budget)
     }
 
     fn stored(previous: u64) -> Step {
@@ -187,11 +188,11 @@ mod tests {
     }
 
     fn read(highest: u64) -> Step {
-        Step::Edges { highest, deleted_to: None }
+        Step::Watermarks { highest, deleted_to: None }
     }
 
     #[test]
-    fn a_read_that_is_older_than_an_acknowledged_write_is_caught() {
+    fn stale_read_is_not_linearizable() {
         let stale = vec![done(0, Some(1), stored(0)), done(2, Some(3), read(0))];
         assert_eq!(search(stale), Verdict::NotLinearizable);
         let fresh = vec![done(0, Some(1), stored(0)), done(2, Some(3), read(1))];
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_have_happened_late_or_never_but_not_twice() {
+    fn write_with_unknown_outcome_applies_late_or_never_but_not_twice() {
         let unknown = || done(0, None, Step::MayStore { after: None, first: 1, last: 1 });
         assert_eq!(search(vec![unknown(), done(1, Some(2), read(0))]), Verdict::Linearizable);
         assert_eq!(search(vec![unknown(), done(1, Some(2), read(0)), done(3, Some(4), read(1))]), Verdict::Linearizable);
@@ -207,10 +208,10 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_is_clamped_and_never_taken_back() {
-        let edges = |deleted_to| done(4, Some(5), Step::Edges { highest: 1, deleted_to: Some(deleted_to) });
-        let history = |told, seen| {
-            let mut history = deletion_steps(0, (2, Some(3)), 9, Some(told));
+    fn deletion_is_clamped_and_never_undone() {
+        let edges = |deleted_to| done(4, Some(5), Step::Watermarks { highest: 1, deleted_to: Some(deleted_to) });
+        let history = |returned, seen| {
+            let mut history = deletion_steps(0, (2, Some(3)), 9, Some(returned));
             history.extend([done(0, Some(1), stored(0)), edges(seen)]);
             history
         };
@@ -220,44 +221,44 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_that_is_tried_again_is_told_what_others_deleted_meanwhile() {
-        let edges = |at, deleted_to| done(at, Some(at + 1), Step::Edges { highest: 9, deleted_to: Some(deleted_to) });
-        let history = |seen_before: u64, told: u64| {
+    fn retried_deletion_may_return_the_watermark_of_a_concurrent_one() {
+        let edges = |at, deleted_to| done(at, Some(at + 1), Step::Watermarks { highest: 9, deleted_to: Some(deleted_to) });
+        let history = |seen_before: u64, returned: u64| {
             let all = Step::Stored { previous: 0, first: 1, last: 9, may_repeat: false };
             let mut history = vec![done(0, Some(1), all), edges(4, seen_before), edges(8, 6)];
-            history.extend(deletion_steps(0, (2, Some(11)), 3, Some(told)));
+            history.extend(deletion_steps(0, (2, Some(11)), 3, Some(returned)));
             history.extend(deletion_steps(1, (6, Some(7)), 6, Some(6)));
             history
         };
-        assert_eq!(search(history(3, 6)), Verdict::Linearizable, "its first try had deleted");
-        assert_eq!(search(history(0, 6)), Verdict::Linearizable, "the last one did");
-        assert_eq!(search(history(3, 7)), Verdict::NotLinearizable, "nobody deleted so much");
+        assert_eq!(search(history(3, 6)), Verdict::Linearizable, "the first attempt deleted");
+        assert_eq!(search(history(0, 6)), Verdict::Linearizable, "the last attempt deleted");
+        assert_eq!(search(history(3, 7)), Verdict::NotLinearizable, "no deletion went that far");
     }
 
     #[test]
-    fn a_deletion_of_everything_that_comes_late_deletes_what_there_was_when_it_was_asked_for() {
-        let edges = |at, deleted_to| done(at, Some(at + 1), Step::Edges { highest: 2, deleted_to: Some(deleted_to) });
+    fn late_delete_all_covers_only_the_events_at_its_start() {
+        let edges = |at, deleted_to| done(at, Some(at + 1), Step::Watermarks { highest: 2, deleted_to: Some(deleted_to) });
         let history = |deleted_to| {
             let mut history = deletion_steps(0, (2, Some(3)), u64::MAX, None);
             history.extend([done(0, Some(1), stored(0)), done(4, Some(5), stored(1)), edges(6, 0), edges(8, deleted_to)]);
             history
         };
-        assert_eq!(search(history(0)), Verdict::Linearizable, "or never");
+        assert_eq!(search(history(0)), Verdict::Linearizable, "it may never apply");
         assert_eq!(search(history(1)), Verdict::Linearizable);
         assert_eq!(search(history(2)), Verdict::NotLinearizable);
     }
 
     #[test]
-    fn what_begins_a_history_is_judged_as_the_world_stood_then() {
+    fn prefix_treats_operations_in_flight_as_unknown() {
         let all = || {
             vec![done(0, Some(1), stored(0)), done(2, Some(9), stored(1)), done(3, Some(4), read(2)), done(5, Some(6), read(0))]
         };
-        assert_eq!(search(beginning(all(), 3)), Verdict::Linearizable);
-        assert_eq!(search(beginning(all(), 4)), Verdict::NotLinearizable);
+        assert_eq!(search(prefix(all(), 3)), Verdict::Linearizable);
+        assert_eq!(search(prefix(all(), 4)), Verdict::NotLinearizable);
     }
 
     #[test]
-    fn two_writes_at_the_same_time_are_ordered_by_what_they_were_told() {
+    fn concurrent_writes_are_ordered_by_their_responses() {
         assert_eq!(search(vec![done(0, Some(9), stored(1)), done(0, Some(9), stored(0))]), Verdict::Linearizable);
         assert_eq!(search(vec![done(0, Some(1), stored(1)), done(2, Some(9), stored(0))]), Verdict::NotLinearizable);
     }

@@ -1,4 +1,4 @@
-//! Owning a journal: claim it or recover it, then write, delete and snapshot in the owner's name until something ends that.
+//! Owner workload: claims or recovers a journal, then writes, deletes and saves snapshots as its owner.
 
 use cairn_client::{Criteria, Deletion, Error, JournalWriter, NewEvent};
 use cairn_machine::{PersistenceId, SequenceNumber, WriterEpoch, WriterId};
@@ -11,27 +11,27 @@ use crate::history::{Answer, Call, Fresh, Numbered};
 use crate::workload::actor_state::Fold;
 use crate::workload::payload::Stamp;
 
-/// Atomic writes of one burst at most.
+/// Maximum number of atomic writes in a burst.
 const BURST_MAX: usize = 12;
-/// A deletion reaches at most so far beyond the highest number.
+/// How far a deletion's bound may exceed the highest sequence number.
 const BEYOND_MAX: u64 = 4;
-/// How likely an owner that writes no more comes back as an actor does that is started again.
+/// Probability that a failed owner recovers like a restarted actor, rather than resuming.
 const RESTART_CHANCE: f64 = 0.3;
 
-/// Who owns a journal, and what it knows of it.
+/// A journal's writer and its actor state.
 struct Owner {
     writer: JournalWriter,
     state: State,
 }
 
-/// An actor's state, and the number of its last event.
+/// An actor's state and the sequence number of its last event.
 struct State {
     fold: Fold,
     up_to: u64,
 }
 
 impl State {
-    /// What there was before is not known.
+    /// An empty state that starts after the writer's last submitted event.
     fn since(writer: &JournalWriter) -> Self {
         let up_to = writer.submitted().0;
         Self { fold: Fold::since(up_to), up_to }
@@ -48,7 +48,7 @@ impl Owner {
         Self { state: State::since(&writer), writer }
     }
 
-    /// Its state, if it is that of all that it has written.
+    /// Its state, if that covers everything it has submitted.
     fn fold(&self) -> Option<Fold> {
         (self.state.up_to == self.writer.submitted().0).then_some(self.state.fold)
     }
@@ -57,11 +57,11 @@ impl Owner {
 pub(super) async fn run(session: &mut Session) {
     let persistence_id = session.pick_journal();
     let Some(mut owner) = claim(session, &persistence_id).await else { return };
-    for _ in 0..session.dice.number(1, 8) {
+    for _ in 0..session.rng.number(1, 8) {
         if session.until.is_over() {
             return;
         }
-        let goes_on = match *session.dice.weighted(&[(6, "burst"), (2, "several"), (1, "delete"), (1, "snapshot")]) {
+        let is_usable = match *session.rng.weighted(&[(6, "burst"), (2, "several"), (1, "delete"), (1, "snapshot")]) {
             "burst" => burst(session, &mut owner).await,
             "several" => several(session, &mut owner).await,
             "delete" => {
@@ -74,10 +74,10 @@ pub(super) async fn run(session: &mut Session) {
                 true
             }
         };
-        if !goes_on {
-            let restarts = session.dice.aside("restart").chance(RESTART_CHANCE);
-            let comes_back = if restarts { restart(session, &mut owner).await } else { resume(session, &mut owner).await };
-            if !comes_back {
+        if !is_usable {
+            let restarts = session.rng.aside("restart").chance(RESTART_CHANCE);
+            let has_recovered = if restarts { restart(session, &mut owner).await } else { resume(session, &mut owner).await };
+            if !has_recovered {
                 return;
             }
         }
@@ -85,15 +85,15 @@ pub(super) async fn run(session: &mut Session) {
     }
 }
 
-/// Makes the session a journal's owner, if it can.
+/// Tries to make the session the journal's owner.
 async fn claim(session: &mut Session, persistence_id: &PersistenceId) -> Option<Owner> {
     let name = session.new_writer_id();
-    let claimed = if session.dice.chance(0.7) {
+    let claimed = if session.rng.chance(0.7) {
         claim_as(session, persistence_id, name.clone()).await
     } else {
         recover_as(session, persistence_id, name.clone(), None).await
     };
-    // Whoever does not know whether the journal is its own asks again in its name; so may anybody.
+    // After an unknown outcome, and sometimes anyway, repeat the claim under the same name.
     let is_in_doubt = matches!(claimed, Err(Error::Unknown { .. })) || session.is_sent_twice();
     if is_in_doubt && !session.until.is_over() {
         return recover_as(session, persistence_id, name, None).await.ok();
@@ -109,7 +109,7 @@ async fn claim_as(session: &Session, persistence_id: &PersistenceId, name: Write
     claimed.map(Owner::of)
 }
 
-/// With a `former` epoch it claims the journal only if nobody else has claimed it since.
+/// Recovers and claims a journal. With a `former` epoch, the claim succeeds only if no other writer has claimed since.
 async fn recover_as(
     session: &mut Session,
     persistence_id: &PersistenceId,
@@ -142,7 +142,7 @@ async fn recover_as(
         after,
         claimed_at: Some(owner.writer.submitted().0),
     };
-    // What is replayed follows from the snapshot, and may be as old as the call.
+    // The replay continues from the snapshot, so its state may be as old as the start of the recovery.
     let replaying = session.recorder.begin_at(began, persistence_id.as_str(), call);
     let whole = super::read::collect(session, persistence_id, replaying, recovered.events).await;
     if let Some((events, end)) = whole.filter(|(_, end)| end.deleted_to.0 <= begin) {
@@ -154,46 +154,46 @@ async fn recover_as(
     Ok(owner)
 }
 
-/// Many atomic writes in flight at once; false if the writer writes no more.
+/// Pipelines several atomic writes. Returns false if the writer has failed.
 async fn burst(session: &mut Session, owner: &mut Owner) -> bool {
     let Owner { writer, state } = owner;
     let mut submitted_all = Vec::new();
-    let mut flying = FuturesUnordered::new();
-    let mut goes_on = true;
-    for _ in 0..session.dice.count(1, BURST_MAX) {
-        let count = if session.dice.chance(0.7) { 1 } else { session.dice.count(2, 6) };
+    let mut in_flight = FuturesUnordered::new();
+    let mut is_usable = true;
+    for _ in 0..session.rng.count(1, BURST_MAX) {
+        let count = if session.rng.chance(0.7) { 1 } else { session.rng.count(2, 6) };
         let (events, numbered) = make(session, writer, count);
         submitted_all.extend_from_slice(&numbered);
         let id = session.recorder.begin_write(writer, vec![numbered]);
         match writer.submit_all(events).await {
-            Ok(submitted) => flying.push(async move { (id, submitted.await) }),
+            Ok(submitted) => in_flight.push(async move { (id, submitted.await) }),
             Err(error) => {
                 session.recorder.end(id, Err(error));
-                goes_on = false;
+                is_usable = false;
                 break;
             }
         }
     }
-    while let Some((id, outcome)) = flying.next().await {
-        goes_on &= outcome.is_ok();
+    while let Some((id, outcome)) = in_flight.next().await {
+        is_usable &= outcome.is_ok();
         session.recorder.end(id, outcome.map(|appended| Answer::Written(vec![stored(appended)])));
     }
-    if goes_on {
+    if is_usable {
         submitted_all.into_iter().for_each(|(number, stamp)| state.take(number, stamp));
     }
-    goes_on
+    is_usable
 }
 
-/// Several atomic writes in one request.
+/// Sends several atomic writes in one request.
 async fn several(session: &mut Session, owner: &mut Owner) -> bool {
     let Owner { writer, state } = owner;
     let mut next = writer.next_sequence_number().0;
     let operation = session.next_operation();
     let mut index = 0;
     let (mut requests, mut records) = (Vec::new(), Vec::new());
-    for _ in 0..session.dice.count(1, 4) {
+    for _ in 0..session.rng.count(1, 4) {
         let (mut events, mut numbered) = (Vec::new(), Vec::new());
-        for _ in 0..session.dice.count(1, 3) {
+        for _ in 0..session.rng.count(1, 3) {
             let stamp = session.stamp(operation, index);
             events.push(stamp.new_event(writer.persistence_id(), SequenceNumber(next)));
             numbered.push((next, stamp));
@@ -205,15 +205,15 @@ async fn several(session: &mut Session, owner: &mut Owner) -> bool {
     let submitted_all = records.concat();
     let id = session.recorder.begin_write(writer, records);
     let outcome = writer.write(requests).await;
-    let goes_on = outcome.is_ok();
+    let is_usable = outcome.is_ok();
     session.recorder.end(id, outcome.map(|appended| Answer::Written(appended.into_iter().map(stored).collect())));
-    if goes_on {
+    if is_usable {
         submitted_all.into_iter().for_each(|(number, stamp)| state.take(number, stamp));
     }
-    goes_on
+    is_usable
 }
 
-/// The next events of a writer, with their record.
+/// Generates a writer's next events, and their record for the history.
 fn make(session: &mut Session, writer: &JournalWriter, count: usize) -> (Vec<NewEvent>, Vec<Numbered>) {
     let operation = session.next_operation();
     let first = writer.next_sequence_number().0;
@@ -228,8 +228,8 @@ fn make(session: &mut Session, writer: &JournalWriter, count: usize) -> (Vec<New
 
 async fn delete(session: &mut Session, writer: &JournalWriter) {
     let highest = writer.submitted().0;
-    let to = if session.dice.chance(0.2) { SequenceNumber::MAX.0 } else { session.dice.number(0, highest + BEYOND_MAX) };
-    let permanent = session.dice.chance(0.4);
+    let to = if session.rng.chance(0.2) { SequenceNumber::MAX.0 } else { session.rng.number(0, highest + BEYOND_MAX) };
+    let permanent = session.rng.chance(0.4);
     let once = delete_once(session, writer, to, permanent);
     if session.is_sent_twice() {
         tokio::join!(once, delete_once(session, writer, to, permanent));
@@ -246,7 +246,7 @@ async fn delete_once(session: &Session, writer: &JournalWriter, to: u64, permane
     session.recorder.end(id, outcome.map(|reply| Answer::Deleted { to: reply.deleted_to.0 }));
 }
 
-/// Recovers after an error, as the next incarnation; false if the journal belongs to another one by now, or nobody answers.
+/// Recovers after an error, as a new incarnation. Returns false if another writer owns the journal or the cluster is unavailable.
 async fn restart(session: &mut Session, owner: &mut Owner) -> bool {
     if session.until.is_over() {
         return false;
@@ -258,7 +258,7 @@ async fn restart(session: &mut Session, owner: &mut Owner) -> bool {
     true
 }
 
-/// Begins anew after an error; false if the journal belongs to another one by now, or nobody answers.
+/// Resumes the writer after an error. Returns false if another writer owns the journal or the cluster is unavailable.
 async fn resume(session: &mut Session, owner: &mut Owner) -> bool {
     let Owner { writer, state } = owner;
     for _ in 0..3 {

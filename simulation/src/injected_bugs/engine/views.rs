@@ -1,4 +1,4 @@
-//! What is read, wrongly.
+//! Injected bugs in keyspace reads and checkpoint views.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use cairn_storage::keys::{Family, head};
 
 use crate::injected_bugs::Bug;
 
-pub(super) fn is_wrong(bug: Bug) -> bool {
+pub(super) fn handles(bug: Bug) -> bool {
     matches!(
         bug,
         Bug::NewestRunUnseen
@@ -22,7 +22,7 @@ pub(super) fn is_wrong(bug: Bug) -> bool {
     )
 }
 
-/// The view of which a checkpoint is made; `before` is the table before the last run.
+/// The view from which a checkpoint is taken. `before` is the keyspace before the last run.
 pub(super) fn checkpoint(bug: Bug, now: Box<dyn TableView>, before: Option<Arc<dyn TableView>>) -> Box<dyn TableView> {
     match (bug, before) {
         (Bug::CheckpointBehindItsIndex, Some(rows)) => Box::new(Behind { now, rows }),
@@ -33,7 +33,7 @@ pub(super) fn checkpoint(bug: Bug, now: Box<dyn TableView>, before: Option<Arc<d
     }
 }
 
-/// A table of which some rows are not there, or are others.
+/// A keyspace view with some rows hidden or altered.
 pub(super) struct View<'a> {
     bug: Bug,
     real: &'a dyn TableView,
@@ -41,12 +41,12 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// A table while it is written, and the keys of its last run.
+    /// A view of a live keyspace, given the keys of its last run.
     pub(super) fn live(bug: Bug, real: &'a dyn TableView, newest: Arc<Vec<Bytes>>) -> Self {
         Self { bug, real, newest }
     }
 
-    /// What a row is read as.
+    /// Hides or alters one row.
     fn edit(&self, (key, value): Row) -> Option<Row> {
         match (self.bug, Family::of(&key)?) {
             (Bug::NewestRunUnseen, Family::Snapshot) if self.newest.binary_search(&key).is_ok() => None,
@@ -56,7 +56,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A scan that finds nothing ends there: what is not seen must not end it.
+    /// An empty result ends the caller's scan, so keep scanning past hidden rows.
     pub(super) fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
         let (mut from, mut to) = (scan.from.to_vec(), scan.to.to_vec());
         loop {
@@ -81,7 +81,7 @@ fn without_deletions(value: Bytes) -> Bytes {
     head::encode(&found)
 }
 
-/// A checkpoint's view whose rows are edited.
+/// A checkpoint view with edited rows.
 struct Edited {
     bug: Bug,
     real: Box<dyn TableView>,
@@ -101,7 +101,7 @@ impl TableView for Edited {
     }
 }
 
-/// A checkpoint's view that says how far the table is now, and holds the rows of before.
+/// A checkpoint view with the current applied index but older rows.
 struct Behind {
     now: Box<dyn TableView>,
     rows: Arc<dyn TableView>,

@@ -1,4 +1,4 @@
-//! A wrong engine under the tables.
+//! Injected storage engine bugs.
 
 mod runs;
 mod views;
@@ -17,75 +17,75 @@ use delegate::delegate;
 use super::Bug;
 use views::View;
 
-/// What a machine's wrong engine remembers from one life of its node to the next: what a crash takes back of what was flushed, by table.
+/// The flushed rows that the next crash reverts, by keyspace. It survives node restarts.
 #[derive(Default)]
-pub(super) struct Ledger(Mutex<BTreeMap<String, Rows>>);
+pub(super) struct UndoLog(Mutex<BTreeMap<String, Rows>>);
 
-/// Rows as they were.
+/// The previous values of rows.
 type Rows = BTreeMap<Bytes, Option<Bytes>>;
 
-impl Ledger {
+impl UndoLog {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Rows>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A crash takes this back too, or nothing else.
+    /// Records rows to revert. With `is_last_flush_alone`, they replace those recorded earlier.
     fn note(&self, table: &str, lost: Rows, is_last_flush_alone: bool) {
-        let mut ledger = self.lock();
-        let of_table = ledger.entry(table.to_owned()).or_default();
+        let mut undo_log = self.lock();
+        let of_table = undo_log.entry(table.to_owned()).or_default();
         if is_last_flush_alone {
             of_table.clear();
         }
         for (key, before) in lost {
-            // What was noted before is older.
+            // Keep the oldest value.
             of_table.entry(key).or_insert(before);
         }
     }
 }
 
-/// A wrong engine in the place of the real one, if the bug is one of tables.
-pub(super) fn wrap(bug: Bug, real: Arc<dyn EngineFactory>, ledger: Arc<Ledger>) -> Arc<dyn EngineFactory> {
-    if runs::is_wrong(bug) || views::is_wrong(bug) { Arc::new(BrokenFactory { bug, real, ledger }) } else { real }
+/// Wraps the storage engine if the bug affects it.
+pub(super) fn wrap(bug: Bug, real: Arc<dyn EngineFactory>, undo_log: Arc<UndoLog>) -> Arc<dyn EngineFactory> {
+    if runs::handles(bug) || views::handles(bug) { Arc::new(BrokenFactory { bug, real, undo_log }) } else { real }
 }
 
 struct BrokenFactory {
     bug: Bug,
     real: Arc<dyn EngineFactory>,
-    ledger: Arc<Ledger>,
+    undo_log: Arc<UndoLog>,
 }
 
 impl EngineFactory for BrokenFactory {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let real = self.real.open(dir, settings)?;
-        let there = real.tables()?;
-        for (name, rows) in std::mem::take(&mut *self.ledger.lock()) {
-            if there.contains(&name) {
+        let existing = real.tables()?;
+        for (name, rows) in std::mem::take(&mut *self.undo_log.lock()) {
+            if existing.contains(&name) {
                 real.open(&name)?.ingest(&mut rows.into_iter())?;
             }
         }
-        Ok(Arc::new(BrokenEngine { bug: self.bug, real, ledger: self.ledger.clone() }))
+        Ok(Arc::new(BrokenEngine { bug: self.bug, real, undo_log: self.undo_log.clone() }))
     }
 }
 
 struct BrokenEngine {
     bug: Bug,
     real: Arc<dyn Engine>,
-    ledger: Arc<Ledger>,
+    undo_log: Arc<UndoLog>,
 }
 
 impl Engine for BrokenEngine {
     fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
         let real = self.real.open(name)?;
-        // The others hold no journals.
+        // Other keyspaces hold no journals.
         if !name.starts_with("shard-") {
             return Ok(real);
         }
-        let (bug, ledger, name) = (self.bug, self.ledger.clone(), name.to_owned());
-        Ok(Arc::new(BrokenTable { bug, real, ledger, name, newest: Mutex::default(), before: Mutex::default() }))
+        let (bug, undo_log, name) = (self.bug, self.undo_log.clone(), name.to_owned());
+        Ok(Arc::new(BrokenTable { bug, real, undo_log, name, newest: Mutex::default(), before: Mutex::default() }))
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {
-        self.ledger.lock().remove(name);
+        self.undo_log.lock().remove(name);
         self.real.drop_table(name)
     }
 
@@ -101,16 +101,16 @@ impl Engine for BrokenEngine {
 struct BrokenTable {
     bug: Bug,
     real: Arc<dyn Table>,
-    ledger: Arc<Ledger>,
+    undo_log: Arc<UndoLog>,
     name: String,
     /// The keys of the last run.
     newest: Mutex<Arc<Vec<Bytes>>>,
-    /// The table before the last run.
+    /// A view of the keyspace before the last run.
     before: Mutex<Option<Arc<dyn TableView>>>,
 }
 
 impl BrokenTable {
-    /// The table as it is read while it is written.
+    /// The faulty view for live reads.
     fn live(&self) -> View<'_> {
         let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner).clone();
         View::live(self.bug, &*self.real, newest)
@@ -147,7 +147,7 @@ impl Table for BrokenTable {
             return Ok(());
         }
         if let Some(lost) = runs::lost_in_a_crash(self.bug, &*self.real, &run)? {
-            self.ledger.note(&self.name, lost.into_iter().collect(), self.bug != Bug::FlushesLost);
+            self.undo_log.note(&self.name, lost.into_iter().collect(), self.bug != Bug::FlushesLost);
         }
         if matches!(self.bug, Bug::CheckpointBehindItsIndex | Bug::ReplayMixesStates) {
             *self.before.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.real.view().into());

@@ -1,7 +1,7 @@
-//! J14: the edges: a replay shows nothing outside its bounds and no more than its maximum, and tells the true highest number whatever
-//! its bounds.
+//! J14: a replay returns nothing outside its bounds and no more events than its limit. It reports the true highest sequence
+//! number regardless of its bounds.
 //!
-//! Contract 1.5, rules 1 and 4. That the number is true is part of J5 and J6.
+//! J5 and J6 check the reported number.
 
 use crate::check::index::Evidence;
 
@@ -11,13 +11,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             let outside = replay.events.iter().find(|event| event.number < replay.from || event.number > replay.to);
             if let Some(event) = outside {
                 return Err(format!(
-                    "{persistence_id:?}: replay {} shows event {} outside its bounds",
+                    "{persistence_id:?}: replay {} returned event {} outside its bounds",
                     replay.operation, event.number
                 ));
             }
             if replay.events.len() as u64 > replay.max {
                 return Err(format!(
-                    "{persistence_id:?}: replay {} shows {} events, and {} were asked for",
+                    "{persistence_id:?}: replay {} returned {} events, but its limit was {}",
                     replay.operation,
                     replay.events.len(),
                     replay.max
@@ -25,7 +25,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             }
             if !replay.include_deleted && replay.events.iter().any(|event| event.deleted) {
                 return Err(format!(
-                    "{persistence_id:?}: replay {} shows deleted events that nobody asked for",
+                    "{persistence_id:?}: replay {} returned deleted events that were not requested",
                     replay.operation
                 ));
             }

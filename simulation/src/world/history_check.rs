@@ -1,4 +1,4 @@
-//! What a world came to, held against every property of what clients saw.
+//! Checks a finished run's client history against every history property.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,64 +11,66 @@ use crate::rng::SimRng;
 use super::vacuity_check::Happened;
 use super::{Report, Violation, World};
 
-/// Journals of a world that the independent checker is asked about when nothing broke.
+/// Number of journals that the linearizability checker samples in a passing run.
 const CHECKED_JOURNALS: usize = 4;
-/// How late an answer may be: two of the longest ticks, as timers go off with them.
+/// Allowed lateness of a response: two of the longest ticks, because timers fire on ticks.
 const LATE_MAX: Duration = Duration::from_millis(20);
 
 impl World {
-    /// Holds the history against every property; `struck` are the faults that did before any healing, by kind.
-    pub(super) fn judge(&self, struck: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
+    /// Checks the history. `fired` counts the faults that took effect before any healing, by kind.
+    pub(super) fn check_history(&self, fired: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
         let operations = self.history.operations();
         let evidence = Evidence::new(&operations, self.plan.shards);
-        history::judge(&evidence).map_err(|(property, what)| self.violation(property, what))?;
-        self.ask_about_sample(&evidence)?;
+        history::check_all(&evidence).map_err(|(property, what)| self.violation(property, what))?;
+        self.check_linearizability_sample(&evidence)?;
         history::check_served(&operations)
             .and_then(|()| history::check_deadlines(&operations, &self.plan.load, LATE_MAX))
             .map_err(|(property, what)| self.violation(property, what))?;
-        self.check_not_void(&operations, struck)
+        self.check_not_vacuous(&operations, fired)
     }
 
-    fn ask_about_sample(&self, evidence: &Evidence<'_>) -> Result<(), Violation> {
+    fn check_linearizability_sample(&self, evidence: &Evidence<'_>) -> Result<(), Violation> {
         for persistence_id in sample(evidence, &mut SimRng::new(self.plan.seed).stream("linearizability")) {
             match linearizable::check(evidence, persistence_id, linearizable::Effort::SAMPLE) {
                 linearizable::Verdict::Linearizable => self.note(format!("linearizable: {persistence_id:?}")),
-                linearizable::Verdict::BeginsLinearizable => self.note(format!("begins linearizably: {persistence_id:?}")),
-                linearizable::Verdict::Undecided => self.note(format!("not decided in time: {persistence_id:?}")),
+                linearizable::Verdict::PrefixLinearizable => self.note(format!("linearizable prefix: {persistence_id:?}")),
+                linearizable::Verdict::Undecided => self.note(format!("linearizability undecided: {persistence_id:?}")),
                 linearizable::Verdict::NotLinearizable => {
-                    return Err(
-                        self.violation("J6", format!("{persistence_id:?} is not linearizable, says an independent checker"))
-                    );
+                    return Err(self.violation(
+                        "J6",
+                        format!("{persistence_id:?} is not linearizable according to the independent checker"),
+                    ));
                 }
             }
         }
         Ok(())
     }
 
-    fn check_not_void(&self, operations: &[Operation], struck: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
+    fn check_not_vacuous(&self, operations: &[Operation], fired: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
         let worked_for = if self.plan.load.clients > 0 { self.plan.faults_end } else { Duration::ZERO };
-        let (planned, sought) = (&self.plan.faults, self.watch.checked());
-        match (Happened { operations, worked_for, planned, struck, sought }).why_void() {
-            Some(why) => Err(self.violation("H1", format!("void: {why}"))),
+        let (planned, durability_checks) = (&self.plan.faults, self.checker.checked());
+        match (Happened { operations, worked_for, planned, fired, durability_checks }).why_vacuous() {
+            Some(why) => Err(self.violation("H1", format!("vacuous run: {why}"))),
             None => Ok(()),
         }
     }
 }
 
-/// The journals that the independent checker is asked about. Those in which clients met come first: the others have little to put in order.
-fn sample<'a>(evidence: &Evidence<'a>, dice: &mut SimRng) -> Vec<&'a str> {
+/// Samples journals for the linearizability checker. Contended ones come first, because the others have little concurrency to
+/// check.
+fn sample<'a>(evidence: &Evidence<'a>, rng: &mut SimRng) -> Vec<&'a str> {
     let contended = contended(evidence.operations);
     let journals = evidence.journals.keys().copied().filter(|name| !name.is_empty());
     let (mut first, mut others): (Vec<&str>, Vec<&str>) = journals.partition(|name| contended.contains(name));
     let draw = || {
         let from = if first.is_empty() { &mut others } else { &mut first };
         let last = from.len().checked_sub(1)?;
-        Some(from.swap_remove(dice.count(0, last)))
+        Some(from.swap_remove(rng.count(0, last)))
     };
     std::iter::from_fn(draw).take(CHECKED_JOURNALS).collect()
 }
 
-/// The journals in which a client began a call while another one's was under way; the checker is not told of follows.
+/// The journals on which calls of different clients overlapped. Follows are excluded, because the checker ignores them.
 fn contended(operations: &[Operation]) -> BTreeSet<&str> {
     let mut calls: Vec<&Operation> =
         operations.iter().filter(|operation| !matches!(operation.call, Call::Follow { .. })).collect();
@@ -87,21 +89,25 @@ fn contended(operations: &[Operation]) -> BTreeSet<&str> {
 }
 
 impl Report {
-    /// What the independent checker says of all journals: whatever broke, it tells whether clients saw anything of it.
+    /// Runs the independent linearizability checker on all journals. After any violation, this shows whether clients could
+    /// observe it.
     ///
-    /// None if nothing is known of them, as of a world's guests.
+    /// Returns `None` if there is no history, as in a run of users' closures.
     #[must_use]
     pub fn second_opinion(&self) -> Option<String> {
         let evidence = Evidence::new(&self.history, self.plan.shards);
         let mut journals = BTreeMap::<_, Vec<&str>>::new();
         for name in evidence.journals.keys() {
-            journals.entry(linearizable::check(&evidence, name, linearizable::Effort::WHOLE)).or_default().push(name);
+            journals.entry(linearizable::check(&evidence, name, linearizable::Effort::FULL)).or_default().push(name);
         }
-        let mut said = |verdict| journals.remove(&verdict).unwrap_or_default();
-        let linearizable = said(linearizable::Verdict::Linearizable).len();
-        let (not, undecided) = (said(linearizable::Verdict::NotLinearizable), said(linearizable::Verdict::Undecided));
+        let mut take_verdict = |verdict| journals.remove(&verdict).unwrap_or_default();
+        let linearizable = take_verdict(linearizable::Verdict::Linearizable).len();
+        let (not, undecided) =
+            (take_verdict(linearizable::Verdict::NotLinearizable), take_verdict(linearizable::Verdict::Undecided));
         (!evidence.journals.is_empty()).then(|| {
-            format!("an independent checker finds {linearizable} journals linearizable, not {not:?}, undecided {undecided:?}")
+            format!(
+                "independent checker: {linearizable} journals linearizable, not linearizable: {not:?}, undecided: {undecided:?}"
+            )
         })
     }
 }
@@ -111,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_journal_in_which_clients_met_is_in_every_sample_and_others_fill_it_up() {
+    fn contended_journal_is_always_sampled_and_others_fill_the_sample() {
         let call = |journal: &str, client, times| {
             let deletion = Operation::of_test(times, Call::DeleteTo { to: 1, permanent: false, epoch: None }, None);
             Operation { client, persistence_id: journal.to_owned(), ..deletion }

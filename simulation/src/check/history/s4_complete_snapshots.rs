@@ -1,7 +1,7 @@
-//! S4: what is loaded is what one save that had begun brought, whole; refused saves are never found.
+//! S4: a load returns the complete data of one save that had started. Rejected saves are never found.
 //!
-//! Contract 3.7: a save is durable before it succeeds, and what cannot be read whole is an error. That it is the same byte for byte is
-//! checked when it is read.
+//! A save is durable before it succeeds, and an incomplete read is an error. Payloads are verified byte for byte as they are
+//! read.
 
 use crate::check::index::Evidence;
 
@@ -15,7 +15,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                 .iter()
                 .find(|save| save.stamp == found.stamp && save.number == found.number && save.began <= load.ended);
             if save.is_none() {
-                return Err(format!("{persistence_id:?}: load {} found {found:?}, which no save brought", load.operation));
+                return Err(format!("{persistence_id:?}: load {} found {found:?}, which matches no save", load.operation));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Snapshots, decided wrongly.
+//! Injected bugs in snapshot commands.
 
 use cairn_machine::{
     Change, Command, Criteria, Decision, DeleteSnapshots, Refusal, Reply, SaveId, SaveSnapshot, Timestamp, View,
@@ -34,7 +34,7 @@ pub(super) fn at_any_time(delete: &DeleteSnapshots) -> Command {
     Command::DeleteSnapshots(DeleteSnapshots { criteria, ..delete.clone() })
 }
 
-/// The head stays first, as the tables want it.
+/// Reverses the changes on even nodes. The head stays first, as the state store requires.
 pub(super) fn reorder(node: u64, mut decided: Decision) -> Decision {
     let begin = decided.changes.iter().position(|change| !matches!(change, Change::Head { .. })).unwrap_or(0);
     if node.is_multiple_of(2) {

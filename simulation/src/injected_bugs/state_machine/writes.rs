@@ -1,4 +1,4 @@
-//! Writes and claims, decided wrongly.
+//! Injected bugs in writes and claims.
 
 use cairn_machine::{
     AtomicWrite, Change, Claim, ClaimReply, Command, Decision, Event, Head, Newest, Position, Refusal, Reply, SequenceNumber,
@@ -9,9 +9,9 @@ use cairn_storage::store::Applying;
 
 use super::{Decided, WithHead, without_changes};
 
-/// What one replica takes at most, in bytes.
+/// `ReplicaRefuses` rejects atomic writes of this many bytes or more.
 const LARGE_BYTES: usize = 250;
-/// Of so many owners of a journal, one after the other, one is refused.
+/// `OwnerRefused` affects one in this many epochs.
 const OWNERS_REFUSED_ONE_OF: u64 = 8;
 
 pub(super) fn accept_stale(view: &Applying<'_>, write: &Write, moment: Timestamp, decided: Decision) -> Decided {
@@ -19,11 +19,11 @@ pub(super) fn accept_stale(view: &Applying<'_>, write: &Write, moment: Timestamp
         Some(head) => write.epoch.is_some_and(|epoch| epoch < head.epoch),
         None => false,
     };
-    if is_stale { in_the_owners_name(view, write, moment) } else { Ok(decided) }
+    if is_stale { decide_as_owner(view, write, moment) } else { Ok(decided) }
 }
 
-/// Decides as if the sender were the journal's writer; who the writer is stays as it is.
-fn in_the_owners_name(view: &Applying<'_>, write: &Write, moment: Timestamp) -> Decided {
+/// Decides as if the sender owned the journal, without changing the owner.
+fn decide_as_owner(view: &Applying<'_>, write: &Write, moment: Timestamp) -> Decided {
     let command = Command::Write(write.clone());
     let Some(real) = view.head(&write.persistence_id)? else { return cairn_machine::decide(view, &command, moment) };
     let epoch = write.epoch.unwrap_or(real.epoch);
@@ -93,11 +93,11 @@ pub(super) fn apply_twice(view: &Applying<'_>, write: &Write, moment: Timestamp,
         }
         atomic_writes.push(encoded(&events)?);
     }
-    let again = in_the_owners_name(view, &Write { after: None, epoch: None, atomic_writes, ..write.clone() }, moment)?;
+    let again = decide_as_owner(view, &Write { after: None, epoch: None, atomic_writes, ..write.clone() }, moment)?;
     Ok(Decision { changes: again.changes, ..decided })
 }
 
-pub(super) fn answer_anew(view: &Applying<'_>, moment: Timestamp, mut decided: Decision) -> Decision {
+pub(super) fn change_retry_response(view: &Applying<'_>, moment: Timestamp, mut decided: Decision) -> Decision {
     if is_retry(&decided) {
         for outcome in outcomes(&mut decided) {
             if let WriteOutcome::Stored { position, timestamp, .. } = outcome {
@@ -124,11 +124,11 @@ pub(super) fn store_refused(view: &Applying<'_>, write: &Write, moment: Timestam
     if !decided.changes.is_empty() || !outcomes(&mut decided).iter().all(is_refusal) {
         return Ok(decided);
     }
-    let forced = in_the_owners_name(view, &Write { after: None, ..write.clone() }, moment)?;
+    let forced = decide_as_owner(view, &Write { after: None, ..write.clone() }, moment)?;
     Ok(Decision { changes: forced.changes, ..decided })
 }
 
-pub(super) fn tell_stored(view: &Applying<'_>, write: &Write, moment: Timestamp, mut decided: Decision) -> Decision {
+pub(super) fn report_stored(view: &Applying<'_>, write: &Write, moment: Timestamp, mut decided: Decision) -> Decision {
     let position = view.shard().next_position;
     for (outcome, atomic_write) in outcomes(&mut decided).iter_mut().zip(&write.atomic_writes) {
         if matches!(outcome, WriteOutcome::Refused(Refusal::Conflict { .. })) {
@@ -157,12 +157,12 @@ pub(super) fn split(decided: Decision) -> Decided {
 }
 
 pub(super) fn cut(mut decided: Decision) -> Decided {
-    // Only the last one of a command: the positions behind it are not given out yet.
+    // Only the command's last write can be cut, because no later positions are assigned yet.
     if let Some(Change::Append(write)) = decided.changes.last_mut()
         && write.count > 1
     {
         let events = decoded(write.first, write.count, &write.body)?;
-        // Its last number stays, as if its writer had left it out.
+        // Keep its last sequence number, as if the writer had left a gap.
         let last = write.last;
         *write = StoredWrite { last, ..part_of(write, write.previous, write.position, &events[..events.len() - 1])? };
     }
@@ -232,7 +232,7 @@ pub(super) fn claim_again(view: &Applying<'_>, claim: &Claim, moment: Timestamp,
     }
 }
 
-/// Whether everything that is told to be stored was stored before.
+/// Whether the reply acknowledges only writes that were already stored.
 fn is_retry(decided: &Decision) -> bool {
     let Reply::Write(reply) = &decided.reply else { return false };
     decided.changes.is_empty() && reply.outcomes.iter().any(|outcome| matches!(outcome, WriteOutcome::Stored { .. }))
@@ -252,7 +252,7 @@ pub(super) fn heads(decided: &mut Decision) -> impl Iterator<Item = &mut Head> {
     })
 }
 
-/// Some of a write's events as a write of their own.
+/// Builds a separate write from some of a write's events.
 fn part_of(
     write: &StoredWrite,
     previous: SequenceNumber,
@@ -276,5 +276,5 @@ fn decoded(first: SequenceNumber, count: u32, body: &bytes::Bytes) -> Result<Vec
 }
 
 fn encoded(events: &[Event]) -> Result<AtomicWrite, StoreError> {
-    Ok(AtomicWrite::new(events).expect("what was legal is legal in parts"))
+    Ok(AtomicWrite::new(events).expect("a subset of valid events is valid"))
 }

@@ -1,4 +1,4 @@
-//! Deletions of events, decided wrongly.
+//! Injected bugs in event deletion.
 
 use cairn_machine::{Change, Decision, DeleteReply, DeleteTo, Head, Reply, SequenceNumber, View};
 use cairn_storage::store::Applying;
@@ -6,7 +6,7 @@ use cairn_storage::store::Applying;
 use super::Decided;
 use super::writes::heads;
 
-/// So many numbers beyond the highest are deleted before they are written.
+/// How many sequence numbers beyond the highest are deleted before they are written.
 const SWALLOWED: u64 = 5;
 
 pub(super) fn swallow_later(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
@@ -29,7 +29,7 @@ pub(super) fn take_one_more(mut decided: Decision) -> Decision {
 
 pub(super) fn go_back(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
     let Some(head) = view.head(&delete.persistence_id)? else { return Ok(decided) };
-    // What is removed is gone, and a head that denies it is damaged.
+    // Stay at or above the permanent watermark, or the head would be detected as corrupt.
     let lower = delete.to.max(head.removed_to);
     if lower < head.deleted_to && matches!(decided.reply, Reply::DeleteTo(Ok(_))) {
         let head = Head { deleted_to: lower, ..head };

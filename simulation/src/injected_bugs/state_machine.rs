@@ -1,4 +1,4 @@
-//! Wrong rules: Cairn's own, asked differently or answered differently.
+//! Injected state machine bugs: wrappers that alter the input or the output of Cairn's real state machine.
 
 mod deletions;
 mod snapshots;
@@ -16,35 +16,35 @@ use cairn_storage::store::{Applying, StateMachine};
 
 use super::Bug;
 
-/// A replica that skips commands skips those of one moment of so many.
+/// `DamagedSkipped` skips the commands whose timestamp is a multiple of this.
 const SKIPS_ONE_OF: i64 = 50;
 
 type Decided = Result<Decision, StoreError>;
 
-/// Wrong rules in the place of the real ones, if the bug is one of rules.
+/// Wraps the state machine. Other kinds of bugs pass through unchanged.
 pub(super) fn wrap(bug: Bug, node: u64, clock: Arc<dyn Clock>, real: Arc<dyn StateMachine>) -> Arc<dyn StateMachine> {
-    Arc::new(BrokenRules { bug, node, clock, real })
+    Arc::new(BrokenStateMachine { bug, node, clock, real })
 }
 
-struct BrokenRules {
+struct BrokenStateMachine {
     bug: Bug,
     node: u64,
     clock: Arc<dyn Clock>,
     real: Arc<dyn StateMachine>,
 }
 
-impl StateMachine for BrokenRules {
+impl StateMachine for BrokenStateMachine {
     fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Decided {
         let decided = self.real.decide(view, command, moment)?;
         match (self.bug, command) {
             (Bug::StaleEpochAccepted, Command::Write(write)) => writes::accept_stale(view, write, moment, decided),
             (Bug::StaleDeletionDone, Command::DeleteTo(delete)) => {
-                let of_nobody = DeleteTo { writer: WriterId::default(), epoch: None, ..delete.clone() };
-                self.real.decide(view, &Command::DeleteTo(of_nobody), moment)
+                let unfenced = DeleteTo { writer: WriterId::default(), epoch: None, ..delete.clone() };
+                self.real.decide(view, &Command::DeleteTo(unfenced), moment)
             }
             (Bug::StaleSaveDone, Command::SaveSnapshot(save)) => {
-                let of_nobody = SaveSnapshot { writer: WriterId::default(), epoch: None, ..(**save).clone() };
-                self.real.decide(view, &Command::SaveSnapshot(Box::new(of_nobody)), moment)
+                let unfenced = SaveSnapshot { writer: WriterId::default(), epoch: None, ..(**save).clone() };
+                self.real.decide(view, &Command::SaveSnapshot(Box::new(unfenced)), moment)
             }
             (Bug::FormerWriterAccepted, Command::Write(write)) => writes::accept_former(view, write, moment),
             (Bug::TakeoverKeepsEpoch, Command::Write(write)) => writes::keep_owner(view, write, decided),
@@ -52,10 +52,10 @@ impl StateMachine for BrokenRules {
             (Bug::RefusalSpreads, Command::Write(_)) => Ok(writes::spread_refusal(decided)),
             (Bug::AfterIgnored, Command::Write(write)) => writes::ignore_after(view, write, moment),
             (Bug::RetryAppliedTwice, Command::Write(write)) => writes::apply_twice(view, write, moment, decided),
-            (Bug::RetryAnsweredAnew, Command::Write(_)) => Ok(writes::answer_anew(view, moment, decided)),
+            (Bug::RetryAnsweredAnew, Command::Write(_)) => Ok(writes::change_retry_response(view, moment, decided)),
             (Bug::RetryRefused, Command::Write(write)) => writes::refuse_retry(view, write, moment),
             (Bug::RefusedIsStored, Command::Write(write)) => writes::store_refused(view, write, moment, decided),
-            (Bug::ConflictIsStored, Command::Write(write)) => Ok(writes::tell_stored(view, write, moment, decided)),
+            (Bug::ConflictIsStored, Command::Write(write)) => Ok(writes::report_stored(view, write, moment, decided)),
             (Bug::WriteSplit, Command::Write(_)) => writes::split(decided),
             (Bug::WriteCut, Command::Write(_)) => writes::cut(decided),
             (Bug::MetadataDropped, Command::Write(_)) => writes::drop_metadata(decided),
@@ -96,7 +96,7 @@ impl StateMachine for BrokenRules {
     }
 }
 
-/// The same answer, and nothing is done.
+/// Keeps the reply and drops the changes.
 fn without_changes(decided: Decision) -> Decision {
     Decision { changes: Vec::new(), ..decided }
 }
@@ -120,7 +120,7 @@ fn cut_at_nul(command: &Command) -> Command {
     command
 }
 
-/// What the rules see, but for one journal's head and, if wanted, its writes.
+/// A view with a substituted journal head and, optionally, no stored writes.
 struct WithHead<'a, 'b> {
     view: &'a Applying<'b>,
     head: Option<Head>,
