@@ -1,6 +1,6 @@
-//! The binary forms: batches as they stand in the log, the records that tables keep, and the bodies of atomic writes.
+//! Codec benchmarks: log batches, state store records and atomic write bodies.
 //!
-//! Bytes are those of the encoded form, whichever way it goes.
+//! Byte throughput refers to the encoded form, for both encoding and decoding.
 
 mod sample;
 
@@ -25,7 +25,7 @@ fn batches(criterion: &mut Criterion) {
     }
 }
 
-/// The records that one write leaves behind: the journal's head and the write itself.
+/// The records that one write produces: the journal's head and the stored write.
 fn records(criterion: &mut Criterion) {
     let mut store = MemoryStore::new();
     for number in 1..=2 {
@@ -49,10 +49,10 @@ fn record<T: PartialEq + std::fmt::Debug>(
     let mut encoded = Vec::new();
     encode(value, &mut encoded);
     let bytes = Bytes::from(encoded.clone());
-    assert_eq!(&decode(&bytes), value, "it comes back as it was");
+    assert_eq!(&decode(&bytes), value, "the record round-trips");
     let mut group = criterion.benchmark_group(name);
     group.throughput(throughput(1, bytes.len()));
-    // Tables encode many records into one buffer.
+    // The state store encodes many records into one buffer.
     group.bench_function("encode", |bencher| {
         bencher.iter(|| {
             encoded.clear();
@@ -64,7 +64,7 @@ fn record<T: PartialEq + std::fmt::Debug>(
     group.finish();
 }
 
-/// Atomic writes: checked and encoded where they enter, decoded where they are replayed.
+/// Atomic writes: validated and encoded on admission, decoded on replay.
 fn atomic_writes(criterion: &mut Criterion) {
     for count in [1, 100] {
         let events = events(1..count + 1);

@@ -1,6 +1,7 @@
-//! The rules: what a decision costs, over plain maps, so that no table and no disk is in the figures.
+//! State machine benchmarks over in-memory maps, which excludes the storage engine and the disk.
 //!
-//! `decide` answers alone; `apply` also makes the changes and carries on the state hash. Bytes are those of the encoded batch.
+//! `decide` only computes decisions. `apply` also applies the changes and updates the state hash. Byte throughput refers to the
+//! encoded batch.
 
 mod sample;
 
@@ -10,7 +11,7 @@ use cairn_machine::{Batch, MemoryStore, decide};
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
 use sample::{BATCH_WRITES, assert_stored, batch, batch_from_log, each, throughput};
 
-/// A store in which each journal of the next batch holds one event, and that batch.
+/// Returns a store in which each journal has one event, and a batch that appends a second one to each.
 fn second_batch(writes: u64) -> (MemoryStore, Batch) {
     let mut store = MemoryStore::new();
     assert_stored(&store.apply(&batch(each(0..writes, 1))));

@@ -1,4 +1,4 @@
-//! A batch: the commands of one Raft entry, with the leader's time and the version of the rules that decides them.
+//! A batch: the commands of one Raft entry, with the leader's timestamp and the state machine version that applies to them.
 
 use bytes::Bytes;
 
@@ -6,36 +6,36 @@ use crate::codec::DecodeError;
 use crate::command::Command;
 use crate::ids::Timestamp;
 
-/// The newest version of the rules that this build knows. Persisted in every entry.
+/// The newest state machine version that this build supports. Persisted in every entry.
 pub const RULES_VERSION: u16 = 1;
 
 /// The commands of one Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The leader's wall clock when it was gathered.
+    /// The leader's wall clock time when the batch was formed.
     pub moment: Timestamp,
-    /// The commands, in order; later ones see what earlier ones did.
+    /// The commands, in order. Each sees the effects of the earlier ones.
     pub commands: Vec<Command>,
 }
 
 impl Batch {
-    /// Encodes the batch; the same bytes go to the log, to the other replicas and to the tables.
+    /// Encodes the batch. The same bytes go to the log, the other replicas and the state store.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         self.encode_behind(&[])
     }
 
-    /// As [`Self::encode`], behind what a log puts before it: so that it need not be copied to get there.
+    /// Like [`Self::encode`], but prefixed with `header`, which saves the log a copy.
     #[must_use]
     pub fn encode_behind(&self, header: &[u8]) -> Bytes {
         crate::codec::encode_batch(header, self)
     }
 
-    /// Decodes a batch; the bodies of its atomic writes are slices of `bytes`, nothing is copied.
+    /// Decodes a batch without copying: the bodies of its atomic writes are slices of `bytes`.
     ///
     /// # Errors
-    /// [`DecodeError::UnknownRules`] for a version that this build does not know, else [`DecodeError::Malformed`]. Either stops
-    /// the node: an entry that was accepted is never skipped.
+    /// [`DecodeError::UnknownRules`] for an unsupported version, otherwise [`DecodeError::Malformed`]. Both are fatal to the
+    /// node, because an accepted entry must never be skipped.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         crate::codec::decode_batch(bytes)
     }

@@ -1,4 +1,4 @@
-//! What a shard remembers, and the changes that a decision makes to it.
+//! A shard's state, and the changes that a decision makes to it.
 
 use std::collections::BTreeMap;
 
@@ -9,209 +9,209 @@ use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, Sequenc
 use crate::newest::Newest;
 use crate::reply::Reply;
 
-/// What the rules answer to one command: the reply, and the changes that make it true, in order.
+/// The result of one command: its reply, and the state changes that it causes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// What the sender hears.
+    /// The reply to the sender.
     pub reply: Reply,
-    /// What is written; empty for a refusal and for a retry.
+    /// The changes to apply, in order. Empty for a rejected command and for a retry.
     pub changes: Vec<Change>,
 }
 
 /// One change to a shard's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A journal's head becomes this; the journal is created if it was not there.
+    /// Sets a journal's head, creating the journal if it does not exist.
     Head {
-        /// The journal's name.
+        /// The journal's persistence id.
         persistence_id: PersistenceId,
-        /// Its new head.
+        /// The new head.
         head: Head,
     },
-    /// An atomic write is appended to its journal; its events take the positions from `position` on.
+    /// Appends an atomic write to its journal. Its events take consecutive positions from `position`.
     Append(StoredWrite),
-    /// A snapshot becomes visible, replacing one at the same number (whose chunks go, by a separate change).
+    /// Makes a snapshot visible, replacing any at the same sequence number. A separate change drops the replaced chunks.
     PutSnapshot(SnapshotRecord),
-    /// A snapshot is no longer visible.
+    /// Removes a snapshot record.
     DropSnapshot {
-        /// Whose.
+        /// The snapshot's journal.
         journal: JournalId,
-        /// At which number.
+        /// The snapshot's sequence number.
         sequence_number: SequenceNumber,
     },
-    /// One chunk of a snapshot's bytes is stored.
+    /// Stores one chunk of a snapshot.
     PutChunk {
-        /// Whose.
+        /// The snapshot's journal.
         journal: JournalId,
-        /// Of which save.
+        /// The save that the chunk belongs to.
         save_id: SaveId,
-        /// Its place, from 0.
+        /// The chunk's index, from 0.
         index: u32,
-        /// Its bytes.
+        /// The chunk's contents.
         bytes: Bytes,
     },
-    /// All chunks of one save go: indexes 0 up to `chunks`, exclusive.
+    /// Removes all chunks of one save: indexes `0..chunks`.
     DropChunks {
-        /// Whose.
+        /// The snapshot's journal.
         journal: JournalId,
-        /// Of which save.
+        /// The save that the chunks belong to.
         save_id: SaveId,
-        /// How many there are.
+        /// The number of chunks.
         chunks: u32,
     },
-    /// An upload begins, or has one more chunk.
+    /// Starts an upload, or records that it has another chunk.
     PutUpload {
-        /// Of which save.
+        /// The save that the upload belongs to.
         save_id: SaveId,
-        /// Its state.
+        /// The upload's new state.
         upload: Upload,
     },
-    /// An upload has ended: its snapshot was saved, or it was dropped.
+    /// Ends an upload, because it was saved or dropped.
     DropUpload {
-        /// Of which save.
+        /// The save that the upload belongs to.
         save_id: SaveId,
     },
 }
 
-/// What the rules know of one journal without looking at its events.
+/// A journal's metadata: everything that the state machine knows about it without reading its events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// The journal's number in its shard.
+    /// The journal's id within its shard.
     pub journal: JournalId,
-    /// The greatest number ever stored; never decreases.
+    /// The highest sequence number ever stored. Never decreases.
     pub highest: SequenceNumber,
-    /// Events up to this are deleted: hidden from replay.
+    /// Events up to this sequence number are logically deleted and hidden from replay.
     pub deleted_to: SequenceNumber,
-    /// Events up to this are deleted permanently: gone. At most `deleted_to`.
+    /// Events up to this sequence number are permanently deleted. At most `deleted_to`.
     pub removed_to: SequenceNumber,
-    /// The writer's epoch: the number of claims and take-overs so far.
+    /// The current writer's epoch: the number of claims and takeovers so far.
     pub epoch: WriterEpoch,
-    /// The writer; empty before the first write or claim.
+    /// The current writer. Empty before the first write or claim.
     pub writer: WriterId,
-    /// Writers before it, oldest first, at most [`crate::limits::FORMER_WRITERS_MAX`].
+    /// The most recent former writers, oldest first. At most [`crate::limits::FORMER_WRITERS_MAX`].
     pub former_writers: Newest<FormerWriter>,
-    /// The last atomic write that was stored, so that its retry is known even when its events are gone.
+    /// The last atomic write stored, so that its retry is recognized even after its events are deleted.
     pub last_write: Option<LastWrite>,
-    /// The timestamp of the last event: the next one's is at least this.
+    /// The timestamp of the last event, which is a lower bound for the next one.
     pub timestamp: Timestamp,
-    /// How many snapshots were ever saved.
+    /// The number of snapshots ever saved.
     pub saves: SaveNumber,
-    /// The newest saves, oldest first, at most [`crate::limits::RECENT_SAVES_MAX`].
+    /// The most recent saves, oldest first. At most [`crate::limits::RECENT_SAVES_MAX`].
     pub recent_saves: Newest<RecentSave>,
-    /// How many snapshots there are now.
+    /// The number of snapshots currently stored.
     pub snapshots: u32,
 }
 
-/// A writer that a newer one has superseded.
+/// A writer that has been superseded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerWriter {
-    /// Who.
+    /// The writer's id.
     pub writer: WriterId,
-    /// The epoch that it had.
+    /// The epoch that the writer held.
     pub epoch: WriterEpoch,
 }
 
-/// The first answer to a journal's last atomic write, with a digest of what was sent.
+/// Deduplication record for a journal's last atomic write: its original reply, and a digest of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastWrite {
-    /// Its first number.
+    /// The first sequence number.
     pub first: SequenceNumber,
-    /// Its last number.
+    /// The last sequence number.
     pub last: SequenceNumber,
-    /// The highest number before it.
+    /// The journal's highest sequence number before the write.
     pub previous: SequenceNumber,
-    /// The position of its first event.
+    /// The position of the first event.
     pub position: Position,
-    /// When it was stored.
+    /// When the write was stored.
     pub timestamp: Timestamp,
-    /// Digest over writer and body, 128 bits.
+    /// A 128-bit digest of the writer id and the body.
     pub digest: u128,
 }
 
-/// The first answer to a save of a snapshot.
+/// Deduplication record for a snapshot save: its original reply, and a digest of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecentSave {
-    /// Which save.
+    /// The save's id.
     pub save_id: SaveId,
-    /// Its number.
+    /// The ordinal of this save among all saves of the journal.
     pub number: SaveNumber,
-    /// The timestamp that it got.
+    /// The snapshot's timestamp.
     pub timestamp: i64,
-    /// Digest over what was sent, 64 bits: tells its retry from another save under the same id.
+    /// A 64-bit digest of the request. Distinguishes a retry from a different save with the same id.
     pub digest: u64,
 }
 
-/// One atomic write as it is stored.
+/// An atomic write as stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredWrite {
-    /// Whose.
+    /// The write's journal.
     pub journal: JournalId,
-    /// The journal's highest number before it.
+    /// The journal's highest sequence number before the write.
     pub previous: SequenceNumber,
-    /// Its first number.
+    /// The first sequence number.
     pub first: SequenceNumber,
-    /// Its last number.
+    /// The last sequence number.
     pub last: SequenceNumber,
-    /// How many events.
+    /// The number of events.
     pub count: u32,
-    /// The position of its first event; the others follow densely.
+    /// The position of the first event. The other events have consecutive positions.
     pub position: Position,
-    /// When it was stored.
+    /// When the write was stored.
     pub timestamp: Timestamp,
-    /// Who wrote it.
+    /// The writer.
     pub writer: WriterId,
     /// The events as encoded by [`crate::AtomicWrite`].
     pub body: Bytes,
 }
 
-/// A snapshot that can be loaded; its bytes stand in chunks under its save id.
+/// A saved snapshot. Its bytes are stored separately, in chunks keyed by its save id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRecord {
-    /// Whose.
+    /// The snapshot's journal.
     pub journal: JournalId,
-    /// The number of the last event that it covers.
+    /// The sequence number of the last event that the snapshot covers.
     pub sequence_number: SequenceNumber,
-    /// The caller's timestamp, or the leader's in milliseconds.
+    /// The caller's timestamp, or the leader's clock in milliseconds if the caller gave none.
     pub timestamp: i64,
-    /// Which save.
+    /// The id of the save that created the snapshot.
     pub save_id: SaveId,
-    /// Its number.
+    /// The ordinal of that save among all saves of the journal.
     pub save_number: SaveNumber,
-    /// Who saved it.
+    /// The writer that saved the snapshot.
     pub writer: WriterId,
-    /// Serializer id and manifest; the bytes stand in the chunks.
+    /// The serializer id and manifest. The bytes are in the chunks.
     pub payload: Payload,
     /// Optional metadata.
     pub metadata: Option<Payload>,
-    /// How many chunks: of an empty one too there is one.
+    /// The number of chunks. Even an empty snapshot has one.
     pub chunks: u32,
-    /// How many bytes together.
+    /// The total size in bytes.
     pub bytes_total: u64,
 }
 
-/// A snapshot that is being transferred.
+/// A snapshot upload in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
-    /// Whose.
+    /// The snapshot's journal.
     pub journal: JournalId,
-    /// How many chunks are there.
+    /// The number of chunks received.
     pub chunks: u32,
-    /// How many bytes together.
+    /// The total size of those chunks in bytes.
     pub bytes_total: u64,
-    /// When the last chunk came.
+    /// When the last chunk was received.
     pub timestamp: Timestamp,
 }
 
-/// What the rules know of a shard as a whole.
+/// The shard-wide part of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardState {
-    /// The number that the next new journal gets.
+    /// The id to assign to the next new journal.
     pub next_journal: JournalId,
-    /// The position that the next event gets.
+    /// The position to assign to the next event.
     pub next_position: Position,
-    /// Snapshots in transfer, at most [`crate::limits::UPLOADS_MAX`].
+    /// Snapshot uploads in progress. At most [`crate::limits::UPLOADS_MAX`].
     pub uploads: BTreeMap<SaveId, Upload>,
-    /// A hash over every decision so far: equal on all replicas at the same applied index.
+    /// The state hash: a hash chain over every decision so far. Equal on all replicas at the same applied index.
     pub chain: u128,
 }
 
@@ -222,7 +222,7 @@ impl Default for ShardState {
 }
 
 impl ShardState {
-    /// Follows one change. Every store calls this for each change, so that all of them agree on what the shard's state is.
+    /// Updates the state for one change. Every store calls this for every change, so that all stores derive the same state.
     pub fn apply(&mut self, change: &Change) {
         match change {
             Change::Head { head, .. } if head.journal >= self.next_journal => {

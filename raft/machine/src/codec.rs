@@ -1,12 +1,12 @@
-//! The binary form of batches, atomic writes and stored records.
+//! The binary format of batches, atomic writes and stored records.
 //!
-//! Written by hand: little, the same for ever, and total on any bytes. What is decoded shares the memory of what it was decoded
-//! from wherever it can; nothing is allocated that the input's length does not justify.
+//! The codec is hand-written to be compact, stable across versions, and safe on arbitrary input. Decoded values share memory with
+//! the input where possible, and allocations are bounded by the input's length.
 //!
 //! Invariants
-//! - Equal values give equal bytes.
-//! - No bytes whatsoever make a decoder panic.
-//! - Every record opens with its format version, every batch with the version of the rules that decides it.
+//! - Equal values encode to equal bytes.
+//! - No input makes a decoder panic.
+//! - Every record starts with its format version, and every batch with its state machine version.
 
 mod batch;
 mod events;
@@ -20,31 +20,31 @@ pub(crate) use record::{put_payload, put_upload};
 pub use wire::{Gathered, Sink, decode_varint};
 pub(crate) use wire::{bytes_field, option, signed, varint};
 
-/// The version of the format of stored records that this build writes. Persisted: the first byte of each record.
+/// The record format version that this build writes. Persisted as the first byte of each record.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// Why bytes are not what they should be.
+/// An error from decoding a batch, atomic write or record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The entry needs other rules than this build has.
-    #[error("rules version {found} is not known to this build, which knows up to {known}")]
+    /// The entry requires a state machine version that this build does not support.
+    #[error("unsupported state machine version {found}: this build supports up to {known}")]
     UnknownRules {
         /// The version found.
         found: u16,
-        /// The newest version known.
+        /// The newest supported version.
         known: u16,
     },
-    /// The record has a format that this build does not read.
-    #[error("format version {found} of {what} is not known to this build, which knows up to {known}")]
+    /// The record has a format version that this build does not support.
+    #[error("unsupported format version {found} of {what}: this build supports up to {known}")]
     UnknownFormat {
         /// What was being decoded.
         what: &'static str,
         /// The version found.
         found: u8,
-        /// The newest version known.
+        /// The newest supported version.
         known: u8,
     },
-    /// The bytes end too early or hold an impossible value.
+    /// The input is truncated or contains an invalid value.
     #[error("malformed {what}")]
     Malformed {
         /// What was being decoded.

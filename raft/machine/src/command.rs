@@ -1,4 +1,4 @@
-//! Commands: what can be proposed to a shard, once [`Command::check`] has passed it.
+//! The commands that can be proposed to a shard. Each must pass [`Command::check`] first.
 
 use bytes::Bytes;
 
@@ -9,29 +9,29 @@ use crate::limits::{
     WRITE_BYTES_MAX,
 };
 
-/// One command.
+/// A state machine command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Stores atomic writes of one journal.
     Write(Write),
     /// Makes its sender the writer of a journal.
     Claim(Claim),
-    /// Deletes events up to a number.
+    /// Deletes events up to a sequence number.
     DeleteTo(DeleteTo),
-    /// Brings one chunk of a large snapshot; visible only after [`SaveSnapshot`].
+    /// Uploads one chunk of a large snapshot, which becomes visible only with [`SaveSnapshot`].
     SnapshotChunk(SnapshotChunk),
-    /// Drops the chunks of a save that will not come.
+    /// Aborts a snapshot upload and drops its chunks.
     WithdrawUpload(WithdrawUpload),
-    /// Saves a snapshot, replacing one at the same number. Apart from the others, which would all take as much room as this one.
+    /// Saves a snapshot, replacing any at the same sequence number. Boxed to keep the enum small.
     SaveSnapshot(Box<SaveSnapshot>),
-    /// Deletes the snapshot at one number.
+    /// Deletes the snapshot at one sequence number.
     DeleteSnapshot(DeleteSnapshot),
-    /// Deletes the snapshots that match.
+    /// Deletes all snapshots that match the criteria.
     DeleteSnapshots(DeleteSnapshots),
 }
 
 impl Command {
-    /// The journal that it concerns.
+    /// The journal that the command applies to.
     #[must_use]
     pub fn persistence_id(&self) -> &PersistenceId {
         match self {
@@ -46,25 +46,23 @@ impl Command {
         }
     }
 
-    /// How many bytes it takes in an encoded batch, exactly.
+    /// The command's exact size in an encoded batch.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         crate::codec::command_len(self)
     }
 
-    /// Checks every limit that does not depend on stored state. What passes can be proposed.
+    /// Checks every limit that does not depend on stored state. A command that passes may be proposed.
     ///
     /// # Errors
-    /// [`Invalid`], which names what is wrong.
+    /// [`Invalid`] describes the violation.
     pub fn check(&self) -> Result<(), Invalid> {
         match self {
             Self::Write(write) => {
                 write.check()?;
                 check_size("bytes of a write", self.encoded_len(), WRITE_BYTES_MAX)
             }
-            Self::Claim(claim) if claim.writer.is_empty() => {
-                Err(Invalid::WriterId { reason: "a claim needs a writer that is not empty" })
-            }
+            Self::Claim(claim) if claim.writer.is_empty() => Err(Invalid::WriterId { reason: "must not be empty in a claim" }),
             Self::Claim(_) | Self::WithdrawUpload(_) => Ok(()),
             Self::DeleteTo(delete) => check_range(delete.to),
             Self::SnapshotChunk(chunk) => chunk.check(),
@@ -82,21 +80,22 @@ fn check_range(number: SequenceNumber) -> Result<(), Invalid> {
     if number <= SequenceNumber::MAX {
         return Ok(());
     }
-    Err(Invalid::SequenceNumber { found: number.0.cast_signed(), reason: "above the greatest number" })
+    Err(Invalid::SequenceNumber { found: number.0.cast_signed(), reason: "exceeds the maximum" })
 }
 
-/// Atomic writes of one journal, independent of each other and in order.
+/// Atomic writes to one journal. They are applied in order, and each succeeds or fails separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// Who writes.
+    /// The writer.
     pub writer: WriterId,
-    /// The epoch of the writer's claim; without one the contract's section 1.7 applies.
+    /// The epoch of the writer's claim. Without one, the write is fenced by writer id: the current writer is accepted, a
+    /// remembered former writer is fenced, and any other writer takes over the journal.
     pub epoch: Option<WriterEpoch>,
-    /// Stored only if the journal's highest number is exactly this before the first atomic write that is new.
+    /// If set, the journal's highest sequence number must equal this value before the first atomic write that is not a retry.
     pub after: Option<SequenceNumber>,
-    /// The atomic writes, their numbers strictly rising; none makes the command a check of `after`.
+    /// The atomic writes, with strictly increasing sequence numbers. If empty, the command is only a check of `after`.
     pub atomic_writes: Vec<AtomicWrite>,
 }
 
@@ -108,7 +107,7 @@ impl Write {
         for atomic_write in &self.atomic_writes {
             if atomic_write.first() <= previous {
                 let found = atomic_write.first().to_wire();
-                return Err(Invalid::SequenceNumber { found, reason: "numbers rise strictly" });
+                return Err(Invalid::SequenceNumber { found, reason: "must be strictly increasing" });
             }
             previous = atomic_write.last();
         }
@@ -116,74 +115,74 @@ impl Write {
     }
 }
 
-/// Makes its sender the writer, if the epoch is still the one that it read.
+/// Makes the sender the journal's writer, if the journal is still at `epoch_read`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// The new writer; not empty.
+    /// The new writer. Must not be empty.
     pub writer: WriterId,
-    /// The epoch that the sender read.
+    /// The epoch that the sender last read.
     pub epoch_read: WriterEpoch,
 }
 
-/// Deletes every event up to a number, inclusive.
+/// Deletes all events up to a sequence number, inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteTo {
     /// The journal.
     pub persistence_id: PersistenceId,
-    /// The last number to delete; above the highest it is clamped, so that nothing later is swallowed (contract 1.8).
+    /// The last sequence number to delete. Clamped to the journal's highest, so that events written later are never deleted.
     pub to: SequenceNumber,
-    /// Whether the space is given back: such events can no longer be read in any way.
+    /// Whether to delete permanently and reclaim the space. Such events can no longer be read by any means.
     pub permanent: bool,
-    /// Who deletes.
+    /// The sender, for fencing.
     pub writer: WriterId,
     /// The writer's epoch, if it has one.
     pub epoch: Option<WriterEpoch>,
 }
 
-/// One chunk of a snapshot in transfer. Chunks of a save come in order, from index 0; one that is there already is ignored.
+/// One chunk of a snapshot upload. Chunks must arrive in order, starting at index 0. A duplicate is ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
-    /// Whose snapshot.
+    /// The snapshot's journal.
     pub persistence_id: PersistenceId,
-    /// The save to which it belongs.
+    /// The save that the chunk belongs to.
     pub save_id: SaveId,
-    /// Its place, from 0.
+    /// The chunk's index, from 0.
     pub index: u32,
-    /// Its bytes: not empty.
+    /// The chunk's contents. Must not be empty.
     pub bytes: Bytes,
 }
 
 impl SnapshotChunk {
     fn check(&self) -> Result<(), Invalid> {
         if self.bytes.is_empty() {
-            return Err(Invalid::Field { field: "bytes", reason: "a chunk of a snapshot is not empty" });
+            return Err(Invalid::Field { field: "bytes", reason: "a snapshot chunk must not be empty" });
         }
         check_size("index of a snapshot's chunk", self.index as usize, SNAPSHOT_CHUNKS_MAX - 1)?;
         check_size("bytes of a snapshot's chunk", self.bytes.len(), SNAPSHOT_CHUNK_BYTES_MAX)
     }
 }
 
-/// Ends an upload without a save, so that its place and its room are free at once. A snapshot that was saved under the id stays.
+/// Aborts an upload, which immediately frees its upload slot and space. A snapshot already saved with this id is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WithdrawUpload {
-    /// Whose snapshot.
+    /// The snapshot's journal.
     pub persistence_id: PersistenceId,
-    /// The save to which the chunks belong.
+    /// The save that the chunks belong to.
     pub save_id: SaveId,
 }
 
-/// The bytes of a snapshot that is saved.
+/// The bytes of a snapshot to save.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotData {
-    /// Here.
+    /// The bytes are part of the command.
     Inline(Bytes),
-    /// In chunks that came before under the same save id.
+    /// The bytes were uploaded earlier, in chunks with the same save id.
     Uploaded {
-        /// How many chunks.
+        /// The number of chunks.
         chunks: u32,
-        /// How many bytes together.
+        /// The total size in bytes.
         bytes_total: u64,
     },
 }
@@ -191,24 +190,25 @@ pub enum SnapshotData {
 /// Saves a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SaveSnapshot {
-    /// Whose snapshot.
+    /// The snapshot's journal.
     pub persistence_id: PersistenceId,
-    /// The number of the last event that it covers; 0 is legal.
+    /// The sequence number of the last event that the snapshot covers. May be 0.
     pub sequence_number: SequenceNumber,
-    /// The caller's timestamp, kept as it is (its unit is the caller's, our client's is milliseconds since 1970); none = the
-    /// leader's clock in milliseconds.
+    /// The caller's timestamp, stored as given. Cairn's client uses milliseconds since the Unix epoch. `None` uses the leader's
+    /// clock in that unit.
     pub timestamp: Option<i64>,
-    /// Names this save: a retry carries the same.
+    /// The idempotency key. A retry must use the same id.
     pub save_id: SaveId,
-    /// How many saves the journal had when the sender read it: tells a new save from one forgotten, and no later one is replaced.
+    /// The journal's save count as read by the sender. It distinguishes a new save from the retry of one that is no longer
+    /// remembered, and prevents the save from replacing a later one.
     pub saves_read: SaveNumber,
-    /// Serializer id and manifest; its bytes are empty, the data stands in `data`.
+    /// The serializer id and manifest. Its bytes must be empty: the snapshot's bytes are in `data`.
     pub payload: Payload,
-    /// The bytes.
+    /// The snapshot's bytes.
     pub data: SnapshotData,
     /// Optional metadata.
     pub metadata: Option<Payload>,
-    /// Who saves.
+    /// The sender, for fencing.
     pub writer: WriterId,
     /// The writer's epoch, if it has one.
     pub epoch: Option<WriterEpoch>,
@@ -219,7 +219,7 @@ impl SaveSnapshot {
         check_range(self.sequence_number)?;
         check_size("bytes of a serializer manifest", self.payload.manifest.len(), MANIFEST_BYTES_MAX)?;
         if !self.payload.bytes.is_empty() {
-            return Err(Invalid::Field { field: "payload", reason: "a snapshot's bytes stand in its data" });
+            return Err(Invalid::Field { field: "payload", reason: "must have no bytes; a snapshot's bytes belong in `data`" });
         }
         self.metadata.as_ref().map_or(Ok(()), check_metadata)?;
         match &self.data {
@@ -234,47 +234,47 @@ impl SaveSnapshot {
     }
 }
 
-/// Deletes the snapshot at one number.
+/// Deletes the snapshot at one sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteSnapshot {
-    /// Whose snapshot.
+    /// The snapshot's journal.
     pub persistence_id: PersistenceId,
-    /// Its number.
+    /// The snapshot's sequence number.
     pub sequence_number: SequenceNumber,
-    /// Its timestamp exactly, or none = any (0 on the wire, contract 3.7).
+    /// The snapshot's exact timestamp. `None` (0 on the wire) matches any.
     pub timestamp: Option<i64>,
-    /// Only saves up to this one are deleted, so that a retry never deletes a later save; none = all until now.
+    /// If set, only saves up to this number are deleted, so that a retry never deletes a later save.
     pub saves_read: Option<SaveNumber>,
-    /// Who deletes.
+    /// The sender, for fencing.
     pub writer: WriterId,
     /// The writer's epoch, if it has one.
     pub epoch: Option<WriterEpoch>,
 }
 
-/// Deletes the snapshots that match.
+/// Deletes all snapshots that match the criteria.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteSnapshots {
-    /// Whose snapshots.
+    /// The snapshots' journal.
     pub persistence_id: PersistenceId,
-    /// Which.
+    /// Selects the snapshots to delete.
     pub criteria: Criteria,
-    /// Only saves up to this one are deleted, so that a retry never deletes a later save; none = all until now.
+    /// If set, only saves up to this number are deleted, so that a retry never deletes a later save.
     pub saves_read: Option<SaveNumber>,
-    /// Who deletes.
+    /// The sender, for fencing.
     pub writer: WriterId,
     /// The writer's epoch, if it has one.
     pub epoch: Option<WriterEpoch>,
 }
 
-/// A snapshot matches if all four bounds hold, each inclusive (contract 3.7).
+/// Snapshot selection criteria. A snapshot matches if it is within all four inclusive bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Criteria {
     /// Lowest sequence number.
     pub sequence_number_min: SequenceNumber,
     /// Highest sequence number.
     pub sequence_number_max: SequenceNumber,
-    /// Lowest timestamp: milliseconds since 1970 UTC, unless the saves brought their own. That of an event is
-    /// [microseconds](crate::Timestamp::as_millis).
+    /// Lowest timestamp, in milliseconds since the Unix epoch unless the snapshots were saved with a different unit. Note that
+    /// event timestamps are in [microseconds](crate::Timestamp::as_millis).
     pub timestamp_min: i64,
     /// Highest timestamp, in the same unit.
     pub timestamp_max: i64,
@@ -289,7 +289,7 @@ impl Criteria {
         timestamp_max: i64::MAX,
     };
 
-    /// Whether a snapshot with this number and timestamp matches.
+    /// Whether a snapshot with this sequence number and timestamp matches.
     #[must_use]
     pub fn matches(&self, sequence_number: SequenceNumber, timestamp: i64) -> bool {
         (self.sequence_number_min..=self.sequence_number_max).contains(&sequence_number)

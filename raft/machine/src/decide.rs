@@ -1,11 +1,11 @@
-//! Decisions: what a command does to a shard.
+//! Command execution: computes the reply and the state changes for each command.
 //!
-//! One file for each family of commands. The order of checks is the same everywhere: has this been done before, may the sender
-//! do it at all, does it fit what is stored.
+//! Each family of commands has its own module. All check in the same order: deduplication of retries, then fencing, then
+//! consistency with the stored state.
 //!
 //! Invariants
-//! - A refusal and a retry make no changes.
-//! - A journal's head is changed at most once by a command, before anything else that the command changes.
+//! - Rejected commands and retries make no changes.
+//! - A command changes a journal's head at most once, and before any of its other changes.
 
 mod chain;
 mod claim;
@@ -21,51 +21,51 @@ use crate::ids::{PersistenceId, Timestamp};
 use crate::reply::Reply;
 use crate::view::View;
 
-/// A view that changes can be made to.
+/// A mutable [`View`].
 pub trait Store: View {
-    /// Makes one change. A store also passes it to [`ShardState::apply`] of its own state.
+    /// Applies one change. The store must also pass it to [`ShardState::apply`] on its own shard state.
     ///
     /// # Errors
-    /// The store's own.
+    /// If the store fails.
     fn change(&mut self, change: Change) -> Result<(), Self::Error>;
 
-    /// The batch is done: the shard's state hash is now `chain`.
+    /// Ends a batch and sets the shard's state hash to `chain`.
     ///
     /// # Errors
-    /// The store's own.
+    /// If the store fails.
     fn seal(&mut self, chain: u128) -> Result<(), Self::Error>;
 }
 
-/// Answers one command.
+/// Computes the reply and the changes for one command, without applying them.
 ///
 /// # Errors
-/// Only the view's own.
+/// Only if the view fails. A rejected command is a normal reply.
 pub fn decide<V: View>(view: &V, command: &Command, moment: Timestamp) -> Result<Decision, V::Error> {
-    let making_room = |deletion| snapshot::with_idle_uploads_dropped(view.shard(), deletion, moment);
+    let with_upload_gc = |deletion| snapshot::with_idle_uploads_dropped(view.shard(), deletion, moment);
     match command {
         Command::Write(command) => write::decide(view, command, moment),
         Command::Claim(command) => claim::decide(view, command),
-        Command::DeleteTo(command) => delete::decide(view, command).map(making_room),
+        Command::DeleteTo(command) => delete::decide(view, command).map(with_upload_gc),
         Command::SnapshotChunk(command) => snapshot::decide_chunk(view, command, moment),
-        Command::WithdrawUpload(command) => snapshot::decide_withdrawal(view, command),
+        Command::WithdrawUpload(command) => snapshot::decide_abort_upload(view, command),
         Command::SaveSnapshot(command) => snapshot::decide_save(view, command, moment),
-        Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command).map(making_room),
-        Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command).map(making_room),
+        Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command).map(with_upload_gc),
+        Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command).map(with_upload_gc),
     }
 }
 
-/// Decides a batch's commands in order, each seeing what the earlier ones did, and makes their changes.
+/// Decides and applies a batch's commands in order. Each sees the effects of the earlier ones.
 ///
 /// # Errors
-/// Only the store's own.
+/// Only if the store fails.
 pub fn apply_batch<S: Store>(store: &mut S, batch: &Batch) -> Result<Vec<Reply>, S::Error> {
     apply_batch_by(store, batch, |store, command| decide(store, command, batch.moment))
 }
 
-/// As [`apply_batch`], asking `decide` for each decision: for who looks on, or tries other rules.
+/// Like [`apply_batch`], with a custom `decide` function, to observe decisions or to test a different state machine.
 ///
 /// # Errors
-/// The store's own, and what `decide` gives.
+/// If the store or `decide` fails.
 pub fn apply_batch_by<S: Store>(
     store: &mut S,
     batch: &Batch,
@@ -85,7 +85,7 @@ pub fn apply_batch_by<S: Store>(
     Ok(replies)
 }
 
-/// The head of a journal, or the head that it would get.
+/// The journal's head, or a new one if the journal does not exist.
 fn head_or_new<V: View>(view: &V, persistence_id: &PersistenceId) -> Result<Head, V::Error> {
     Ok(view.head(persistence_id)?.unwrap_or_else(|| new_head(view.shard())))
 }
@@ -94,7 +94,7 @@ fn new_head(shard: &ShardState) -> Head {
     Head { journal: shard.next_journal, ..Head::default() }
 }
 
-/// An answer that changes nothing.
+/// A decision with no changes.
 fn unchanged(reply: Reply) -> Decision {
     Decision { reply, changes: Vec::new() }
 }

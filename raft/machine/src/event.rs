@@ -1,7 +1,7 @@
-//! Events and atomic writes: what a user stores, and the form in which it travels.
+//! Events and atomic writes.
 //!
-//! An atomic write is encoded once, where it enters the system, into one contiguous body; the same bytes go to the log, to the
-//! other replicas, into the tables and are what a retry is compared by. The encoding is canonical: equal events give equal bytes.
+//! An atomic write is encoded once, on admission, into one contiguous body. The same bytes go to the log, the other replicas and
+//! the state store, and are compared to detect retries. The encoding is canonical: equal events encode to equal bytes.
 
 use bytes::Bytes;
 
@@ -12,19 +12,19 @@ use crate::limits::{
     ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, TAG_BYTES_MAX, TAGS_MAX,
 };
 
-/// A serialised value: the triple must round-trip exactly (contract 1.3).
+/// A serialized value. All three fields are returned exactly as they were written.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Payload {
-    /// The id of the serializer in the user's actor system.
+    /// The id of the application's serializer.
     pub serializer_id: i32,
-    /// The serializer's manifest; may be empty.
+    /// The serializer's manifest. May be empty.
     pub manifest: String,
-    /// The bytes; may be empty.
+    /// The serialized bytes. May be empty.
     pub bytes: Bytes,
 }
 
 impl std::fmt::Debug for Payload {
-    /// With the beginning of its bytes alone: they may be hundreds of megabytes, and end up in a log line or a panic.
+    /// Truncates the bytes, which could otherwise put hundreds of megabytes into a log line or a panic message.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         const SHOWN_BYTES_MAX: usize = 128;
         let Self { serializer_id, manifest, bytes } = self;
@@ -38,40 +38,40 @@ impl std::fmt::Debug for Payload {
     }
 }
 
-/// One event as its writer sends it.
+/// An event as sent by its writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
-    /// Its place in the journal, assigned by the writer.
+    /// The event's number in its journal, assigned by the writer.
     pub sequence_number: SequenceNumber,
-    /// The event itself.
+    /// The serialized event.
     pub payload: Payload,
-    /// The event adapter's manifest, independent of the serializer's; empty = none.
+    /// The event adapter's manifest, independent of the serializer's manifest. Empty if there is none.
     pub adapter_manifest: String,
-    /// Optional metadata with a serializer of its own.
+    /// Optional metadata, with its own serializer.
     pub metadata: Option<Payload>,
-    /// Tags: a set; kept sorted and without duplicates; none is empty.
+    /// A set of non-empty tags. They are stored sorted and deduplicated.
     pub tags: Vec<String>,
 }
 
-/// One event as it is stored and replayed.
+/// An event as stored and replayed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredEvent {
-    /// What the writer sent.
+    /// The event as sent by its writer.
     pub event: Event,
-    /// Its place in the shard.
+    /// The event's position in its shard.
     pub position: Position,
-    /// When it was stored, by the leader's clock.
+    /// When the event was stored, by the leader's clock.
     pub timestamp: Timestamp,
-    /// Who wrote it.
+    /// The event's writer.
     pub writer: WriterId,
-    /// The first sequence number of its atomic write.
+    /// The first sequence number of the atomic write that contains the event.
     pub write_first: SequenceNumber,
-    /// Whether it is logically deleted; such an event is seen only by those who ask for it.
+    /// Whether the event is logically deleted. Such events are only returned on request.
     pub deleted: bool,
 }
 
 impl StoredEvent {
-    /// A copy that shares no memory with this one. A clone would keep the whole log entry or chunk that this was read from.
+    /// Returns a deep copy. A plain clone would keep alive the whole log entry or chunk that the event was read from.
     #[must_use]
     pub fn detached(&self) -> Self {
         let mut copy = self.clone();
@@ -82,7 +82,7 @@ impl StoredEvent {
     }
 }
 
-/// Events that are stored all or none, encoded.
+/// An encoded group of events that is stored entirely or not at all.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AtomicWrite {
     pub(crate) first: SequenceNumber,
@@ -92,11 +92,11 @@ pub struct AtomicWrite {
 }
 
 impl AtomicWrite {
-    /// Checks and encodes events that are stored all or none.
+    /// Validates and encodes the events.
     ///
     /// # Errors
-    /// [`Invalid`] if there is no event, if a number is outside 1..=[`SequenceNumber::MAX`] or does not rise, or if anything is
-    /// larger than its limit in [`crate::limits`].
+    /// [`Invalid`] if `events` is empty, if the sequence numbers are not strictly increasing within 1..=[`SequenceNumber::MAX`],
+    /// or if a limit in [`crate::limits`] is exceeded.
     pub fn new(events: &[Event]) -> Result<Self, Invalid> {
         let (Some(first), Some(last)) = (events.first(), events.last()) else {
             return Err(Invalid::Empty);
@@ -118,19 +118,19 @@ impl AtomicWrite {
         })
     }
 
-    /// The first event's number.
+    /// The first event's sequence number.
     #[must_use]
     pub fn first(&self) -> SequenceNumber {
         self.first
     }
 
-    /// The last event's number.
+    /// The last event's sequence number.
     #[must_use]
     pub fn last(&self) -> SequenceNumber {
         self.last
     }
 
-    /// How many events; at least one.
+    /// The number of events. At least 1.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.count
@@ -148,13 +148,13 @@ impl AtomicWrite {
         has_tags(&self.body)
     }
 
-    /// The events, decoded; payload bytes share the body's memory.
+    /// Iterates over the decoded events. Payloads share memory with the body.
     #[must_use]
     pub fn events(&self) -> Events {
         Events::new(self.first, self.count, &self.body)
     }
 
-    /// Decodes a body that holds `count` events beginning at `first`; payload bytes share its memory.
+    /// Decodes a body of `count` events whose first sequence number is `first`. Payloads share memory with `body`.
     ///
     /// # Errors
     /// [`DecodeError::Malformed`].
@@ -167,43 +167,43 @@ impl AtomicWrite {
         Ok(decoded)
     }
 
-    /// Whether numbers and count can belong together. The body is not looked into.
-    pub(crate) fn holds_together(&self) -> bool {
+    /// Whether the sequence numbers and the count are consistent. Does not decode the body.
+    pub(crate) fn is_consistent(&self) -> bool {
         let numbers = self.last.0.saturating_sub(self.first.0).saturating_add(1);
         self.first.0 >= 1
             && self.first <= self.last
             && self.last <= SequenceNumber::MAX
             && self.count >= 1
             && u64::from(self.count) <= numbers
-            // One event has one number.
+            // A single event has a single sequence number.
             && (self.count > 1 || self.first == self.last)
             && !self.body.is_empty()
     }
 }
 
 impl StoredWrite {
-    /// The events as they are replayed; those at or below `deleted_to` are marked as deleted.
+    /// Iterates over the events. Those at or below `deleted_to` are marked as deleted.
     pub fn events(&self, deleted_to: SequenceNumber) -> impl Iterator<Item = Result<StoredEvent, DecodeError>> + use<> {
         self.events_from(SequenceNumber(0), deleted_to)
     }
 
-    /// The events from number `from` on; those before it are skipped without being built.
+    /// Like [`Self::events`], starting at sequence number `from`. Earlier events are skipped without being built.
     pub fn events_from(
         &self,
         from: SequenceNumber,
         deleted_to: SequenceNumber,
     ) -> impl Iterator<Item = Result<StoredEvent, DecodeError>> + use<> {
-        let mut reading = self.read_from(from, deleted_to).map_err(Some);
-        std::iter::from_fn(move || match &mut reading {
-            Ok(reading) => {
+        let mut decoder = self.read_from(from, deleted_to).map_err(Some);
+        std::iter::from_fn(move || match &mut decoder {
+            Ok(decoder) => {
                 let mut stored = StoredEvent::default();
-                reading.next_into(&mut stored).map(|is_there| is_there.then_some(stored)).transpose()
+                decoder.next_into(&mut stored).map(|found| found.then_some(stored)).transpose()
             }
             Err(failure) => failure.take().map(Err),
         })
     }
 
-    /// As [`Self::events_from`], for who looks at each event and keeps none.
+    /// Like [`Self::events_from`], but decodes into a reusable event, for callers that do not keep the events.
     ///
     /// # Errors
     /// [`DecodeError::Malformed`].
@@ -215,7 +215,7 @@ impl StoredWrite {
         Ok(StoredEvents { events, position, timestamp, writer, write_first, deleted_to })
     }
 
-    /// Whether all its events can be read, for who hands its body on as it is.
+    /// Checks that all events can be decoded, for callers that forward the body without decoding it.
     ///
     /// # Errors
     /// [`DecodeError::Malformed`].
@@ -223,19 +223,19 @@ impl StoredWrite {
         Events::of(self.first, self.count, &self.body).check()
     }
 
-    /// Whether its journal never had an event before it, deleted ones included.
+    /// Whether this is the first write that its journal ever had, counting deleted ones.
     #[must_use]
     pub fn begins_journal(&self) -> bool {
         self.previous == SequenceNumber(0)
     }
 
-    /// Whether any event carries a tag; looks at one byte.
+    /// Whether any event carries a tag. Reads only the body's flags byte.
     #[must_use]
     pub fn has_tags(&self) -> bool {
         has_tags(&self.body)
     }
 
-    /// Shows each tag with the event that carries it: the events in order, and the tags of each sorted. Nothing is allocated.
+    /// Calls `visit` for each tag of each event, in event order and then in tag order. Does not allocate.
     ///
     /// # Errors
     /// [`DecodeError::Malformed`].
@@ -246,17 +246,17 @@ impl StoredWrite {
         Events::of(self.first, self.count, &self.body).visit_tags(self.position, visit)
     }
 
-    /// What was sent.
+    /// The atomic write as it was sent.
     pub(crate) fn atomic_write(&self) -> AtomicWrite {
         AtomicWrite { first: self.first, last: self.last, count: self.count, body: self.body.clone() }
     }
 }
 
-/// The events of a stored write, read one after the other into the same place: an event is too large to be moved for nothing.
+/// Decodes the events of a stored write one at a time into a caller-provided event, which avoids moving the large struct.
 #[derive(Clone, Debug)]
 pub struct StoredEvents {
     events: Events,
-    /// Of the next one.
+    /// The position of the next event.
     position: Position,
     timestamp: Timestamp,
     writer: WriterId,
@@ -265,7 +265,7 @@ pub struct StoredEvents {
 }
 
 impl StoredEvents {
-    /// All `count` events of a body, none of them deleted; the first one has this number and this position.
+    /// Reads all `count` events of `body` as not deleted. The first event has sequence number `first` and is at `position`.
     #[must_use]
     pub fn of_body(
         body: Bytes,
@@ -279,10 +279,10 @@ impl StoredEvents {
         Self { events, position, timestamp, writer, write_first: first, deleted_to: SequenceNumber(0) }
     }
 
-    /// Reads the next event over whatever `stored` holds; false if none is left.
+    /// Decodes the next event into `stored`, overwriting it. Returns false if none remains.
     ///
     /// # Errors
-    /// [`DecodeError::Malformed`]; none is left then.
+    /// [`DecodeError::Malformed`]. No events remain after an error.
     pub fn next_into(&mut self, stored: &mut StoredEvent) -> Result<bool, DecodeError> {
         let StoredEvent { event, position, timestamp, writer, write_first, deleted } = stored;
         if !self.events.next_into(event)? {
@@ -296,12 +296,13 @@ impl StoredEvents {
     }
 }
 
-/// What the events of a replay are put into, in their order.
+/// Receives the events of a replay, in order.
 pub trait ReplaySink {
-    /// Takes one event.
+    /// Receives one event.
     fn put_event(&mut self, event: &StoredEvent);
 
-    /// Takes all events of an atomic write, of which none is deleted, as they are stored; false if it wants them one by one.
+    /// Offers a raw write: an atomic write in its stored encoding, with no deleted events. Returns false if the sink needs the
+    /// events individually.
     fn put_whole_write(&mut self, write: &StoredWrite) -> bool;
 }
 
@@ -317,21 +318,21 @@ impl ReplaySink for Vec<StoredEvent> {
 
 fn check_number(number: SequenceNumber, previous: SequenceNumber) -> Result<(), Invalid> {
     let reason = if number.0 == 0 {
-        "numbers begin at 1"
+        "must be at least 1"
     } else if number > SequenceNumber::MAX {
-        "above the greatest number"
+        "exceeds the maximum"
     } else if number <= previous {
-        "numbers rise strictly"
+        "must be strictly increasing"
     } else {
         return Ok(());
     };
     Err(Invalid::SequenceNumber { found: number.0.cast_signed(), reason })
 }
 
-/// Checks all that has a limit of its own in an event; its number is not looked at.
+/// Checks an event's manifests, metadata and tags against their limits. Does not check its sequence number.
 ///
 /// # Errors
-/// [`Invalid`], naming what is wrong, and the limit if there is one.
+/// [`Invalid`] describes the violation, with the limit if there is one.
 pub fn check_event(event: &Event) -> Result<(), Invalid> {
     check_size("bytes of a serializer manifest", event.payload.manifest.len(), MANIFEST_BYTES_MAX)?;
     check_size("bytes of an adapter manifest", event.adapter_manifest.len(), MANIFEST_BYTES_MAX)?;
@@ -367,57 +368,58 @@ fn too_large(what: &'static str, found: usize, limit: usize) -> Invalid {
     Invalid::TooLarge { what, found: found as u64, limit: limit as u64 }
 }
 
-/// What is wrong with an input, found before anything is proposed; only that a save id names another save is for the rules to find.
+/// Invalid input. It is detected before a command is proposed, except for a reused save id, which only the state machine can
+/// detect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Invalid {
-    /// The persistence id cannot be used.
+    /// The persistence id is invalid.
     #[error("persistence id: {reason}")]
     PersistenceId {
-        /// What is wrong with it.
+        /// Why it is invalid.
         reason: &'static str,
     },
-    /// The writer id cannot be used.
+    /// The writer id is invalid.
     #[error("writer id: {reason}")]
     WriterId {
-        /// What is wrong with it.
+        /// Why it is invalid.
         reason: &'static str,
     },
-    /// A sequence number is out of its range.
+    /// A sequence number is out of range or out of order.
     #[error("sequence number {found}: {reason}")]
     SequenceNumber {
-        /// The number as it came.
+        /// The number as received.
         found: i64,
-        /// What is wrong with it.
+        /// Why it is invalid.
         reason: &'static str,
     },
-    /// A number of the wire is below 0.
+    /// A wire field that must not be negative is.
     #[error("{field}: {found} is negative")]
     Negative {
         /// The field's name on the wire.
         field: &'static str,
-        /// The number as it came.
+        /// The number as received.
         found: i64,
     },
-    /// An atomic write holds no event.
-    #[error("an atomic write holds at least one event")]
+    /// An atomic write has no events.
+    #[error("an atomic write must have at least one event")]
     Empty,
-    /// Something is larger than its limit.
-    #[error("{what}: {found} is more than the limit of {limit}")]
+    /// A size or count exceeds its limit.
+    #[error("{what}: {found} exceeds the limit of {limit}")]
     TooLarge {
-        /// What is too large, with its unit.
+        /// The quantity, with its unit.
         what: &'static str,
-        /// How large it is.
+        /// The actual value.
         found: u64,
-        /// How large it may be.
+        /// The maximum allowed value.
         limit: u64,
     },
-    /// A field that must be present is not, or is malformed.
+    /// A field is missing or malformed.
     #[error("{field}: {reason}")]
     Field {
         /// The field's name on the wire.
         field: &'static str,
-        /// What is wrong with it.
+        /// Why it is invalid.
         reason: &'static str,
     },
 }

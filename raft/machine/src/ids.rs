@@ -1,4 +1,4 @@
-//! The newtypes of the vocabulary: two numbers of different meaning never share a type.
+//! Newtypes for ids and numbers, so that values with different meanings never share a type.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,16 +11,16 @@ use crate::event::Invalid;
 use crate::limits::{PERSISTENCE_ID_BYTES_MAX, WRITER_ID_BYTES_MAX};
 use crate::name::Name;
 
-/// A persistence id of up to so many bytes needs no allocation: the name of a type and a UUID fit, and the whole is 64 bytes.
-const PERSISTENCE_ID_IN_PLACE_BYTES: usize = 62;
-/// The same of a writer id: a UUID fits, and the whole is 40 bytes.
-const WRITER_ID_IN_PLACE_BYTES: usize = 38;
+/// A persistence id up to this length is stored inline. It fits a type name and a UUID, and makes the struct 64 bytes.
+const PERSISTENCE_ID_INLINE_BYTES: usize = 62;
+/// A writer id up to this length is stored inline. It fits a UUID, and makes the struct 40 bytes.
+const WRITER_ID_INLINE_BYTES: usize = 38;
 
-/// Names one journal: UTF-8, not blank, at most [`PERSISTENCE_ID_BYTES_MAX`] bytes; compared bytewise, never normalised
-/// (contract 1.3). NUL and any other character is legal.
+/// The name of a journal: non-blank UTF-8 of at most [`PERSISTENCE_ID_BYTES_MAX`] bytes. Any character is allowed, including NUL.
+/// Ids are compared bytewise and never normalized.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PersistenceId(Name<PERSISTENCE_ID_IN_PLACE_BYTES>);
+pub struct PersistenceId(Name<PERSISTENCE_ID_INLINE_BYTES>);
 
 impl PersistenceId {
     /// Parses a persistence id.
@@ -32,7 +32,7 @@ impl PersistenceId {
         if bytes.len() > PERSISTENCE_ID_BYTES_MAX {
             return Err(Invalid::PersistenceId { reason: "longer than 1024 bytes" });
         }
-        // Nearly every one is so, which is seen faster: each replica reads one for each command.
+        // Fast path for ASCII: every replica parses one id per command.
         if bytes.first().is_some_and(u8::is_ascii_graphic) && bytes.is_ascii() {
             return Ok(Self(Name::new(bytes)));
         }
@@ -49,7 +49,7 @@ impl PersistenceId {
         std::str::from_utf8(self.as_bytes()).expect("checked when it was parsed")
     }
 
-    /// The id as bytes of UTF-8.
+    /// The id as UTF-8 bytes.
     #[must_use]
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
@@ -91,9 +91,10 @@ impl fmt::Debug for PersistenceId {
     }
 }
 
-/// One incarnation of a persistent actor: a UUID of our client, any text of a foreign plugin, empty if unknown (contract 1.3).
+/// Identifies one incarnation of a persistent actor. Cairn's client uses a UUID, other plugins may use any text, and an empty id
+/// means that the writer is unknown.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WriterId(Name<WRITER_ID_IN_PLACE_BYTES>);
+pub struct WriterId(Name<WRITER_ID_INLINE_BYTES>);
 
 impl WriterId {
     /// Parses a writer id.
@@ -106,7 +107,7 @@ impl WriterId {
         if bytes.len() > WRITER_ID_BYTES_MAX {
             return Err(Invalid::WriterId { reason: "longer than 128 bytes" });
         }
-        // A UUID is ASCII, which is seen faster; every replayed event has one.
+        // Fast path for ASCII, such as a UUID: every replayed event has a writer id.
         if !bytes.is_ascii() && std::str::from_utf8(bytes).is_err() {
             return Err(Invalid::WriterId { reason: "not UTF-8" });
         }
@@ -119,14 +120,14 @@ impl WriterId {
         std::str::from_utf8(self.as_bytes()).expect("checked when it was parsed")
     }
 
-    /// The id as bytes of UTF-8.
+    /// The id as UTF-8 bytes.
     #[must_use]
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 
-    /// Whether it is the empty id, which stands for an unknown writer.
+    /// Whether this is the empty id, which denotes an unknown writer.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.as_bytes().is_empty()
@@ -167,44 +168,44 @@ macro_rules! number {
 }
 
 number! {
-    /// An event's place in its journal, from 1; 0 stands before the first. At most [`SequenceNumber::MAX`], as the wire's and
-    /// the actors' numbers are signed.
+    /// An event's number in its journal, starting at 1. The value 0 means "before the first event". At most
+    /// [`SequenceNumber::MAX`], because the wire protocol and actor systems use signed integers.
     SequenceNumber(u64)
 }
 number! {
-    /// The number that a writer's claim of a journal got; a lower one is fenced for ever.
+    /// The fencing token that a writer gets by claiming a journal. Writers with a lower epoch are fenced permanently.
     WriterEpoch(u64)
 }
 number! {
-    /// An event's place in its shard: dense, from 1, in commit order.
+    /// An event's number in its shard. Positions start at 1, are consecutive, and follow commit order.
     Position(u64)
 }
 number! {
-    /// A journal's number inside its shard, from 1; never reused.
+    /// A journal's id within its shard, starting at 1. Never reused.
     JournalId(u64)
 }
 number! {
-    /// How many snapshots of one persistence id were ever saved; the n-th save has number n.
+    /// A count of the snapshots ever saved for one persistence id. The n-th save has number n.
     SaveNumber(u64)
 }
 number! {
-    /// A shard, from 0: exactly one Raft group.
+    /// A shard's id, starting at 0. Each shard is one Raft group.
     ShardId(u16)
 }
 number! {
-    /// A node of the cluster; never reused.
+    /// A node's id within its cluster. Never reused.
     NodeId(u64)
 }
 number! {
-    /// Microseconds since 1970 UTC by the leader's clock, made non-decreasing in each journal.
+    /// Microseconds since the Unix epoch, by the leader's clock. Never decreases within a journal.
     Timestamp(i64)
 }
 
 impl SequenceNumber {
-    /// The greatest sequence number: "no upper bound" in a replay, "everything" in a deletion (contract 1.2).
+    /// The maximum sequence number. It means "no upper bound" in a replay and "all events" in a deletion.
     pub const MAX: Self = Self(i64::MAX as u64);
 
-    /// The number as it stands on the wire.
+    /// The number in its signed wire form.
     #[must_use]
     pub fn to_wire(self) -> i64 {
         i64::try_from(self.0).unwrap_or(i64::MAX)
@@ -212,7 +213,7 @@ impl SequenceNumber {
 }
 
 impl Position {
-    /// The position as it stands on the wire: a shard would have to take a million events a second for 290,000 years to run out of them.
+    /// The position in its signed wire form. At 1 million events per second, a shard would take 290,000 years to overflow it.
     #[must_use]
     pub fn to_wire(self) -> i64 {
         i64::try_from(self.0).unwrap_or(i64::MAX)
@@ -220,7 +221,8 @@ impl Position {
 }
 
 impl Timestamp {
-    /// Milliseconds since 1970 UTC, rounded down: the unit of snapshots' timestamps, and so of [`Criteria`](crate::Criteria).
+    /// Milliseconds since the Unix epoch, rounded down. This is the unit of snapshot timestamps and of
+    /// [`Criteria`](crate::Criteria).
     #[must_use]
     pub fn as_millis(self) -> i64 {
         self.0.div_euclid(1_000)
@@ -234,7 +236,7 @@ impl From<Timestamp> for SystemTime {
     }
 }
 
-/// Names one save of a snapshot, so that a retry of it is known.
+/// The idempotency key of a snapshot save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SaveId(pub Uuid);
 
@@ -243,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_and_numbers_are_stored_as_their_text_and_digits_and_a_blank_id_is_not_read() {
+    fn serde_uses_plain_values_and_rejects_a_blank_id() {
         let (text, read) = (r#"["cart|1",7]"#, serde_json::from_str::<(PersistenceId, SequenceNumber)>);
         let value = ("cart|1".parse().expect("not blank"), SequenceNumber(7));
         assert_eq!(read(text).expect("is read"), value);
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_persistence_id_is_any_text_that_is_not_blank_however_it_begins() {
+    fn persistence_id_accepts_exactly_non_blank_utf8() {
         for bytes in (0..=u16::MAX).map(u16::to_be_bytes) {
             let is_legal = std::str::from_utf8(&bytes).is_ok_and(|text| !text.trim().is_empty());
             assert_eq!(PersistenceId::new(bytes).is_ok(), is_legal, "{bytes:?}");
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timestamp_is_the_same_moment_in_milliseconds_and_as_a_time() {
+    fn timestamp_converts_to_millis_and_system_time() {
         assert_eq!([1_999, -1].map(|micros| Timestamp(micros).as_millis()), [1, -1]);
         let [before, after] = [-2, 3].map(|micros| SystemTime::from(Timestamp(micros)));
         assert_eq!(after.duration_since(SystemTime::UNIX_EPOCH).ok(), Some(Duration::from_micros(3)));

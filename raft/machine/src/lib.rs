@@ -1,15 +1,16 @@
-//! The rules of Cairn: what a command does to the journals and snapshots of one shard.
+//! Cairn's replicated state machine: the effect of each command on the journals and snapshots of one shard.
 //!
-//! Everything in this crate is pure, total, deterministic and synchronous: the same commands in the same order give the same
-//! answers and the same changes on every replica, for ever. There is no clock, no randomness, no hash-map order and no I/O here.
+//! This crate is pure, total, deterministic and synchronous. The same commands in the same order produce the same replies and
+//! changes on every replica and in every release. It uses no clock, randomness, hash map iteration order or I/O.
 //!
-//! Where to start reading: [`decide`] answers one command against a [`View`]; [`Command`] is what is proposed, [`Reply`] what is
-//! answered, [`Change`] what is written to tables. [`limits`] holds every bound.
+//! Where to start: [`decide`] evaluates one [`Command`] against a [`View`], and returns a [`Reply`] and the [`Change`]s to write
+//! to the state store. [`limits`] defines all input limits.
 //!
 //! Invariants
 //! - A journal's highest sequence number never decreases.
-//! - A command that passed admission never panics and never fails: a refusal is an answer.
-//! - Every command can be retried, also after a foreign one came in between; what can no longer be known is `Forgotten`.
+//! - A command that passed admission never panics or fails. A rejection ([`Refusal`]) is a normal reply.
+//! - Every command is safe to retry, even after other writers' commands. If its original outcome can no longer be determined, the
+//!   reply is `Forgotten`.
 
 mod batch;
 mod change;

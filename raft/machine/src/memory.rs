@@ -1,4 +1,4 @@
-//! The rules over plain maps: what tests, embedded doubles and models use where no tables are wanted.
+//! An in-memory state store over ordered maps, for tests, test doubles and models.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,40 +22,40 @@ pub struct MemoryStore {
     heads: BTreeMap<PersistenceId, Head>,
     names: BTreeMap<JournalId, PersistenceId>,
     writes: BTreeMap<(JournalId, SequenceNumber), StoredWrite>,
-    /// Where the atomic write is that begins at a position.
+    /// Maps the first position of each atomic write to its key in `writes`.
     positions: BTreeMap<Position, (JournalId, SequenceNumber)>,
-    /// Who began there.
+    /// Maps each journal's first position to its persistence id.
     beginnings: BTreeMap<Position, PersistenceId>,
     snapshots: BTreeMap<(JournalId, SequenceNumber), SnapshotRecord>,
     chunks: BTreeMap<(JournalId, SaveId, u32), Bytes>,
 }
 
-/// A journal as it is listed.
+/// One journal in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalSummary {
-    /// Its name.
+    /// The journal's persistence id.
     pub persistence_id: PersistenceId,
-    /// Its head.
+    /// The journal's head.
     pub head: Head,
 }
 
-/// Where a journal begins: it stays there when its events are deleted.
+/// A journal's first position in its shard. It is retained when the journal's events are deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beginning {
-    /// The journal's name.
+    /// The journal's persistence id.
     pub persistence_id: PersistenceId,
-    /// The position of its first event.
+    /// The position of the journal's first event.
     pub position: Position,
 }
 
 impl MemoryStore {
-    /// A shard in which nothing has happened.
+    /// Creates an empty shard.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Applies a batch and returns the answers to its commands.
+    /// Applies a batch and returns the replies to its commands.
     pub fn apply(&mut self, batch: &Batch) -> Vec<Reply> {
         match apply_batch(self, batch) {
             Ok(replies) => replies,
@@ -63,25 +63,25 @@ impl MemoryStore {
         }
     }
 
-    /// A journal's head; none if the persistence id was never seen.
+    /// A journal's head, or `None` if the journal does not exist.
     #[must_use]
     pub fn journal(&self, persistence_id: &PersistenceId) -> Option<&Head> {
         self.heads.get(persistence_id)
     }
 
-    /// A journal's name.
+    /// A journal's persistence id.
     #[must_use]
     pub fn name(&self, journal: JournalId) -> Option<&PersistenceId> {
         self.names.get(&journal)
     }
 
-    /// A journal's highest sequence number; 0 if it is unknown.
+    /// A journal's highest sequence number, or 0 if the journal does not exist.
     #[must_use]
     pub fn highest(&self, persistence_id: &PersistenceId) -> SequenceNumber {
         self.journal(persistence_id).map_or(SequenceNumber(0), |head| head.highest)
     }
 
-    /// The events that are not deleted, from `from` up to `to`, both inclusive, at most `max` of them.
+    /// Returns up to `max` non-deleted events in `from..=to`.
     ///
     /// # Errors
     /// [`DecodeError`] if a stored body is malformed.
@@ -96,7 +96,7 @@ impl MemoryStore {
         self.scan(persistence_id, from.max(SequenceNumber(deleted_to.0 + 1)), to, max)
     }
 
-    /// As [`MemoryStore::replay`], with the logically deleted events, which are marked.
+    /// Like [`MemoryStore::replay`], but includes logically deleted events, marked as deleted.
     ///
     /// # Errors
     /// [`DecodeError`] if a stored body is malformed.
@@ -135,13 +135,14 @@ impl MemoryStore {
         Ok(events)
     }
 
-    /// The first number of the atomic write in which `from` may lie.
+    /// The first sequence number of the atomic write that may contain `from`.
     fn write_at_or_before(&self, journal: JournalId, from: SequenceNumber) -> SequenceNumber {
         let before = self.writes.range((journal, SequenceNumber(0))..=(journal, from)).next_back();
         before.map_or(from, |((_, first), _)| *first)
     }
 
-    /// The shard's events from a position on, at most `max` of them; logically deleted ones are marked, removed ones are gone.
+    /// Returns up to `max` events of the shard, starting at position `from`. Logically deleted events are marked, and permanently
+    /// deleted events are omitted.
     ///
     /// # Errors
     /// [`DecodeError`] if a stored body is malformed.
@@ -149,10 +150,10 @@ impl MemoryStore {
         let mut events = Vec::new();
         let before = self.positions.range(..=from).next_back();
         let start = before.map_or(from, |(position, _)| *position);
-        for place in self.positions.range(start..).map(|(_, place)| place) {
-            let persistence_id = self.names.get(&place.0).expect("a journal is named before it is written");
-            let head = self.heads.get(persistence_id).expect("a named journal has a head");
-            let write = self.writes.get(place).expect("positions point at atomic writes that are there");
+        for key in self.positions.range(start..).map(|(_, key)| key) {
+            let persistence_id = self.names.get(&key.0).expect("a journal's head is created before its first write");
+            let head = self.heads.get(persistence_id).expect("every journal has a head");
+            let write = self.writes.get(key).expect("every position points to a stored write");
             for event in write.events_from(SequenceNumber(head.removed_to.0 + 1), head.deleted_to) {
                 let event = event?;
                 if events.len() == max {
@@ -166,14 +167,14 @@ impl MemoryStore {
         Ok(events)
     }
 
-    /// The journals that begin at a position or later, in that order, at most `max` of them.
+    /// Returns up to `max` journals whose first position is at least `from`, in position order.
     #[must_use]
     pub fn beginnings(&self, from: Position, max: usize) -> Vec<Beginning> {
         let beginnings = self.beginnings.range(from..).take(max);
         beginnings.map(|(position, name)| Beginning { persistence_id: name.clone(), position: *position }).collect()
     }
 
-    /// Journals whose name begins with `prefix` and stands behind `after`, in bytewise order, at most `max` of them.
+    /// Returns up to `max` journals whose persistence id starts with `prefix` and sorts after `after`, in bytewise order.
     #[must_use]
     pub fn journals(&self, prefix: &str, after: Option<&PersistenceId>, max: usize) -> Vec<JournalSummary> {
         self.heads
@@ -184,13 +185,13 @@ impl MemoryStore {
             .collect()
     }
 
-    /// The matching snapshot with the highest number.
+    /// The matching snapshot with the highest sequence number.
     #[must_use]
     pub fn latest_snapshot(&self, persistence_id: &PersistenceId, criteria: &Criteria) -> Option<&SnapshotRecord> {
         self.snapshots_of(persistence_id).rev().find(|snapshot| criteria.matches(snapshot.sequence_number, snapshot.timestamp))
     }
 
-    /// Every snapshot of a journal, ascending.
+    /// All snapshots of a journal, in ascending order.
     pub fn snapshots_of(&self, persistence_id: &PersistenceId) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
         let journal = self.journal(persistence_id).map(|head| head.journal);
         journal.into_iter().flat_map(|journal| {
@@ -199,7 +200,7 @@ impl MemoryStore {
         })
     }
 
-    /// A snapshot's bytes; none if it is not there any more.
+    /// A snapshot's bytes, or `None` if its chunks no longer exist.
     #[must_use]
     pub fn snapshot_bytes(&self, snapshot: &SnapshotRecord) -> Option<Bytes> {
         let chunk = |index| self.chunks.get(&(snapshot.journal, snapshot.save_id, index));
@@ -213,7 +214,7 @@ impl MemoryStore {
         Some(bytes.freeze())
     }
 
-    /// How many chunks of snapshots there are, those in transfer included.
+    /// The number of stored snapshot chunks, including those of uploads in progress.
     #[must_use]
     pub fn chunks_count(&self) -> usize {
         self.chunks.len()
@@ -227,7 +228,7 @@ impl MemoryStore {
                 let is_removing = removed_to > known.removed_to;
                 *known = head;
                 if is_removing {
-                    self.give_back(journal, removed_to);
+                    self.reclaim(journal, removed_to);
                 }
             }
             None => {
@@ -237,8 +238,8 @@ impl MemoryStore {
         }
     }
 
-    /// Drops atomic writes of which every event is removed.
-    fn give_back(&mut self, journal: JournalId, removed_to: SequenceNumber) {
+    /// Drops the atomic writes whose events are all permanently deleted.
+    fn reclaim(&mut self, journal: JournalId, removed_to: SequenceNumber) {
         let range = (journal, SequenceNumber(0))..=(journal, removed_to);
         let removed: Vec<(SequenceNumber, Position)> = self
             .writes
@@ -291,7 +292,8 @@ impl Store for MemoryStore {
             Change::Head { persistence_id, head } => self.put_head(&persistence_id, head),
             Change::Append(write) => {
                 if write.begins_journal() {
-                    let persistence_id = self.names.get(&write.journal).expect("a journal is named before it is written");
+                    let persistence_id =
+                        self.names.get(&write.journal).expect("a journal's head is created before its first write");
                     self.beginnings.insert(write.position, persistence_id.clone());
                 }
                 self.positions.insert(write.position, (write.journal, write.first));

@@ -1,32 +1,32 @@
-//! The bytes of a name, within the value itself if they are few.
+//! Small-string optimization for ids.
 //!
-//! Every write names its journal and its writer, and every replica copies, compares and hashes both. Behind a pointer each of these is a
-//! miss of the processor's cache, and a slice of a message would keep all of that message in memory. Libraries of short strings hold up to
-//! 24 bytes in place; a UUID has 36.
+//! Every write carries a persistence id and a writer id, and every replica copies, compares and hashes both. On the heap each
+//! access would be a cache miss, and a slice of a message would keep the whole message alive. Small-string crates store up to 24
+//! bytes inline, but a UUID needs 36.
 //!
 //! Invariants
-//! - A name that fits is in place, with zeros behind it: equal names are equal in their form, too.
-//! - Order and hash are those of the bytes.
+//! - A name that fits is always inline and zero-padded, so equal names have equal representations.
+//! - Ordering and hashing are those of the bytes.
 
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// Bytes that own their memory, and are cheap to clone. Up to `IN_PLACE` of them, at most 255, need no allocation.
+/// An owned, cheaply cloned byte string. Up to `INLINE` bytes (at most 255) are stored without allocating.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum Name<const IN_PLACE: usize> {
-    InPlace { len: u8, bytes: [u8; IN_PLACE] },
+pub(crate) enum Name<const INLINE: usize> {
+    Inline { len: u8, bytes: [u8; INLINE] },
     Shared(Arc<[u8]>),
 }
 
-impl<const IN_PLACE: usize> Name<IN_PLACE> {
+impl<const INLINE: usize> Name<INLINE> {
     #[inline]
     pub(crate) fn new(name: &[u8]) -> Self {
-        let mut bytes = [0; IN_PLACE];
+        let mut bytes = [0; INLINE];
         match (bytes.get_mut(..name.len()), u8::try_from(name.len())) {
-            (Some(place), Ok(len)) => {
-                place.copy_from_slice(name);
-                Self::InPlace { len, bytes }
+            (Some(prefix), Ok(len)) => {
+                prefix.copy_from_slice(name);
+                Self::Inline { len, bytes }
             }
             _ => Self::Shared(name.into()),
         }
@@ -35,31 +35,31 @@ impl<const IN_PLACE: usize> Name<IN_PLACE> {
     #[inline]
     pub(crate) fn as_bytes(&self) -> &[u8] {
         match self {
-            Self::InPlace { len, bytes } => &bytes[..usize::from(*len)],
+            Self::Inline { len, bytes } => &bytes[..usize::from(*len)],
             Self::Shared(bytes) => bytes,
         }
     }
 }
 
-impl<const IN_PLACE: usize> Default for Name<IN_PLACE> {
+impl<const INLINE: usize> Default for Name<INLINE> {
     fn default() -> Self {
         Self::new(&[])
     }
 }
 
-impl<const IN_PLACE: usize> Ord for Name<IN_PLACE> {
+impl<const INLINE: usize> Ord for Name<INLINE> {
     fn cmp(&self, other: &Self) -> Ordering {
         self.as_bytes().cmp(other.as_bytes())
     }
 }
 
-impl<const IN_PLACE: usize> PartialOrd for Name<IN_PLACE> {
+impl<const INLINE: usize> PartialOrd for Name<INLINE> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<const IN_PLACE: usize> Hash for Name<IN_PLACE> {
+impl<const INLINE: usize> Hash for Name<INLINE> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_bytes().hash(state);
     }
@@ -75,11 +75,11 @@ mod tests {
     use super::*;
 
     proptest! {
-        // Few different bytes, zeros among them, so that names are often equal or one begins the other.
+        // Use a tiny alphabet that includes zero, so that names are often equal or prefixes of each other.
         #[test]
-        fn names_are_their_bytes_whether_they_are_in_place_or_not(one in vec(0u8..2, 0..7), other in vec(0u8..2, 0..7)) {
+        fn inline_and_shared_names_behave_like_their_bytes(one in vec(0u8..2, 0..7), other in vec(0u8..2, 0..7)) {
             let (name, other_name) = (Name::<3>::new(&one), Name::<3>::new(&other));
-            assert_eq!(matches!(name, Name::InPlace { .. }), one.len() <= 3);
+            assert_eq!(matches!(name, Name::Inline { .. }), one.len() <= 3);
             assert_eq!(name.as_bytes(), one);
             assert_eq!((name == other_name, name.cmp(&other_name)), (one == other, one.cmp(&other)));
             let hasher = BuildHasherDefault::<DefaultHasher>::default();

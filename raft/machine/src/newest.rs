@@ -1,17 +1,17 @@
-//! The newest of many, as heads remember them.
+//! A bounded copy-on-write list, for the recent writers and saves in a head.
 //!
-//! Heads are cloned each time the rules or readers look at one, and change far less often than that. So clones share the list, and
-//! whoever changes one makes a new list; one without items, as most heads have, costs nothing at all.
+//! Heads are cloned on every lookup and change far less often. Clones therefore share the list, and a change builds a new one. An
+//! empty list, which most heads have, does not allocate.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A short list, oldest first; cheap to clone.
+/// A short list of the most recent items, oldest first. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Newest<T>(Option<Arc<[T]>>);
 
 impl<T: Clone> Newest<T> {
-    /// Appends an item; if there are `items_max` already, the oldest goes.
+    /// Appends an item, evicting the oldest if the list already has `items_max` items.
     pub fn push(&mut self, item: T, items_max: usize) {
         let kept = self.iter().skip(usize::from(self.len() >= items_max));
         *self = kept.cloned().chain(std::iter::once(item)).collect();
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_goes_and_a_clone_keeps_what_it_had() {
+    fn push_evicts_the_oldest_and_leaves_clones_unchanged() {
         let mut newest = Newest::default();
         for item in 1..=3 {
             newest.push(item, 3);

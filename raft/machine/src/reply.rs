@@ -1,44 +1,47 @@
-//! Replies: what the rules answer. A refusal is an answer: this command took no effect. Another copy of it is decided anew.
+//! State machine replies.
+//!
+//! A rejection ([`Refusal`]) is a normal reply. It means that this command had no effect. A duplicate of the command is decided
+//! separately.
 
 use crate::event::Invalid;
 use crate::ids::{Position, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 
-/// The answer to one command.
+/// The reply to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// To a write.
+    /// The reply to a write.
     Write(WriteReply),
-    /// To a claim.
+    /// The reply to a claim.
     Claim(Result<ClaimReply, Refusal>),
-    /// To a delete-to.
+    /// The reply to an event deletion.
     DeleteTo(Result<DeleteReply, Refusal>),
-    /// To a chunk of a snapshot: how many chunks are there now.
+    /// The reply to a snapshot chunk: the number of chunks received so far.
     SnapshotChunk(Result<u32, Refusal>),
-    /// To the withdrawal of an upload: it is not there, whether it was or not.
+    /// The reply to an upload abort. It succeeds whether or not the upload existed.
     WithdrawUpload,
-    /// To a save.
+    /// The reply to a snapshot save.
     SaveSnapshot(Result<SaveReply, Refusal>),
-    /// To both deletions of snapshots.
+    /// The reply to either kind of snapshot deletion.
     DeleteSnapshots(Result<DeleteSnapshotsReply, Refusal>),
 }
 
-/// The answer to a write.
+/// The reply to a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "it may say that nothing was stored: see `all_stored`"]
+#[must_use = "the write may have been rejected: see `all_stored`"]
 pub struct WriteReply {
-    /// The journal's highest number after this command.
+    /// The journal's highest sequence number after this command.
     pub highest: SequenceNumber,
-    /// Why the command as a whole was refused: only for a write without atomic writes, whose check did not hold.
+    /// Why the check failed. Only set for a write without atomic writes.
     pub check: Option<Refusal>,
-    /// One outcome for each atomic write, in order.
+    /// One outcome per atomic write, in order.
     pub outcomes: Vec<WriteOutcome>,
 }
 
 impl WriteReply {
-    /// The journal's highest number, if nothing was refused.
+    /// Returns the journal's highest sequence number if nothing was rejected.
     ///
     /// # Errors
-    /// The first refusal. Atomic writes before it are stored, and some behind it may be.
+    /// The first rejection. The atomic writes before it are stored, and some after it may be.
     pub fn all_stored(self) -> Result<SequenceNumber, Refusal> {
         let refused = self.outcomes.into_iter().find_map(|outcome| match outcome {
             WriteOutcome::Refused(refusal) => Some(refusal),
@@ -48,114 +51,115 @@ impl WriteReply {
     }
 }
 
-/// What became of one atomic write.
+/// The outcome of one atomic write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// Stored, now or by an earlier try of the same write; the answer is the first one.
+    /// Stored by this attempt or an earlier one. A retry gets the original values.
     Stored {
-        /// The journal's highest number before this atomic write.
+        /// The journal's highest sequence number before this atomic write.
         previous: SequenceNumber,
-        /// The position of its first event; the others follow densely.
+        /// The position of the first event. The other events have consecutive positions.
         position: Position,
-        /// When it was stored.
+        /// When the write was stored.
         timestamp: Timestamp,
     },
-    /// Not stored.
+    /// Rejected: this attempt did not store it.
     Refused(Refusal),
 }
 
-/// Why a command took no effect.
+/// Why a command was rejected. A rejected command has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The numbers are taken by another write, or the highest number is not the one expected by `after`.
+    /// The sequence numbers are used by another write, or the highest sequence number does not equal `after`.
     Conflict {
-        /// The journal's highest number.
+        /// The journal's highest sequence number.
         highest: SequenceNumber,
-        /// Who is the journal's writer.
+        /// The journal's current writer.
         writer: WriterId,
         /// The journal's writer epoch.
         epoch: WriterEpoch,
     },
-    /// A newer writer has taken the journal.
+    /// A newer writer has taken over the journal.
     Fenced {
         /// The journal's writer epoch.
         epoch: WriterEpoch,
-        /// Who is the journal's writer.
+        /// The journal's current writer.
         writer: WriterId,
-        /// The journal's highest number.
+        /// The journal's highest sequence number.
         highest: SequenceNumber,
     },
-    /// The claim's epoch is not the journal's any more.
+    /// The epoch that a claim read is not the journal's current epoch, or another command has an epoch that the journal never
+    /// issued.
     EpochMoved {
         /// The journal's writer epoch.
         epoch: WriterEpoch,
-        /// Who is the journal's writer.
+        /// The journal's current writer.
         writer: WriterId,
     },
-    /// The command may be one that was executed before; what became of it can no longer be known. It was not executed now.
+    /// This attempt was not applied. An earlier attempt may have been, but its outcome can no longer be determined.
     Forgotten,
-    /// A snapshot was saved at this number since the save began.
+    /// Another snapshot was saved at this sequence number after this save began.
     Overtaken {
-        /// How many saves the journal has. No try of this one is among them: it may go on as one that began now.
+        /// The journal's save count. It includes no attempt of this save, so the save can be retried with it as `saves_read`.
         saves: SaveNumber,
     },
-    /// Chunks of a snapshot are missing or do not add up: `chunks` of them are there.
+    /// Snapshot chunks are missing, or do not match the declared count and size.
     UploadIncomplete {
-        /// How many chunks are there.
+        /// The number of chunks received.
         chunks: u32,
     },
-    /// Too many uploads are in progress, or the journal has too many snapshots.
+    /// A snapshot quota is exceeded.
     TooMany {
-        /// What there is too much of.
+        /// The quota.
         what: TooMany,
     },
-    /// The sender's mistake. The rules answer so for a save whose id names another one; a client for an atomic write that no journal
-    /// could store, beside others that it sends.
+    /// Invalid input. The state machine returns this for a reused save id. A client returns it for an invalid atomic write among
+    /// valid ones that it sends.
     Invalid(Invalid),
 }
 
-/// What there is too much of.
+/// A snapshot quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TooMany {
-    /// Snapshot uploads in progress in the shard: try again later.
+    /// Snapshot uploads in progress in the shard. Retry later.
     Uploads,
-    /// Snapshots of one persistence id: delete some.
+    /// Snapshots of one persistence id. Delete older snapshots.
     Snapshots,
-    /// Bytes of one snapshot.
+    /// The size of one snapshot.
     SnapshotBytes,
 }
 
 /// A granted claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimReply {
-    /// The epoch that the writer has from now on.
+    /// The writer's new epoch.
     pub epoch: WriterEpoch,
-    /// The journal's highest number.
+    /// The journal's highest sequence number.
     pub highest: SequenceNumber,
 }
 
-/// A deletion of events that took effect.
+/// The result of an event deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteReply {
     /// The journal's delete watermark.
     pub deleted_to: SequenceNumber,
-    /// The journal's highest number, which a deletion never changes.
+    /// The journal's highest sequence number, which a deletion never changes.
     pub highest: SequenceNumber,
 }
 
-/// A snapshot that was saved.
+/// The result of a snapshot save.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SaveReply {
-    /// Its timestamp: the caller's, or the leader's in milliseconds since 1970.
+    /// The snapshot's timestamp: the caller's, or the leader's clock in milliseconds since the Unix epoch.
     pub timestamp: i64,
-    /// The number of this save.
+    /// The ordinal of this save among all saves of the journal.
     pub save_number: SaveNumber,
 }
 
-/// A deletion of snapshots that took effect.
+/// The result of a snapshot deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteSnapshotsReply {
-    /// How many snapshots were deleted by this command; a retry counts only what was left.
+    /// The number of snapshots that this attempt deleted. A retry counts only those that remained.
     pub deleted: u64,
 }

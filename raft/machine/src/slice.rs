@@ -1,16 +1,16 @@
-//! Slices: where a persistence id lives, for ever.
+//! Hash partitioning: the permanent mapping from a persistence id to its slice and shard.
 //!
-//! The hash is the one that Akka and Pekko use (contract 4.3), so that a slice means the same on both sides: Java's 32-bit
-//! string hash over UTF-16 code units, its remainder by 1024, made positive.
+//! The hash is the one that Akka and Pekko use, so slices mean the same in those systems: the absolute value of Java's 32-bit
+//! `String.hashCode` (over UTF-16 code units) modulo 1024.
 
 use crate::ids::{PersistenceId, ShardId};
 
-/// The number of slices. Persisted: never changes.
+/// The number of slices. Part of the persisted format, so it never changes.
 pub const SLICES: u16 = 1024;
-/// Of Java's hash.
+/// The multiplier of Java's `String.hashCode`.
 const FACTOR: i32 = 31;
 
-/// 0..1023: the unit in which journals are spread over shards.
+/// One of 1,024 partitions of persistence ids (0 to 1023). Journals are assigned to shards by slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slice(u16);
 
@@ -19,7 +19,7 @@ impl Slice {
     #[must_use]
     pub fn of(persistence_id: &PersistenceId) -> Self {
         let bytes = persistence_id.as_bytes();
-        // The bytes of ASCII are its code units.
+        // ASCII bytes equal their UTF-16 code units.
         if bytes.is_ascii() { Self::of_hash(hash_ascii(bytes)) } else { Self::of_text(persistence_id.as_str()) }
     }
 
@@ -32,13 +32,16 @@ impl Slice {
         Self(u16::try_from(remainder).expect("a remainder by 1024 fits"))
     }
 
-    /// The shard that owns this slice in a cluster of `shards` shards: each owns one contiguous range of equal size.
+    /// The shard that owns this slice in a cluster of `shards` shards. Each shard owns a contiguous range of equal size.
     ///
     /// # Panics
-    /// If `shards` is not a power of two up to 1024; a cluster is never born with another number.
+    /// If `shards` is not a power of two of at most 1024. A cluster cannot be bootstrapped with any other count.
     #[must_use]
     pub fn shard(self, shards: u16) -> ShardId {
-        assert!(shards.is_power_of_two() && shards <= SLICES, "shards are a power of two: {shards}");
+        assert!(
+            shards.is_power_of_two() && shards <= SLICES,
+            "the shard count must be a power of two of at most 1024, but is {shards}"
+        );
         ShardId(self.0 / (SLICES / shards))
     }
 
@@ -49,19 +52,19 @@ impl Slice {
     }
 }
 
-/// The hash of a text that is one code unit longer.
+/// Extends the hash by one code unit.
 fn add(hash: i32, unit: impl Into<i32>) -> i32 {
     hash.wrapping_mul(FACTOR).wrapping_add(unit.into())
 }
 
-/// Eight units at a time: client and leader do this for every write.
+/// Hashes eight code units at a time, because the client and the leader both hash the id of every write.
 fn hash_ascii(bytes: &[u8]) -> i32 {
     let (eights, rest) = bytes.as_chunks::<8>();
     let add_eight = |hash: i32, eight: &[u8; 8]| hash.wrapping_mul(FACTOR.wrapping_pow(8)).wrapping_add(hash_eight(*eight));
     rest.iter().copied().fold(eights.iter().fold(0, add_eight), add)
 }
 
-/// Side by side in one word: the hashes of pairs, then those of fours, which still fit into their parts of it.
+/// SWAR: combines adjacent units into pairs, then fours, then eight. Each partial hash fits its lane of the word.
 fn hash_eight(units: [u8; 8]) -> i32 {
     let factor = |units| u64::from(FACTOR.unsigned_abs().pow(units));
     let join = |parts: u64, units: u32, earlier: u64| (parts & earlier) * factor(units) + (parts >> (8 * units) & earlier);
@@ -75,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_are_those_of_akka() {
+    fn slices_match_akka() {
         let vectors = [
             ("", 0),
             ("a", 97),
@@ -94,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_persistence_id_of_any_length_has_the_slice_of_its_text() {
+    fn fast_path_matches_the_utf16_hash_at_every_length() {
         let mut text = String::new();
         for character in ('!'..='~').chain(['ü', '😀', 'a']) {
             text.push(character);

@@ -1,45 +1,48 @@
-//! What the rules may look at. Tables implement it over memory and disk, tests over a plain map.
+//! The state machine's read access to a shard. The state store implements it over memory and disk, and tests over plain maps.
 
 use crate::change::{Head, ShardState, SnapshotRecord, StoredWrite};
 use crate::ids::{JournalId, PersistenceId, SaveId, SequenceNumber};
 
-/// A shard's state as it is before a command.
+/// A read-only view of a shard's state before a command.
 pub trait View {
-    /// Why a look failed; the rules pass it on untouched.
+    /// The error of a failed lookup. The state machine propagates it unchanged.
     type Error;
 
-    /// The shard as a whole.
+    /// The shard-wide state.
     fn shard(&self) -> &ShardState;
 
-    /// A journal's head; none if the persistence id was never seen.
+    /// A journal's head, or `None` if the journal does not exist.
     ///
     /// # Errors
-    /// The view's own.
+    /// If the lookup fails.
     fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, Self::Error>;
 
-    /// The atomic write that begins exactly at `first`, unless it is not there or its events are permanently removed. Its body may be left
-    /// out where none of the writes that are to be decided is as long: the rules only look whether one is the same.
+    /// The atomic write whose first sequence number is `first`, or `None` if there is none or it was permanently deleted.
+    ///
+    /// The body may be omitted if no write being decided has a body of that length, because the state machine only compares it
+    /// for equality.
     ///
     /// # Errors
-    /// The view's own.
+    /// If the lookup fails.
     fn stored_write(&self, journal: JournalId, first: SequenceNumber) -> Result<Option<StoredWrite>, Self::Error>;
 
-    /// The snapshot at one number. Payload, metadata and writer may be left out: the rules do not look at them.
+    /// The snapshot at one sequence number. Its payload, metadata and writer may be omitted, because the state machine does not
+    /// read them.
     ///
     /// # Errors
-    /// The view's own.
+    /// If the lookup fails.
     fn snapshot(&self, journal: JournalId, sequence_number: SequenceNumber) -> Result<Option<SnapshotRecord>, Self::Error>;
 
-    /// Whether there is a chunk under a save id: of a snapshot, or of one in transfer.
+    /// Whether any chunk exists under `save_id`, of either a saved snapshot or an upload.
     ///
     /// # Errors
-    /// The view's own.
+    /// If the lookup fails.
     fn has_chunks(&self, journal: JournalId, save_id: SaveId) -> Result<bool, Self::Error>;
 
-    /// Every snapshot of a journal whose number lies within the bounds, ascending, as [`Self::snapshot`] gives it.
+    /// The journal's snapshots in `from..=to`, in ascending order. Fields may be omitted as in [`Self::snapshot`].
     ///
     /// # Errors
-    /// The view's own.
+    /// If the lookup fails.
     fn snapshots(&self, journal: JournalId, from: SequenceNumber, to: SequenceNumber)
     -> Result<Vec<SnapshotRecord>, Self::Error>;
 }

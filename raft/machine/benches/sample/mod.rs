@@ -1,5 +1,4 @@
-//! What every bench of the write path is fed with: one kind of event in one kind of batch, so that the figures of several crates
-//! can be laid side by side and added up. The other crates include this file.
+//! Sample data for all write path benchmarks. Other crates include this file, so that their figures can be compared and added up.
 
 #![allow(dead_code, reason = "no bench uses all of it")]
 
@@ -12,22 +11,22 @@ use cairn_machine::{
 };
 use criterion::Throughput;
 
-/// The bytes of an event's payload.
+/// The payload size of an event.
 pub const PAYLOAD_BYTES: usize = 256;
-/// The writes of a full batch: what a leader gathers while the log syncs, with some hundred busy actors.
+/// Writes in a full batch: a typical group commit with a few hundred busy actors.
 pub const BATCH_WRITES: u64 = 128;
 
-/// The name of a journal.
+/// The persistence id of journal number `journal`.
 pub fn persistence_id(journal: u64) -> PersistenceId {
     PersistenceId::new(format!("Account|{journal:012}")).expect("a legal name")
 }
 
-/// The writer of all journals; named as clients name theirs.
+/// The writer of all journals: a UUID, as clients use.
 pub fn writer() -> WriterId {
     WriterId::new("0a7b5c1e-9f57-4a9f-8a53-4f4f4c0a2b11").expect("a legal name")
 }
 
-/// One event. Its payload does not compress, as most users' bytes do not.
+/// An event with an incompressible payload, like most user data.
 pub fn event(number: u64) -> Event {
     let mut state = number ^ 0x9e37_79b9_7f4a_7c15;
     let bytes = std::iter::repeat_with(|| {
@@ -39,12 +38,12 @@ pub fn event(number: u64) -> Event {
     Event { sequence_number: SequenceNumber(number), payload, ..Event::default() }
 }
 
-/// Events with dense numbers.
+/// Events with consecutive sequence numbers.
 pub fn events(numbers: Range<u64>) -> Vec<Event> {
     numbers.map(event).collect()
 }
 
-/// An atomic write of one event, which follows the one before it. The first takes the journal over, which gives epoch 1.
+/// A single-event write that follows the previous one. The first write takes over the journal, which sets epoch 1.
 pub fn write(journal: u64, number: u64) -> Write {
     Write {
         persistence_id: persistence_id(journal),
@@ -55,30 +54,30 @@ pub fn write(journal: u64, number: u64) -> Write {
     }
 }
 
-/// A batch of writes, each told by its journal and its number.
+/// A batch with one write per `(journal, sequence number)` pair.
 pub fn batch(writes: impl IntoIterator<Item = (u64, u64)>) -> Batch {
     let commands = writes.into_iter().map(|(journal, number)| Command::Write(write(journal, number)));
     Batch { moment: Timestamp(1), commands: commands.collect() }
 }
 
-/// As [`batch`], decoded from one piece of memory, as it comes from the log.
+/// Like [`batch`], but decoded from one buffer, as when it is read from the log.
 pub fn batch_from_log(writes: impl IntoIterator<Item = (u64, u64)>) -> Batch {
     Batch::decode(&batch(writes).encode()).expect("encoded just now")
 }
 
-/// One write to each journal, all with the same number.
+/// One write to each journal, all with the same sequence number.
 pub fn each(journals: Range<u64>, number: u64) -> impl Iterator<Item = (u64, u64)> {
     journals.map(move |journal| (journal, number))
 }
 
-/// A bench of refusals would be fast and useless.
+/// Guards against measuring rejected writes, which would be fast and meaningless.
 pub fn assert_stored(replies: &[Reply]) {
     let is_stored = |outcome: &WriteOutcome| matches!(outcome, WriteOutcome::Stored { .. });
     let are_stored = |reply: &Reply| matches!(reply, Reply::Write(reply) if reply.outcomes.iter().all(is_stored));
     assert!(replies.iter().all(are_stored), "every write is stored");
 }
 
-/// Counts what goes through in events and in bytes.
+/// Reports throughput in both events and bytes.
 pub fn throughput(events: u64, bytes: usize) -> Throughput {
     Throughput::ElementsAndBytes { elements: events, bytes: bytes as u64 }
 }

@@ -1,7 +1,8 @@
-//! Batches and the commands in them.
+//! The encoding of batches and commands.
 //!
-//! A batch: the rules' version (2 bytes), the leader's time (8 bytes), the number of commands, then each command as its kind
-//! (1 byte), its length (4 bytes) and its fields. Fixed numbers are little endian.
+//! A batch consists of the state machine version (2 bytes), the leader's timestamp (8 bytes), the command count, and the
+//! commands. Each command consists of its kind (1 byte), its length (4 bytes) and its fields. Fixed-width integers are
+//! little-endian.
 
 use bytes::Bytes;
 
@@ -29,7 +30,7 @@ const WITHDRAW_UPLOAD: u8 = 8;
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
 
-/// Version, time and the longest number of commands.
+/// Version, timestamp and the longest possible varint for the command count.
 const HEADER_BYTES_MAX: usize = 2 + 8 + 10;
 /// Kind and length.
 const COMMAND_HEADER_BYTES: usize = 1 + 4;
@@ -52,7 +53,7 @@ pub(crate) fn encode_batch(header: &[u8], batch: &Batch) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// How many bytes a command takes in a batch.
+/// The encoded size of a command in a batch.
 pub(crate) fn command_len(command: &Command) -> usize {
     let mut length = Length(COMMAND_HEADER_BYTES);
     put_command(&mut length, command);
@@ -67,7 +68,7 @@ pub(crate) fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
     }
     let moment = Timestamp(i64::from_le_bytes(reader.fixed()?));
     let count = reader.count()?;
-    // A command takes at least its header: a wrong count allocates nothing that the input does not justify.
+    // Every command has a header, which bounds the allocation even if the count is corrupt.
     let mut commands = Vec::with_capacity(count.min(reader.remaining() / COMMAND_HEADER_BYTES));
     for _ in 0..count {
         let kind = reader.byte()?;
@@ -221,7 +222,7 @@ fn write(reader: &mut Reader<'_>) -> Result<Write, DecodeError> {
     Ok(Write { persistence_id, writer, epoch, after, atomic_writes })
 }
 
-/// First, last, count, the body's length and a byte of it.
+/// One byte each for first, last, count and body length, plus one byte of body.
 const ATOMIC_WRITE_BYTES_MIN: usize = 5;
 
 fn atomic_write(reader: &mut Reader<'_>) -> Result<AtomicWrite, DecodeError> {
@@ -230,10 +231,10 @@ fn atomic_write(reader: &mut Reader<'_>) -> Result<AtomicWrite, DecodeError> {
     let count = reader.varint_u32()?;
     let body = reader.bytes()?;
     let atomic_write = AtomicWrite { first, last, count, body };
-    if atomic_write.holds_together() { Ok(atomic_write) } else { Err(reader.malformed()) }
+    if atomic_write.is_consistent() { Ok(atomic_write) } else { Err(reader.malformed()) }
 }
 
-/// A last number, kept as its distance from the first.
+/// Decodes a last sequence number, which is stored as a delta from the first.
 pub(super) fn span(reader: &mut Reader<'_>, first: SequenceNumber) -> Result<SequenceNumber, DecodeError> {
     let distance = reader.varint()?;
     match first.0.checked_add(distance).map(SequenceNumber) {

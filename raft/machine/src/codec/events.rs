@@ -1,7 +1,8 @@
-//! The body of an atomic write.
+//! The encoding of an atomic write's body.
 //!
-//! A byte of flags over all events, then each event: how far its number lies above the one before (0 for the first), its own
-//! flags, serializer id, and what the flags announce. What most events do not have costs them no byte.
+//! The body starts with one byte of flags that summarize all events. Each event then has its sequence number as a delta from the
+//! previous one (0 for the first), its own flags, its serializer id, its payload, and the optional fields that its flags
+//! announce. Absent fields take no space.
 
 use std::borrow::Borrow;
 use std::iter::FusedIterator;
@@ -25,16 +26,16 @@ const HAS_TAGS: u8 = 1 << 3;
 
 const WHAT: &str = "atomic write";
 
-/// A position in the shard whose event carries tags.
+/// The location of an event that has tags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaggedEvent {
-    /// The event's place in its journal.
+    /// The event's sequence number in its journal.
     pub sequence_number: SequenceNumber,
-    /// The event's place in its shard.
+    /// The event's position in its shard.
     pub position: Position,
 }
 
-/// Encodes events whose numbers rise strictly. More than `bytes_max` bytes are not encoded; the error is how many there would be.
+/// Encodes events with strictly increasing sequence numbers. Fails with the encoded size if that exceeds `bytes_max`.
 pub(crate) fn encode_events(events: &[Event], bytes_max: usize) -> Result<Bytes, usize> {
     let mut length = Length::default();
     put_events(&mut length, events);
@@ -91,7 +92,7 @@ fn put_event(sink: &mut impl Sink, event: &Event) {
     }
 }
 
-/// Tags are a set: sorted and without duplicates, so that equal sets give equal bytes.
+/// Tags are a set. They are sorted and deduplicated so that equal sets encode to equal bytes.
 fn put_tags(sink: &mut impl Sink, tags: &[String]) {
     if tags.is_sorted_by(|left, right| left < right) {
         varint(sink, tags.len() as u64);
@@ -105,7 +106,7 @@ fn put_tags(sink: &mut impl Sink, tags: &[String]) {
     sorted.iter().for_each(|tag| bytes_field(sink, tag.as_bytes()));
 }
 
-/// The events of one body, in order; payload bytes share the body's memory. Ends after the first error.
+/// An iterator over the events of an encoded body. Payloads share memory with the body. Ends after the first error.
 #[derive(Clone, Debug)]
 pub struct Events<Body = Bytes> {
     body: Body,
@@ -117,7 +118,7 @@ pub struct Events<Body = Bytes> {
 }
 
 impl Events {
-    /// The events of a body of `count` events whose first number is `first`.
+    /// Iterates over a body of `count` events whose first sequence number is `first`.
     #[must_use]
     pub fn new(first: SequenceNumber, count: u32, body: &Bytes) -> Self {
         Self::of(first, count, body.clone())
@@ -125,20 +126,20 @@ impl Events {
 }
 
 impl<Body: Borrow<Bytes>> Events<Body> {
-    /// As [`Events::new`], of a body that is given or lent: to share one costs as much as to read a small event.
+    /// Like [`Events::new`], for an owned or borrowed body. Cloning a `Bytes` costs as much as decoding a small event.
     pub(crate) fn of(first: SequenceNumber, count: u32, body: Body) -> Self {
-        // The flags byte is read with the first event, so that an empty body is an error there.
+        // The flags byte is read with the first event, so that an empty body fails there.
         Self { body, at: 0, flags: 0, previous: first, left: count, started: false }
     }
 
-    /// Leaves out every event below `from`, without building it. Returns how many.
+    /// Skips the events below `from` without building them, and returns how many were skipped.
     ///
     /// # Errors
     /// [`DecodeError::Malformed`].
     pub fn skip_below(&mut self, from: SequenceNumber) -> Result<u32, DecodeError> {
         let mut skipped = 0;
         while self.left > 0 {
-            let before = self.clone_place();
+            let before = self.cursor();
             if self.raw()?.sequence_number >= from {
                 self.restore(before);
                 break;
@@ -148,18 +149,18 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(skipped)
     }
 
-    fn clone_place(&self) -> Place {
-        Place { at: self.at, previous: self.previous, left: self.left, started: self.started }
+    fn cursor(&self) -> Cursor {
+        Cursor { at: self.at, previous: self.previous, left: self.left, started: self.started }
     }
 
-    fn restore(&mut self, place: Place) {
-        self.at = place.at;
-        self.previous = place.previous;
-        self.left = place.left;
-        self.started = place.started;
+    fn restore(&mut self, cursor: Cursor) {
+        self.at = cursor.at;
+        self.previous = cursor.previous;
+        self.left = cursor.left;
+        self.started = cursor.started;
     }
 
-    /// The next event's parts; there must be one left.
+    /// Parses the next event without building it. At least one event must remain.
     fn raw(&mut self) -> Result<RawEvent, DecodeError> {
         let mut reader = Reader::at(self.body.borrow(), self.at, WHAT);
         let is_first = !self.started;
@@ -180,7 +181,7 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(raw)
     }
 
-    /// Shows each tag with its event; the first event is at `position`.
+    /// Calls `visit` for each tag of each event. The first event is at `position`.
     pub(crate) fn visit_tags(
         mut self,
         mut position: Position,
@@ -196,7 +197,7 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(())
     }
 
-    /// Fails where reading all that are left would, and builds none.
+    /// Validates the remaining events without building them. Fails exactly when decoding them would.
     pub(crate) fn check(mut self) -> Result<(), DecodeError> {
         while self.left > 0 {
             let RawEvent { payload, adapter_manifest, metadata, tags, .. } = self.raw()?;
@@ -213,11 +214,11 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(())
     }
 
-    /// Shows the tags of the event whose tags begin there.
+    /// Calls `visit` for each tag of the tag list at offset `at`.
     fn each_tag(&self, at: usize, mut visit: impl FnMut(&str)) -> Result<(), DecodeError> {
         let mut reader = Reader::at(self.body.borrow(), at, WHAT);
         let count = reader.count()?;
-        // Clients read bodies too, and a tag takes far more memory than bytes.
+        // Clients decode bodies too, and a decoded tag takes far more memory than an encoded one.
         if count > TAGS_MAX {
             return Err(reader.malformed());
         }
@@ -230,7 +231,7 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(())
     }
 
-    /// Reads the next event into the place of another one, whose texts give their memory; false if none is left.
+    /// Decodes the next event into `event`, reusing its string buffers. Returns false if none remains.
     #[inline]
     pub(crate) fn next_into(&mut self, event: &mut Event) -> Result<bool, DecodeError> {
         if self.left == 0 {
@@ -262,12 +263,12 @@ impl<Body: Borrow<Bytes>> Events<Body> {
     }
 
     #[inline]
-    fn fill_text(&self, place: &mut String, range: &Range<usize>) -> Result<(), DecodeError> {
+    fn fill_text(&self, target: &mut String, range: &Range<usize>) -> Result<(), DecodeError> {
         let bytes = &self.body.borrow()[range.clone()];
         if bytes.is_empty() {
-            place.clear();
-        } else if place.as_bytes() != bytes {
-            text(bytes)?.clone_into(place);
+            target.clear();
+        } else if target.as_bytes() != bytes {
+            text(bytes)?.clone_into(target);
         }
         Ok(())
     }
@@ -279,11 +280,11 @@ impl Iterator for Events {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let mut event = Event::default();
-        self.next_into(&mut event).map(|is_there| is_there.then_some(event)).transpose()
+        self.next_into(&mut event).map(|found| found.then_some(event)).transpose()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        // An event takes at least four bytes: a wrong count cannot make a caller allocate more than the body justifies.
+        // An event takes at least 4 bytes, which bounds the caller's allocation even if the count is corrupt.
         let at_most = (self.body.len() - self.at) / EVENT_BYTES_MIN + 1;
         (0, Some(at_most.min(self.left as usize)))
     }
@@ -291,23 +292,23 @@ impl Iterator for Events {
 
 impl FusedIterator for Events {}
 
-/// Number, flags, serializer id and the length of the payload.
+/// One byte each for the sequence number delta, flags, serializer id and payload length.
 const EVENT_BYTES_MIN: usize = 4;
 
-struct Place {
+struct Cursor {
     at: usize,
     previous: SequenceNumber,
     left: u32,
     started: bool,
 }
 
-/// One event's parts by their places in the body.
+/// An event's fields as byte ranges of the body.
 struct RawEvent {
     sequence_number: SequenceNumber,
     payload: RawPayload,
     adapter_manifest: Range<usize>,
     metadata: Option<RawPayload>,
-    /// Where the tags begin.
+    /// The offset of the tag list.
     tags: Option<usize>,
 }
 
@@ -319,12 +320,12 @@ struct RawPayload {
 
 impl RawEvent {
     fn read(reader: &mut Reader<'_>, previous: SequenceNumber, is_first: bool) -> Result<Self, DecodeError> {
-        let rise = reader.varint()?;
-        // Numbers rise strictly, and the first one stands outside the body.
-        if is_first != (rise == 0) {
+        let delta = reader.varint()?;
+        // Sequence numbers increase strictly. The first is stored outside the body, so its delta is 0.
+        if is_first != (delta == 0) {
             return Err(reader.malformed());
         }
-        let sequence_number = SequenceNumber(previous.0.checked_add(rise).ok_or_else(|| reader.malformed())?);
+        let sequence_number = SequenceNumber(previous.0.checked_add(delta).ok_or_else(|| reader.malformed())?);
         if sequence_number > SequenceNumber::MAX {
             return Err(reader.malformed());
         }

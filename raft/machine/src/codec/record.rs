@@ -1,6 +1,6 @@
-//! The records that tables and checkpoints keep: heads, atomic writes, snapshots and the shard's state.
+//! The records kept in the state store and in checkpoints: heads, atomic writes, snapshots and the shard state.
 //!
-//! Each opens with [`FORMAT_VERSION`] and ends where its last field ends.
+//! Each record starts with [`FORMAT_VERSION`] and has no trailing bytes.
 
 use std::collections::BTreeMap;
 
@@ -42,12 +42,12 @@ impl Head {
         }
     }
 
-    /// Decodes a record; nothing of `bytes` is kept.
+    /// Decodes a record. The result does not share memory with `bytes`.
     ///
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        whole(bytes, "journal head", |reader| {
+        decode_record(bytes, "journal head", |reader| {
             let mut head = Self {
                 journal: JournalId(reader.varint()?),
                 highest: reader.sequence_number()?,
@@ -73,7 +73,7 @@ impl Head {
 }
 
 impl StoredWrite {
-    /// Appends the record to `out`. It knows its own end.
+    /// Appends the record to `out`. The encoding is self-delimiting.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(FORMAT_VERSION);
         varint(out, self.journal.0);
@@ -87,12 +87,12 @@ impl StoredWrite {
         bytes_field(out, &self.body);
     }
 
-    /// Decodes a record that fills `bytes`; the body shares their memory.
+    /// Decodes a record that fills `bytes`. The body shares memory with `bytes`.
     ///
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        whole(bytes, "stored write", Self::read)
+        decode_record(bytes, "stored write", Self::read)
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -112,7 +112,7 @@ impl StoredWrite {
             body: reader.bytes()?,
         };
         let positions_end = write.position.0.checked_add(u64::from(write.count));
-        if previous >= first || positions_end.is_none() || !write.atomic_write().holds_together() {
+        if previous >= first || positions_end.is_none() || !write.atomic_write().is_consistent() {
             return Err(reader.malformed());
         }
         Ok(write)
@@ -135,12 +135,12 @@ impl SnapshotRecord {
         varint(out, self.bytes_total);
     }
 
-    /// Decodes a record; bytes share its memory.
+    /// Decodes a record. Its byte fields share memory with `bytes`.
     ///
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        whole(bytes, "snapshot record", |reader| {
+        decode_record(bytes, "snapshot record", |reader| {
             Ok(Self {
                 journal: JournalId(reader.varint()?),
                 sequence_number: reader.sequence_number()?,
@@ -169,7 +169,7 @@ impl Upload {
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        whole(bytes, "upload", upload)
+        decode_record(bytes, "upload", upload)
     }
 }
 
@@ -192,7 +192,7 @@ impl ShardState {
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        whole(bytes, "shard state", |reader| {
+        decode_record(bytes, "shard state", |reader| {
             let next_journal = JournalId(reader.varint()?);
             let next_position = Position(reader.varint()?);
             let chain = u128::from_le_bytes(reader.fixed()?);
@@ -279,8 +279,8 @@ pub(super) fn payload(reader: &mut Reader<'_>) -> Result<Payload, DecodeError> {
     Ok(Payload { serializer_id: reader.signed_i32()?, manifest: reader.text()?, bytes: reader.bytes()? })
 }
 
-/// Reads a record that fills `bytes`.
-fn whole<T>(
+/// Decodes a record that fills `bytes`, after checking its format version.
+fn decode_record<T>(
     bytes: &Bytes,
     what: &'static str,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,

@@ -1,4 +1,4 @@
-//! Round trips of anything legal, and totality on anything at all.
+//! Codec property tests: valid values round-trip, and no input causes a panic.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -41,13 +41,13 @@ fn payload() -> impl Strategy<Value = Payload> {
     (any::<i32>(), ".{0,5}", bytes()).prop_map(|(serializer_id, manifest, bytes)| Payload { serializer_id, manifest, bytes })
 }
 
-/// Events as a writer sends them, beginning at any number: tags in any order and repeated.
+/// Events as a writer may send them: starting at any sequence number, with unsorted and duplicate tags.
 fn events() -> impl Strategy<Value = Vec<Event>> {
     let parts = (1u64..200, payload(), ".{0,3}", option::of(payload()), vec("[a-c]{1,2}", 0..4));
     (0u64..1 << 60, vec(parts, 1..6)).prop_map(|(base, parts)| {
         let mut number = base;
-        let event = |(rise, payload, adapter_manifest, metadata, tags)| {
-            number += rise;
+        let event = |(delta, payload, adapter_manifest, metadata, tags)| {
+            number += delta;
             Event { sequence_number: SequenceNumber(number), payload, adapter_manifest, metadata, tags }
         };
         parts.into_iter().map(event).collect()
@@ -80,10 +80,10 @@ fn save_snapshot() -> impl Strategy<Value = SaveSnapshot> {
         bytes().prop_map(SnapshotData::Inline),
         (any::<u32>(), any_u64()).prop_map(|(chunks, bytes_total)| SnapshotData::Uploaded { chunks, bytes_total }),
     ];
-    let place = (sequence_number(), option::of(any::<i64>()), save_id(), any_u64());
-    (sender(), place, payload(), data, option::of(payload())).prop_map(|(sender, place, payload, data, metadata)| {
+    let identity = (sequence_number(), option::of(any::<i64>()), save_id(), any_u64());
+    (sender(), identity, payload(), data, option::of(payload())).prop_map(|(sender, identity, payload, data, metadata)| {
         let (persistence_id, writer, epoch) = sender;
-        let (sequence_number, timestamp, save_id, saves_read) = place;
+        let (sequence_number, timestamp, save_id, saves_read) = identity;
         SaveSnapshot {
             persistence_id,
             sequence_number,
@@ -130,13 +130,13 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![write, claim, delete, chunk, withdraw, save, delete_one, delete_matching]
 }
 
-/// With other values at some places.
-fn damaged(bytes: &[u8], damage: &[(u16, u8)]) -> Bytes {
-    let mut damaged = bytes.to_vec();
-    for (at, value) in damage {
-        damaged[usize::from(*at) % bytes.len()] = *value;
+/// Overwrites the given offsets with the given values.
+fn corrupted(bytes: &[u8], corruption: &[(u16, u8)]) -> Bytes {
+    let mut corrupted = bytes.to_vec();
+    for (at, value) in corruption {
+        corrupted[usize::from(*at) % bytes.len()] = *value;
     }
-    damaged.into()
+    corrupted.into()
 }
 
 fn batch() -> impl Strategy<Value = Batch> {
@@ -222,10 +222,10 @@ fn shard_state() -> impl Strategy<Value = ShardState> {
 }
 
 fn snapshot_record() -> impl Strategy<Value = SnapshotRecord> {
-    let place = (any_u64(), sequence_number(), any::<i64>(), save_id(), any_u64());
-    (place, writer(), payload(), option::of(payload()), any::<u32>(), any_u64()).prop_map(
-        |(place, writer, payload, metadata, chunks, bytes_total)| {
-            let (journal, sequence_number, timestamp, save_id, save_number) = place;
+    let identity = (any_u64(), sequence_number(), any::<i64>(), save_id(), any_u64());
+    (identity, writer(), payload(), option::of(payload()), any::<u32>(), any_u64()).prop_map(
+        |(identity, writer, payload, metadata, chunks, bytes_total)| {
+            let (journal, sequence_number, timestamp, save_id, save_number) = identity;
             SnapshotRecord {
                 journal: JournalId(journal),
                 sequence_number,
@@ -248,7 +248,7 @@ fn encoded<T>(value: &T, encode: impl Fn(&T, &mut Vec<u8>)) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// The record comes back from its bytes, and from none of their beginnings, nor with more behind them.
+/// Checks that the record round-trips, and that truncation, a trailing byte or a newer version makes decoding fail.
 fn check_record<T: PartialEq + std::fmt::Debug>(
     value: &T,
     encode: impl Fn(&T, &mut Vec<u8>),
@@ -274,7 +274,7 @@ fn put_fields(sink: &mut impl Sink, fields: &[(Bytes, u64)]) {
     }
 }
 
-/// What the events look like when they come back: tags are a set.
+/// The events as they decode: with sorted, deduplicated tags.
 fn canonical(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for event in &mut events {
@@ -288,7 +288,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn batches_come_back_and_are_as_long_as_announced(batch in batch()) {
+    fn batches_round_trip_and_match_encoded_len(batch in batch()) {
         let bytes = batch.encode();
         prop_assert_eq!(Batch::decode(&bytes), Ok(batch.clone()));
         let commands: usize = batch.commands.iter().map(Command::encoded_len).sum();
@@ -300,15 +300,15 @@ proptest! {
     }
 
     #[test]
-    fn what_is_gathered_stands_in_the_buffer_as_if_it_had_gone_there_at_once(fields in vec((bytes(), any_u64()), 0..9)) {
-        let (mut at_once, mut gathered) = (vec![7], vec![7]);
-        put_fields(&mut at_once, &fields);
-        put_fields(&mut Gathered::into(&mut gathered), &fields);
-        prop_assert_eq!(gathered, at_once);
+    fn buffered_sink_writes_the_same_bytes_as_a_direct_one(fields in vec((bytes(), any_u64()), 0..9)) {
+        let (mut direct, mut buffered) = (vec![7], vec![7]);
+        put_fields(&mut direct, &fields);
+        put_fields(&mut Gathered::into(&mut buffered), &fields);
+        prop_assert_eq!(buffered, direct);
     }
 
     #[test]
-    fn atomic_writes_come_back_and_equal_events_give_equal_bytes(events in events()) {
+    fn atomic_writes_round_trip_and_equal_events_give_equal_bytes(events in events()) {
         let atomic_write = AtomicWrite::new(&events).expect("legal");
         let expected = canonical(&events);
         let decoded = AtomicWrite::decode_events(atomic_write.first(), atomic_write.count(), atomic_write.body());
@@ -324,20 +324,20 @@ proptest! {
     }
 
     #[test]
-    fn an_event_that_is_read_over_another_one_keeps_nothing_of_it(one in stored_write(), other in stored_write()) {
-        let mut at_hand = crate::StoredEvent::default();
+    fn decoding_into_an_event_overwrites_every_field(one in stored_write(), other in stored_write()) {
+        let mut reused = crate::StoredEvent::default();
         for write in [one, other] {
-            let mut reading = write.read_from(SequenceNumber(0), write.first).expect("legal");
+            let mut decoder = write.read_from(SequenceNumber(0), write.first).expect("legal");
             for expected in write.events(write.first) {
-                prop_assert_eq!(reading.next_into(&mut at_hand), Ok(true));
-                prop_assert_eq!(&at_hand, &expected.expect("legal"));
+                prop_assert_eq!(decoder.next_into(&mut reused), Ok(true));
+                prop_assert_eq!(&reused, &expected.expect("legal"));
             }
-            prop_assert_eq!(reading.next_into(&mut at_hand), Ok(false));
+            prop_assert_eq!(decoder.next_into(&mut reused), Ok(false));
         }
     }
 
     #[test]
-    fn a_body_passes_its_check_if_and_only_if_its_events_can_be_read(
+    fn check_body_agrees_with_decoding(
         write in stored_write(),
         changes in vec((any::<prop::sample::Index>(), prop_oneof![0u8..2, any::<u8>()]), 100),
     ) {
@@ -373,7 +373,7 @@ proptest! {
     }
 
     #[test]
-    fn records_come_back(
+    fn records_round_trip(
         head in head(), write in stored_write(), snapshot in snapshot_record(), upload in upload(), shard in shard_state(),
     ) {
         check_record(&head, Head::encode, Head::decode);
@@ -384,8 +384,8 @@ proptest! {
     }
 
     #[test]
-    fn damaged_batch_never_panics_in_decoder_or_rules(batch in batch(), damage in vec((any::<u16>(), any::<u8>()), 1..4)) {
-        if let Ok(batch) = Batch::decode(&damaged(&batch.encode(), &damage)) {
+    fn corrupt_batch_never_panics_in_decoder_or_state_machine(batch in batch(), corruption in vec((any::<u16>(), any::<u8>()), 1..4)) {
+        if let Ok(batch) = Batch::decode(&corrupted(&batch.encode(), &corruption)) {
             let mut store = crate::MemoryStore::new();
             let replies = store.apply(&batch);
             prop_assert_eq!(replies.len(), batch.commands.len());
@@ -398,7 +398,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_bytes_make_a_decoder_panic(bytes in vec(any::<u8>(), 0..200), first in any::<u64>(), count in any::<u32>()) {
+    fn decoding_arbitrary_bytes_does_not_panic(bytes in vec(any::<u8>(), 0..200), first in any::<u64>(), count in any::<u32>()) {
         let bytes = Bytes::from(bytes);
         let mut versioned = RULES_VERSION.to_le_bytes().to_vec();
         versioned.extend_from_slice(&bytes);
@@ -412,10 +412,10 @@ proptest! {
     }
 
     #[test]
-    fn no_damage_to_a_stored_write_makes_its_readers_panic(
-        write in stored_write(), damage in vec((any::<u16>(), any::<u8>()), 1..4), from in any::<u64>(),
+    fn reading_a_corrupt_stored_write_does_not_panic(
+        write in stored_write(), corruption in vec((any::<u16>(), any::<u8>()), 1..4), from in any::<u64>(),
     ) {
-        if let Ok(write) = StoredWrite::decode(&damaged(&encoded(&write, StoredWrite::encode), &damage)) {
+        if let Ok(write) = StoredWrite::decode(&corrupted(&encoded(&write, StoredWrite::encode), &corruption)) {
             let _ = (write.events(SequenceNumber(from)).count(), write.visit_tags(|_, _| {}));
             let _ = write.events_from(SequenceNumber(from), SequenceNumber(0)).count();
         }
@@ -423,8 +423,8 @@ proptest! {
 }
 
 #[test]
-fn counts_that_lie_allocate_nothing() {
-    // A batch that announces 2^63 commands, one of 2^63 atomic writes, events without a body, lists without entries.
+fn corrupt_counts_do_not_cause_large_allocations() {
+    // A batch that declares 2^63 commands, and a body that declares `u32::MAX` events.
     let mut batch = RULES_VERSION.to_le_bytes().to_vec();
     batch.extend_from_slice(&[0; 8]);
     varint(&mut batch, 1 << 63);
@@ -435,7 +435,7 @@ fn counts_that_lie_allocate_nothing() {
 }
 
 #[test]
-fn other_rules_are_named_and_not_guessed() {
+fn unsupported_state_machine_version_is_reported() {
     for found in [0, RULES_VERSION + 1, u16::MAX] {
         let mut bytes = Batch { moment: Timestamp(1), commands: Vec::new() }.encode().to_vec();
         bytes[..2].copy_from_slice(&found.to_le_bytes());
@@ -445,7 +445,7 @@ fn other_rules_are_named_and_not_guessed() {
 }
 
 #[test]
-fn numbers_have_one_form() {
+fn varints_are_canonical() {
     for bytes in [&[0x80u8, 0x00][..], &[0xff; 10], &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02]] {
         let bytes = Bytes::copy_from_slice(bytes);
         assert!(wire::Reader::new(&bytes, "number").varint().is_err(), "{bytes:?}");
@@ -494,15 +494,15 @@ fn each_limit_of_an_atomic_write_has_its_own_error() {
         Err(Invalid::SequenceNumber { reason, .. }) => reason,
         other => panic!("an illegal number: {other:?}"),
     };
-    assert_eq!(reason(&[0]), "numbers begin at 1");
-    assert_eq!(reason(&[1 << 63]), "above the greatest number");
-    assert_eq!(reason(&[2, 2]), "numbers rise strictly");
-    assert_eq!(reason(&[2, 1]), "numbers rise strictly");
+    assert_eq!(reason(&[0]), "must be at least 1");
+    assert_eq!(reason(&[1 << 63]), "exceeds the maximum");
+    assert_eq!(reason(&[2, 2]), "must be strictly increasing");
+    assert_eq!(reason(&[2, 1]), "must be strictly increasing");
     assert!(AtomicWrite::new(&[numbered(1), numbered(SequenceNumber::MAX.0)]).is_ok());
 }
 
 #[test]
-fn the_greatest_number_fits_the_wire() {
+fn max_sequence_number_fits_the_wire_type() {
     assert_eq!(SequenceNumber::MAX.to_wire(), i64::MAX);
 }
 

@@ -1,24 +1,24 @@
-//! The few shapes that everything else is made of.
+//! Encoding primitives.
 //!
-//! Numbers are varints of seven bits a byte, least significant first, in their shortest form; signed ones are zigzagged first.
-//! Texts and bytes carry their length before them.
+//! Integers are LEB128 varints in their shortest form. Signed integers are zigzag-encoded first. Strings and bytes are
+//! length-prefixed.
 
 use bytes::{BufMut, Bytes};
 
 use super::DecodeError;
 use crate::ids::{PersistenceId, SequenceNumber, WriterId};
 
-/// Where encoded bytes go: into a buffer, or nowhere but counted.
+/// A destination for encoded bytes: a buffer, or a counter that only measures them.
 pub trait Sink {
-    /// Takes bytes.
+    /// Writes bytes.
     fn put(&mut self, bytes: &[u8]);
 
-    /// Takes one byte.
+    /// Writes one byte.
     fn put_byte(&mut self, byte: u8) {
         self.put(&[byte]);
     }
 
-    /// Takes a number as a varint: seven bits a byte, least significant first, in its shortest form.
+    /// Writes an LEB128 varint in its shortest form.
     fn put_varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.put_byte(value as u8 | 0x80);
@@ -44,35 +44,35 @@ impl Sink for Vec<u8> {
         if value < 0x80 {
             return self.push(value as u8);
         }
-        // Room is not asked for byte by byte.
+        // Use `extend` to avoid a capacity check per byte.
         let last = value.ilog2() / 7;
-        self.extend((0..last).map(|place| (value >> (7 * place)) as u8 | 0x80));
+        self.extend((0..last).map(|index| (value >> (7 * index)) as u8 | 0x80));
         self.push((value >> (7 * last)) as u8);
     }
 }
 
-/// What is gathered before it goes into the buffer, in bytes.
-const GATHERED_BYTES: usize = 128;
+/// The size of the staging buffer of [`Gathered`].
+const STAGING_BYTES: usize = 128;
 /// The longest varint, in bytes.
 const VARINT_BYTES_MAX: usize = 10;
 
-/// Small fields on their way into a buffer: to ask it for room for each byte costs more than all the rest. The last of them go into the
-/// buffer when this is dropped.
+/// A buffered [`Sink`] that stages small fields on the stack, because a capacity check per byte would dominate the encoding cost.
+/// The remaining bytes are flushed on drop.
 pub struct Gathered<'a, B: BufMut> {
     buffer: &'a mut B,
-    waiting: [u8; GATHERED_BYTES],
+    staged: [u8; STAGING_BYTES],
     len: usize,
 }
 
 impl<'a, B: BufMut> Gathered<'a, B> {
-    /// Gathers what goes behind the bytes that are in a buffer.
+    /// Creates a sink that appends to `buffer`.
     pub fn into(buffer: &'a mut B) -> Self {
-        Self { buffer, waiting: [0; GATHERED_BYTES], len: 0 }
+        Self { buffer, staged: [0; STAGING_BYTES], len: 0 }
     }
 
     #[inline(never)]
     fn flush(&mut self) {
-        self.buffer.put_slice(&self.waiting[..self.len]);
+        self.buffer.put_slice(&self.staged[..self.len]);
         self.len = 0;
     }
 }
@@ -80,36 +80,36 @@ impl<'a, B: BufMut> Gathered<'a, B> {
 impl<B: BufMut> Sink for Gathered<'_, B> {
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
-        if bytes.len() > GATHERED_BYTES - self.len {
+        if bytes.len() > STAGING_BYTES - self.len {
             self.flush();
             self.buffer.put_slice(bytes);
             return;
         }
-        self.waiting[self.len..self.len + bytes.len()].copy_from_slice(bytes);
+        self.staged[self.len..self.len + bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();
     }
 
     #[inline]
     fn put_byte(&mut self, byte: u8) {
-        if self.len == GATHERED_BYTES {
+        if self.len == STAGING_BYTES {
             self.flush();
         }
-        self.waiting[self.len] = byte;
+        self.staged[self.len] = byte;
         self.len += 1;
     }
 
     #[inline]
     fn put_varint(&mut self, mut value: u64) {
-        if self.len + VARINT_BYTES_MAX > GATHERED_BYTES {
+        if self.len + VARINT_BYTES_MAX > STAGING_BYTES {
             self.flush();
         }
         let mut end = self.len;
         while value >= 0x80 {
-            self.waiting[end] = value as u8 | 0x80;
+            self.staged[end] = value as u8 | 0x80;
             value >>= 7;
             end += 1;
         }
-        self.waiting[end] = value as u8;
+        self.staged[end] = value as u8;
         self.len = end + 1;
     }
 }
@@ -120,7 +120,7 @@ impl<B: BufMut> Drop for Gathered<'_, B> {
     }
 }
 
-/// Counts what it is given.
+/// A sink that only counts bytes.
 #[derive(Default)]
 pub(super) struct Length(pub(super) usize);
 
@@ -147,7 +147,7 @@ pub(crate) fn bytes_field(sink: &mut impl Sink, bytes: &[u8]) {
     sink.put(bytes);
 }
 
-/// A byte that says whether there is a value, and the value.
+/// Writes a presence byte, followed by the value if there is one.
 #[inline]
 pub(crate) fn option<S: Sink, T>(sink: &mut S, value: Option<T>, put: impl FnOnce(&mut S, T)) {
     match value {
@@ -183,7 +183,7 @@ pub fn decode_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     None
 }
 
-/// Reads shapes from the front of some bytes.
+/// A cursor that decodes primitives from a buffer.
 pub(crate) struct Reader<'a> {
     bytes: &'a Bytes,
     at: usize,
@@ -191,22 +191,20 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `bytes`, which should be `what`.
+    /// Reads from the start of `bytes`. `what` names the value in errors.
     pub(super) fn new(bytes: &'a Bytes, what: &'static str) -> Self {
         Self { bytes, at: 0, what }
     }
 
-    /// Goes on at `at`.
+    /// Reads from offset `at`.
     pub(super) fn at(bytes: &'a Bytes, at: usize, what: &'static str) -> Self {
         Self { bytes, at, what }
     }
 
-    /// How much was read.
     pub(super) fn position(&self) -> usize {
         self.at
     }
 
-    /// How much is left.
     pub(super) fn remaining(&self) -> usize {
         self.bytes.len() - self.at
     }
@@ -216,7 +214,7 @@ impl<'a> Reader<'a> {
         DecodeError::Malformed { what: self.what }
     }
 
-    /// Everything must have been read.
+    /// Fails if any input remains.
     pub(super) fn end(&self) -> Result<(), DecodeError> {
         if self.remaining() == 0 { Ok(()) } else { Err(self.malformed()) }
     }
@@ -227,7 +225,7 @@ impl<'a> Reader<'a> {
         Ok(byte)
     }
 
-    /// The next `length` bytes, by their place.
+    /// Consumes `length` bytes and returns their range.
     pub(super) fn take(&mut self, length: usize) -> Result<std::ops::Range<usize>, DecodeError> {
         if length > self.remaining() {
             return Err(self.malformed());
@@ -239,7 +237,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let range = self.take(N)?;
-        Ok(self.bytes[range].try_into().expect("as many bytes as were taken"))
+        Ok(self.bytes[range].try_into().expect("the range has N bytes"))
     }
 
     pub(super) fn varint(&mut self) -> Result<u64, DecodeError> {
@@ -263,7 +261,7 @@ impl<'a> Reader<'a> {
         i32::try_from(value).map_err(|_| self.malformed())
     }
 
-    /// A length that the rest of the input can hold, given that each item takes at least one byte.
+    /// Reads an item count, and fails if the remaining input cannot hold that many items of at least one byte each.
     pub(super) fn count(&mut self) -> Result<usize, DecodeError> {
         let count = self.varint()?;
         if count > self.remaining() as u64 {
@@ -272,19 +270,19 @@ impl<'a> Reader<'a> {
         Ok(count as usize)
     }
 
-    /// The place of a field of bytes.
+    /// Consumes a length-prefixed field and returns the range of its contents.
     pub(super) fn bytes_range(&mut self) -> Result<std::ops::Range<usize>, DecodeError> {
         let length = self.count()?;
         self.take(length)
     }
 
-    /// A field of bytes, sharing the input's memory.
+    /// Reads a length-prefixed field that shares memory with the input.
     pub(super) fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let range = self.bytes_range()?;
         Ok(if range.is_empty() { Bytes::new() } else { self.bytes.slice(range) })
     }
 
-    /// A copied text.
+    /// Reads a length-prefixed string into a new allocation.
     pub(super) fn text(&mut self) -> Result<String, DecodeError> {
         let range = self.bytes_range()?;
         std::str::from_utf8(&self.bytes[range]).map(str::to_owned).map_err(|_| self.malformed())

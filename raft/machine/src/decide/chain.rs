@@ -1,6 +1,7 @@
-//! The hash over every decision of a shard: replicas that applied the same entries and do not agree on it have diverged.
+//! The state hash: a hash chain over every decision of a shard. Replicas that applied the same entries but have different hashes
+//! have diverged.
 //!
-//! It covers every answer and every change, cheaply: bodies are covered by the digest that the head keeps anyway.
+//! It covers every reply and every change. To keep it cheap, it reuses the body digest that the head already stores.
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -9,21 +10,21 @@ use crate::codec::{Gathered, Sink, bytes_field, option, put_payload, put_upload,
 use crate::ids::SaveId;
 use crate::reply::{Refusal, Reply, TooMany, WriteOutcome, WriteReply};
 
-/// Roughly what a decision on one small write takes in here, in bytes.
+/// Approximate size of the hash input for one small write.
 const DECISION_BYTES: usize = 192;
 
-/// Takes in the decisions of one batch.
+/// Accumulates the hash input for one batch.
 pub(super) struct Chain(Vec<u8>);
 
 impl Chain {
-    /// Goes on from the hash after the batch before, with room for so many decisions.
+    /// Continues the chain from the previous batch's hash, with capacity for `decisions` decisions.
     pub(super) fn after(previous: u128, decisions: usize) -> Self {
-        let mut taken_in = Vec::with_capacity(size_of::<u128>() + decisions * DECISION_BYTES);
-        taken_in.put(&previous.to_le_bytes());
-        Self(taken_in)
+        let mut input = Vec::with_capacity(size_of::<u128>() + decisions * DECISION_BYTES);
+        input.put(&previous.to_le_bytes());
+        Self(input)
     }
 
-    /// Takes in one decision.
+    /// Adds one decision.
     pub(super) fn add(&mut self, decision: &Decision) {
         let out = &mut Gathered::into(&mut self.0);
         put_reply(out, &decision.reply);
@@ -49,27 +50,27 @@ fn put_reply(out: &mut impl Sink, reply: &Reply) {
             out.put_byte(0);
             put_write_reply(out, reply);
         }
-        Reply::Claim(answer) => put_answer(out, 1, answer, |out, granted| {
+        Reply::Claim(result) => put_result(out, 1, result, |out, granted| {
             varint(out, granted.epoch.0);
             varint(out, granted.highest.0);
         }),
-        Reply::DeleteTo(answer) => put_answer(out, 2, answer, |out, deleted| {
+        Reply::DeleteTo(result) => put_result(out, 2, result, |out, deleted| {
             varint(out, deleted.deleted_to.0);
             varint(out, deleted.highest.0);
         }),
-        Reply::SnapshotChunk(answer) => put_answer(out, 3, answer, |out, chunks| varint(out, u64::from(*chunks))),
-        Reply::SaveSnapshot(answer) => put_answer(out, 4, answer, |out, saved| {
+        Reply::SnapshotChunk(result) => put_result(out, 3, result, |out, chunks| varint(out, u64::from(*chunks))),
+        Reply::SaveSnapshot(result) => put_result(out, 4, result, |out, saved| {
             signed(out, saved.timestamp);
             varint(out, saved.save_number.0);
         }),
-        Reply::DeleteSnapshots(answer) => put_answer(out, 5, answer, |out, deleted| varint(out, deleted.deleted)),
+        Reply::DeleteSnapshots(result) => put_result(out, 5, result, |out, deleted| varint(out, deleted.deleted)),
         Reply::WithdrawUpload => out.put_byte(6),
     }
 }
 
-fn put_answer<S: Sink, T>(out: &mut S, kind: u8, answer: &Result<T, Refusal>, put: impl FnOnce(&mut S, &T)) {
+fn put_result<S: Sink, T>(out: &mut S, kind: u8, result: &Result<T, Refusal>, put: impl FnOnce(&mut S, &T)) {
     out.put_byte(kind);
-    match answer {
+    match result {
         Ok(value) => {
             out.put_byte(0);
             put(out, value);
@@ -133,7 +134,7 @@ fn put_refusal(out: &mut impl Sink, refusal: &Refusal) {
                 TooMany::SnapshotBytes => 2,
             });
         }
-        // Its words are for people, and may change.
+        // The message is not hashed, because its wording may change between versions.
         Refusal::Invalid(_) => out.put_byte(6),
         Refusal::Overtaken { saves } => {
             out.put_byte(7);
@@ -187,7 +188,8 @@ fn put_change(out: &mut impl Sink, change: &Change, head: Option<&Head>) {
     }
 }
 
-/// What a decision can change in a head. Lists only grow at their end, and their end is here; earlier decisions cover the rest.
+/// Hashes the parts of a head that a decision can change. Lists are append-only, so earlier decisions cover all but their last
+/// element.
 fn put_head(out: &mut impl Sink, head: &Head) {
     varint(out, head.journal.0);
     varint(out, head.highest.0);
@@ -220,7 +222,7 @@ fn put_append(out: &mut impl Sink, write: &StoredWrite, head: Option<&Head>) {
     varint(out, u64::from(write.count));
     varint(out, write.position.0);
     signed(out, write.timestamp.0);
-    // The last one's writer and body are covered by the digest in the head.
+    // The digest in the head already covers the last write's writer and body.
     let last = head.and_then(|head| head.last_write.as_ref());
     if last.is_none_or(|last| last.first != write.first) {
         out.put(&xxh3_128(&write.body).to_le_bytes());

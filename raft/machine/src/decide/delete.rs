@@ -1,10 +1,10 @@
-//! Deletions of events: two watermarks, moved in one step.
+//! Event deletion: advances the logical and permanent delete watermarks in one step.
 //!
-//! The bound is clamped to the highest number at the deletion's place in the log, so that a deletion of everything never
-//! swallows what is written later (contract 1.8). A retry of the same bound finds it done; a client therefore turns "everything"
-//! into a number before it sends.
+//! The bound is clamped to the highest sequence number when the command is applied, so deleting everything never affects later
+//! writes. A retry with the same bound is a no-op only if that bound was not clamped, so a client resolves "everything" to a
+//! sequence number before sending.
 
-use super::fencing::fence_upkeep;
+use super::fencing::fence_maintenance;
 use super::unchanged;
 use crate::change::{Change, Decision, Head};
 use crate::command::DeleteTo;
@@ -12,7 +12,7 @@ use crate::ids::SequenceNumber;
 use crate::reply::{DeleteReply, Reply};
 use crate::view::View;
 
-/// Raises the delete watermark, and with a permanent deletion the other one too.
+/// Raises `deleted_to`, and for a permanent deletion also `removed_to`.
 pub(super) fn decide<V: View>(view: &V, delete: &DeleteTo) -> Result<Decision, V::Error> {
     let Some(mut head) = view.head(&delete.persistence_id)? else {
         let nothing = DeleteReply { deleted_to: SequenceNumber(0), highest: SequenceNumber(0) };
@@ -22,7 +22,7 @@ pub(super) fn decide<V: View>(view: &V, delete: &DeleteTo) -> Result<Decision, V
     if head.deleted_to >= bound && (!delete.permanent || head.removed_to >= bound) {
         return Ok(unchanged(done(&head)));
     }
-    if let Err(refusal) = fence_upkeep(&head, &delete.writer, delete.epoch) {
+    if let Err(refusal) = fence_maintenance(&head, &delete.writer, delete.epoch) {
         return Ok(unchanged(Reply::DeleteTo(Err(refusal))));
     }
     head.deleted_to = head.deleted_to.max(bound);

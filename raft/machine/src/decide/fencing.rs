@@ -1,36 +1,36 @@
-//! Who may change a journal.
+//! Fencing: decides which writers may modify a journal.
 //!
-//! A claim or a take-over raises the journal's epoch; whoever held a lower one is fenced for ever. A sender that knows its epoch
-//! is judged by it. One that does not (contract 1.7) is judged by its id: the current writer and unknown ones pass, a remembered
-//! former writer does not. Reads never fence.
+//! A claim or a takeover increments the journal's epoch, which permanently fences all lower epochs. A command with an epoch is
+//! checked by that epoch. A command without one is checked by writer id: the current writer and unknown writers pass, and a
+//! remembered former writer is fenced. Reads never fence.
 
 use crate::change::{FormerWriter, Head};
 use crate::ids::{WriterEpoch, WriterId};
 use crate::limits::FORMER_WRITERS_MAX;
 use crate::reply::Refusal;
 
-/// What storing a write makes of its writer.
+/// The effect of a stored write on its writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// It is the journal's writer.
+pub(super) enum WriterStatus {
+    /// The writer already holds the journal.
     Current,
-    /// It becomes the journal's writer.
+    /// The writer takes over the journal.
     TakesOver,
 }
 
-/// Whether a write may be stored as far as its writer goes.
-pub(super) fn fence_write(head: &Head, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<Standing, Refusal> {
+/// The fencing check for a write.
+pub(super) fn fence_write(head: &Head, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<WriterStatus, Refusal> {
     match epoch {
-        Some(epoch) => fence_epoch(head, writer, epoch).map(|()| Standing::Current),
-        None if *writer == head.writer => Ok(Standing::Current),
+        Some(epoch) => fence_epoch(head, writer, epoch).map(|()| WriterStatus::Current),
+        None if *writer == head.writer => Ok(WriterStatus::Current),
         None if is_former(head, writer) => Err(fenced(head)),
-        None => Ok(Standing::TakesOver),
+        None => Ok(WriterStatus::TakesOver),
     }
 }
 
-/// Whether a deletion or a save may be done as far as its sender goes. Without an epoch unknown senders pass, as operators' tools
-/// are no writers, and none of them becomes the writer.
-pub(super) fn fence_upkeep(head: &Head, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<(), Refusal> {
+/// The fencing check for a deletion or a snapshot save. Without an epoch, unknown senders such as operator tools pass, and do not
+/// become the writer.
+pub(super) fn fence_maintenance(head: &Head, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<(), Refusal> {
     match epoch {
         Some(epoch) => fence_epoch(head, writer, epoch),
         None if writer.is_empty() || *writer == head.writer => Ok(()),
@@ -39,7 +39,7 @@ pub(super) fn fence_upkeep(head: &Head, writer: &WriterId, epoch: Option<WriterE
     }
 }
 
-/// Whether the sender holds the journal's epoch.
+/// Checks that the sender holds the journal's current epoch.
 fn fence_epoch(head: &Head, writer: &WriterId, epoch: WriterEpoch) -> Result<(), Refusal> {
     if epoch > head.epoch {
         // Never issued by this journal.
@@ -48,7 +48,7 @@ fn fence_epoch(head: &Head, writer: &WriterId, epoch: WriterEpoch) -> Result<(),
     if epoch < head.epoch || *writer != head.writer { Err(fenced(head)) } else { Ok(()) }
 }
 
-/// Makes `writer` the journal's writer and remembers the one before it.
+/// Makes `writer` the journal's writer at the next epoch, and records the previous writer.
 pub(super) fn supersede(head: &mut Head, writer: &WriterId) {
     let had_writer = !head.writer.is_empty() || head.epoch.0 > 0 || head.highest.0 > 0;
     let former = std::mem::replace(&mut head.writer, writer.clone());
@@ -70,7 +70,7 @@ pub(super) fn epoch_moved(head: &Head) -> Refusal {
     Refusal::EpochMoved { epoch: head.epoch, writer: head.writer.clone() }
 }
 
-/// Whether it is one of the writers before the present one that are remembered.
+/// Whether `writer` is one of the remembered former writers.
 pub(super) fn is_former(head: &Head, writer: &WriterId) -> bool {
     head.former_writers.iter().any(|former| former.writer == *writer)
 }

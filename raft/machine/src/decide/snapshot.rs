@@ -1,13 +1,15 @@
-//! Snapshots: transfer in chunks, save, deletion.
+//! Snapshots: chunked upload, save and deletion.
 //!
-//! Chunks lie under their save's id and are seen by nobody until the save makes its record; a save at a number that has a
-//! snapshot replaces it in the same step. So a snapshot is there whole or not at all, and a save that fails leaves the one before
-//! it as it was. Only a snapshot that was there when the save began is replaced: one that comes late takes no later one away.
-//! An upload that its sender neither saves nor withdraws goes with the next upload, save or deletion in its shard.
+//! Chunks are stored under their save id and are invisible until the save creates the snapshot record. A save replaces any
+//! snapshot at the same sequence number in the same step. Saves are therefore atomic, and a failed save leaves the previous
+//! snapshot intact. A save only replaces a snapshot that existed when the save began, so a delayed save never overwrites a later
+//! one.
+//!
+//! An abandoned upload is dropped by a later upload, save or deletion in its shard, once it has been idle long enough.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::fencing::fence_upkeep;
+use super::fencing::fence_maintenance;
 use super::{head_or_new, unchanged};
 use crate::change::{Change, Decision, Head, RecentSave, ShardState, SnapshotRecord, Upload};
 use crate::codec::{bytes_field, option, put_payload, signed, varint};
@@ -18,12 +20,12 @@ use crate::limits::{RECENT_SAVES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOTS_MAX, UPLOAD_
 use crate::reply::{DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany};
 use crate::view::View;
 
-/// Stores a chunk if it is the next one of its upload; chunk 0 begins one.
+/// Stores a chunk if it is the next one of its upload. Chunk 0 starts an upload.
 pub(super) fn decide_chunk<V: View>(view: &V, chunk: &SnapshotChunk, moment: Timestamp) -> Result<Decision, V::Error> {
     let known = view.head(&chunk.persistence_id)?;
-    let after_it = chunk.index.saturating_add(1);
+    let chunk_count = chunk.index.saturating_add(1);
     if known.as_ref().is_some_and(|head| recent(head, chunk.save_id).is_some()) {
-        return Ok(unchanged(Reply::SnapshotChunk(Ok(after_it))));
+        return Ok(unchanged(Reply::SnapshotChunk(Ok(chunk_count))));
     }
     match view.shard().uploads.get(&chunk.save_id) {
         None if chunk.index > 0 => return Ok(incomplete(0)),
@@ -31,13 +33,13 @@ pub(super) fn decide_chunk<V: View>(view: &V, chunk: &SnapshotChunk, moment: Tim
         Some(upload) if known.as_ref().is_some_and(|head| head.journal == upload.journal) => {
             return Ok(continue_upload(upload, chunk, moment));
         }
-        // The id names another journal's upload: for this one there is nothing.
+        // The id belongs to another journal's upload, so this journal has no chunks under it.
         Some(_) => return Ok(incomplete(0)),
     }
     if let Some(head) = &known
         && is_saved(view, head, chunk.save_id)?
     {
-        return Ok(unchanged(Reply::SnapshotChunk(Ok(after_it))));
+        return Ok(unchanged(Reply::SnapshotChunk(Ok(chunk_count))));
     }
     Ok(begin_upload(view, known, chunk, moment))
 }
@@ -73,8 +75,8 @@ fn begin_upload<V: View>(view: &V, known: Option<Head>, chunk: &SnapshotChunk, m
     Decision { reply: Reply::SnapshotChunk(Ok(1)), changes }
 }
 
-/// Drops an upload of this journal. A save ends its upload, so that the chunks of a snapshot are never those of one.
-pub(super) fn decide_withdrawal<V: View>(view: &V, withdraw: &WithdrawUpload) -> Result<Decision, V::Error> {
+/// Aborts an upload of this journal. A save ends its upload, so this can never drop the chunks of a saved snapshot.
+pub(super) fn decide_abort_upload<V: View>(view: &V, withdraw: &WithdrawUpload) -> Result<Decision, V::Error> {
     let journal = view.head(&withdraw.persistence_id)?.map(|head| head.journal);
     let upload = view.shard().uploads.get(&withdraw.save_id).filter(|upload| Some(upload.journal) == journal);
     let changes = upload.into_iter().flat_map(|upload| drop_upload(withdraw.save_id, upload)).collect();
@@ -82,26 +84,26 @@ pub(super) fn decide_withdrawal<V: View>(view: &V, withdraw: &WithdrawUpload) ->
 }
 
 impl ShardState {
-    /// Whether the first chunk of a snapshot has a place at this moment: its upload has begun, or one more may begin.
+    /// Whether the shard can accept the first chunk of `save_id` at `moment`: the upload already exists, or a slot is free.
     #[must_use]
     pub fn takes_upload(&self, save_id: SaveId, moment: Timestamp) -> bool {
         self.uploads.contains_key(&save_id) || self.uploads.len() - idle_uploads(self, moment).count() < UPLOADS_MAX
     }
 }
 
-/// Uploads that have been idle for so long that nobody will go on with them.
+/// Uploads that have been idle long enough to count as abandoned.
 fn idle_uploads(shard: &ShardState, moment: Timestamp) -> impl Iterator<Item = (SaveId, &Upload)> {
     let uploads = shard.uploads.iter().map(|(save_id, upload)| (*save_id, upload));
     uploads.filter(move |(_, upload)| moment.0.saturating_sub(upload.timestamp.0) > UPLOAD_IDLE_MICROS_MAX)
 }
 
-/// Drops those, but for one that the command ends by itself.
+/// Drops the idle uploads, except `own`, which the command ends itself.
 fn drop_idle_uploads(shard: &ShardState, moment: Timestamp, own: Option<SaveId>) -> impl Iterator<Item = Change> {
     let others = idle_uploads(shard, moment).filter(move |(save_id, _)| Some(*save_id) != own);
     others.flat_map(|(save_id, idle)| drop_upload(save_id, idle))
 }
 
-/// A deletion that deletes something takes idle uploads along: on a nearly full disk nothing else is admitted that would.
+/// Makes an effective deletion also drop idle uploads. On a nearly full disk, no other command that drops them is admitted.
 pub(super) fn with_idle_uploads_dropped(shard: &ShardState, mut deletion: Decision, moment: Timestamp) -> Decision {
     if !deletion.changes.is_empty() {
         deletion.changes.extend(drop_idle_uploads(shard, moment, None));
@@ -109,8 +111,9 @@ pub(super) fn with_idle_uploads_dropped(shard: &ShardState, mut deletion: Decisi
     deletion
 }
 
-/// Whether a save that is long forgotten has made a snapshot that is still there. What comes under its id again, late or by mistake,
-/// must not touch the bytes of that snapshot. They give it away: every snapshot has a chunk, and no upload is in progress under the id.
+/// Whether `save_id` belongs to an existing snapshot whose save is no longer in `recent_saves`. A delayed or mistaken command
+/// with that id must not modify the snapshot's chunks. Every snapshot has a chunk, so chunks without an upload in progress
+/// identify this case.
 fn is_saved<V: View>(view: &V, head: &Head, save_id: SaveId) -> Result<bool, V::Error> {
     Ok(may_be_forgotten(head) && view.has_chunks(head.journal, save_id)?)
 }
@@ -132,7 +135,7 @@ fn refuse_chunk(refusal: Refusal) -> Decision {
     unchanged(Reply::SnapshotChunk(Err(refusal)))
 }
 
-/// Makes a snapshot visible, once for each save id.
+/// Makes a snapshot visible, at most once per save id.
 pub(super) fn decide_save<V: View>(view: &V, save: &SaveSnapshot, moment: Timestamp) -> Result<Decision, V::Error> {
     let mut head = head_or_new(view, &save.persistence_id)?;
     if let Some(earlier) = recent(&head, save.save_id) {
@@ -156,7 +159,7 @@ pub(super) fn decide_save<V: View>(view: &V, save: &SaveSnapshot, moment: Timest
     remember(&mut head, &record, digest(save), replaced.is_some());
     let mut changes = vec![Change::Head { persistence_id: save.persistence_id.clone(), head }];
     changes.extend(replaced.as_ref().map(drop_chunks));
-    changes.extend(settle_data(save, &record, upload));
+    changes.extend(data_changes(save, &record, upload));
     changes.push(Change::PutSnapshot(record));
     changes.extend(drop_idle_uploads(view.shard(), moment, Some(save.save_id)));
     Ok(Decision { reply: Reply::SaveSnapshot(Ok(reply)), changes })
@@ -168,13 +171,12 @@ fn admit_save(
     replaced: Option<&SnapshotRecord>,
     upload: Option<&Upload>,
 ) -> Result<(), Refusal> {
-    // A save that its sender began when there were `saves_read` of them got a number above that, if it was done. All such
-    // numbers are remembered unless more saves than we remember came since. A sender that claims to have read more saves than
-    // there are cannot be a retry of anything and is served.
+    // If an earlier attempt was applied, its save number is above `saves_read`. All such saves are in `recent_saves`, unless more
+    // than `RECENT_SAVES_MAX` have happened since. A `saves_read` above the journal's count cannot be a retry, and is accepted.
     if head.saves.0.saturating_sub(save.saves_read.0) > RECENT_SAVES_MAX as u64 {
         return Err(Refusal::Forgotten);
     }
-    fence_upkeep(head, &save.writer, save.epoch)?;
+    fence_maintenance(head, &save.writer, save.epoch)?;
     if replaced.is_some_and(|replaced| replaced.save_number > save.saves_read) {
         return Err(Refusal::Overtaken { saves: head.saves });
     }
@@ -216,8 +218,8 @@ fn remember(head: &mut Head, record: &SnapshotRecord, digest: u64, is_replacing:
     head.recent_saves.push(RecentSave { save_id, number, timestamp, digest }, RECENT_SAVES_MAX);
 }
 
-/// The digest that tells a save from any other under its id: over what its sender repeats in a retry. Persisted in heads: never
-/// changes.
+/// Digests the fields that a retry repeats, to distinguish a retry from a different save with the same id. Persisted in heads, so
+/// it must never change.
 fn digest(save: &SaveSnapshot) -> u64 {
     let mut sent = Vec::new();
     varint(&mut sent, save.sequence_number.0);
@@ -239,13 +241,13 @@ fn digest(save: &SaveSnapshot) -> u64 {
     xxh3_64(&sent)
 }
 
-/// Puts the snapshot's bytes where its record says, and ends its upload.
-fn settle_data(save: &SaveSnapshot, record: &SnapshotRecord, upload: Option<&Upload>) -> Vec<Change> {
+/// Stores inline data as a chunk, and ends the save's upload.
+fn data_changes(save: &SaveSnapshot, record: &SnapshotRecord, upload: Option<&Upload>) -> Vec<Change> {
     let save_id = save.save_id;
     match &save.data {
         SnapshotData::Uploaded { .. } => vec![Change::DropUpload { save_id }],
         SnapshotData::Inline(bytes) => {
-            // Its sender began to transfer it and then changed its mind.
+            // The sender may have started an upload before switching to an inline save.
             let mut changes: Vec<Change> = upload.into_iter().flat_map(|upload| drop_upload(save_id, upload)).collect();
             changes.push(Change::PutChunk { journal: record.journal, save_id, index: 0, bytes: bytes.clone() });
             changes
@@ -253,7 +255,7 @@ fn settle_data(save: &SaveSnapshot, record: &SnapshotRecord, upload: Option<&Upl
     }
 }
 
-/// Deletes the snapshot at one number.
+/// Deletes the snapshot at one sequence number.
 pub(super) fn decide_delete_one<V: View>(view: &V, delete: &DeleteSnapshot) -> Result<Decision, V::Error> {
     let deletion = Deletion {
         persistence_id: &delete.persistence_id,
@@ -279,7 +281,7 @@ pub(super) fn decide_delete_matching<V: View>(view: &V, delete: &DeleteSnapshots
     deletion.decide(view, |snapshot| delete.criteria.matches(snapshot.sequence_number, snapshot.timestamp))
 }
 
-/// What both deletions have in common.
+/// The parameters common to both deletion commands.
 struct Deletion<'a> {
     persistence_id: &'a PersistenceId,
     from: SequenceNumber,
@@ -294,27 +296,27 @@ impl Deletion<'_> {
         let Some(mut head) = view.head(self.persistence_id)? else {
             return Ok(unchanged(deleted(0)));
         };
-        let doomed = if head.snapshots == 0 || self.from > self.to {
+        let matching = if head.snapshots == 0 || self.from > self.to {
             Vec::new()
         } else {
             let mut snapshots = view.snapshots(head.journal, self.from, self.to)?;
             snapshots.retain(|snapshot| self.saves_read.is_none_or(|read| snapshot.save_number <= read) && matches(snapshot));
             snapshots
         };
-        // Nothing left to delete is what a retry finds, whoever became the writer since.
-        if doomed.is_empty() {
+        // Check this before fencing, so that a retry succeeds even if the writer has changed since.
+        if matching.is_empty() {
             return Ok(unchanged(deleted(0)));
         }
-        if let Err(refusal) = fence_upkeep(&head, self.writer, self.epoch) {
+        if let Err(refusal) = fence_maintenance(&head, self.writer, self.epoch) {
             return Ok(unchanged(Reply::DeleteSnapshots(Err(refusal))));
         }
-        head.snapshots = head.snapshots.saturating_sub(u32::try_from(doomed.len()).unwrap_or(u32::MAX));
+        head.snapshots = head.snapshots.saturating_sub(u32::try_from(matching.len()).unwrap_or(u32::MAX));
         let mut changes = vec![Change::Head { persistence_id: self.persistence_id.clone(), head }];
-        for snapshot in &doomed {
+        for snapshot in &matching {
             changes.push(Change::DropSnapshot { journal: snapshot.journal, sequence_number: snapshot.sequence_number });
             changes.push(drop_chunks(snapshot));
         }
-        Ok(Decision { reply: deleted(doomed.len() as u64), changes })
+        Ok(Decision { reply: deleted(matching.len() as u64), changes })
     }
 }
 
@@ -343,9 +345,9 @@ mod tests {
     use super::*;
     use crate::event::Payload;
 
-    // Heads on disk hold digests that later versions compare with.
+    // Digests are persisted in heads, and later versions compare against them.
     #[test]
-    fn digest_of_a_save_is_the_one_of_version_1() {
+    fn save_digest_matches_version_1() {
         let save = SaveSnapshot {
             persistence_id: PersistenceId::new("cart").expect("a legal name"),
             sequence_number: SequenceNumber(7),

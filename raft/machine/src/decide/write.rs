@@ -1,11 +1,12 @@
-//! Writes: the order of checks is same write again, fencing, `after`, numbers.
+//! Writes. The checks run in this order: deduplication, fencing, `after`, sequence numbers.
 //!
-//! Sequence numbers are the idempotence keys: the same writer sending the same atomic write at the same numbers again gets the
-//! first answer, whatever else happened meanwhile; or `Forgotten`, where its first event was removed and it is not the journal's last write.
+//! Sequence numbers are the idempotency keys. If the same writer resends the same atomic write with the same sequence numbers, it
+//! gets the original reply, regardless of what happened in between. The exception is a write whose first event was permanently
+//! deleted and that is not the journal's last write, which gets `Forgotten`.
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::fencing::{Standing, conflict, fence_write, supersede};
+use super::fencing::{WriterStatus, conflict, fence_write, supersede};
 use super::{head_or_new, unchanged};
 use crate::change::{Change, Decision, Head, LastWrite, StoredWrite};
 use crate::command::Write;
@@ -15,7 +16,7 @@ use crate::limits::WRITER_ID_BYTES_MAX;
 use crate::reply::{Refusal, Reply, WriteOutcome, WriteReply};
 use crate::view::View;
 
-/// Answers a write, atomic write by atomic write.
+/// Decides each atomic write of the command in order.
 pub(super) fn decide<V: View>(view: &V, write: &Write, moment: Timestamp) -> Result<Decision, V::Error> {
     let head = head_or_new(view, &write.persistence_id)?;
     if write.atomic_writes.is_empty() {
@@ -32,7 +33,7 @@ pub(super) fn decide<V: View>(view: &V, write: &Write, moment: Timestamp) -> Res
     Ok(attempt.finish(outcomes))
 }
 
-/// A write without atomic writes asks whether one would fit.
+/// A write without atomic writes only checks fencing and `after`.
 fn check(head: &Head, write: &Write) -> Result<(), Refusal> {
     fence_write(head, &write.writer, write.epoch)?;
     match write.after {
@@ -41,34 +42,34 @@ fn check(head: &Head, write: &Write) -> Result<(), Refusal> {
     }
 }
 
-/// One write command while it is being decided; `head` is as the atomic writes so far have made it.
+/// A write command in progress. `head` reflects the atomic writes decided so far.
 struct Attempt<'a, V> {
     view: &'a V,
     write: &'a Write,
     moment: Timestamp,
     head: Head,
     next_position: Position,
-    /// What was appended so far. The head is to come first, and is known last.
+    /// The appends so far. `finish` inserts the head change in front, once it is final.
     changes: Vec<Change>,
-    /// Whether an atomic write of this command was refused.
+    /// Whether an earlier atomic write of this command was rejected.
     refused: bool,
 }
 
 impl<V: View> Attempt<'_, V> {
     fn outcome(&mut self, atomic_write: &AtomicWrite) -> Result<WriteOutcome, V::Error> {
-        let answer = match self.earlier_answer(atomic_write)? {
-            Some(answer) => answer,
+        let outcome = match self.earlier_reply(atomic_write)? {
+            Some(outcome) => outcome,
             None => match self.admit(atomic_write) {
-                Ok(standing) => self.store(atomic_write, standing),
+                Ok(status) => self.store(atomic_write, status),
                 Err(refusal) => WriteOutcome::Refused(refusal),
             },
         };
-        self.refused |= matches!(answer, WriteOutcome::Refused(_));
-        Ok(answer)
+        self.refused |= matches!(outcome, WriteOutcome::Refused(_));
+        Ok(outcome)
     }
 
-    /// The first answer to the same atomic write, or that it cannot be known any more.
-    fn earlier_answer(&self, atomic_write: &AtomicWrite) -> Result<Option<WriteOutcome>, V::Error> {
+    /// The original outcome if this is a retry, or `Forgotten` if that can no longer be determined.
+    fn earlier_reply(&self, atomic_write: &AtomicWrite) -> Result<Option<WriteOutcome>, V::Error> {
         if atomic_write.first > self.head.highest {
             return Ok(None);
         }
@@ -79,7 +80,8 @@ impl<V: View> Attempt<'_, V> {
             let LastWrite { previous, position, timestamp, .. } = *last;
             return Ok(Some(WriteOutcome::Stored { previous, position, timestamp }));
         }
-        // Replicas give removed events' space back each in its own time: whether they are still there must not matter.
+        // Replicas reclaim permanently deleted events at different times, so the reply must not depend on whether they still
+        // exist.
         if atomic_write.first <= self.head.removed_to {
             return Ok(Some(WriteOutcome::Refused(Refusal::Forgotten)));
         }
@@ -91,20 +93,21 @@ impl<V: View> Attempt<'_, V> {
         }))
     }
 
-    fn admit(&self, atomic_write: &AtomicWrite) -> Result<Standing, Refusal> {
-        let standing = fence_write(&self.head, &self.write.writer, self.write.epoch)?;
+    fn admit(&self, atomic_write: &AtomicWrite) -> Result<WriterStatus, Refusal> {
+        let status = fence_write(&self.head, &self.write.writer, self.write.epoch)?;
         if let Some(after) = self.write.after {
-            // `after` is asked before the first new atomic write. Whoever sends it never wants the successor of a refused one.
+            // `after` applies to the first new atomic write. With `after` set, a rejection also rejects the writes that follow
+            // it.
             let holds = !self.changes.is_empty() || self.head.highest == after;
             if self.refused || !holds {
                 return Err(conflict(&self.head));
             }
         }
-        if atomic_write.first <= self.head.highest { Err(conflict(&self.head)) } else { Ok(standing) }
+        if atomic_write.first <= self.head.highest { Err(conflict(&self.head)) } else { Ok(status) }
     }
 
-    fn store(&mut self, atomic_write: &AtomicWrite, standing: Standing) -> WriteOutcome {
-        if standing == Standing::TakesOver {
+    fn store(&mut self, atomic_write: &AtomicWrite, status: WriterStatus) -> WriteOutcome {
+        if status == WriterStatus::TakesOver {
             supersede(&mut self.head, &self.write.writer);
         }
         let previous = self.head.highest;
@@ -156,7 +159,7 @@ fn digest(writer: &WriterId, atomic_write: &AtomicWrite) -> u128 {
     digest_of(writer, &atomic_write.body)
 }
 
-/// The digest that tells an atomic write from any other at the same numbers. Persisted in heads: never changes.
+/// Distinguishes an atomic write from any other with the same sequence numbers. Persisted in heads, so it must never change.
 fn digest_of(writer: &WriterId, body: &[u8]) -> u128 {
     const BODY: usize = size_of::<u128>();
     let mut bytes = [0; BODY + WRITER_ID_BYTES_MAX];
@@ -170,9 +173,9 @@ fn digest_of(writer: &WriterId, body: &[u8]) -> u128 {
 mod tests {
     use super::*;
 
-    // Heads on disk hold digests that later versions compare with.
+    // Digests are persisted in heads, and later versions compare against them.
     #[test]
-    fn digest_is_the_one_of_version_1() {
+    fn write_digest_matches_version_1() {
         let writer = WriterId::new("writer").expect("a legal writer");
         assert_eq!(digest_of(&writer, b"body"), 125_175_375_420_009_929_229_757_487_933_796_716_695);
         assert_eq!(digest_of(&WriterId::default(), b""), 208_885_343_438_242_066_994_155_736_156_265_488_024);

@@ -1,4 +1,4 @@
-//! What is refused before it is proposed: each limit of a command, at the limit and one above.
+//! Admission checks: each limit of a command, tested at the limit and one above it.
 
 use bytes::Bytes;
 use cairn_machine::{
@@ -14,8 +14,8 @@ fn check_admitted(command: Command) {
     assert_eq!(command.check(), Ok(()), "{command:?}");
 }
 
-fn check_refused(command: Command, expected: &str) {
-    let invalid = command.check().expect_err("it is above a limit");
+fn check_rejected(command: Command, expected: &str) {
+    let invalid = command.check().expect_err("the command exceeds a limit");
     assert!(invalid.to_string().contains(expected), "{invalid} is not about {expected}");
 }
 
@@ -24,22 +24,22 @@ fn of(atomic_writes: Vec<cairn_machine::AtomicWrite>) -> Command {
 }
 
 #[test]
-fn write_is_bounded_in_number_and_bytes_and_rises_throughout() {
+fn write_is_limited_in_count_and_size_and_must_increase() {
     let most = limits::WRITE_ATOMIC_WRITES_MAX as u64;
     check_admitted(of(singles(1..=most)));
-    check_refused(of(singles(1..=most + 1)), "atomic writes in a write");
+    check_rejected(of(singles(1..=most + 1)), "atomic writes in a write");
     check_admitted(of(vec![]));
-    check_refused(of(singles([1, 3, 3])), "numbers rise strictly");
-    check_refused(of(singles([2, 1])), "numbers rise strictly");
+    check_rejected(of(singles([1, 3, 3])), "must be strictly increasing");
+    check_rejected(of(singles([2, 1])), "must be strictly increasing");
     let half = |number| {
         let payload = Payload { bytes: vec![0; limits::WRITE_BYTES_MAX / 2].into(), ..Payload::default() };
         atomic(&[Event { payload, ..event(number, "") }])
     };
     check_admitted(of(vec![half(1)]));
-    check_refused(of(vec![half(1), half(2)]), "bytes of a write");
+    check_rejected(of(vec![half(1), half(2)]), "bytes of a write");
     let after = |after| Command::Write(Write { after: Some(after), ..write("cart", "A", vec![]) });
     check_admitted(after(SequenceNumber::MAX));
-    check_refused(after(ABOVE), "above the greatest number");
+    check_rejected(after(ABOVE), "exceeds the maximum");
 }
 
 #[test]
@@ -49,9 +49,9 @@ fn claim_needs_a_writer() {
 }
 
 #[test]
-fn bounds_of_deletions_are_numbers_of_the_wire() {
+fn deletion_bounds_must_fit_the_wire_type() {
     check_admitted(delete_to("cart", SequenceNumber::MAX, true));
-    check_refused(delete_to("cart", ABOVE, true), "above the greatest number");
+    check_rejected(delete_to("cart", ABOVE, true), "exceeds the maximum");
     let one = |sequence_number| {
         Command::DeleteSnapshot(DeleteSnapshot {
             persistence_id: name("cart"),
@@ -63,7 +63,7 @@ fn bounds_of_deletions_are_numbers_of_the_wire() {
         })
     };
     check_admitted(one(SequenceNumber(0)));
-    check_refused(one(ABOVE), "above the greatest number");
+    check_rejected(one(ABOVE), "exceeds the maximum");
     let matching = |criteria| {
         Command::DeleteSnapshots(DeleteSnapshots {
             persistence_id: name("cart"),
@@ -74,8 +74,8 @@ fn bounds_of_deletions_are_numbers_of_the_wire() {
         })
     };
     check_admitted(matching(Criteria::LATEST));
-    check_refused(matching(Criteria { sequence_number_min: ABOVE, ..Criteria::LATEST }), "above the greatest number");
-    check_refused(matching(Criteria { sequence_number_max: ABOVE, ..Criteria::LATEST }), "above the greatest number");
+    check_rejected(matching(Criteria { sequence_number_min: ABOVE, ..Criteria::LATEST }), "exceeds the maximum");
+    check_rejected(matching(Criteria { sequence_number_max: ABOVE, ..Criteria::LATEST }), "exceeds the maximum");
 }
 
 #[test]
@@ -85,23 +85,23 @@ fn snapshot_and_its_chunks_are_bounded() {
         Command::SnapshotChunk(SnapshotChunk { persistence_id: name("cart"), save_id: save_id(1), index, bytes })
     };
     check_admitted(chunk(limits::SNAPSHOT_CHUNKS_MAX - 1, limits::SNAPSHOT_CHUNK_BYTES_MAX));
-    check_refused(chunk(limits::SNAPSHOT_CHUNKS_MAX, 1), "index of a snapshot's chunk");
-    check_refused(chunk(0, limits::SNAPSHOT_CHUNK_BYTES_MAX + 1), "bytes of a snapshot's chunk");
-    check_refused(chunk(0, 0), "not empty");
+    check_rejected(chunk(limits::SNAPSHOT_CHUNKS_MAX, 1), "index of a snapshot's chunk");
+    check_rejected(chunk(0, limits::SNAPSHOT_CHUNK_BYTES_MAX + 1), "bytes of a snapshot's chunk");
+    check_rejected(chunk(0, 0), "must not be empty");
     let saved = |data| Command::SaveSnapshot(Box::new(SaveSnapshot { data, ..save("cart", 1, 1, "") }));
     let inline = |bytes: usize| saved(SnapshotData::Inline(vec![0; bytes].into()));
     check_admitted(inline(0));
     check_admitted(inline(limits::SNAPSHOT_CHUNK_BYTES_MAX));
-    check_refused(inline(limits::SNAPSHOT_CHUNK_BYTES_MAX + 1), "bytes of a snapshot in one command");
+    check_rejected(inline(limits::SNAPSHOT_CHUNK_BYTES_MAX + 1), "bytes of a snapshot in one command");
     let uploaded = |bytes_total| saved(SnapshotData::Uploaded { chunks: 1, bytes_total });
     check_admitted(uploaded(limits::SNAPSHOT_BYTES_MAX));
-    check_refused(uploaded(limits::SNAPSHOT_BYTES_MAX + 1), "bytes of a snapshot");
+    check_rejected(uploaded(limits::SNAPSHOT_BYTES_MAX + 1), "bytes of a snapshot");
     let with = |payload, metadata| Command::SaveSnapshot(Box::new(SaveSnapshot { payload, metadata, ..save("cart", 1, 1, "") }));
     let manifest = |bytes: usize| Payload { manifest: "m".repeat(bytes), ..Payload::default() };
     let bytes = |bytes: usize| Payload { bytes: vec![0; bytes].into(), ..Payload::default() };
     check_admitted(with(manifest(limits::MANIFEST_BYTES_MAX), Some(bytes(limits::METADATA_BYTES_MAX))));
-    check_refused(with(manifest(limits::MANIFEST_BYTES_MAX + 1), None), "bytes of a serializer manifest");
-    check_refused(with(bytes(1), None), "a snapshot's bytes stand in its data");
-    check_refused(with(bytes(0), Some(bytes(limits::METADATA_BYTES_MAX + 1))), "bytes of metadata");
-    check_refused(with(bytes(0), Some(manifest(limits::MANIFEST_BYTES_MAX + 1))), "bytes of a metadata manifest");
+    check_rejected(with(manifest(limits::MANIFEST_BYTES_MAX + 1), None), "bytes of a serializer manifest");
+    check_rejected(with(bytes(1), None), "a snapshot's bytes belong in `data`");
+    check_rejected(with(bytes(0), Some(bytes(limits::METADATA_BYTES_MAX + 1))), "bytes of metadata");
+    check_rejected(with(bytes(0), Some(manifest(limits::MANIFEST_BYTES_MAX + 1))), "bytes of a metadata manifest");
 }

@@ -1,4 +1,4 @@
-//! Short ways to say what tests say often.
+//! Test helpers for building and applying commands.
 
 use bytes::Bytes;
 use cairn_machine::{
@@ -31,7 +31,7 @@ pub fn atomic(events: &[Event]) -> AtomicWrite {
     AtomicWrite::new(events).expect("a legal atomic write")
 }
 
-/// One atomic write for each number, each of one event.
+/// One single-event atomic write per sequence number.
 pub fn singles(numbers: impl IntoIterator<Item = u64>) -> Vec<AtomicWrite> {
     numbers.into_iter().map(|number| atomic(&[event(number, &format!("event {number}"))])).collect()
 }
@@ -63,7 +63,7 @@ pub fn save(journal: &str, number: u64, id: u64, text: &str) -> SaveSnapshot {
     }
 }
 
-/// Applies one command, by way of its encoded form, as it travels between nodes.
+/// Applies one command after an encode and decode round trip, as in replication.
 pub fn send(store: &mut MemoryStore, command: Command) -> Reply {
     send_at(store, command, 1_000_000)
 }
@@ -72,13 +72,13 @@ pub fn send_at(store: &mut MemoryStore, command: Command, moment: i64) -> Reply 
     command.check().expect("admission accepts it");
     let batch = Batch { moment: Timestamp(moment), commands: vec![command] };
     let batch = Batch::decode(&batch.encode()).expect("what was encoded decodes");
-    store.apply(&batch).pop().expect("one answer for one command")
+    store.apply(&batch).pop().expect("one reply per command")
 }
 
 pub fn send_write(store: &mut MemoryStore, write: Write) -> WriteReply {
     match send(store, Command::Write(write)) {
         Reply::Write(reply) => reply,
-        other => panic!("a write is answered by a write's reply: {other:?}"),
+        other => panic!("expected a write reply: {other:?}"),
     }
 }
 
@@ -86,7 +86,7 @@ pub fn is_stored(outcome: &WriteOutcome) -> bool {
     matches!(outcome, WriteOutcome::Stored { .. })
 }
 
-/// The numbers that a replay of everything shows.
+/// The sequence numbers that a full replay returns.
 pub fn numbers(store: &MemoryStore, journal: &str) -> Vec<u64> {
     replay(store, journal, 0, u64::MAX, usize::MAX).iter().map(|event| event.event.sequence_number.0).collect()
 }

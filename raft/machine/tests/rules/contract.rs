@@ -1,5 +1,5 @@
-//! The persistence contract's own list, as far as it is about rules: its section 7, and the replay cases that its compatibility
-//! kits share. Each test drives the store with encoded batches and looks at it as a reader does.
+//! Journal and snapshot store semantics that persistent actors rely on, including the replay cases of the Akka-family journal
+//! TCKs. Each test applies encoded batches and inspects the store as a reader would.
 
 use bytes::Bytes;
 use cairn_machine::{
@@ -21,9 +21,8 @@ fn five_events() -> MemoryStore {
     store
 }
 
-// Section 7, number 1.
 #[test]
-fn deleting_everything_does_not_swallow_later_events() {
+fn deleting_everything_does_not_affect_later_events() {
     for permanent in [false, true] {
         let mut store = five_events();
         send(&mut store, delete_to("cart", MAX, permanent));
@@ -33,9 +32,8 @@ fn deleting_everything_does_not_swallow_later_events() {
     }
 }
 
-// Number 2.
 #[test]
-fn deleting_above_the_highest_leaves_it_and_the_next_event() {
+fn deletion_above_the_highest_is_clamped() {
     let mut store = five_events();
     send(&mut store, delete_to("cart", SequenceNumber(7), false));
     assert_eq!(store.highest(&name("cart")), SequenceNumber(5));
@@ -43,9 +41,9 @@ fn deleting_above_the_highest_leaves_it_and_the_next_event() {
     assert_eq!(numbers(&store, "cart"), [6]);
 }
 
-// Numbers 3 and 14: the highest number is a field of a record, and no events are needed to know it.
+// The highest sequence number is stored in the head, so it does not depend on any event.
 #[test]
-fn highest_survives_deletion_of_everything_and_the_way_through_disk() {
+fn highest_survives_full_deletion_and_an_encoding_round_trip() {
     let mut store = five_events();
     send(&mut store, delete_to("cart", MAX, true));
     let head = store.journal(&name("cart")).expect("the journal is there");
@@ -57,7 +55,6 @@ fn highest_survives_deletion_of_everything_and_the_way_through_disk() {
     assert_eq!(numbers(&store, "cart"), [0u64; 0]);
 }
 
-// Number 4.
 #[test]
 fn gaps_are_stored_and_replayed_as_they_are() {
     let mut store = five_events();
@@ -68,9 +65,9 @@ fn gaps_are_stored_and_replayed_as_they_are() {
     assert!(send_write(&mut store, write("cart", "A", singles([9]))).outcomes.iter().all(is_stored));
 }
 
-// Number 5: the rejected event never came here, so its number is free.
+// An event rejected by the client never reaches the store, so its sequence number is still free.
 #[test]
-fn number_of_a_rejected_last_event_is_used_again_and_stored_once() {
+fn number_of_a_rejected_last_event_can_be_reused() {
     let mut store = five_events();
     send(&mut store, claim("cart", "B", 1));
     let reply = send_write(&mut store, write("cart", "B", singles([6])));
@@ -78,9 +75,8 @@ fn number_of_a_rejected_last_event_is_used_again_and_stored_once() {
     assert_eq!(numbers(&store, "cart"), [1, 2, 3, 4, 5, 6]);
 }
 
-// Number 6.
 #[test]
-fn taken_number_is_refused_and_a_retry_is_stored_once() {
+fn used_number_conflicts_and_a_retry_is_stored_once() {
     let mut store = five_events();
     let before = replay(&store, "cart", 1, 5, 9);
     let foreign = send_write(&mut store, write("cart", "B", vec![atomic(&[event(5, "other")])]));
@@ -95,7 +91,6 @@ fn taken_number_is_refused_and_a_retry_is_stored_once() {
     assert_eq!(numbers(&store, "cart"), [1, 2, 3, 4, 5, 6]);
 }
 
-// Number 7.
 #[test]
 fn superseded_writer_with_a_higher_number_is_fenced() {
     let mut store = five_events();
@@ -105,14 +100,14 @@ fn superseded_writer_with_a_higher_number_is_fenced() {
     assert_eq!(store.highest(&name("cart")), SequenceNumber(6));
 }
 
-// Number 10: whatever prefix of the batches a reader sees, it never sees the second call without the first.
+// After any prefix of the batches, a reader never sees a write without its predecessor.
 #[test]
-fn second_of_two_calls_is_never_seen_without_the_first() {
+fn after_prevents_gaps_when_a_write_is_lost() {
     let mut store = MemoryStore::new();
     for number in 1..=20 {
         let mut next = write("cart", "A", singles([number]));
         next.after = Some(SequenceNumber(number - 1));
-        // Every third call is lost on its way: its successors must not be stored over the hole.
+        // Every third write is lost in transit. Its successors must not be stored after the gap.
         if number % 3 != 0 {
             drop(send_write(&mut store, next));
         }
@@ -122,9 +117,8 @@ fn second_of_two_calls_is_never_seen_without_the_first() {
     assert_eq!(numbers(&store, "cart"), [1, 2]);
 }
 
-// Number 13, and the windows of number 11 as far as they are visible without a clock.
 #[test]
-fn limit_counts_events_shown_and_not_deleted_ones_or_gaps() {
+fn replay_limit_ignores_deleted_events_and_gaps() {
     let mut store = MemoryStore::new();
     send_write(&mut store, write("cart", "A", singles((1..=9).map(|number| number * 10)))).all_stored().expect("is stored");
     send(&mut store, delete_to("cart", SequenceNumber(35), false));
@@ -137,9 +131,9 @@ fn limit_counts_events_shown_and_not_deleted_ones_or_gaps() {
     assert_eq!(shown(41, 89, 9), [50, 60, 70, 80]);
 }
 
-// The replay cases J1 to J14d of the journal's kits.
+// The replay cases of the journal TCKs.
 #[test]
-fn replay_windows_are_those_of_the_journal_kits() {
+fn replay_ranges_match_the_journal_tck() {
     let mut store = five_events();
     let check = |store: &MemoryStore, from, to, max, expected: &[u64]| {
         let shown: Vec<u64> = replay(store, "cart", from, to, max).iter().map(|event| event.event.sequence_number.0).collect();
@@ -181,13 +175,13 @@ fn delete_snapshot(number: u64, timestamp: Option<i64>) -> Command {
     })
 }
 
-/// A save that began when there were so many.
+/// A save whose sender read a save count of `count`.
 fn after_saves(count: u64, save: SaveSnapshot) -> Command {
     Command::SaveSnapshot(Box::new(SaveSnapshot { saves_read: SaveNumber(count), ..save }))
 }
 
 #[test]
-fn save_that_comes_late_takes_no_later_snapshot_away() {
+fn delayed_save_does_not_replace_a_later_snapshot() {
     let mut store = MemoryStore::new();
     send(&mut store, after_saves(0, save("cart", 3, 2, "acknowledged")));
     let late = send(&mut store, after_saves(0, save("cart", 3, 1, "given up")));
@@ -198,7 +192,6 @@ fn save_that_comes_late_takes_no_later_snapshot_away() {
     assert!(matches!(elsewhere, Reply::SaveSnapshot(Ok(_))), "{elsewhere:?}");
 }
 
-// Number 15.
 #[test]
 fn last_of_several_saves_at_one_number_wins() {
     let mut store = MemoryStore::new();
@@ -210,9 +203,8 @@ fn last_of_several_saves_at_one_number_wins() {
     assert_eq!(store.chunks_count(), 1, "replaced snapshots leave no bytes behind");
 }
 
-// Number 15.
 #[test]
-fn timestamp_of_a_save_is_echoed_and_is_what_a_deletion_compares() {
+fn save_timestamp_is_returned_and_matched_by_deletion() {
     let mut store = MemoryStore::new();
     for timestamp in [i64::MIN, -1, 1, i64::MAX] {
         let mut saved = save("cart", 3, timestamp as u64, "state");
@@ -235,9 +227,9 @@ fn deleted(count: u64) -> Reply {
     Reply::DeleteSnapshots(Ok(cairn_machine::DeleteSnapshotsReply { deleted: count }))
 }
 
-// Number 15: criteria of none, and a load that fails is not a snapshot that is not there.
+// A failed load must be distinguishable from criteria that match no snapshot.
 #[test]
-fn snapshot_of_which_bytes_are_missing_is_not_taken_for_an_empty_one() {
+fn snapshot_with_missing_chunks_is_not_read_as_empty() {
     let mut store = MemoryStore::new();
     send(&mut store, Command::SaveSnapshot(Box::new(save("cart", 3, 1, "state"))));
     let none = Criteria { sequence_number_min: SequenceNumber(9), ..Criteria::LATEST };
@@ -249,9 +241,8 @@ fn snapshot_of_which_bytes_are_missing_is_not_taken_for_an_empty_one() {
     assert!(store.latest_snapshot(&name("cart"), &Criteria::LATEST).is_some());
 }
 
-// Number 16.
 #[test]
-fn failed_save_leaves_the_earlier_snapshot_at_its_number() {
+fn failed_save_keeps_the_previous_snapshot() {
     let mut store = MemoryStore::new();
     send(&mut store, Command::SaveSnapshot(Box::new(save("cart", 3, 1, "good"))));
     send(&mut store, chunk("cart", 2, 0, b"half"));
@@ -263,9 +254,8 @@ fn failed_save_leaves_the_earlier_snapshot_at_its_number() {
     assert_eq!(store.snapshot_bytes(kept).as_deref(), Some("good".as_bytes()));
 }
 
-// Number 22: whatever a name, a payload or a manifest holds comes back as it was.
 #[test]
-fn every_field_comes_back_exactly_under_any_name() {
+fn every_field_round_trips_under_any_persistence_id() {
     let long = "n".repeat(limits::PERSISTENCE_ID_BYTES_MAX);
     let names = ["with blank", " lead", "a|b|c", "%", "-", "zero\0byte", "é", "語", "😀", "_\u{ffff}", long.as_str()];
     let mut store = MemoryStore::new();
@@ -283,7 +273,7 @@ fn every_field_comes_back_exactly_under_any_name() {
         assert!(shown.iter().all(|stored| stored.writer == writer("Ä writer")));
         assert_eq!(shown.iter().map(|stored| stored.write_first.0).collect::<Vec<_>>(), [1, 2, 2]);
     }
-    assert_eq!(store.journals("", None, usize::MAX).len(), names.len(), "no two names are one");
+    assert_eq!(store.journals("", None, usize::MAX).len(), names.len(), "no two ids collide");
 }
 
 fn full_event(number: u64, bytes: Vec<u8>) -> Event {
@@ -306,26 +296,26 @@ fn chunk(journal: &str, id: u64, index: u32, bytes: &'static [u8]) -> Command {
 }
 
 #[test]
-fn upload_that_idles_gives_way_and_a_busy_one_does_not() {
+fn idle_upload_is_evicted_and_an_active_one_is_kept() {
     let mut store = MemoryStore::new();
     let uploads = limits::UPLOADS_MAX as u64;
     for id in 0..uploads {
         assert_eq!(send_at(&mut store, chunk("cart", id, 0, b"abc"), 1_000 + id as i64), Reply::SnapshotChunk(Ok(1)));
     }
-    let just_not = 1_000 + limits::UPLOAD_IDLE_MICROS_MAX;
+    let at_timeout = 1_000 + limits::UPLOAD_IDLE_MICROS_MAX;
     let refused = Reply::SnapshotChunk(Err(Refusal::TooMany { what: TooMany::Uploads }));
-    assert_eq!(send_at(&mut store, chunk("cart", uploads, 0, b"abc"), just_not), refused);
-    assert_eq!(send_at(&mut store, chunk("cart", 0, 1, b"def"), just_not), Reply::SnapshotChunk(Ok(2)), "it goes on");
-    // Now number 1 alone has been idle for too long.
-    assert_eq!(send_at(&mut store, chunk("cart", uploads, 0, b"abc"), just_not + 2), Reply::SnapshotChunk(Ok(1)));
+    assert_eq!(send_at(&mut store, chunk("cart", uploads, 0, b"abc"), at_timeout), refused);
+    assert_eq!(send_at(&mut store, chunk("cart", 0, 1, b"def"), at_timeout), Reply::SnapshotChunk(Ok(2)), "the upload continues");
+    // Now only upload 1 has exceeded the idle timeout.
+    assert_eq!(send_at(&mut store, chunk("cart", uploads, 0, b"abc"), at_timeout + 2), Reply::SnapshotChunk(Ok(1)));
     assert!(store.shard().uploads.contains_key(&save_id(0)));
     assert!(!store.shard().uploads.contains_key(&save_id(1)));
     assert_eq!(store.shard().uploads.len(), limits::UPLOADS_MAX);
-    assert_eq!(store.chunks_count() as u64, uploads + 1, "what was given up left nothing behind");
+    assert_eq!(store.chunks_count() as u64, uploads + 1, "the evicted upload left no chunks");
 }
 
 #[test]
-fn upload_beyond_the_greatest_snapshot_is_refused_without_a_trace() {
+fn chunk_beyond_the_snapshot_size_limit_changes_nothing() {
     let mut store = MemoryStore::new();
     send(&mut store, chunk("cart", 1, 0, b"abc"));
     let journal = store.journal(&name("cart")).expect("created by its upload").journal;
@@ -338,7 +328,7 @@ fn upload_beyond_the_greatest_snapshot_is_refused_without_a_trace() {
 }
 
 #[test]
-fn journal_full_of_snapshots_takes_only_replacements() {
+fn journal_at_the_snapshot_limit_accepts_only_replacements() {
     let mut store = MemoryStore::new();
     send(&mut store, Command::SaveSnapshot(Box::new(save("cart", 3, 1, "state"))));
     let mut head = store.journal(&name("cart")).expect("created by its snapshot").clone();
@@ -372,7 +362,7 @@ fn deletion_of_snapshots_leaves_no_bytes_behind() {
 }
 
 #[test]
-fn atomic_write_of_the_greatest_size_fits_one_write_and_one_batch() {
+fn largest_atomic_write_fits_one_write_and_one_batch() {
     let events: Vec<Event> = (1..=limits::ATOMIC_WRITE_EVENTS_MAX as u64).map(|number| event(number, "")).collect();
     let payload = limits::ATOMIC_WRITE_BYTES_MAX - 64;
     let large =
@@ -382,7 +372,7 @@ fn atomic_write_of_the_greatest_size_fits_one_write_and_one_batch() {
             persistence_id: name(&"n".repeat(limits::PERSISTENCE_ID_BYTES_MAX)),
             ..write("cart", &"w".repeat(limits::WRITER_ID_BYTES_MAX), vec![atomic_write])
         });
-        command.check().expect("the greatest atomic write is admitted");
+        command.check().expect("the largest atomic write is admitted");
         let batch = Batch { moment: Timestamp(1), commands: vec![command] };
         assert!(batch.encode().len() <= limits::WRITE_BYTES_MAX);
     }
@@ -391,7 +381,7 @@ fn atomic_write_of_the_greatest_size_fits_one_write_and_one_batch() {
 }
 
 #[test]
-fn states_that_differ_have_different_chains() {
+fn different_states_have_different_hashes() {
     let send_all = |commands: Vec<Command>| {
         let mut store = MemoryStore::new();
         store.apply(&Batch { moment: Timestamp(5), commands });
@@ -413,6 +403,6 @@ fn states_that_differ_have_different_chains() {
         send_all(vec![]),
     ];
     for (index, chain) in chains.iter().enumerate() {
-        assert!(!chains[..index].contains(chain), "number {index} has the chain of an earlier one");
+        assert!(!chains[..index].contains(chain), "case {index} has the same hash as an earlier one");
     }
 }

@@ -1,4 +1,4 @@
-//! Answers and states in words, complete: what a golden conversation shows is all there is.
+//! Formats replies and state for the golden files. The output is complete, so that any change shows in a diff.
 
 use std::fmt::Write as _;
 
@@ -9,24 +9,24 @@ pub fn reply(reply: &Reply) -> String {
         Reply::Write(reply) => {
             let mut text = format!("write: highest {}", reply.highest);
             if let Some(check) = &reply.check {
-                write!(text, ", {}", refusal(check)).expect("text grows");
+                write!(text, ", {}", refusal(check)).expect("writing to a String cannot fail");
             }
             for outcome in &reply.outcomes {
-                write!(text, "\n  {}", self::outcome(outcome)).expect("text grows");
+                write!(text, "\n  {}", self::outcome(outcome)).expect("writing to a String cannot fail");
             }
             text
         }
         Reply::Claim(Ok(granted)) => format!("claim: epoch {}, highest {}", granted.epoch, granted.highest),
-        Reply::Claim(Err(no)) => format!("claim: {}", refusal(no)),
+        Reply::Claim(Err(rejected)) => format!("claim: {}", refusal(rejected)),
         Reply::DeleteTo(Ok(deleted)) => format!("delete: deleted to {}, highest {}", deleted.deleted_to, deleted.highest),
-        Reply::DeleteTo(Err(no)) => format!("delete: {}", refusal(no)),
+        Reply::DeleteTo(Err(rejected)) => format!("delete: {}", refusal(rejected)),
         Reply::SnapshotChunk(Ok(chunks)) => format!("chunk: {chunks} there"),
-        Reply::SnapshotChunk(Err(no)) => format!("chunk: {}", refusal(no)),
+        Reply::SnapshotChunk(Err(rejected)) => format!("chunk: {}", refusal(rejected)),
         Reply::WithdrawUpload => "withdrawn".to_owned(),
         Reply::SaveSnapshot(Ok(saved)) => format!("save: number {}, timestamp {}", saved.save_number, saved.timestamp),
-        Reply::SaveSnapshot(Err(no)) => format!("save: {}", refusal(no)),
+        Reply::SaveSnapshot(Err(rejected)) => format!("save: {}", refusal(rejected)),
         Reply::DeleteSnapshots(Ok(deleted)) => format!("delete snapshots: {} deleted", deleted.deleted),
-        Reply::DeleteSnapshots(Err(no)) => format!("delete snapshots: {}", refusal(no)),
+        Reply::DeleteSnapshots(Err(rejected)) => format!("delete snapshots: {}", refusal(rejected)),
     }
 }
 
@@ -35,7 +35,7 @@ fn outcome(outcome: &WriteOutcome) -> String {
         WriteOutcome::Stored { previous, position, timestamp } => {
             format!("stored: previous {previous}, position {position}, time {timestamp}")
         }
-        WriteOutcome::Refused(no) => refusal(no),
+        WriteOutcome::Refused(rejected) => refusal(rejected),
     }
 }
 
@@ -69,17 +69,18 @@ pub fn head(name: &str, head: &Head) -> String {
         head.timestamp
     );
     if let Some(last) = &head.last_write {
-        write!(text, ", last write {}-{}", last.first, last.last).expect("text grows");
+        write!(text, ", last write {}-{}", last.first, last.last).expect("writing to a String cannot fail");
     }
     if !head.former_writers.is_empty() {
         let former: Vec<String> =
             head.former_writers.iter().map(|former| format!("{}@{}", named(&former.writer), former.epoch)).collect();
-        write!(text, ", former {}", former.join(" ")).expect("text grows");
+        write!(text, ", former {}", former.join(" ")).expect("writing to a String cannot fail");
     }
     if head.saves.0 > 0 {
         let recent: Vec<String> =
             head.recent_saves.iter().map(|save| format!("{}={}", save.number, save.save_id.0.as_u128())).collect();
-        write!(text, ", saves {} ({}), snapshots {}", head.saves, recent.join(" "), head.snapshots).expect("text grows");
+        write!(text, ", saves {} ({}), snapshots {}", head.saves, recent.join(" "), head.snapshots)
+            .expect("writing to a String cannot fail");
     }
     text
 }

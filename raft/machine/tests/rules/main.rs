@@ -1,9 +1,9 @@
-//! The rules seen from outside: golden conversations, a model, and the contract's own list.
+//! Black-box tests of the state machine: admission, golden scripts, a reference model, and persistence semantics.
 
 mod admission;
 mod build;
 mod contract;
-mod conversations;
 mod describe;
+mod golden;
 mod model;
 mod script;

@@ -1,11 +1,11 @@
-//! The rules against a model that remembers everything.
+//! Model-based test of the state machine against a reference model that keeps the full history.
 //!
-//! The model keeps the whole history of a journal in plain lists and works each answer out from it: who ever was the writer,
-//! what was ever stored, deleted and saved. Random conversations, among them exact repetitions of earlier commands with foreign
-//! ones in between, must get the same answers from both and leave the same to read.
+//! The model stores every writer, write, deletion and save in plain lists, and derives each reply from them. Random command
+//! sequences, including exact retries with other writers' commands in between, must produce the same replies and the same
+//! readable state in both.
 
-mod dice;
-mod world;
+mod generator;
+mod reference;
 
 use std::collections::BTreeMap;
 
@@ -17,25 +17,25 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 
-use dice::{Roll, roll};
-use world::World;
+use generator::{Step, step};
+use reference::Model;
 
 #[test]
-fn random_conversations_go_as_in_the_model() {
+fn random_commands_match_the_model() {
     let config = ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() };
     let mut runner = proptest::test_runner::TestRunner::new(config);
     let mut seen = BTreeMap::new();
     runner
-        .run(&vec(roll(), 1..80), |rolls| {
-            converse(&rolls, &mut BTreeMap::new());
+        .run(&vec(step(), 1..80), |steps| {
+            run_steps(&steps, &mut BTreeMap::new());
             Ok(())
         })
         .unwrap_or_else(|failure| panic!("{failure}"));
-    // The dice must reach what the model is for; else it would hold by saying little.
+    // Check that the generator reaches every kind of reply, so that the test cannot pass vacuously.
     let mut sampler = proptest::test_runner::TestRunner::deterministic();
     for _ in 0..300 {
-        let rolls = vec(roll(), 80).new_tree(&mut sampler).expect("dice can be rolled").current();
-        converse(&rolls, &mut seen);
+        let steps = vec(step(), 80).new_tree(&mut sampler).expect("the strategy generates a value").current();
+        run_steps(&steps, &mut seen);
     }
     let kinds = [
         "stored",
@@ -49,7 +49,7 @@ fn random_conversations_go_as_in_the_model() {
         "deleted",
         "saved",
         "chunk",
-        "given up",
+        "idle upload dropped",
         "withdrawn",
     ];
     for kind in kinds {
@@ -57,34 +57,34 @@ fn random_conversations_go_as_in_the_model() {
     }
 }
 
-/// Says everything to both, batch by batch, and counts the kinds of answers.
-fn converse(rolls: &[Roll], seen: &mut BTreeMap<&'static str, u64>) {
-    let mut world = World::default();
+/// Applies the commands to the model and the store, batch by batch, and counts the kinds of replies.
+fn run_steps(steps: &[Step], seen: &mut BTreeMap<&'static str, u64>) {
+    let mut model = Model::default();
     let mut store = MemoryStore::new();
-    let mut said: Vec<Command> = Vec::new();
+    let mut history: Vec<Command> = Vec::new();
     let mut batch = Batch { moment: Timestamp(0), commands: Vec::new() };
     let mut expected = Vec::new();
-    for (index, roll) in rolls.iter().enumerate() {
+    for (index, step) in steps.iter().enumerate() {
         if batch.commands.is_empty() {
-            // Within a quarter of an hour: often so far apart that an upload is given up between them.
-            batch.moment = Timestamp(4_000_000 * i64::from(roll.moment));
+            // Timestamps span about 17 minutes, so uploads often time out between batches.
+            batch.moment = Timestamp(4_000_000 * i64::from(step.moment));
         }
-        for command in roll.commands(&world, &said) {
-            let (reply, kinds) = world.answer(&command, batch.moment.0);
+        for command in step.commands(&model, &history) {
+            let (reply, kinds) = model.apply(&command, batch.moment.0);
             kinds.into_iter().for_each(|kind| *seen.entry(kind).or_default() += 1);
             expected.push(reply);
-            said.push(command.clone());
+            history.push(command.clone());
             batch.commands.push(command);
         }
-        if roll.ends_batch || index + 1 == rolls.len() {
-            hear(&mut store, &batch, &expected, &world);
+        if step.ends_batch || index + 1 == steps.len() {
+            apply_and_check(&mut store, &batch, &expected, &model);
             batch.commands.clear();
             expected.clear();
         }
     }
 }
 
-fn hear(store: &mut MemoryStore, batch: &Batch, expected: &[Reply], world: &World) {
+fn apply_and_check(store: &mut MemoryStore, batch: &Batch, expected: &[Reply], model: &Model) {
     let before = store.clone();
     let batch = Batch::decode(&batch.encode()).expect("what was encoded decodes");
     let replies = store.apply(&batch);
@@ -92,24 +92,24 @@ fn hear(store: &mut MemoryStore, batch: &Batch, expected: &[Reply], world: &Worl
         assert_eq!(reply, expected, "to {command:?}");
     }
     assert_eq!(replies.len(), expected.len());
-    check_journals(store, &before, world);
-    check_positions(store, world);
+    check_journals(store, &before, model);
+    check_positions(store, model);
     let uploads: Vec<(SaveId, u32, u64)> =
         store.shard().uploads.iter().map(|(id, upload)| (*id, upload.chunks, upload.bytes_total)).collect();
-    assert_eq!(uploads, world.uploads());
-    assert_eq!(store.chunks_count(), world.chunks_count(), "nothing is left behind");
+    assert_eq!(uploads, model.uploads());
+    assert_eq!(store.chunks_count(), model.chunks_count(), "no chunks are leaked");
 }
 
-fn check_journals(store: &MemoryStore, before: &MemoryStore, world: &World) {
+fn check_journals(store: &MemoryStore, before: &MemoryStore, model: &Model) {
     let listed: Vec<String> =
         store.journals("", None, usize::MAX).iter().map(|journal| journal.persistence_id.to_string()).collect();
-    assert_eq!(listed, world.names());
+    assert_eq!(listed, model.names());
     for text in listed {
         let name = crate::build::name(&text);
         let head = store.journal(&name).expect("it is listed");
         assert!(head.highest >= before.highest(&name), "the highest number never decreases");
         assert!(head.removed_to <= head.deleted_to && head.deleted_to <= head.highest);
-        assert_eq!(head.highest.0, world.highest(&text));
+        assert_eq!(head.highest.0, model.highest(&text));
         let everything = |events: Vec<cairn_machine::StoredEvent>| -> Vec<(u64, u64, Bytes, String, i64)> {
             let part = |event: cairn_machine::StoredEvent| {
                 let number = event.event.sequence_number.0;
@@ -120,12 +120,12 @@ fn check_journals(store: &MemoryStore, before: &MemoryStore, world: &World) {
         let (from, to) = (SequenceNumber(0), SequenceNumber::MAX);
         let shown = store.replay(&name, from, to, usize::MAX).expect("stored bodies decode");
         assert!(shown.iter().all(|event| !event.deleted));
-        assert_eq!(everything(shown), world.shown(&text));
+        assert_eq!(everything(shown), model.shown(&text));
         let kept = store.replay_with_deleted(&name, from, to, usize::MAX).expect("stored bodies decode");
-        assert_eq!(everything(kept), world.kept(&text));
+        assert_eq!(everything(kept), model.kept(&text));
         let snapshots: Vec<(u64, u64, i64, Option<Bytes>)> =
             store.snapshots_of(&name).map(|record| described(store, record)).collect();
-        assert_eq!(snapshots, world.snapshots(&text));
+        assert_eq!(snapshots, model.snapshots(&text));
         assert_eq!(head.snapshots as usize, snapshots.len());
         let latest = store.latest_snapshot(&name, &Criteria::LATEST).map(|record| described(store, record));
         assert_eq!(latest, snapshots.last().cloned());
@@ -136,11 +136,11 @@ fn described(store: &MemoryStore, record: &SnapshotRecord) -> (u64, u64, i64, Op
     (record.sequence_number.0, record.save_number.0, record.timestamp, store.snapshot_bytes(record))
 }
 
-/// Positions are dense, in the order of storing, and belong to the same events for ever.
-fn check_positions(store: &MemoryStore, world: &World) {
-    assert_eq!(store.shard().next_position.0, world.next_position());
+/// Positions are consecutive, in commit order, and never reassigned.
+fn check_positions(store: &MemoryStore, model: &Model) {
+    assert_eq!(store.shard().next_position.0, model.next_position());
     let events = store.events_from_position(Position(0), usize::MAX).expect("stored bodies decode");
     let found: Vec<(u64, String, u64)> =
         events.into_iter().map(|(name, event)| (event.position.0, name.to_string(), event.event.sequence_number.0)).collect();
-    assert_eq!(found, world.positions());
+    assert_eq!(found, model.positions());
 }

@@ -1,11 +1,12 @@
-//! The small language of golden conversations.
+//! The script language of the golden files.
 //!
-//! A line is a command or a question. Words: `by` a writer (`-` is the empty one), `epoch` a number, `read` what the sender read.
+//! Each line is a command or a query. `by` gives the writer (`-` is the empty id), `epoch` its epoch, and `read` the epoch or
+//! save count that the sender read.
 //!
 //!     time 5000                                            the leader's clock from now on, in microseconds
 //!     write cart by A epoch 1 after 0 : 1=a#red 2=b+3=c    two atomic writes; `+` joins events of one, `#` begins a tag
 //!     claim cart by A read 0
-//!     delete cart to 3 permanent                           `max` is the greatest number
+//!     delete cart to 3 permanent                           `max` is the maximum sequence number
 //!     chunk cart save 7 index 0 bytes abc
 //!     withdraw cart save 7
 //!     save cart at 3 save 7 read 0 inline abc              or: uploaded CHUNKS BYTES; `timestamp T`
@@ -22,15 +23,15 @@ use cairn_machine::{
 
 use crate::build::{atomic, event, name, save_id, writer};
 
-/// One line.
+/// One parsed script line.
 pub enum Line {
     Time(i64),
     Command(Box<Command>),
-    Question(Question),
+    Query(Query),
 }
 
-/// What is asked of the store.
-pub enum Question {
+/// A read of the store.
+pub enum Query {
     Replay { journal: PersistenceId, from: SequenceNumber, to: SequenceNumber, limit: usize, with_deleted: bool },
     Positions(Position),
     Snapshots(PersistenceId),
@@ -40,7 +41,7 @@ pub enum Question {
     Chain,
 }
 
-/// Parses a line; a wrong one is a mistake in the script.
+/// Parses a line. Panics if the script is invalid.
 pub fn parse(line: &str) -> Line {
     let (words, data) = line.split_once(" : ").unwrap_or((line, ""));
     let words = Words { line, words: words.split_whitespace().collect() };
@@ -91,7 +92,7 @@ pub fn parse(line: &str) -> Line {
         }),
         "replay" | "replay-deleted" => {
             let (from, to) = range(words.words[2]);
-            return Line::Question(Question::Replay {
+            return Line::Query(Query::Replay {
                 journal: journal(),
                 from: number(from),
                 to: number(to),
@@ -99,12 +100,12 @@ pub fn parse(line: &str) -> Line {
                 with_deleted: words.words[0] == "replay-deleted",
             });
         }
-        "positions" => return Line::Question(Question::Positions(Position(words.words[1].parse().expect("a position")))),
-        "snapshots" => return Line::Question(Question::Snapshots(journal())),
-        "load" => return Line::Question(Question::Load(journal(), words.criteria())),
-        "journals" => return Line::Question(Question::Journals(words.words.get(1).unwrap_or(&"").to_string())),
-        "chain" => return Line::Question(Question::Chain),
-        "uploads" => return Line::Question(Question::Uploads),
+        "positions" => return Line::Query(Query::Positions(Position(words.words[1].parse().expect("a position")))),
+        "snapshots" => return Line::Query(Query::Snapshots(journal())),
+        "load" => return Line::Query(Query::Load(journal(), words.criteria())),
+        "journals" => return Line::Query(Query::Journals(words.words.get(1).unwrap_or(&"").to_string())),
+        "chain" => return Line::Query(Query::Chain),
+        "uploads" => return Line::Query(Query::Uploads),
         _ => panic!("not a command: {line}"),
     }))
 }
@@ -116,14 +117,14 @@ struct Words<'a> {
 
 impl<'a> Words<'a> {
     fn value(&self, key: &str) -> Option<&'a str> {
-        // The command and the journal stand before every key.
+        // Skip the first two words, which are the command and the journal.
         let at = 2 + self.words.iter().skip(2).position(|word| *word == key)?;
         Some(self.words.get(at + 1).unwrap_or_else(|| panic!("{key} needs a value: {}", self.line)))
     }
 
     fn parsed<T: std::str::FromStr>(&self, key: &str) -> Option<T> {
         let text = self.value(key)?;
-        Some(text.parse().unwrap_or_else(|_| panic!("{key} is a number: {}", self.line)))
+        Some(text.parse().unwrap_or_else(|_| panic!("{key} must be a number: {}", self.line)))
     }
 
     fn need<T: std::str::FromStr>(&self, key: &str) -> T {
@@ -161,8 +162,8 @@ impl<'a> Words<'a> {
         let data = match self.value("uploaded") {
             Some(chunks) => {
                 let at = self.words.iter().position(|word| *word == "uploaded").expect("found above") + 2;
-                let bytes_total = self.words[at].parse().expect("how many bytes");
-                SnapshotData::Uploaded { chunks: chunks.parse().expect("how many chunks"), bytes_total }
+                let bytes_total = self.words[at].parse().expect("a byte count");
+                SnapshotData::Uploaded { chunks: chunks.parse().expect("a chunk count"), bytes_total }
             }
             None => SnapshotData::Inline(Bytes::from(self.value("inline").unwrap_or("").to_owned())),
         };

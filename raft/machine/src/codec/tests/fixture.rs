@@ -1,6 +1,6 @@
-//! Bytes of version 1, kept for ever: what they hold is what they held when they were written.
+//! Golden files for format version 1. They must decode to the same values in every release.
 //!
-//! Set `CAIRN_REWRITE=1` to write a fixture that is not there yet; one that is there is never written again.
+//! Set `CAIRN_REWRITE=1` to create a missing fixture. Existing fixtures are never overwritten.
 
 use std::path::Path;
 
@@ -184,12 +184,12 @@ fn shard_state() -> ShardState {
     }
 }
 
-fn on_file(file: &str) -> Bytes {
+fn read_fixture(file: &str) -> Bytes {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-v1").join(file);
     Bytes::from(std::fs::read(&path).unwrap_or_else(|error| panic!("read {}: {error}", path.display())))
 }
 
-/// The bytes on file are those that are written now, and they are read as the same value.
+/// Checks that the fixture equals the current encoding of `value`, and decodes to it.
 fn check<T: PartialEq + std::fmt::Debug>(
     file: &str,
     value: &T,
@@ -200,12 +200,12 @@ fn check<T: PartialEq + std::fmt::Debug>(
     if !path.exists() && std::env::var_os("CAIRN_REWRITE").is_some() {
         std::fs::write(&path, bytes).expect("writable");
     }
-    assert_eq!(decode(&on_file(file)).as_ref(), Ok(value), "{file} is read differently");
-    assert_eq!(&on_file(file), bytes, "{file} is written differently");
+    assert_eq!(decode(&read_fixture(file)).as_ref(), Ok(value), "{file} is read differently");
+    assert_eq!(&read_fixture(file), bytes, "{file} is written differently");
 }
 
 #[test]
-fn bytes_of_version_1_are_read_and_written_as_ever() {
+fn version_1_encoding_is_unchanged() {
     check("batch", &batch(), &batch().encode(), Batch::decode);
     check("withdrawal", &withdrawal(), &withdrawal().encode(), Batch::decode);
     check("head", &head(), &encoded(&head(), Head::encode), Head::decode);
@@ -216,8 +216,8 @@ fn bytes_of_version_1_are_read_and_written_as_ever() {
 }
 
 #[test]
-fn events_of_version_1_are_read_as_ever() {
-    let write = StoredWrite::decode(&on_file("stored-write")).expect("read as ever");
-    let read: Vec<Event> = write.events(SequenceNumber(0)).map(|event| event.expect("read as ever").event).collect();
+fn version_1_events_still_decode() {
+    let write = StoredWrite::decode(&read_fixture("stored-write")).expect("the fixture decodes");
+    let read: Vec<Event> = write.events(SequenceNumber(0)).map(|event| event.expect("the fixture decodes").event).collect();
     assert_eq!(read, canonical(&events()));
 }

@@ -1,4 +1,4 @@
-//! The model: histories in plain lists, from which everything is worked out anew each time.
+//! The reference model: full histories in plain lists, from which every reply is recomputed.
 
 use std::collections::BTreeMap;
 
@@ -11,39 +11,39 @@ use cairn_machine::{
 
 use crate::build::{save_id, writer};
 
-/// What the product remembers of writers and of saves.
+/// The number of former writers, and of saves, that the state machine remembers.
 const REMEMBERED: usize = 16;
-/// How long an upload may stand still, in microseconds.
+/// The idle timeout of an upload, in microseconds.
 const IDLE_MAX: i64 = 120_000_000;
 
 #[derive(Default)]
-pub struct World {
+pub struct Model {
     journals: BTreeMap<String, Journal>,
     uploads: BTreeMap<SaveId, Uploading>,
-    /// The present command gave an upload up.
-    gives_up: bool,
+    /// Whether the current command dropped an idle upload.
+    dropped_idle: bool,
     positions_taken: u64,
-    said: u64,
+    applied: u64,
 }
 
 #[derive(Clone)]
 struct Journal {
     stored: Vec<Stored>,
-    /// Every writer there ever was, with its epoch; the last one is the present one.
-    reigns: Vec<Reign>,
-    /// Every deletion that was done: how far, and whether permanently.
+    /// Every writer so far, with its epoch. The last one is the current writer.
+    tenures: Vec<Tenure>,
+    /// Every applied deletion: its bound, and whether it was permanent.
     deletions: Vec<(u64, bool)>,
-    /// Every save that was done: what was sent, and the timestamp that it got.
+    /// Every applied save: the request, and the timestamp that it got.
     saves: Vec<(SaveSnapshot, i64)>,
     snapshots: BTreeMap<u64, Snapshot>,
 }
 
 #[derive(Clone)]
-struct Reign {
+struct Tenure {
     writer: WriterId,
     epoch: u64,
-    /// The first one is nobody's unless somebody without a name wrote in it.
-    is_somebody: bool,
+    /// False for the initial tenure, unless the empty writer id wrote during it.
+    has_writer: bool,
 }
 
 #[derive(Clone)]
@@ -58,7 +58,7 @@ struct Stored {
 struct Uploading {
     owner: String,
     chunks: Vec<Bytes>,
-    /// When the last chunk came.
+    /// When the last chunk arrived.
     time: i64,
 }
 
@@ -72,13 +72,13 @@ struct Snapshot {
 
 impl Default for Journal {
     fn default() -> Self {
-        let nobody = Reign { writer: writer(""), epoch: 0, is_somebody: false };
-        Self { stored: Vec::new(), reigns: vec![nobody], deletions: Vec::new(), saves: Vec::new(), snapshots: BTreeMap::new() }
+        let initial = Tenure { writer: writer(""), epoch: 0, has_writer: false };
+        Self { stored: Vec::new(), tenures: vec![initial], deletions: Vec::new(), saves: Vec::new(), snapshots: BTreeMap::new() }
     }
 }
 
 impl Uploading {
-    /// How many chunks, and how many bytes.
+    /// The chunk count and the total size.
     fn size(&self) -> (u32, u64) {
         (self.chunks.len() as u32, self.chunks.concat().len() as u64)
     }
@@ -107,66 +107,66 @@ impl Journal {
         self.deletions.iter().filter(|(_, permanent)| *permanent).map(|(to, _)| *to).max().unwrap_or(0)
     }
 
-    fn reign(&self) -> &Reign {
-        &self.reigns[self.reigns.len() - 1]
+    fn tenure(&self) -> &Tenure {
+        &self.tenures[self.tenures.len() - 1]
     }
 
-    /// The writers before the present one that are remembered.
-    fn former(&self) -> Vec<&Reign> {
-        let before = &self.reigns[..self.reigns.len() - 1];
-        let mut former: Vec<&Reign> = before.iter().filter(|reign| reign.is_somebody).collect();
+    /// The former writers that the state machine still remembers.
+    fn former(&self) -> Vec<&Tenure> {
+        let before = &self.tenures[..self.tenures.len() - 1];
+        let mut former: Vec<&Tenure> = before.iter().filter(|tenure| tenure.has_writer).collect();
         former.drain(..former.len().saturating_sub(REMEMBERED));
         former
     }
 
-    fn begin_reign(&mut self, writer: &WriterId) {
-        let epoch = self.reign().epoch + 1;
+    fn begin_tenure(&mut self, writer: &WriterId) {
+        let epoch = self.tenure().epoch + 1;
         let has_events = !self.stored.is_empty();
-        let last = self.reigns.last_mut().expect("there is always a reign");
-        last.is_somebody |= has_events;
-        self.reigns.push(Reign { writer: writer.clone(), epoch, is_somebody: true });
+        let last = self.tenures.last_mut().expect("there is always a tenure");
+        last.has_writer |= has_events;
+        self.tenures.push(Tenure { writer: writer.clone(), epoch, has_writer: true });
     }
 
     fn fenced(&self) -> Refusal {
-        let Reign { writer, epoch, .. } = self.reign().clone();
+        let Tenure { writer, epoch, .. } = self.tenure().clone();
         Refusal::Fenced { epoch: WriterEpoch(epoch), writer, highest: SequenceNumber(self.highest()) }
     }
 
     fn conflict(&self) -> Refusal {
-        let Reign { writer, epoch, .. } = self.reign().clone();
+        let Tenure { writer, epoch, .. } = self.tenure().clone();
         Refusal::Conflict { highest: SequenceNumber(self.highest()), writer, epoch: WriterEpoch(epoch) }
     }
 
     fn epoch_moved(&self) -> Refusal {
-        let Reign { writer, epoch, .. } = self.reign().clone();
+        let Tenure { writer, epoch, .. } = self.tenure().clone();
         Refusal::EpochMoved { epoch: WriterEpoch(epoch), writer }
     }
 
-    /// Whether the sender may go on; true if it is not the present writer and has no epoch.
-    fn pass(&self, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<bool, Refusal> {
-        let reign = self.reign();
+    /// The fencing check. Returns true for a takeover: an unknown writer without an epoch.
+    fn fence(&self, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<bool, Refusal> {
+        let tenure = self.tenure();
         match epoch {
-            Some(epoch) if epoch.0 > reign.epoch => Err(self.epoch_moved()),
-            Some(epoch) if epoch.0 == reign.epoch && *writer == reign.writer => Ok(false),
+            Some(epoch) if epoch.0 > tenure.epoch => Err(self.epoch_moved()),
+            Some(epoch) if epoch.0 == tenure.epoch && *writer == tenure.writer => Ok(false),
             Some(_) => Err(self.fenced()),
-            None if *writer == reign.writer => Ok(false),
+            None if *writer == tenure.writer => Ok(false),
             None if self.former().iter().any(|former| former.writer == *writer) => Err(self.fenced()),
             None => Ok(true),
         }
     }
 
-    fn pass_upkeep(&self, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<(), Refusal> {
+    fn fence_maintenance(&self, writer: &WriterId, epoch: Option<WriterEpoch>) -> Result<(), Refusal> {
         if epoch.is_none() && writer.as_str().is_empty() {
             return Ok(());
         }
-        self.pass(writer, epoch).map(|_| ())
+        self.fence(writer, epoch).map(|_| ())
     }
 }
 
-impl World {
-    /// Answers a command, and says of what kinds the answer is.
-    pub fn answer(&mut self, command: &Command, now: i64) -> (Reply, Vec<&'static str>) {
-        self.said += 1;
+impl Model {
+    /// Applies a command, and returns its reply with labels for the coverage counts.
+    pub fn apply(&mut self, command: &Command, now: i64) -> (Reply, Vec<&'static str>) {
+        self.applied += 1;
         let reply = match command {
             Command::Write(write) => return self.write(write, now),
             Command::Claim(claim) => Reply::Claim(self.claim(claim)),
@@ -193,8 +193,8 @@ impl World {
                 Reply::DeleteSnapshots(self.delete_snapshots(&delete.persistence_id, delete.saves_read, sender, matches, now))
             }
         };
-        let given_up = std::mem::take(&mut self.gives_up).then_some("given up");
-        let kinds = std::iter::once(kind(&reply)).chain(given_up).collect();
+        let dropped = std::mem::take(&mut self.dropped_idle).then_some("idle upload dropped");
+        let kinds = std::iter::once(kind(&reply)).chain(dropped).collect();
         (reply, kinds)
     }
 
@@ -206,7 +206,7 @@ impl World {
         let mut outcomes = Vec::new();
         let mut check = None;
         if write.atomic_writes.is_empty() {
-            let is_not_its_writer = journal.pass(&write.writer, write.epoch).err();
+            let is_not_its_writer = journal.fence(&write.writer, write.epoch).err();
             let after_is_wrong = write.after.filter(|after| after.0 != journal.highest()).map(|_| journal.conflict());
             check = is_not_its_writer.or(after_is_wrong);
         }
@@ -238,7 +238,7 @@ impl World {
         (Reply::Write(WriteReply { highest, check, outcomes }), kinds)
     }
 
-    /// What became of the same atomic write before.
+    /// The reply to a retry of an earlier atomic write, if this is or may be one.
     fn known(&self, journal: &Journal, write: &Write, atomic_write: &AtomicWrite) -> Option<Result<WriteOutcome, Refusal>> {
         let events: Vec<Event> = atomic_write.events().map(|event| event.expect("legal")).collect();
         let newest = journal.stored.len().wrapping_sub(1);
@@ -263,7 +263,7 @@ impl World {
         stored_one: bool,
         refused_one: bool,
     ) -> Option<Refusal> {
-        if let Err(refusal) = journal.pass(&write.writer, write.epoch) {
+        if let Err(refusal) = journal.fence(&write.writer, write.epoch) {
             return Some(refusal);
         }
         let is_out_of_order = write.after.is_some() && refused_one;
@@ -273,8 +273,8 @@ impl World {
     }
 
     fn store(&mut self, journal: &mut Journal, write: &Write, atomic_write: &AtomicWrite, now: i64) -> WriteOutcome {
-        if journal.pass(&write.writer, write.epoch) == Ok(true) {
-            journal.begin_reign(&write.writer);
+        if journal.fence(&write.writer, write.epoch) == Ok(true) {
+            journal.begin_tenure(&write.writer);
         }
         let stored = Stored {
             writer: write.writer.clone(),
@@ -298,21 +298,21 @@ impl World {
         let wanted = claim.epoch_read.0 + 1;
         let highest = SequenceNumber(journal.highest());
         let granted = ClaimReply { epoch: WriterEpoch(wanted), highest };
-        // The epoch's own reign tells, as long as it is remembered, to whom it went.
-        if let Some(reign) = journal.reigns.iter().find(|reign| reign.epoch == wanted) {
-            let is_present = wanted == journal.reign().epoch;
+        // While the requested epoch's tenure is remembered, it shows which writer got that epoch.
+        if let Some(tenure) = journal.tenures.iter().find(|tenure| tenure.epoch == wanted) {
+            let is_present = wanted == journal.tenure().epoch;
             let is_remembered = is_present || journal.former().iter().any(|former| former.epoch == wanted);
-            return match (is_remembered, reign.writer == claim.writer) {
+            return match (is_remembered, tenure.writer == claim.writer) {
                 (false, _) => Err(Refusal::Forgotten),
                 (true, true) if is_present => Ok(granted),
                 (true, true) => Err(journal.fenced()),
                 (true, false) => Err(journal.epoch_moved()),
             };
         }
-        if claim.epoch_read.0 != journal.reign().epoch {
+        if claim.epoch_read.0 != journal.tenure().epoch {
             return Err(journal.epoch_moved());
         }
-        self.journals.entry(claim.persistence_id.to_string()).or_default().begin_reign(&claim.writer);
+        self.journals.entry(claim.persistence_id.to_string()).or_default().begin_tenure(&claim.writer);
         Ok(granted)
     }
 
@@ -324,12 +324,12 @@ impl World {
         let done_to = if delete.permanent { journal.removed_to() } else { journal.deleted_to() };
         let deletes = to > done_to;
         if deletes {
-            journal.pass_upkeep(&delete.writer, delete.epoch)?;
+            journal.fence_maintenance(&delete.writer, delete.epoch)?;
             journal.deletions.push((to, delete.permanent));
         }
         let reply = DeleteReply { deleted_to: SequenceNumber(journal.deleted_to()), highest: SequenceNumber(journal.highest()) };
         if deletes {
-            self.give_up_idle(None, now);
+            self.drop_idle(None, now);
         }
         Ok(reply)
     }
@@ -341,30 +341,30 @@ impl World {
         if recent {
             return Ok(chunk.index + 1);
         }
-        let there = match self.uploads.get(&chunk.save_id) {
+        let existing = match self.uploads.get(&chunk.save_id) {
             Some(upload) if upload.owner != name => return Err(Refusal::UploadIncomplete { chunks: 0 }),
             Some(upload) => upload.chunks.len() as u32,
             None => 0,
         };
-        if chunk.index > there {
-            return Err(Refusal::UploadIncomplete { chunks: there });
+        if chunk.index > existing {
+            return Err(Refusal::UploadIncomplete { chunks: existing });
         }
-        if chunk.index < there {
-            return Ok(there);
+        if chunk.index < existing {
+            return Ok(existing);
         }
         let is_snapshot = |snapshot: &Snapshot| journal.saves[snapshot.number as usize - 1].0.save_id == chunk.save_id;
-        if there == 0 && journal.snapshots.values().any(is_snapshot) {
+        if existing == 0 && journal.snapshots.values().any(is_snapshot) {
             return Ok(1);
         }
-        if there == 0 {
-            self.give_up_idle(Some(chunk.save_id), now);
+        if existing == 0 {
+            self.drop_idle(Some(chunk.save_id), now);
         }
         self.journals.entry(name.clone()).or_default();
-        let begun = Uploading { owner: name, chunks: Vec::new(), time: now };
-        let upload = self.uploads.entry(chunk.save_id).or_insert(begun);
+        let new_upload = Uploading { owner: name, chunks: Vec::new(), time: now };
+        let upload = self.uploads.entry(chunk.save_id).or_insert(new_upload);
         upload.chunks.push(chunk.bytes.clone());
         upload.time = upload.time.max(now);
-        Ok(there + 1)
+        Ok(existing + 1)
     }
 
     fn withdraw(&mut self, withdraw: &WithdrawUpload) -> (Reply, Vec<&'static str>) {
@@ -373,11 +373,11 @@ impl World {
         (Reply::WithdrawUpload, Vec::from_iter((self.uploads.len() < before).then_some("withdrawn")))
     }
 
-    /// Uploads that stand still go, whosever they are, but for the one that the command is about.
-    fn give_up_idle(&mut self, own: Option<SaveId>, now: i64) {
+    /// Drops the idle uploads of all journals, except `own`.
+    fn drop_idle(&mut self, own: Option<SaveId>, now: i64) {
         let before = self.uploads.len();
         self.uploads.retain(|save_id, upload| Some(*save_id) == own || now - upload.time <= IDLE_MAX);
-        self.gives_up = self.uploads.len() < before;
+        self.dropped_idle = self.uploads.len() < before;
     }
 
     fn save(&mut self, save: &SaveSnapshot, now: i64) -> Result<SaveReply, Refusal> {
@@ -386,14 +386,14 @@ impl World {
         let forgotten = journal.saves.len().saturating_sub(REMEMBERED);
         for (index, (sent, timestamp)) in journal.saves.iter().enumerate().skip(forgotten) {
             if sent.save_id == save.save_id {
-                let again = SaveSnapshot { saves_read: sent.saves_read, epoch: sent.epoch, ..save.clone() };
-                if again != *sent {
+                let retry = SaveSnapshot { saves_read: sent.saves_read, epoch: sent.epoch, ..save.clone() };
+                if retry != *sent {
                     return Err(Refusal::Invalid(Invalid::Field { field: "save_id", reason: "it names another save" }));
                 }
                 return Ok(SaveReply { timestamp: *timestamp, save_number: SaveNumber(index as u64 + 1) });
             }
         }
-        // It may stand among the forgotten ones only if its sender had read fewer saves than those.
+        // The save can be a retry of a forgotten one only if `saves_read` is below the number of forgotten saves.
         if (save.saves_read.0 as usize) < forgotten {
             return Err(Refusal::Forgotten);
         }
@@ -401,18 +401,18 @@ impl World {
         if journal.snapshots.values().any(is_snapshot) {
             return Err(Refusal::Forgotten);
         }
-        journal.pass_upkeep(&save.writer, save.epoch)?;
-        if journal.snapshots.get(&save.sequence_number.0).is_some_and(|there| there.number > save.saves_read.0) {
+        journal.fence_maintenance(&save.writer, save.epoch)?;
+        if journal.snapshots.get(&save.sequence_number.0).is_some_and(|existing| existing.number > save.saves_read.0) {
             return Err(Refusal::Overtaken { saves: SaveNumber(journal.saves.len() as u64) });
         }
         let uploaded = self.uploads.get(&save.save_id).filter(|upload| upload.owner == name).map(|upload| upload.chunks.clone());
         let bytes = match &save.data {
             SnapshotData::Inline(bytes) => bytes.clone(),
             SnapshotData::Uploaded { chunks, bytes_total } => {
-                let there = uploaded.clone().unwrap_or_default();
-                let bytes = there.concat();
-                if uploaded.is_none() || there.len() as u32 != *chunks || bytes.len() as u64 != *bytes_total {
-                    return Err(Refusal::UploadIncomplete { chunks: there.len() as u32 });
+                let existing = uploaded.clone().unwrap_or_default();
+                let bytes = existing.concat();
+                if uploaded.is_none() || existing.len() as u32 != *chunks || bytes.len() as u64 != *bytes_total {
+                    return Err(Refusal::UploadIncomplete { chunks: existing.len() as u32 });
                 }
                 Bytes::from(bytes)
             }
@@ -424,7 +424,7 @@ impl World {
         if uploaded.is_some() {
             self.uploads.remove(&save.save_id);
         }
-        self.give_up_idle(Some(save.save_id), now);
+        self.drop_idle(Some(save.save_id), now);
         let timestamp = save.timestamp.unwrap_or(now / 1_000);
         journal.saves.push((save.clone(), timestamp));
         let number = journal.saves.len() as u64;
@@ -451,16 +451,16 @@ impl World {
         });
         let deleted = (journal.snapshots.len() - kept.len()) as u64;
         if deleted > 0 {
-            journal.pass_upkeep(writer, epoch)?;
+            journal.fence_maintenance(writer, epoch)?;
             journal.snapshots = kept;
-            self.give_up_idle(None, now);
+            self.drop_idle(None, now);
         }
         Ok(DeleteSnapshotsReply { deleted })
     }
 }
 
-/// What the dice and the comparisons ask.
-impl World {
+/// Accessors for the generator and the checks.
+impl Model {
     pub fn names(&self) -> Vec<String> {
         self.journals.keys().cloned().collect()
     }
@@ -469,24 +469,24 @@ impl World {
         self.journals.get(name).map_or(0, Journal::highest)
     }
 
-    pub fn reign(&self, name: &PersistenceId) -> (u64, String) {
+    pub fn tenure(&self, name: &PersistenceId) -> (u64, String) {
         let journal = self.journals.get(name.as_str()).cloned().unwrap_or_default();
-        (journal.reign().epoch, journal.reign().writer.to_string())
+        (journal.tenure().epoch, journal.tenure().writer.to_string())
     }
 
     pub fn saves(&self, name: &PersistenceId) -> u64 {
         self.journals.get(name.as_str()).map_or(0, |journal| journal.saves.len() as u64)
     }
 
-    /// The number that named the save of one of the snapshots that are there.
+    /// The save id, as a number, of one of the existing snapshots.
     pub fn save_id_of(&self, name: &PersistenceId, pick: u8) -> Option<u64> {
         let journal = self.journals.get(name.as_str())?;
         let snapshot = journal.snapshots.values().nth(usize::from(pick) % journal.snapshots.len().max(1))?;
         u64::try_from(journal.saves[snapshot.number as usize - 1].0.save_id.0.as_u128()).ok()
     }
 
-    pub fn said_count(&self) -> u64 {
-        self.said
+    pub fn applied_count(&self) -> u64 {
+        self.applied
     }
 
     pub fn uploaded(&self, name: &PersistenceId, id: u64) -> (u32, u64) {
@@ -498,7 +498,7 @@ impl World {
         self.uploads.iter().map(|(id, upload)| (*id, upload.size().0, upload.size().1)).collect()
     }
 
-    /// Chunks of snapshots that there are and of those in transfer.
+    /// The number of chunks of saved snapshots and of uploads in progress.
     pub fn chunks_count(&self) -> usize {
         let saved = self.journals.values().flat_map(|journal| journal.snapshots.values());
         let uploaded = self.uploads.values().map(|upload| upload.chunks.len());
@@ -547,7 +547,7 @@ impl World {
 
 fn kind(reply: &Reply) -> &'static str {
     let refusal = match reply {
-        Reply::Write(_) | Reply::WithdrawUpload => unreachable!("these tell their kinds by themselves"),
+        Reply::Write(_) | Reply::WithdrawUpload => unreachable!("writes and aborts label their own replies"),
         Reply::Claim(Ok(_)) => return "granted",
         Reply::DeleteTo(Ok(_)) => return "deleted",
         Reply::SnapshotChunk(Ok(_)) => return "chunk",

@@ -1,4 +1,4 @@
-//! Commands from dice: small numbers that are made into commands that mean something where the model stands.
+//! Command generator: turns small random numbers into commands that are meaningful in the model's current state.
 
 use bytes::Bytes;
 use cairn_machine::{
@@ -7,15 +7,15 @@ use cairn_machine::{
 };
 use proptest::prelude::*;
 
-use super::world::World;
+use super::reference::Model;
 use crate::build::{atomic, event, name, save_id, writer};
 
 const JOURNALS: [&str; 2] = ["cart", "order"];
 const WRITERS: [&str; 4] = ["A", "B", "C", ""];
 
-/// One throw. Each field is used as the kind of command needs it.
+/// The random input for one step. Each kind of command interprets the fields in its own way.
 #[derive(Clone, Debug)]
-pub struct Roll {
+pub struct Step {
     kind: u8,
     journal: u8,
     who: u8,
@@ -26,10 +26,10 @@ pub struct Roll {
     pub ends_batch: bool,
 }
 
-pub fn roll() -> impl Strategy<Value = Roll> {
+pub fn step() -> impl Strategy<Value = Step> {
     let small = || 0u8..16;
     (0u8..100, 0u8..4, small(), small(), small(), small(), any::<u8>(), any::<bool>()).prop_map(
-        |(kind, journal, who, one, two, three, moment, ends_batch)| Roll {
+        |(kind, journal, who, one, two, three, moment, ends_batch)| Step {
             kind,
             journal,
             who,
@@ -42,33 +42,33 @@ pub fn roll() -> impl Strategy<Value = Roll> {
     )
 }
 
-impl Roll {
-    /// The commands of this throw.
-    pub fn commands(&self, world: &World, said: &[Command]) -> Vec<Command> {
+impl Step {
+    /// The commands for this step.
+    pub fn commands(&self, model: &Model, history: &[Command]) -> Vec<Command> {
         match self.kind {
-            0..30 => vec![self.write(world)],
-            30..38 => vec![self.claim(world)],
-            38..46 => vec![self.delete_to(world)],
-            46..54 => vec![self.chunk(world)],
-            54..64 => vec![self.save(world)],
-            64..68 => vec![self.delete_snapshot(world)],
-            68..71 => vec![self.delete_snapshots(world)],
-            71..74 => self.many_claims(world),
-            74..77 => self.many_saves(world),
+            0..30 => vec![self.write(model)],
+            30..38 => vec![self.claim(model)],
+            38..46 => vec![self.delete_to(model)],
+            46..54 => vec![self.chunk(model)],
+            54..64 => vec![self.save(model)],
+            64..68 => vec![self.delete_snapshot(model)],
+            68..71 => vec![self.delete_snapshots(model)],
+            71..74 => self.many_claims(model),
+            74..77 => self.many_saves(model),
             77..79 => vec![self.withdraw()],
-            79..81 => vec![self.chunk(world), self.withdraw()],
-            _ => self.again(said),
+            79..81 => vec![self.chunk(model), self.withdraw()],
+            _ => self.retry(history),
         }
     }
 
     fn journal(&self) -> PersistenceId {
-        // One of the two is busier.
+        // One of the two journals gets more traffic.
         name(JOURNALS[usize::from(self.journal == 0)])
     }
 
-    /// The journal's present writer with its epoch, or without, or somebody else.
-    fn sender(&self, world: &World) -> (WriterId, Option<WriterEpoch>) {
-        let (epoch, current) = world.reign(&self.journal());
+    /// Picks the current writer or another one, with a current, stale, future or missing epoch.
+    fn sender(&self, model: &Model) -> (WriterId, Option<WriterEpoch>) {
+        let (epoch, current) = model.tenure(&self.journal());
         let other = writer(WRITERS[usize::from(self.who) % WRITERS.len()]);
         match self.who {
             0..5 => (writer(&current), Some(WriterEpoch(epoch))),
@@ -80,16 +80,16 @@ impl Roll {
         }
     }
 
-    fn write(&self, world: &World) -> Command {
-        let (writer, epoch) = self.sender(world);
-        let highest = world.highest(self.journal().as_str());
+    fn write(&self, model: &Model) -> Command {
+        let (writer, epoch) = self.sender(model);
+        let highest = model.highest(self.journal().as_str());
         let after = match self.one {
             0..7 => None,
             7..14 => Some(SequenceNumber(highest)),
             14 => Some(SequenceNumber(highest + 1)),
             _ => Some(SequenceNumber(highest.saturating_sub(1))),
         };
-        // Mostly the next number, sometimes behind a gap, sometimes taken.
+        // Usually the next sequence number, sometimes one after a gap, and sometimes one already in use.
         let mut next = match self.two {
             0..9 => highest + 1,
             9..11 => highest + 3,
@@ -97,7 +97,7 @@ impl Roll {
         };
         let mut atomic_writes: Vec<AtomicWrite> = Vec::new();
         for ordinal in 0..u64::from(self.three % 4) {
-            // Few different texts, so that other writers by chance send the same.
+            // Use few distinct payloads, so that different writers sometimes send identical events.
             let text = ["x", "y"][usize::from(self.three) / 8];
             let count = 1 + (ordinal + u64::from(self.three)) % 3;
             let events: Vec<_> = (0..count).map(|more| event(next + more * (1 + ordinal), text)).collect();
@@ -107,8 +107,8 @@ impl Roll {
         Command::Write(Write { persistence_id: self.journal(), writer, epoch, after, atomic_writes })
     }
 
-    fn claim(&self, world: &World) -> Command {
-        let (epoch, _) = world.reign(&self.journal());
+    fn claim(&self, model: &Model) -> Command {
+        let (epoch, _) = model.tenure(&self.journal());
         let epoch_read = match self.one {
             0..9 => epoch,
             9..15 => epoch.saturating_sub(u64::from(self.one) - 8),
@@ -118,9 +118,9 @@ impl Roll {
         Command::Claim(Claim { persistence_id: self.journal(), writer, epoch_read: WriterEpoch(epoch_read) })
     }
 
-    /// More claims than are remembered.
-    fn many_claims(&self, world: &World) -> Vec<Command> {
-        let (epoch, _) = world.reign(&self.journal());
+    /// A burst of claims, which can overflow the list of former writers.
+    fn many_claims(&self, model: &Model) -> Vec<Command> {
+        let (epoch, _) = model.tenure(&self.journal());
         let claim = |more: u64| {
             Command::Claim(Claim {
                 persistence_id: self.journal(),
@@ -131,9 +131,9 @@ impl Roll {
         (0..10 + u64::from(self.one)).map(claim).collect()
     }
 
-    fn delete_to(&self, world: &World) -> Command {
-        let (writer, epoch) = self.sender(world);
-        let highest = world.highest(self.journal().as_str());
+    fn delete_to(&self, model: &Model) -> Command {
+        let (writer, epoch) = self.sender(model);
+        let highest = model.highest(self.journal().as_str());
         let to = match self.one {
             0..10 => SequenceNumber(highest.saturating_sub(u64::from(self.one))),
             10..13 => SequenceNumber(highest + 2),
@@ -143,7 +143,7 @@ impl Roll {
         Command::DeleteTo(DeleteTo { persistence_id: self.journal(), to, permanent, writer, epoch })
     }
 
-    fn chunk(&self, _world: &World) -> Command {
+    fn chunk(&self, _model: &Model) -> Command {
         Command::SnapshotChunk(SnapshotChunk {
             persistence_id: self.journal(),
             save_id: self.upload_id(),
@@ -160,19 +160,19 @@ impl Roll {
         save_id(900 + u64::from(self.one % 3))
     }
 
-    fn save(&self, world: &World) -> Command {
-        let (writer, epoch) = self.sender(world);
-        let saves = world.saves(&self.journal());
+    fn save(&self, model: &Model) -> Command {
+        let (writer, epoch) = self.sender(model);
+        let saves = model.saves(&self.journal());
         let (id, data) = match self.two {
             0..10 => {
                 let text = Bytes::copy_from_slice(&[b's'; 16][..usize::from(self.three)]);
-                // Now and then under an id that named another save long ago.
-                let id = if self.two == 9 { world.save_id_of(&self.journal(), self.one) } else { None };
-                (id.unwrap_or(world.said_count() + 1), SnapshotData::Inline(text))
+                // Occasionally reuse the id of an old save.
+                let id = if self.two == 9 { model.save_id_of(&self.journal(), self.one) } else { None };
+                (id.unwrap_or(model.applied_count() + 1), SnapshotData::Inline(text))
             }
             _ => {
                 let id = 900 + u64::from(self.one % 3);
-                let (chunks, bytes_total) = world.uploaded(&self.journal(), id);
+                let (chunks, bytes_total) = model.uploaded(&self.journal(), id);
                 (id, SnapshotData::Uploaded { chunks: chunks + u32::from(self.three == 0), bytes_total })
             }
         };
@@ -194,15 +194,15 @@ impl Roll {
         }))
     }
 
-    /// More saves than are remembered.
-    fn many_saves(&self, world: &World) -> Vec<Command> {
-        let saves = world.saves(&self.journal());
+    /// A burst of saves, which can overflow the list of recent saves.
+    fn many_saves(&self, model: &Model) -> Vec<Command> {
+        let saves = model.saves(&self.journal());
         let save = |more: u64| {
             Command::SaveSnapshot(Box::new(SaveSnapshot {
                 persistence_id: self.journal(),
                 sequence_number: SequenceNumber(more % 3),
                 timestamp: None,
-                save_id: save_id(10_000 + world.said_count() * 100 + more),
+                save_id: save_id(10_000 + model.applied_count() * 100 + more),
                 saves_read: SaveNumber(saves + more),
                 payload: Payload::default(),
                 data: SnapshotData::Inline(Bytes::from_static(b"many")),
@@ -214,20 +214,20 @@ impl Roll {
         (0..10 + u64::from(self.one)).map(save).collect()
     }
 
-    fn delete_snapshot(&self, world: &World) -> Command {
-        let (writer, epoch) = self.sender(world);
+    fn delete_snapshot(&self, model: &Model) -> Command {
+        let (writer, epoch) = self.sender(model);
         Command::DeleteSnapshot(DeleteSnapshot {
             persistence_id: self.journal(),
             sequence_number: SequenceNumber(u64::from(self.one % 4)),
             timestamp: (self.two > 10).then_some(i64::from(self.three)),
-            saves_read: self.two.is_multiple_of(2).then_some(SaveNumber(world.saves(&self.journal()))),
+            saves_read: self.two.is_multiple_of(2).then_some(SaveNumber(model.saves(&self.journal()))),
             writer,
             epoch,
         })
     }
 
-    fn delete_snapshots(&self, world: &World) -> Command {
-        let (writer, epoch) = self.sender(world);
+    fn delete_snapshots(&self, model: &Model) -> Command {
+        let (writer, epoch) = self.sender(model);
         Command::DeleteSnapshots(DeleteSnapshots {
             persistence_id: self.journal(),
             criteria: Criteria {
@@ -236,15 +236,15 @@ impl Roll {
                 timestamp_min: i64::from(self.three % 4) - 1,
                 timestamp_max: i64::from(self.three) * 80_000,
             },
-            saves_read: self.who.is_multiple_of(2).then_some(SaveNumber(world.saves(&self.journal()))),
+            saves_read: self.who.is_multiple_of(2).then_some(SaveNumber(model.saves(&self.journal()))),
             writer,
             epoch,
         })
     }
 
-    /// An earlier command exactly as it was: mostly a recent one.
-    fn again(&self, said: &[Command]) -> Vec<Command> {
+    /// An exact retry of an earlier command, usually a recent one.
+    fn retry(&self, history: &[Command]) -> Vec<Command> {
         let back = 1 + usize::from(self.one) + 16 * usize::from(self.two / 4) * usize::from(self.three / 4);
-        said.len().checked_sub(back).map(|at| said[at].clone()).into_iter().collect()
+        history.len().checked_sub(back).map(|at| history[at].clone()).into_iter().collect()
     }
 }
