@@ -1,4 +1,4 @@
-//! Persistent actors: how fast they persist, and how fast they come back.
+//! Actor benchmarks: persist throughput, recovery time and idle memory.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,16 +24,16 @@ use crate::measure::{Measured, Meter, finish, measure};
 use crate::plan::Commands;
 use crate::read::FILL_BATCH;
 
-/// How long an actor may take to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Commands that an actor is told before it is waited for.
-const COMMANDS_TOLD: usize = 15;
-/// Actors filled at the same time.
+/// Timeout of each `ask`.
+const ASK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Commands sent with `tell` before waiting for the actor.
+const TELL_BATCH: usize = 15;
+/// Number of actors that are set up concurrently.
 const ACTORS_IN_FLIGHT: usize = 128;
-/// So many start before the memory of idle ones is measured, for what is made once.
+/// Actors started before idle memory is measured, so that one-time allocations are excluded.
 const IDLE_ACTORS_BEFORE: usize = 1_000;
 
-/// Actors that persist an event for each command, and handle the next one when it is stored.
+/// Actors that persist one event per command, and handle the next command once it is stored.
 pub(crate) struct Persisting {
     actors: Vec<ActorRef<Command>>,
     payload: Bytes,
@@ -42,7 +42,7 @@ pub(crate) struct Persisting {
 }
 
 impl Persisting {
-    /// So many, of new journals, once they have all recovered.
+    /// Spawns `actors` actors with new journals and waits for them to recover.
     pub(crate) async fn start(
         run: &Run<'_>,
         prefix: &str,
@@ -60,7 +60,7 @@ impl Persisting {
         Ok(Self { actors, payload: payload(payload_bytes), commands, failure })
     }
 
-    /// Sends them commands for the run's time.
+    /// Sends commands for the duration of the run.
     pub(crate) async fn measure(&self, run: &Run<'_>) -> Result<Measured, Error> {
         let (meter, commands) = (Meter::start(run.warm_up, run.duration), self.commands);
         let load = async {
@@ -71,7 +71,7 @@ impl Persisting {
                     while !meter.is_over() {
                         match commands {
                             Commands::Asked => ask_one(&actor, &payload, &meter).await?,
-                            Commands::Waiting => tell_some(&actor, &payload, &meter).await?,
+                            Commands::Waiting => tell_batch(&actor, &payload, &meter).await?,
                         }
                     }
                     Ok(())
@@ -82,42 +82,41 @@ impl Persisting {
         measure(run, &meter, load).await
     }
 
-    /// Waits until they have stopped: what is measured next has the machine for itself.
+    /// Stops the actors and waits for them, so that they do not disturb the next measurement.
     ///
     /// # Errors
-    /// If they have failed at anything that no command has waited for: less work makes a better figure.
+    /// If an actor had a background failure that no command observed. Skipped work would inflate the result.
     pub(crate) async fn stop(self) -> Result<(), Error> {
         self.actors.iter().for_each(ActorRef::stop);
         futures::future::join_all(self.actors.iter().map(ActorRef::stopped)).await;
         check(&self.failure)
     }
 
-    /// Measures them once, and stops them.
+    /// Takes one measurement and stops the actors.
     pub(crate) async fn measure_once(self, run: &Run<'_>) -> Result<Measured, Error> {
         let measured = self.measure(run).await;
         self.stop().await.and(measured)
     }
 }
 
-/// Asks for an event; it is timed until the answer is here.
+/// Persists one event with `ask`, timed until the reply.
 async fn ask_one(actor: &ActorRef<Command>, payload: &Bytes, meter: &Meter) -> Result<(), Error> {
-    let begun = Instant::now();
+    let started = Instant::now();
     add(actor, payload.clone(), 1).await?;
-    meter.done(begun, 1);
+    meter.done(started, 1);
     Ok(())
 }
 
-/// Tells an actor of some events, one in each command, and waits until it has handled them all.
-async fn tell_some(actor: &ActorRef<Command>, payload: &Bytes, meter: &Meter) -> Result<(), Error> {
-    for _ in 0..COMMANDS_TOLD {
-        let told = actor.tell(Command::AddTimed { payload: payload.clone(), meter: meter.clone() }).await;
-        told.map_err(|error| Error::Unavailable { message: error.to_string() })?;
+/// Sends `TELL_BATCH` commands of one event each, and waits until the actor has handled them all.
+async fn tell_batch(actor: &ActorRef<Command>, payload: &Bytes, meter: &Meter) -> Result<(), Error> {
+    for _ in 0..TELL_BATCH {
+        let sent = actor.tell(Command::AddTimed { payload: payload.clone(), meter: meter.clone() }).await;
+        sent.map_err(|error| Error::Unavailable { message: error.to_string() })?;
     }
     add(actor, Bytes::new(), 0).await.map(drop)
 }
 
-/// Measures how long it takes until actors that start at once have all recovered, again and again. An operation is a round of all
-/// of them.
+/// Repeatedly starts all actors concurrently and measures the time until all have recovered. One operation is one such round.
 pub(crate) async fn measure_recover(
     run: &Run<'_>,
     prefix: &str,
@@ -142,13 +141,13 @@ pub(crate) async fn measure_recover(
         let meter = Meter::start(run.warm_up, run.duration);
         let load = async {
             while !meter.is_over() {
-                let begun = Instant::now();
+                let started = Instant::now();
                 let recovering = spawn_all(run, &kind, prefix, actors)?;
                 let counts = futures::future::try_join_all(recovering.iter().map(|actor| add(actor, Bytes::new(), 0))).await?;
                 assert!(counts.iter().all(|count| *count == events_each as u64), "an actor recovers every event");
-                meter.done(begun, (actors * events_each) as u64);
+                meter.done(started, (actors * events_each) as u64);
                 recovering.iter().for_each(ActorRef::stop);
-                // Else their end would count for the next recovery.
+                // Otherwise their shutdown would count toward the next round.
                 futures::future::join_all(recovering.iter().map(ActorRef::stopped)).await;
             }
             Ok(())
@@ -158,15 +157,15 @@ pub(crate) async fn measure_recover(
     .await
 }
 
-/// Measures how much of this process's memory an actor takes that has nothing to do, right after its last write: it gives some back
-/// two minutes later. All start at once; an operation is the first event of one, with what is left of its recovery.
+/// Measures the client-side memory of an idle actor right after its last write. (It frees some of that 2 minutes later.) All
+/// actors start concurrently. One operation is an actor's first event, including the remainder of its recovery.
 pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> Result<Measured, Error> {
     let start = async |actors: &[ActorRef<Command>], meter: &Meter| {
         let each = futures::stream::iter(actors.iter().map(Ok::<_, Error>));
         each.try_for_each_concurrent(ACTORS_IN_FLIGHT, |actor| async {
-            let begun = Instant::now();
+            let started = Instant::now();
             add(actor, Bytes::new(), 1).await?;
-            meter.done(begun, 1);
+            meter.done(started, 1);
             Ok(())
         })
         .await
@@ -175,7 +174,7 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
         let first = spawn_all(run, &kind, &format!("{prefix}-first"), IDLE_ACTORS_BEFORE)?;
         start(&first, &Meter::start(Duration::ZERO, Duration::ZERO)).await?;
         let before = run.gauge.own_memory_bytes();
-        // Each is started once: those before were the warm-up, and the time ends with the last one.
+        // No warm-up period: the first group was the warm-up. Each actor starts once, and the measurement ends with the last one.
         let meter = Meter::start(Duration::ZERO, run.duration);
         let idle = spawn_all(run, &kind, prefix, actors)?;
         let measured = measure(run, &meter, start(&idle, &meter)).await?;
@@ -185,7 +184,8 @@ pub(crate) async fn measure_idle(run: &Run<'_>, prefix: &str, actors: usize) -> 
     .await
 }
 
-/// Does work with actors. What one of them has failed at is told first: who has asked it only hears that no answer came.
+/// Runs `work` with counter actors. An actor's own failure takes precedence, because the caller of `ask` only sees a missing
+/// reply.
 async fn with_counters<Work>(work: impl FnOnce(ActorKind<Counter>) -> Work) -> Result<Measured, Error>
 where
     Work: Future<Output = Result<Measured, Error>>,
@@ -207,9 +207,9 @@ fn event_codec() -> Versioned<Added, Cbor> {
     Versioned::new("counter-event", Cbor)
 }
 
-/// What an actor stores for a payload of so many bytes.
+/// The event that an actor stores for a payload of `payload_bytes`.
 pub(crate) fn encoded_event(payload_bytes: usize) -> NewEvent {
-    event_codec().encode(&Added { payload: payload(payload_bytes) }).expect("CBOR has bytes").into()
+    event_codec().encode(&Added { payload: payload(payload_bytes) }).expect("CBOR can encode bytes").into()
 }
 
 fn spawn_all(run: &Run<'_>, kind: &ActorKind<Counter>, prefix: &str, actors: usize) -> Result<Vec<ActorRef<Command>>, Error> {
@@ -217,13 +217,13 @@ fn spawn_all(run: &Run<'_>, kind: &ActorKind<Counter>, prefix: &str, actors: usi
     (0..actors).map(|ordinal| system.spawn(kind, journal_name(prefix, ordinal))).collect()
 }
 
-/// Lets an actor persist so many events, each as an atomic write of its own; how many it has then.
+/// Makes an actor persist `events` events, each as a separate atomic write. Returns its event count.
 async fn add(actor: &ActorRef<Command>, payload: Bytes, events: usize) -> Result<u64, Error> {
     let add = |reply_to| Command::Add { payload, events, reply_to };
-    actor.ask(PATIENCE, add).await.map_err(|error: AskError| Error::Unknown { message: error.to_string() })
+    actor.ask(ASK_TIMEOUT, add).await.map_err(|error: AskError| Error::Unknown { message: error.to_string() })
 }
 
-/// What has gone wrong first, at any actor of a kind.
+/// The first failure of any actor of one kind.
 type FirstFailure = Arc<OnceLock<String>>;
 
 /// Counts its events.
@@ -232,9 +232,9 @@ struct Counter {
 }
 
 enum Command {
-    /// To persist so many events, each by itself, and to answer how many there are then.
+    /// Persists `events` events separately and replies with the event count.
     Add { payload: Bytes, events: usize, reply_to: ReplyTo<u64> },
-    /// To persist one, which is timed from the command's turn until its handler runs.
+    /// Persists one event, timed from the start of command handling until the persist handler runs.
     AddTimed { payload: Bytes, meter: Meter },
 }
 
@@ -265,14 +265,14 @@ impl Behavior for Counter {
                 }
             }
             Command::AddTimed { payload, meter } => {
-                let begun = Instant::now();
-                Effect::persist(Added { payload }).then_run(move |_| meter.done(begun, 1))
+                let started = Instant::now();
+                Effect::persist(Added { payload }).then_run(move |_| meter.done(started, 1))
             }
         }
     }
 
     fn recovery_failed(&mut self, failure: &RecoveryFailure, _: &PersistenceId) {
-        self.failure.get_or_init(|| format!("an actor's recovery has failed: {failure}"));
+        self.failure.get_or_init(|| format!("an actor's recovery failed: {failure}"));
     }
 
     fn on_persist_rejected(&mut self, rejected: &PersistRejected<Added>, _: &u64, _: &mut Context<Self>) -> Effect<Self> {
@@ -281,12 +281,12 @@ impl Behavior for Counter {
     }
 
     fn on_persist_failure(&mut self, failure: &PersistFailure<'_, Added>, _: &mut Context<Self>) {
-        self.failure.get_or_init(|| format!("an actor's write has failed: {}", failure.error));
+        self.failure.get_or_init(|| format!("an actor's write failed: {}", failure.error));
     }
 
     fn on_signal(&mut self, signal: Signal<u64>, _: &u64, _: &mut Context<Self>) -> Effect<Self> {
         if !matches!(signal, Signal::SnapshotSaved { .. } | Signal::SnapshotsDeleted { .. } | Signal::EventsDeleted { .. }) {
-            self.failure.get_or_init(|| format!("an actor's retention has failed: {signal:?}"));
+            self.failure.get_or_init(|| format!("an actor's retention failed: {signal:?}"));
         }
         Effect::none()
     }
@@ -295,28 +295,28 @@ impl Behavior for Counter {
 #[cfg(test)]
 mod tests {
     use cairn_client::Refusal;
-    use cairn_client::memory::{Command as Asked, Fault, MemoryCairn};
+    use cairn_client::memory::{Command as StoreCommand, Fault, MemoryCairn};
 
     use super::*;
     use crate::Point;
 
-    /// Why a point fails where the cluster refuses the first such command.
-    async fn failure_of(point: Point, is_refused: fn(&Asked) -> bool) -> String {
+    /// Runs `point` on a cluster that rejects the first matching command, and returns the error message.
+    async fn failure_of(point: Point, is_refused: fn(&StoreCommand) -> bool) -> String {
         let cluster = MemoryCairn::new();
         let mut refusal = Some(Fault::Refuse(Box::new(Refusal::Forgotten.into())));
         cluster.inject(move |command| refusal.take_if(|_| is_refused(command)).unwrap_or(Fault::None));
         let measured = crate::tests::run_on(&cluster.client()).measure(&point, 0).await;
-        measured.err().expect("its figure would be of less work").to_string()
+        measured.err().expect("skipped work must fail the point").to_string()
     }
 
     #[tokio::test]
-    async fn what_fails_without_a_command_that_waits_for_it_fails_the_point() {
+    async fn background_failure_fails_the_point() {
         let retain = Point::Retain { actors: 1, payload_bytes: 16, snapshot_every: 2 };
-        let told = Point::Persist { actors: 1, payload_bytes: 16, commands: Commands::Waiting };
+        let persist = Point::Persist { actors: 1, payload_bytes: 16, commands: Commands::Waiting };
         let (save, deletion, write) = tokio::join!(
-            failure_of(retain, |command| matches!(command, Asked::SaveSnapshot(_))),
-            failure_of(retain, |command| matches!(command, Asked::DeleteTo(_))),
-            failure_of(told, |command| matches!(command, Asked::Write(_))),
+            failure_of(retain, |command| matches!(command, StoreCommand::SaveSnapshot(_))),
+            failure_of(retain, |command| matches!(command, StoreCommand::DeleteTo(_))),
+            failure_of(persist, |command| matches!(command, StoreCommand::Write(_))),
         );
         assert!(save.contains("SnapshotNotSaved"), "{save}");
         assert!(deletion.contains("EventsNotDeleted"), "{deletion}");
@@ -324,16 +324,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_the_actors_of_a_recovery_fail_at_is_told_with_its_cause() {
-        for (takes_claims, told) in [(true, "an actor's"), (false, "an actor's recovery has failed")] {
+    async fn recovery_benchmark_reports_the_actor_failure() {
+        for (accepts_claims, expected) in [(true, "an actor's"), (false, "an actor's recovery failed")] {
             let cluster = MemoryCairn::new();
             cluster.inject(move |command| match command {
-                Asked::Claim(_) if takes_claims => Fault::None,
+                StoreCommand::Claim(_) if accepts_claims => Fault::None,
                 _ => Fault::Refuse(Box::new(Refusal::Forgotten.into())),
             });
             let measured = measure_recover(&crate::tests::run_on(&cluster.client()), "past", 1, 3, 1).await;
-            let failure = measured.err().expect("nothing is there to recover").to_string();
-            assert!(failure.contains(told), "{failure}");
+            let failure = measured.err().expect("the events were never written").to_string();
+            assert!(failure.contains(expected), "{failure}");
         }
     }
 

@@ -1,11 +1,12 @@
-//! Persistent actors beside the client's own writers: they take short turns.
+//! Interleaved benchmark of persistent actors against plain client writers.
 //!
-//! A cluster's rate drifts by a tenth and more within seconds, with its flushes and merges and with whatever else the machine does. Points that
-//! follow each other meet different seconds; points that take turns meet the same ones, and their turns tell how sure a ratio is.
+//! A cluster's throughput drifts by 10% or more within seconds, because of flushes, compactions and other load on the machine.
+//! Points measured one after another see different conditions. Points measured in short alternating trials see the same
+//! conditions, and the spread of the trials gives the standard error of their ratio.
 //!
 //! Invariants
-//! - In two rounds each point has had the same mean place, so a steady drift favours none.
-//! - Writers and actors stay from turn to turn: a long comparison has no more journals than a short one.
+//! - Over two rounds every point has the same mean position in the order, so a linear drift favors none.
+//! - Writers and actors are reused across trials, so the number of journals does not depend on the duration.
 
 use std::time::Duration;
 
@@ -19,13 +20,13 @@ use crate::measure::Measured;
 use crate::plan::{Commands, Comparison, Point};
 use crate::report::{ActorShare, PointReport};
 
-/// The longest that a turn is measured.
-const TURN_MAX: Duration = Duration::from_millis(500);
-/// The longest that a turn is under load before that, but in the first round: the cluster is warm by then.
-const TURN_WARM_UP_MAX: Duration = Duration::from_millis(200);
+/// Maximum measured duration of a trial.
+const TRIAL_MAX: Duration = Duration::from_millis(500);
+/// Maximum warm-up of a trial after the first round, when the cluster is already warm.
+const TRIAL_WARM_UP_MAX: Duration = Duration::from_millis(200);
 
 impl Comparison {
-    /// Its points, in the order of their first turns.
+    /// The compared points, in the order of the first round.
     #[must_use]
     pub fn points(self) -> [Point; 4] {
         let Self { actors, payload_bytes } = self;
@@ -37,22 +38,22 @@ impl Comparison {
         ]
     }
 
-    /// Measures each of its points for the run's time, with journals whose names begin so.
+    /// Measures each point for the run's duration, using journals whose names start with `prefix`.
     pub(crate) async fn measure(self, run: &Run<'_>, prefix: &str) -> Result<(Vec<PointReport>, Vec<ActorShare>), Error> {
         let mut loads = self.loads(run, prefix).await?;
-        // Added up as they come: each turn has a histogram, and there are eight for each second.
+        // Merge results incrementally: each trial has a histogram, and there are eight trials per second of `duration`.
         let mut totals: [Option<Measured>; 4] = Default::default();
         let mut events: [Vec<u64>; 4] = Default::default();
-        for Turn { place, warm_up, duration } in turns(loads.len(), run.warm_up, run.duration) {
+        for Trial { index, warm_up, duration } in trials(loads.len(), run.warm_up, run.duration) {
             let run = Run { warm_up, duration, ..*run };
-            let turn = match &mut loads[place] {
+            let trial = match &mut loads[index] {
                 Load::Writers(writers) => writers.measure(&run).await?,
                 Load::Actors(actors) => actors.measure(&run).await?,
             };
-            events[place].push(turn.counts.events);
-            totals[place] = Some(match totals[place].take() {
-                Some(total) => total.and(turn),
-                None => turn,
+            events[index].push(trial.counts.events);
+            totals[index] = Some(match totals[index].take() {
+                Some(total) => total.and(trial),
+                None => trial,
             });
         }
         for load in loads {
@@ -64,10 +65,10 @@ impl Comparison {
         Ok((reports.collect(), self.shares(events)))
     }
 
-    /// Those of [`Self::points`].
+    /// Starts the load generators, in the order of [`Self::points`].
     async fn loads(self, run: &Run<'_>, prefix: &str) -> Result<[Load; 4], Error> {
         let Self { actors: count, payload_bytes } = self;
-        // Names of one length: they are a part of each write.
+        // Use names of equal length, because every write includes its name.
         let [bare, asked, encoded, waiting] = ['a', 'b', 'c', 'd'].map(|letter| format!("{prefix}{letter}"));
         let writers = |prefix, event: NewEvent| Writers::claim(run, prefix, count, event, 1);
         let actors = |prefix, commands| Persisting::start(run, prefix, count, payload_bytes, commands, Retention::disabled());
@@ -79,7 +80,7 @@ impl Comparison {
         ])
     }
 
-    /// By the events of each turn of each of [`Self::points`]; none if writers have stored nothing.
+    /// Computes the ratios from the event counts per trial of each of [`Self::points`]. Empty if the writers stored nothing.
     fn shares(self, [bare, asked, encoded, waiting]: [Vec<u64>; 4]) -> Vec<ActorShare> {
         let share = |(point, events): (Point, Vec<u64>)| {
             let (same_events, bare_payload) = (Ratio::of(&events, &encoded)?, Ratio::of(&events, &bare)?);
@@ -91,46 +92,46 @@ impl Comparison {
     }
 }
 
-/// Who takes a turn.
+/// The load generator of one point.
 enum Load {
     Writers(Writers),
     Actors(Persisting),
 }
 
-/// One turn of one point.
-struct Turn {
-    /// Which of the points.
-    place: usize,
+/// One short measurement of one point.
+struct Trial {
+    /// The index of the point.
+    index: usize,
     warm_up: Duration,
     duration: Duration,
 }
 
-/// The turns of so many points, each of which is measured for `duration` in all: forwards, backwards, and so on.
-fn turns(points: usize, warm_up: Duration, duration: Duration) -> impl Iterator<Item = Turn> {
-    let there_and_back = duration.as_nanos().div_ceil(2 * TURN_MAX.as_nanos()).max(1);
-    let rounds = u32::try_from(2 * there_and_back).unwrap_or(u32::MAX);
+/// Schedules trials in alternating forward and backward rounds. Each point is measured for `duration` in total.
+fn trials(points: usize, warm_up: Duration, duration: Duration) -> impl Iterator<Item = Trial> {
+    let round_pairs = duration.as_nanos().div_ceil(2 * TRIAL_MAX.as_nanos()).max(1);
+    let rounds = u32::try_from(2 * round_pairs).unwrap_or(u32::MAX);
     (0..rounds).flat_map(move |round| {
-        let warm_up = if round == 0 { warm_up } else { warm_up.min(TURN_WARM_UP_MAX) };
-        let place = move |step| if round % 2 == 0 { step } else { points - 1 - step };
-        (0..points).map(move |step| Turn { place: place(step), warm_up, duration: duration / rounds })
+        let warm_up = if round == 0 { warm_up } else { warm_up.min(TRIAL_WARM_UP_MAX) };
+        let index = move |step| if round % 2 == 0 { step } else { points - 1 - step };
+        (0..points).map(move |step| Trial { index: index(step), warm_up, duration: duration / rounds })
     })
 }
 
-/// Of two sums.
+/// A ratio of two sums.
 struct Ratio {
     value: f64,
     standard_error: f64,
 }
 
 impl Ratio {
-    /// Of counts that belong together in pairs, two at least; none without anything to divide by.
+    /// Estimates the ratio from at least two paired counts. Returns `None` if the denominator is zero.
     ///
     /// Source: the ratio estimator and its variance, as in Cochran, Sampling Techniques.
-    fn of(counts: &[u64], beside: &[u64]) -> Option<Self> {
-        let sum_beside = Some(beside.iter().sum::<u64>()).filter(|sum| *sum > 0)? as f64;
-        let (value, pairs) = (counts.iter().sum::<u64>() as f64 / sum_beside, counts.len() as f64);
-        let squares: f64 = counts.iter().zip(beside).map(|(&one, &other)| (one as f64 - value * other as f64).powi(2)).sum();
-        Some(Self { value, standard_error: (squares * pairs / (pairs - 1.0)).sqrt() / sum_beside })
+    fn of(counts: &[u64], baseline: &[u64]) -> Option<Self> {
+        let baseline_sum = Some(baseline.iter().sum::<u64>()).filter(|sum| *sum > 0)? as f64;
+        let (value, pairs) = (counts.iter().sum::<u64>() as f64 / baseline_sum, counts.len() as f64);
+        let squares: f64 = counts.iter().zip(baseline).map(|(&one, &other)| (one as f64 - value * other as f64).powi(2)).sum();
+        Some(Self { value, standard_error: (squares * pairs / (pairs - 1.0)).sqrt() / baseline_sum })
     }
 }
 
@@ -150,32 +151,32 @@ mod tests {
     }
 
     #[test]
-    fn each_point_is_measured_for_its_time_and_a_steady_drift_favours_none() {
+    fn schedule_gives_each_point_its_duration_and_cancels_linear_drift() {
         for duration in [SECOND / 10, SECOND, 3 * SECOND / 2, 10 * SECOND] {
-            let all: Vec<_> = turns(3, 2 * SECOND, duration).enumerate().collect();
-            assert!(all.iter().all(|(step, turn)| turn.duration <= TURN_MAX && (turn.warm_up == 2 * SECOND) == (*step < 3)));
-            let of = |place| all.iter().filter(move |(_, turn)| turn.place == place);
-            let steps_of = |place| of(place).map(|(step, _)| step).sum::<usize>();
-            for place in 0..3 {
-                assert_eq!(of(place).map(|(_, turn)| turn.duration).sum::<Duration>(), duration);
-                assert_eq!(steps_of(place), steps_of(0));
+            let all: Vec<_> = trials(3, 2 * SECOND, duration).enumerate().collect();
+            assert!(all.iter().all(|(step, trial)| trial.duration <= TRIAL_MAX && (trial.warm_up == 2 * SECOND) == (*step < 3)));
+            let of = |index| all.iter().filter(move |(_, trial)| trial.index == index);
+            let steps_of = |index| of(index).map(|(step, _)| step).sum::<usize>();
+            for index in 0..3 {
+                assert_eq!(of(index).map(|(_, trial)| trial.duration).sum::<Duration>(), duration);
+                assert_eq!(steps_of(index), steps_of(0));
             }
         }
     }
 
     #[test]
-    fn a_drift_that_all_points_meet_leaves_their_shares_sure() {
+    fn drift_common_to_all_points_adds_no_error() {
         assert_eq!(shares([[400, 800], [100, 200], [200, 400], [150, 300]]), [(0.5, 0.25, 0.0), (0.75, 0.375, 0.0)]);
     }
 
     #[test]
-    fn turns_that_disagree_make_a_share_unsure_and_writers_that_did_nothing_give_none() {
+    fn noisy_trials_raise_the_error_and_idle_writers_give_no_ratio() {
         assert_eq!(shares([[200, 200], [25, 75], [100, 100], [50, 50]]), [(0.5, 0.25, 0.25), (0.5, 0.25, 0.0)]);
         assert_eq!(shares([[0, 0], [1, 1], [1, 1], [1, 1]]), []);
     }
 
     #[tokio::test]
-    async fn each_point_is_reported_once_and_keeps_its_journals_from_turn_to_turn() {
+    async fn each_point_is_reported_once_and_reuses_its_journals() {
         let cairn = MemoryCairn::new().client();
         let (reports, shares) = SMALL.measure(&run_on(&cairn), "run").await.expect("is measured");
         let reported: Vec<_> = reports.iter().map(|report| (report.point, report.seconds)).collect();

@@ -1,15 +1,16 @@
-//! Load on a running cluster, and what it gives: throughput, latency, CPU time and memory of the nodes.
+//! Load generator for a running cluster. Measures throughput, latency, and the nodes' CPU time and memory.
 //!
-//! The loop is closed: each writer waits for its acknowledgement before it sends the next, so that latency is what an actor sees
-//! and throughput is not bought with a queue. Load and cluster may share a machine; CPU time per thousand events is the figure
-//! that travels best between machines.
+//! The load is closed-loop: each writer waits for an acknowledgement before it sends the next write. Latency is therefore what an
+//! actor sees, and throughput is not inflated by queueing. The load generator may share a machine with the cluster. CPU time per
+//! 1,000 events is the figure that compares best across machines.
 //!
-//! Where to start reading: [`Plan`] says what is measured, [`run`] measures it, [`Report`] is what comes out. [`free_ports`] and [`asked_to_stop`] are for
-//! whoever starts the cluster to be measured.
+//! Where to start: [`Plan`] defines what to measure, [`run`] measures it, and [`Report`] holds the results. [`free_ports`] and
+//! [`asked_to_stop`] support programs that start the cluster under test.
 //!
 //! Invariants
-//! - Only what was acknowledged within the measured time counts in a rate; among latencies also what was under way at its end.
-//! - Every run writes to journals of its own name, so that runs never meet and nobody else's journal is touched.
+//! - Rates count only operations acknowledged within the measurement window. Latencies also include operations in flight at its
+//!   end.
+//! - Every run writes to journals with a unique prefix, so it never touches other runs or user data.
 
 mod actors;
 mod append;
@@ -41,41 +42,41 @@ use actors::Persisting;
 use append::Writers;
 use measure::Measured;
 
-/// Deletions of journals at the same time.
+/// Number of journals that are deleted concurrently.
 const DELETIONS_IN_FLIGHT: usize = 128;
-/// By actors that delete what their snapshots make superfluous.
+/// Snapshots that each actor keeps in the retention benchmark.
 const SNAPSHOTS_KEPT: u64 = 2;
 
-/// Is told how a run goes on.
+/// Receives progress notifications from a run.
 pub trait Observer {
-    /// The run begins: the persistence ids of all its journals begin with this name.
+    /// Called when the run starts. `run` is the prefix of all its persistence ids.
     fn named(&self, run: &str);
-    /// A point begins, or several that take turns: the place of this step, of how many.
+    /// Called when step `ordinal` of `steps` starts. A step is one point, or several interleaved points.
     fn begins(&self, points: &[Point], ordinal: usize, steps: usize);
-    /// A point is measured.
+    /// Called when a point has been measured.
     fn measured(&self, report: &PointReport);
 }
 
-/// What all points of a run share.
+/// Settings shared by all points of a run.
 #[derive(Clone, Copy)]
 pub(crate) struct Run<'a> {
     pub cairn: &'a Cairn,
     pub gauge: &'a dyn Gauge,
-    /// Names this run's journals.
+    /// The prefix of this run's persistence ids.
     pub name: &'a str,
     pub warm_up: Duration,
     pub duration: Duration,
 }
 
-/// Measures a plan's comparison, and then its points one after the other.
+/// Measures the plan's comparison, then its points in order.
 ///
 /// # Errors
-/// The first failure that is not overcome by trying again: figures of a cluster that fails would mean nothing.
+/// The first error that retries do not resolve. Results from a failing cluster would be meaningless.
 pub async fn run(cairn: &Cairn, gauge: &dyn Gauge, plan: &Plan, observer: &dyn Observer) -> Result<Report, Error> {
     let name = format!("bench-{}", Uuid::now_v7().simple());
     let run = Run { cairn, gauge, name: &name, warm_up: plan.warm_up, duration: plan.duration };
     observer.named(&name);
-    let (begun, first) = (Instant::now(), usize::from(plan.comparison.is_some()));
+    let (started, first) = (Instant::now(), usize::from(plan.comparison.is_some()));
     let steps = first + plan.points.len();
     let (mut points, mut actor_shares) = (Vec::new(), Vec::new());
     if let Some(comparison) = plan.comparison {
@@ -89,11 +90,11 @@ pub async fn run(cairn: &Cairn, gauge: &dyn Gauge, plan: &Plan, observer: &dyn O
         observer.measured(&report);
         points.push(report);
     }
-    Ok(Report { run: name, seconds: begun.elapsed().as_secs_f64(), points, actor_shares })
+    Ok(Report { run: name, seconds: started.elapsed().as_secs_f64(), points, actor_shares })
 }
 
-/// Deletes all events and snapshots of a run by its name; returns of how many journals. These stay, as empty ones. The nodes give the space back afterwards,
-/// which whatever is measured meanwhile would show.
+/// Deletes all events and snapshots of the run named `run`, and returns the number of journals. The journals remain, empty. The
+/// nodes reclaim the space in the background, which affects any concurrent measurement.
 ///
 /// # Errors
 /// The first failure.
@@ -107,7 +108,7 @@ pub async fn delete_events(cairn: &Cairn, run: &str) -> Result<usize, Error> {
 }
 
 impl Run<'_> {
-    /// Of the journals of a step: each begins with empty ones.
+    /// The persistence id prefix of a step, so that each step starts with empty journals.
     fn prefix(&self, ordinal: usize) -> String {
         format!("{}-{ordinal}", self.name)
     }
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn readers_by_tag_and_by_slices_are_given_the_events_of_their_own_point() {
+    async fn tag_and_slice_readers_see_the_events_of_their_point() {
         let cairn = MemoryCairn::new().client();
         let readers = [Readers::Tag, Readers::Slices(4)];
         let catching_up = readers.map(|readers| Point::CatchUp { journals: 8, events_each: 3, payload_bytes: 16, readers });
@@ -187,16 +188,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_actors_have_stored_an_event_each_when_their_memory_is_measured() {
+    async fn idle_actors_persist_one_event_before_memory_is_measured() {
         let cairn = MemoryCairn::new().client();
         let measured = run_on(&cairn).measure(&Point::Idle { actors: 3 }, 0).await.expect("is measured");
-        assert_eq!(measured.idle_actor_bytes, Some(0), "the gauge stands still");
+        assert_eq!(measured.idle_actor_bytes, Some(0), "the test gauge is constant");
         let last = cairn.journal(journal_name("run-0", 2)).expect("a name");
         assert_eq!(last.highest().await.expect("reads").highest, SequenceNumber(1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_start_of_an_idle_actor_counts_and_the_time_after_the_last_does_not() {
+    async fn idle_point_counts_each_start_and_ends_with_the_last() {
         let cairn = MemoryCairn::new().client();
         let run = Run { warm_up: Duration::from_secs(2), ..run_on(&cairn) };
         let measured = run.measure(&Point::Idle { actors: 3 }, 0).await.expect("is measured");
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn actors_with_retention_delete_behind_their_snapshots_and_a_run_leaves_none_of_those() {
+    async fn retention_deletes_events_and_cleanup_deletes_snapshots() {
         let cairn = MemoryCairn::new().client();
         run_on(&cairn).measure(&Point::Retain { actors: 1, payload_bytes: 16, snapshot_every: 2 }, 0).await.expect("is measured");
         let listed = cairn.journals("run").next().await.expect("lists").expect("the actor's");

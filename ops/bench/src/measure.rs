@@ -1,4 +1,4 @@
-//! The clock, the histogram and the gauges of one point.
+//! Measurement of one point: the time window, the latency histogram and resource usage.
 
 use std::future::Future;
 use std::ops::AddAssign;
@@ -14,42 +14,42 @@ use tokio::time::Instant;
 
 use crate::Run;
 
-/// Longest latency that is told apart, in microseconds: a minute.
+/// The highest latency that the histogram resolves: 60 s.
 const LATENCY_MICROS_MAX: u64 = 60_000_000;
 
-/// What a node has used since it started.
+/// A node's resource usage since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct NodeUsage {
-    /// Which node.
+    /// The node's id.
     pub node_id: u64,
-    /// CPU time of its process, in microseconds.
+    /// CPU time of the node's process, in microseconds.
     pub cpu_micros: u64,
-    /// Resident memory of its process, in bytes.
+    /// Resident memory of the node's process, in bytes.
     pub memory_bytes: u64,
 }
 
-/// Reads what is used.
+/// Samples resource usage.
 pub trait Gauge: Send + Sync {
-    /// What every node that answers has used so far.
+    /// Returns the usage of every node that responds.
     fn read(&self) -> Pin<Box<dyn Future<Output = Vec<NodeUsage>> + Send + '_>>;
-    /// Resident memory of the process that puts the load on them, in bytes.
+    /// Resident memory of the load generator's process, in bytes.
     fn own_memory_bytes(&self) -> u64;
 }
 
-/// What one point gave.
+/// The raw result of one point.
 pub(crate) struct Measured {
     pub seconds: f64,
     pub counts: Counts,
-    /// Of all nodes; none if one did not tell.
+    /// Sum over all nodes. `None` if a node did not report it.
     pub nodes_cpu_micros: Option<u64>,
-    /// Of all nodes, at the end.
+    /// Sum over all nodes, at the end.
     pub nodes_memory_bytes: u64,
-    /// Of this process's memory, if that is what is measured.
+    /// Client-side memory per idle actor, if the point measures it.
     pub idle_actor_bytes: Option<u64>,
 }
 
 impl Measured {
-    /// Together with a later turn of the same point.
+    /// Merges in a later trial of the same point.
     pub(crate) fn and(mut self, later: Self) -> Self {
         self.counts += later.counts;
         let nodes_cpu_micros = self.nodes_cpu_micros.zip(later.nodes_cpu_micros).map(|(micros, more)| micros + more);
@@ -57,7 +57,7 @@ impl Measured {
     }
 }
 
-/// Counts what is done within the measured time. Clones count together.
+/// Counts the operations within a measurement window. Clones share their counts.
 #[derive(Clone, Debug)]
 pub struct Meter {
     shared: Arc<Shared>,
@@ -70,21 +70,20 @@ struct Shared {
     counts: Mutex<Counts>,
 }
 
-/// What a [`Meter`] has counted.
+/// The totals of a [`Meter`].
 #[derive(Clone, Debug)]
 pub struct Counts {
-    /// Calls that ended within the measured time.
+    /// Operations that completed within the measurement window.
     pub operations: u64,
-    /// Events that they stored or read.
+    /// Events that those operations stored or read.
     pub events: u64,
-    /// From call to result, in microseconds.
+    /// Operation latencies, in microseconds.
     pub latency_micros: Histogram<u64>,
-    /// Calls that failed, and that the load made again; those of the warm-up too. What a client library does by itself is not seen here.
+    /// Failed operations that the load generator retried, including during warm-up. Excludes retries inside a client library.
     pub retried: u64,
 }
 
 impl Default for Counts {
-    /// Nothing yet.
     fn default() -> Self {
         let latency_micros = Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("fixed bounds");
         Self { operations: 0, events: 0, latency_micros, retried: 0 }
@@ -101,14 +100,14 @@ impl AddAssign for Counts {
 }
 
 impl Meter {
-    /// Measures from `warm_up` from now on, for `duration`.
+    /// Creates a meter whose window opens after `warm_up` and lasts for `duration`.
     #[must_use]
     pub fn start(warm_up: Duration, duration: Duration) -> Self {
         let begin = Instant::now() + warm_up;
         Self::between(begin, begin + duration)
     }
 
-    /// Counts other things in the same time.
+    /// Creates a meter with the same window and separate counts.
     #[must_use]
     pub fn beside(&self) -> Self {
         Self::between(self.shared.begin, self.shared.end)
@@ -118,47 +117,48 @@ impl Meter {
         Self { shared: Arc::new(Shared { begin, end, counts: Mutex::default() }) }
     }
 
-    /// When the measured time begins.
+    /// The start of the measurement window.
     #[must_use]
     pub fn begin(&self) -> Instant {
         self.shared.begin
     }
 
-    /// When the measured time ends.
+    /// The end of the measurement window.
     #[must_use]
     pub fn end(&self) -> Instant {
         self.shared.end
     }
 
-    /// What was counted so far.
+    /// The counts so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.lock().clone()
     }
 
-    /// Whether the measured time is over.
+    /// Whether the measurement window has ended.
     #[must_use]
     pub fn is_over(&self) -> bool {
         Instant::now() >= self.shared.end
     }
 
-    /// One operation is done. Of one that was under way when the measured time ended the latency alone counts: else a stall that outlasts
-    /// that time would show nowhere.
-    pub fn done(&self, begun: Instant, events: u64) {
+    /// Records a completed operation. If it was in flight when the window ended, only its latency is recorded, so that a stall
+    /// that outlasts the window is still visible.
+    pub fn done(&self, started: Instant, events: u64) {
         let now = Instant::now();
-        if begun < self.shared.end && now >= self.shared.end {
-            self.record(now - begun, 0, 0);
+        if started < self.shared.end && now >= self.shared.end {
+            self.record(now - started, 0, 0);
         } else {
-            self.count(now, now - begun, events);
+            self.count(now, now - started, events);
         }
     }
 
-    /// One operation is done that was due at a moment. It counts if that was within the measured time, however late it has ended.
+    /// Records a completed operation that was scheduled for `due`. It counts if `due` is within the window, however late it
+    /// completed.
     pub fn done_since_due(&self, due: Instant, events: u64) {
         self.count(due, due.elapsed(), events);
     }
 
-    /// One operation has failed, and is made again.
+    /// Records that a failed operation is retried.
     pub fn retried(&self) {
         self.lock().retried += 1;
     }
@@ -182,18 +182,18 @@ impl Meter {
     }
 }
 
-/// Waits until all that puts load on the cluster has ended; the first failure ends the others.
+/// Waits for all load tasks. The first failure aborts the others.
 ///
 /// # Errors
 /// The first failure.
 ///
 /// # Panics
-/// If a task of the load panicked.
+/// If a load task panicked.
 pub async fn finish<E: 'static>(tasks: JoinSet<Result<(), E>>) -> Result<(), E> {
     finish_with(tasks, drop).await
 }
 
-/// As [`finish`], for tasks that give something back.
+/// Like [`finish`], but passes each task's result to `take`.
 pub(crate) async fn finish_with<T: 'static, E: 'static>(
     mut tasks: JoinSet<Result<T, E>>,
     mut take: impl FnMut(T),
@@ -204,7 +204,8 @@ pub(crate) async fn finish_with<T: 'static, E: 'static>(
     Ok(())
 }
 
-/// Puts load on the cluster and measures it. `load` must end by itself once the meter is over; one that ends before is measured up to its end.
+/// Runs `load` and measures it. `load` must return once the window has ended. If it returns earlier, the measurement ends with
+/// it.
 pub(crate) async fn measure<E>(run: &Run<'_>, meter: &Meter, load: impl Future<Output = Result<(), E>>) -> Result<Measured, E> {
     let (ended, has_ended) = oneshot::channel();
     let load = async { load.await.map(|()| ended.send(Instant::now()).unwrap_or_default()) };
@@ -224,12 +225,12 @@ pub(crate) async fn measure<E>(run: &Run<'_>, meter: &Meter, load: impl Future<O
     })
 }
 
-/// CPU time of all nodes between the two readings; none if the same nodes did not answer both.
+/// Total CPU time between two samples. `None` unless both samples cover the same nodes.
 fn cpu_micros(before: &[NodeUsage], after: &[NodeUsage]) -> Option<u64> {
     if before.is_empty() || before.len() != after.len() {
         return None;
     }
-    // A node that restarted in between counts from zero again.
+    // A restart resets a node's CPU time.
     let used = |(before, after): (&NodeUsage, &NodeUsage)| {
         after.cpu_micros.checked_sub(before.cpu_micros).filter(|_| before.node_id == after.node_id)
     };
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_time_is_that_of_all_nodes_and_is_not_told_if_one_is_missing_or_restarted() {
+    fn cpu_time_sums_all_nodes_unless_one_is_missing_or_restarted() {
         assert_eq!(between(&[(1, 5), (2, 0)], &[(1, 7), (2, 1)]), Some(3));
         for (before, after) in [(&[(1, 5)][..], &[][..]), (&[(1, 5)], &[(1, 4)]), (&[(1, 5)], &[(2, 9)]), (&[], &[])] {
             assert_eq!(between(before, after), None);
@@ -258,13 +259,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_outlasts_the_measured_time_shows_in_the_latencies_and_not_in_the_rate() {
+    async fn operation_that_outlasts_the_window_counts_only_for_latency() {
         let meter = Meter::start(Duration::ZERO, Duration::from_secs(1));
-        // The last one begins behind the end.
+        // The last operation starts after the window.
         for millis in [10, 3_000, 9_000] {
-            let begun = Instant::now();
+            let started = Instant::now();
             tokio::time::sleep(Duration::from_millis(millis)).await;
-            meter.done(begun, 7);
+            meter.done(started, 7);
         }
         let Counts { operations, events, latency_micros, .. } = meter.counts();
         assert_eq!((operations, events, latency_micros.len()), (1, 7, 2));
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_is_that_of_all_nodes() {
+    async fn memory_sums_all_nodes() {
         let cairn = cairn_client::memory::MemoryCairn::new().client();
         let (run, meter) =
             (Run { gauge: &TwoNodes, ..crate::tests::run_on(&cairn) }, Meter::start(Duration::ZERO, Duration::ZERO));
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_load_is_measured_to_its_end_or_to_that_of_the_meter_and_not_waited_for_longer_than_it_takes() {
+    async fn measurement_ends_with_the_load_or_the_window() {
         let cairn = cairn_client::memory::MemoryCairn::new().client();
         for (lasts, seconds) in [(3, 3.0), (12, 10.0)] {
             let (run, meter) = (crate::tests::run_on(&cairn), Meter::start(Duration::ZERO, Duration::from_secs(10)));
@@ -304,16 +305,16 @@ mod tests {
     }
 
     #[test]
-    fn turns_add_up_but_for_memory_which_is_that_of_the_last() {
-        let turn = |events, nodes_cpu_micros| Measured {
+    fn merging_trials_sums_counts_and_keeps_the_last_memory() {
+        let trial = |events, nodes_cpu_micros| Measured {
             seconds: 0.5,
             counts: Counts { events, ..Counts::default() },
             nodes_cpu_micros,
             nodes_memory_bytes: events,
             idle_actor_bytes: None,
         };
-        let both = turn(3, Some(10)).and(turn(2, Some(20)));
+        let both = trial(3, Some(10)).and(trial(2, Some(20)));
         assert_eq!((both.seconds, both.counts.events, both.nodes_cpu_micros, both.nodes_memory_bytes), (1.0, 5, Some(30), 2));
-        assert_eq!(both.and(turn(1, None)).nodes_cpu_micros, None);
+        assert_eq!(both.and(trial(1, None)).nodes_cpu_micros, None);
     }
 }

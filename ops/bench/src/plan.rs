@@ -1,4 +1,4 @@
-//! What is measured.
+//! Benchmark definitions.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,114 +10,115 @@ const SMALL_BYTES: usize = 256;
 /// Payload of a large event, in bytes.
 const LARGE_BYTES: usize = 4096;
 
-/// One figure.
+/// One benchmark configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Point {
-    /// Writers that append and wait, each to a journal of its own.
+    /// Closed-loop writers, one per journal.
     Append {
-        /// How many writers.
+        /// The number of writers.
         writers: usize,
-        /// Payload of one event.
+        /// The payload size of each event.
         payload_bytes: usize,
         /// Events in each atomic write.
         batch: usize,
-        /// Tags of each event, the same for all.
+        /// Tags per event. All events have the same tags.
         tags: usize,
     },
-    /// Such writers, of the very events that the actors of [`Point::Persist`] store, encoded beforehand: with manifest and CBOR they are
-    /// some 30 bytes larger than their payload.
+    /// Like [`Point::Append`], with pre-encoded copies of the events that the actors of [`Point::Persist`] store. The manifest
+    /// and CBOR add about 30 bytes to the payload.
     AppendEncoded {
-        /// How many writers.
+        /// The number of writers.
         writers: usize,
-        /// Payload of one event, before it is encoded.
+        /// The payload size of each event before encoding.
         payload_bytes: usize,
     },
-    /// Whole replays, again and again.
+    /// Repeated full replays.
     Replay {
-        /// How many journals.
+        /// The number of journals.
         journals: usize,
-        /// Events of each.
+        /// Events per journal.
         events_each: usize,
-        /// Payload of one event.
+        /// The payload size of each event.
         payload_bytes: usize,
     },
     /// Linearizable reads of the highest sequence number.
     Highest {
-        /// How many clients read at the same time.
+        /// The number of concurrent clients.
         clients: usize,
     },
-    /// Persistent actors that persist an event for each command, and handle the next one when it is stored.
+    /// Persistent actors that persist one event per command, and handle the next command once it is stored.
     Persist {
-        /// How many actors.
+        /// The number of actors.
         actors: usize,
-        /// Payload of one event.
+        /// The payload size of each event.
         payload_bytes: usize,
-        /// How the commands come.
+        /// How commands are sent.
         commands: Commands,
     },
-    /// Persistent actors that are asked, and that take snapshots, keep two, and delete the events behind them.
+    /// Persistent actors, driven by `ask`, that take snapshots, keep two, and delete older events.
     Retain {
-        /// How many actors.
+        /// The number of actors.
         actors: usize,
-        /// Payload of one event.
+        /// The payload size of each event.
         payload_bytes: usize,
-        /// Events from one snapshot to the next.
+        /// Events between snapshots.
         snapshot_every: u64,
     },
-    /// Readers that go through journals which were written in turn, an event at a time, again and again.
+    /// Repeated queries over stored events. The journals are written round-robin, one event at a time.
     CatchUp {
-        /// How many journals.
+        /// The number of journals.
         journals: usize,
-        /// Events of each.
+        /// Events per journal.
         events_each: usize,
-        /// Payload of one event.
+        /// The payload size of each event.
         payload_bytes: usize,
-        /// Who reads.
+        /// The kind of query.
         readers: Readers,
     },
-    /// Readers that follow writers which append and wait: an event counts, and is timed, until it is read.
+    /// Live queries that tail closed-loop writers. An event is timed from its append until it is read, and counted then.
     Follow {
-        /// How many writers.
+        /// The number of writers.
         writers: usize,
-        /// Payload of one event.
+        /// The payload size of each event.
         payload_bytes: usize,
-        /// Who reads.
+        /// The kind of query.
         readers: Readers,
     },
-    /// Persistent actors that start at once and recover, all of them again and again.
+    /// Persistent actors that repeatedly start and recover concurrently.
     Recover {
-        /// How many actors.
+        /// The number of actors.
         actors: usize,
-        /// Events of each.
+        /// Events per actor.
         events_each: usize,
-        /// Payload of one event.
+        /// The payload size of each event.
         payload_bytes: usize,
     },
-    /// Persistent actors that start, persist an event, and then have nothing to do: what they take of this process's memory.
+    /// Client-side memory of persistent actors that start, persist one event and then stay idle.
     Idle {
-        /// How many actors.
+        /// The number of actors.
         actors: usize,
     },
 }
 
-/// How commands come to a persistent actor.
+/// How commands are sent to a persistent actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Commands {
-    /// A task of its own asks, with a deadline, and sends the next one when it has the answer: what that task costs is measured too.
+    /// One task per actor calls `ask` with a timeout, and waits for the reply before the next call. The cost of that task is
+    /// included.
     Asked,
-    /// They wait in its mailbox, as in Akka's `JournalPerfSpec`: it persists as fast as it can.
+    /// Commands are queued in the mailbox, as in Akka's `JournalPerfSpec`, so the actor persists as fast as it can.
     Waiting,
 }
 
-/// Who reads the events of many journals.
+/// The kind of query that reads across journals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Readers {
-    /// One, by a tag that all events have.
+    /// One reader, by a tag that all events have.
     Tag,
-    /// So many, each its range of the slices: a power of two.
+    /// This many readers, each with its own slice range. Must be a power of two.
     Slices(u16),
 }
 
@@ -130,51 +131,52 @@ impl fmt::Display for Readers {
     }
 }
 
-/// Which points are measured.
+/// Selects the points to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Appends, replays, highest reads and actors.
+    /// Appends, replays, reads of the highest sequence number, and actors.
     All,
     /// Appends only.
     Append,
     /// Replays only.
     Replay,
-    /// Highest reads only.
+    /// Reads of the highest sequence number only.
     Highest,
-    /// Persistent actors only, many of them in turns with as many writers of the client.
+    /// Persistent actors only, including an interleaved comparison with the same number of client writers.
     Actors,
-    /// Persistent actors with snapshots and deletions: by themselves, as the nodes give space back afterwards.
+    /// Persistent actors with snapshots and deletions. Runs separately because the nodes reclaim space afterwards.
     Retention,
-    /// Readers of many journals only.
+    /// Tag and slice queries only.
     Queries,
-    /// The memory of idle actors: always by itself, as what earlier points have freed would hide some of it.
+    /// Memory of idle actors. Runs separately because reusing memory that earlier points freed would hide some of it.
     IdleActors,
 }
 
-/// Actors whose commands come in either way, and as many writers: of the bare payload, and of the very events that the actors store.
+/// Compares actors, in both [`Commands`] modes, with the same number of client writers. One set of writers appends the bare
+/// payload, and another appends the encoded events that the actors store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Comparison {
-    /// How many of each.
+    /// The number of actors, and of writers, in each point.
     pub actors: usize,
-    /// Payload of one event.
+    /// The payload size of each event.
     pub payload_bytes: usize,
 }
 
 /// The points of a run, and how long each is measured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// What is measured first, in turns.
+    /// An interleaved comparison, which runs first.
     pub comparison: Option<Comparison>,
     /// The points, in order.
     pub points: Vec<Point>,
-    /// How long each is under load before it is measured.
+    /// The warm-up time of each point.
     pub warm_up: Duration,
-    /// How long each is measured.
+    /// The measured time of each point.
     pub duration: Duration,
 }
 
 impl Plan {
-    /// The points that the product is judged by.
+    /// The standard benchmark suite for `scope`.
     #[must_use]
     pub fn standard(scope: Scope, warm_up: Duration, duration: Duration) -> Self {
         let append = |writers, payload_bytes, batch| Point::Append { writers, payload_bytes, batch, tags: 0 };

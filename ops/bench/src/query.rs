@@ -1,6 +1,7 @@
-//! The read side: readers of many journals that catch up with what is stored, and those that follow writers.
+//! Query benchmarks: catching up on stored events, and tailing live writers.
 //!
-//! Each atomic write has one event, and journals take turns, as actors leave them: no two neighbours in a shard are of one journal.
+//! Each atomic write has one event, and journals are written round-robin, as actors would. Adjacent events in a shard therefore
+//! belong to different journals.
 
 use std::time::Duration;
 
@@ -17,24 +18,24 @@ use crate::append::{claim, payload};
 use crate::measure::{Measured, Meter, finish, measure};
 use crate::plan::Readers;
 
-/// Journals that are written to at the same time while they are filled.
+/// Number of journals that are filled concurrently.
 const JOURNALS_IN_FLIGHT: usize = 1024;
-/// How long after the measured time followers may take to have all that was written.
-const LATE_MAX: Duration = Duration::from_secs(60);
+/// How long after the measurement window subscribers may take to receive all events.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The journals of a point, and how they are asked for.
+/// The journals of a point, and how to query them.
 #[derive(Clone)]
 struct Source {
     read_journal: ReadJournal,
-    /// Their entity type, and the tag of their events.
+    /// The journals' entity type, and the tag of their events.
     name: String,
     readers: Readers,
-    /// Behind all that the cluster held before.
+    /// An offset after everything that the cluster already held.
     offset: Offset,
 }
 
 impl Source {
-    /// Begins so many journals, each with an event that lies before the offset.
+    /// Creates `journals` journals, each with one event before the offset.
     async fn begin(run: &Run<'_>, name: &str, journals: usize, readers: Readers) -> Result<(Self, Vec<JournalWriter>), Error> {
         let mut writers = claim(run.cairn, &format!("{name}|"), journals).await?;
         append_to_each(&mut writers, &NewEvent::from(Bytes::new()).tagged(name)).await?;
@@ -51,7 +52,7 @@ impl Source {
         }
     }
 
-    /// A stream for each reader; together they give each event once.
+    /// Opens one stream per reader. Together they return each event once.
     async fn open(&self, is_live: bool) -> Result<Vec<Envelopes>, Error> {
         let Self { read_journal, name, offset, .. } = self;
         match self.readers {
@@ -73,7 +74,7 @@ async fn append_to_each(writers: &mut [JournalWriter], event: &NewEvent) -> Resu
     writers.try_for_each_concurrent(JOURNALS_IN_FLIGHT, |writer| async { writer.append(event.clone()).await.map(drop) }).await
 }
 
-/// Measures readers that go through what is stored, again and again. An operation is the next thousand events of one of them.
+/// Measures repeated queries over stored events. One operation is 1,000 events of one reader.
 pub(crate) async fn measure_catch_up(
     run: &Run<'_>,
     prefix: &str,
@@ -91,37 +92,37 @@ pub(crate) async fn measure_catch_up(
     measure(run, &meter, catch_up(&source, journals * events_each, &meter)).await
 }
 
-/// Reads all that is stored, so many events, until the meter is over.
+/// Repeatedly reads all `stored` events until the window ends.
 async fn catch_up(source: &Source, stored: usize, meter: &Meter) -> Result<(), Error> {
     while !meter.is_over() {
-        let begun = Instant::now();
-        let reading = source.open(false).await?.into_iter().map(|events| read_through(events, begun, meter));
+        let started = Instant::now();
+        let reading = source.open(false).await?.into_iter().map(|events| read_through(events, started, meter));
         let count: usize = futures::future::try_join_all(reading).await?.into_iter().sum();
-        assert!(count == stored || meter.is_over(), "the readers are given every event, and not {count}");
+        assert!(count == stored || meter.is_over(), "the readers must receive every event, but got {count}");
     }
     Ok(())
 }
 
-/// Counts events to their end, or to that of the measured time. The first operation has `begun` when the stream was asked for.
-async fn read_through(mut events: Envelopes, mut begun: Instant, meter: &Meter) -> Result<usize, Error> {
+/// Counts events until the stream or the window ends. The first operation is timed from `started`, when the stream was requested.
+async fn read_through(mut events: Envelopes, mut started: Instant, meter: &Meter) -> Result<usize, Error> {
     const OPERATION_EVENTS: usize = 1_000;
     let mut count = 0;
-    while begun < meter.end() {
+    while started < meter.end() {
         let mut taken = 0;
         while taken < OPERATION_EVENTS && events.try_next().await?.is_some() {
             taken += 1;
         }
-        meter.done(begun, taken as u64);
+        meter.done(started, taken as u64);
         count += taken;
         if taken < OPERATION_EVENTS {
             break;
         }
-        begun = Instant::now();
+        started = Instant::now();
     }
     Ok(count)
 }
 
-/// Measures readers that follow closed-loop writers. An operation is an event, from its append until a reader has it.
+/// Measures live queries that tail closed-loop writers. One operation is one event, from its append until a reader receives it.
 pub(crate) async fn measure_follow(
     run: &Run<'_>,
     prefix: &str,
@@ -146,7 +147,7 @@ pub(crate) async fn measure_follow(
     measure(run, &meter, load).await
 }
 
-/// Appends events that begin with the seconds since `origin`, and an empty one as the last.
+/// Appends events that start with the seconds since `origin`, then an empty event as the end marker.
 async fn write_times(
     mut writer: JournalWriter,
     source: Source,
@@ -162,7 +163,8 @@ async fn write_times(
     writer.append(source.event(Bytes::new())).await.map(drop)
 }
 
-/// Reads until all readers together have every journal to its last event: else a stall that outlasts the measured time would show nowhere.
+/// Reads until every journal's end marker has been seen by some reader, so that a stall that outlasts the window is still
+/// visible.
 async fn read_times(
     mut events: Envelopes,
     origin: Instant,
@@ -178,15 +180,15 @@ async fn read_times(
                 meter.done(origin + Duration::from_secs_f64(payload.get_f64()), 1);
             }
         }
-        Err(Error::Protocol { message: "a live query is over, without an error".to_owned() })
+        Err(Error::Protocol { message: "a live query ended without an error".to_owned() })
     };
     let mut unread = unread_journals.subscribe();
     tokio::select! {
         biased;
         read = reading => read,
         _ = unread.wait_for(|journals| *journals == 0) => Ok(()),
-        () = tokio::time::sleep_until(meter.end() + LATE_MAX) => {
-            Err(Error::Unavailable { message: format!("followers lack events {} s after the measured time", LATE_MAX.as_secs()) })
+        () = tokio::time::sleep_until(meter.end() + DRAIN_TIMEOUT) => {
+            Err(Error::Unavailable { message: format!("subscribers are still missing events {} s after the measurement ended", DRAIN_TIMEOUT.as_secs()) })
         }
     }
 }
@@ -201,7 +203,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn the_wait_of_a_reader_for_its_stream_shows_in_the_latencies() {
+    async fn time_to_open_a_stream_counts_as_latency() {
         let cluster = MemoryCairn::new();
         let cairn = cluster.client();
         let (source, _writers) = Source::begin(&run_on(&cairn), "run", 1, Readers::Tag).await.expect("begins");
@@ -217,10 +219,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_event_that_reaches_its_follower_after_the_measured_time_shows_in_the_latencies() {
+    async fn event_delivered_after_the_window_counts_as_latency() {
         for readers in [Readers::Tag, Readers::Slices(4)] {
             let (cluster, mut commands) = (MemoryCairn::new(), 0);
-            // One of the timed appends, which is tried again after 5 s.
+            // Drop one of the timed appends. The client retries it after 5 s.
             cluster.inject(move |_| {
                 commands += 1;
                 if commands == 10 { Fault::Silence } else { Fault::None }
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_event_that_never_reaches_its_follower_fails_the_point() {
+    async fn undelivered_event_fails_the_point() {
         let meter = Meter::start(Duration::ZERO, SECOND);
         let read = read_times(Box::pin(futures::stream::pending()), Instant::now(), meter, watch::Sender::new(1)).await;
         assert!(matches!(read, Err(Error::Unavailable { .. })), "{read:?}");

@@ -1,4 +1,4 @@
-//! Replays, and reads of the highest sequence number.
+//! Read benchmarks: replays, and reads of the highest sequence number.
 
 use cairn_client::{Cairn, Error};
 use futures::{StreamExt, TryStreamExt};
@@ -9,14 +9,14 @@ use crate::Run;
 use crate::append::{claim, event, journal_name, payload};
 use crate::measure::{Measured, Meter, finish, measure};
 
-/// Journals filled or replayed at the same time.
+/// Number of journals that are filled or replayed concurrently.
 const JOURNALS_IN_FLIGHT: usize = 16;
-/// Events of one atomic write while journals are filled.
+/// Events per atomic write while filling journals.
 pub(crate) const FILL_BATCH: usize = 100;
-/// Atomic writes in flight for one journal while it is filled.
+/// Atomic writes in flight per journal while filling it.
 const FILL_IN_FLIGHT: usize = 32;
 
-/// Measures whole replays, again and again.
+/// Measures repeated full replays.
 pub(crate) async fn measure_replay(
     run: &Run<'_>,
     prefix: &str,
@@ -37,7 +37,7 @@ pub(crate) async fn measure_replay(
     measure(run, &meter, load).await
 }
 
-/// Measures linearizable reads of the highest number, each client of a journal of its own.
+/// Measures linearizable reads of the highest sequence number, with one journal per client.
 pub(crate) async fn measure_highest(run: &Run<'_>, prefix: &str, clients: usize) -> Result<Measured, Error> {
     fill(run.cairn, prefix, clients, 1, 1).await?;
     let meter = Meter::start(run.warm_up, run.duration);
@@ -54,15 +54,15 @@ pub(crate) async fn measure_highest(run: &Run<'_>, prefix: &str, clients: usize)
 async fn replay_all(cairn: Cairn, journals: Vec<String>, events_each: usize, meter: Meter) -> Result<(), Error> {
     while !meter.is_over() {
         for name in &journals {
-            let begun = Instant::now();
+            let started = Instant::now();
             let journal = cairn.journal(name.as_str())?;
             let mut events = journal.replay(..).start();
             let mut count = 0;
             while events.next().await?.is_some() {
                 count += 1;
             }
-            assert_eq!(count, events_each, "a replay gives every event of {name}");
-            meter.done(begun, count as u64);
+            assert_eq!(count, events_each, "a replay must return every event of {name}");
+            meter.done(started, count as u64);
             if meter.is_over() {
                 break;
             }
@@ -74,14 +74,14 @@ async fn replay_all(cairn: Cairn, journals: Vec<String>, events_each: usize, met
 async fn read_highest(cairn: Cairn, name: String, meter: Meter) -> Result<(), Error> {
     let journal = cairn.journal(name)?;
     while !meter.is_over() {
-        let begun = Instant::now();
+        let started = Instant::now();
         assert_eq!(journal.highest().await?.highest.0, 1, "each journal was given one event");
-        meter.done(begun, 1);
+        meter.done(started, 1);
     }
     Ok(())
 }
 
-/// Writes so many events into each of so many new journals.
+/// Writes `events_each` events to each of `journals` new journals.
 async fn fill(cairn: &Cairn, prefix: &str, journals: usize, events_each: usize, payload_bytes: usize) -> Result<(), Error> {
     let payload = payload(payload_bytes);
     let writers = claim(cairn, prefix, journals).await?;

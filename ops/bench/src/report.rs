@@ -1,4 +1,4 @@
-//! What comes out of a run: JSON with a stable schema, and the cells of a table.
+//! Benchmark results. They serialize to JSON with a stable schema.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -6,75 +6,76 @@ use serde::{Deserialize, Serialize};
 use crate::measure::{Counts, Measured};
 use crate::plan::Point;
 
-/// How much wider each bucket of a histogram is than the one before.
+/// The growth factor between consecutive histogram buckets.
 const BUCKET_GROWTH: f64 = 1.2;
 
-/// A whole run.
+/// The results of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// The run's name, with which its journals begin.
+    /// The run's name, which is the prefix of its persistence ids.
     pub run: String,
-    /// How long it took, in seconds.
+    /// The total duration in seconds.
     pub seconds: f64,
-    /// Every point.
+    /// The result of each point.
     pub points: Vec<PointReport>,
-    /// Of the plan's comparison, if it has one.
+    /// The results of the plan's comparison. Empty if it has none.
     pub actor_shares: Vec<ActorShare>,
 }
 
-/// What persistent actors reach, as a part of the rate of as many writers of the client.
+/// The throughput of persistent actors as a fraction of the throughput of the same number of client writers.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct ActorShare {
-    /// Of the actors.
+    /// The actor benchmark.
     pub point: Point,
-    /// Beside writers of the very events that the actors store.
+    /// Relative to writers that append the encoded events that the actors store.
     pub of_same_events: f64,
-    /// Beside writers of the bare payload.
+    /// Relative to writers that append the bare payload.
     pub of_bare_payload: f64,
-    /// The larger one of the two shares', by how their turns differ: it takes some ten seconds to be of use, and knows nothing of other clusters.
+    /// The larger standard error of the two ratios, estimated from the spread of the trials. It needs about 10 s of measurement
+    /// to be meaningful, and does not cover variation between clusters.
     pub standard_error: f64,
 }
 
-/// One point.
+/// The result of one point.
 #[derive(Clone, Debug, Serialize)]
 pub struct PointReport {
     /// What was measured.
     pub point: Point,
-    /// For how long, in seconds.
+    /// The measured duration in seconds.
     pub seconds: f64,
-    /// Calls that ended within this time.
+    /// Operations completed within that time.
     pub operations: u64,
-    /// Calls a second.
+    /// Operations per second.
     pub operations_per_second: f64,
-    /// Events written or read; for reads of the highest number, the reads.
+    /// Events written or read. For reads of the highest sequence number, the number of reads.
     pub events: u64,
-    /// Events a second.
+    /// Events per second.
     pub events_per_second: f64,
-    /// From the call to its result.
+    /// Latency percentiles of the operations.
     pub latency: Latency,
-    /// The same in full: calls by how long they took.
+    /// The full latency distribution.
     pub latency_histogram: Vec<Bucket>,
-    /// CPU time of all nodes within this time, in seconds; none if a node did not tell.
+    /// Total CPU time of all nodes during the measurement, in seconds. `None` if a node did not report it.
     pub nodes_cpu_seconds: Option<f64>,
-    /// The same for a thousand events.
+    /// The same CPU time per 1,000 events.
     pub nodes_cpu_seconds_per_1000: Option<f64>,
     /// Resident memory of all nodes at the end, in bytes.
     pub nodes_memory_bytes: u64,
-    /// Resident memory of this process that an idle actor takes, in bytes; none if something else was measured.
+    /// Client-side resident memory per idle actor, in bytes. `None` for other benchmarks.
     pub idle_actor_bytes: Option<u64>,
 }
 
-/// Calls that took about as long: above the bucket before, at most this.
+/// A latency histogram bucket. It covers latencies above the previous bucket, up to `micros_max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Bucket {
-    /// The longest, in microseconds.
+    /// The inclusive upper bound, in microseconds.
     pub micros_max: u64,
-    /// How many calls.
+    /// The number of operations.
     pub calls: u64,
 }
 
 impl Bucket {
-    /// Every bucket that is not empty, each a fifth wider than the one before.
+    /// The non-empty buckets, with bounds that grow by `BUCKET_GROWTH`.
     fn all(histogram: &Histogram<u64>) -> Vec<Self> {
         let buckets = histogram
             .iter_log(1, BUCKET_GROWTH)
@@ -88,21 +89,21 @@ impl Bucket {
 pub struct Latency {
     /// The median.
     pub p50_micros: u64,
-    /// 90 of 100 are at or below.
+    /// The 90th percentile.
     pub p90_micros: u64,
-    /// 99 of 100 are at or below.
+    /// The 99th percentile.
     pub p99_micros: u64,
-    /// 999 of 1000 are at or below.
+    /// The 99.9th percentile.
     pub p999_micros: u64,
-    /// 9,999 of 10,000 are at or below.
+    /// The 99.99th percentile.
     #[serde(default)]
     pub p9999_micros: u64,
-    /// The longest.
+    /// The maximum.
     pub max_micros: u64,
 }
 
 impl Latency {
-    /// Of a histogram of microseconds.
+    /// Computes the percentiles of a histogram of microseconds.
     #[must_use]
     pub fn of(histogram: &Histogram<u64>) -> Self {
         let at = |quantile| histogram.value_at_quantile(quantile);

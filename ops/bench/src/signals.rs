@@ -1,13 +1,13 @@
-//! The signals that ask a process to stop, for programs that start servers: those would stay behind.
+//! Termination signals, for programs that start servers and must stop them before exiting.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Returns when somebody asks the process to stop: Ctrl-C, SIGTERM, or a terminal that is closed. It listens from its first poll on.
+/// Completes on SIGINT (Ctrl-C), SIGTERM or SIGHUP. The handlers are installed on the first poll.
 ///
 /// # Errors
-/// If the system does not let us listen.
+/// If a signal handler cannot be installed.
 pub async fn asked_to_stop() -> io::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let hangup = listen_to_hangup()?;
@@ -20,10 +20,10 @@ pub async fn asked_to_stop() -> io::Result<()> {
     Ok(())
 }
 
-/// Listens to SIGHUP. Not under `nohup`, which listening would undo; nor where the system does not say whether that is so.
+/// Installs a SIGHUP handler, unless the signal is ignored (a handler would defeat `nohup`) or its disposition is unknown.
 fn listen_to_hangup() -> io::Result<Option<Signal>> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    let dies_of_it = ignored.is_some_and(|ignored| ignored & (1 << (SignalKind::hangup().as_raw_value() - 1)) == 0);
-    dies_of_it.then(|| signal(SignalKind::hangup())).transpose()
+    let is_fatal = ignored.is_some_and(|ignored| ignored & (1 << (SignalKind::hangup().as_raw_value() - 1)) == 0);
+    is_fatal.then(|| signal(SignalKind::hangup())).transpose()
 }
