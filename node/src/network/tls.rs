@@ -292,7 +292,7 @@ mod tests {
         let inner = DuplexNetwork::new();
         let tls = |(own, accepted): (&str, &str)| TlsNetwork::new(Arc::new(inner.clone()), own, accepted);
         let mut listener = tls(called).listen("a:1").await.expect("listens");
-        let answer = async {
+        let response = async {
             let mut io = listener.accept().await?;
             let word = io.read_u8().await?;
             io.write_u8(word + 1).await?;
@@ -304,8 +304,8 @@ mod tests {
             io.flush().await?;
             io.read_u8().await
         };
-        let (answered, asked) = tokio::join!(answer, ask);
-        answered.is_ok() && asked.is_ok_and(|word| word == 8)
+        let (responded, asked) = tokio::join!(response, ask);
+        responded.is_ok() && asked.is_ok_and(|word| word == 8)
     }
 
     #[tokio::test]

@@ -49,28 +49,28 @@ impl InlineRead {
         }
     }
 
-    pub(super) async fn answer(self, core: &Core, shard: &Shard, deadline: Instant) -> Result<ShortAnswer, Failure> {
-        let mut answer = ShortAnswer::default();
-        let Ok(Some(head)) = timeout(STORE_WAIT_MAX, self.head_if_small(shard)).await else { return Ok(answer.declined()) };
+    pub(super) async fn execute(self, core: &Core, shard: &Shard, deadline: Instant) -> Result<ShortAnswer, Failure> {
+        let mut response = ShortAnswer::default();
+        let Ok(Some(head)) = timeout(STORE_WAIT_MAX, self.head_if_small(shard)).await else { return Ok(response.declined()) };
         let claimed = match &self {
             Self::Recover(recover @ Recover { writer: Some(writer), .. }) => {
                 core.may_propose(shard)?;
                 match recover::claim_once(core, recover, writer, &head, deadline).await? {
-                    Err(refusal) if recover::is_overtaken(&refusal) => return Ok(answer.declined()),
+                    Err(refusal) if recover::is_overtaken(&refusal) => return Ok(response.declined()),
                     claimed => Some(reply::answer(claimed)?),
                 }
             }
             _ => shard.freshen(self.awaits(), deadline).await.map(|()| None)?,
         };
-        answer.claimed = claimed.is_some();
+        response.claimed = claimed.is_some();
         let sending = async {
             match self {
-                Self::Replay(replay) => replay::events(core, shard, replay.into(), &mut answer, |events| events).await,
-                Self::Recover(recover) => recover::send(core, shard, recover, claimed, &mut answer).await,
+                Self::Replay(replay) => replay::events(core, shard, replay.into(), &mut response, |events| events).await,
+                Self::Recover(recover) => recover::send(core, shard, recover, claimed, &mut response).await,
             }
         };
         let is_complete = matches!(timeout(STORE_WAIT_MAX, sending).await, Ok(Ok(())));
-        Ok(if is_complete { answer } else { answer.declined() })
+        Ok(if is_complete { response } else { response.declined() })
     }
 
     /// The journal's head, if this replica has the requested sequence number and the response is likely to fit. A stale replica

@@ -257,7 +257,7 @@ impl Inbound {
             let (core, shard) = (&*core, &core.shards[usize::from(shard.0)]);
             let deadline = Instant::now() + core.settings.request_deadline();
             let reading_all = reads.into_iter().map(|(request_id, read, permit)| async move {
-                let kind = read.answer(core, shard, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
+                let kind = read.execute(core, shard, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
                 if matches!(&kind, ResponseKind::Short(short) if short.is_declined()) {
                     core.metrics.short_reads_declined.inc();
                 }

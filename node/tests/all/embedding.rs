@@ -78,7 +78,7 @@ async fn lock_error_mentions_a_stopped_node_that_was_not_dropped() {
     let stopped = Node::embedded(dir.clone()).await.expect("starts");
     stopped.shutdown().await;
     let refused = Node::embedded(dir).await.err().expect("the directory is locked");
-    assert!(refused.to_string().contains("a node of this process that is not dropped yet"), "{refused}");
+    assert!(refused.to_string().contains("a node in this process that has not been dropped"), "{refused}");
     drop(stopped);
 }
 
@@ -391,7 +391,7 @@ async fn corrupt_wal_is_reported_and_prevents_startup() {
     bytes[at] ^= 1;
     std::fs::write(&segment, bytes).expect("is written");
     let error = cluster.try_start(1).await.expect_err("does not start");
-    assert!(error.to_string().contains("damaged"), "{error}");
+    assert!(error.to_string().contains("is corrupt at byte"), "{error}");
 }
 
 /// A client that knows all running nodes.

@@ -16,14 +16,14 @@ pub fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {
 pub async fn ask(pipeline: &mut Pipeline, kind: Kind) -> Result<ShortAnswer, Reason> {
     pipeline.send(vec![request(1, kind)]).await;
     match pipeline.response(1).await {
-        ResponseKind::Short(answer) => Ok(answer),
+        ResponseKind::Short(response) => Ok(response),
         ResponseKind::Failure(failure) => Err(failure.reason()),
         other => panic!("{other:?}"),
     }
 }
 
-fn messages<M: Message + Default>(answer: Result<ShortAnswer, Reason>) -> Vec<M> {
-    let messages = answer.expect("has a response").into_messages().expect("is not declined");
+fn messages<M: Message + Default>(response: Result<ShortAnswer, Reason>) -> Vec<M> {
+    let messages = response.expect("has a response").into_messages().expect("is not declined");
     messages.map(|message| message.expect("is one")).collect()
 }
 
@@ -60,8 +60,8 @@ async fn raw_writes_carry_the_same_events_in_fewer_bytes() {
         let replay = v1::ReplayRequest { whole_writes, ..replay_request("a", strong()) };
         replayed.extend(messages::<v1::ReplayResponse>(ask(&mut pipeline, Kind::Replay(replay)).await));
         let recover = v1::RecoverRequest { whole_writes, ..recovery("a", "") };
-        let answer: Vec<v1::RecoverResponse> = messages(ask(&mut pipeline, Kind::Recover(recover.into())).await);
-        recovered.extend(answer.into_iter().map(|message| message.kind));
+        let response: Vec<v1::RecoverResponse> = messages(ask(&mut pipeline, Kind::Recover(recover.into())).await);
+        recovered.extend(response.into_iter().map(|message| message.kind));
     }
     assert!(recovered.into_iter().eq(replayed.iter().map(|page| Some(v1::recover_response::Kind::Events(page.clone())))));
     let [apart, whole] = replayed.try_into().expect("a page each");
@@ -75,7 +75,7 @@ async fn inline_read_fails_where_the_rpc_would_fail_to_open() {
     let claim = |writer| Kind::Recover(recovery("a", writer).into());
     let mut pipeline = Pipeline::open(&cluster, cluster.leader(0).await).await;
     for writer in ["old", "new"] {
-        assert!(ask(&mut pipeline, claim(writer)).await.is_ok_and(|answer| answer.claimed));
+        assert!(ask(&mut pipeline, claim(writer)).await.is_ok_and(|response| response.claimed));
     }
     assert_eq!(ask(&mut pipeline, claim("old")).await, Err(Reason::Fenced));
     let negative = v1::ReplayRequest { from: -1, ..replay_request("a", strong()) };
@@ -143,7 +143,7 @@ async fn local_read_does_not_wait_for_a_strong_read_in_the_same_message() {
     let mut pipeline = Pipeline::open(&cluster, leader).await;
     let replay = |id, freshness| request(id, Kind::Replay(replay_request("a", freshness)));
     pipeline.send(vec![replay(1, strong()), replay(2, local())]).await;
-    assert!(matches!(pipeline.response(2).await, ResponseKind::Short(answer) if answer.messages.len() == 1));
+    assert!(matches!(pipeline.response(2).await, ResponseKind::Short(response) if response.messages.len() == 1));
     let highest = |id, freshness| {
         request(
             id,
@@ -155,7 +155,7 @@ async fn local_read_does_not_wait_for_a_strong_read_in_the_same_message() {
         )
     };
     pipeline.send(vec![highest(3, strong()), highest(4, local())]).await;
-    assert!(matches!(pipeline.response(4).await, ResponseKind::Highest(answer) if answer.highest == 1));
+    assert!(matches!(pipeline.response(4).await, ResponseKind::Highest(response) if response.highest == 1));
     assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
 }
 
@@ -167,7 +167,7 @@ async fn strong_read_does_not_wait_for_a_claim_in_the_same_message() {
     cluster.hold_syncs(&[1]);
     let (claim, replay) = (Kind::Recover(recovery("b", "next").into()), Kind::Replay(replay_request("a", strong())));
     pipeline.send(vec![request(1, claim), request(2, replay)]).await;
-    assert!(matches!(pipeline.response(2).await, ResponseKind::Short(answer) if answer.messages.len() == 1));
+    assert!(matches!(pipeline.response(2).await, ResponseKind::Short(response) if response.messages.len() == 1));
     assert!(pipeline.ready.is_empty(), "{:?}", pipeline.ready);
     cluster.hold_syncs(&[]);
 }

@@ -454,7 +454,7 @@ async fn wiped_initial_member_fails_instead_of_bootstrapping_a_second_cluster() 
     cluster.enlist(founder_settings(1, 3, 1), Disk::memory());
     cluster.start(1).await;
     let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it reports a fatal error");
-    assert!(failed.to_string().contains("part of cluster"), "{failed}");
+    assert!(failed.to_string().contains("already belongs to cluster"), "{failed}");
     assert!(cluster.node(1).status().iter().all(|shard| shard.last.is_none()), "nothing reached it");
     for id in [2, 3] {
         assert_eq!(cluster.payloads(id, "account-1").await, expected);
@@ -525,7 +525,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     separate.enlist(foreign, Disk::memory());
     separate.start(1).await;
     let failed = tokio::time::timeout(common::WAIT_MAX, separate.node(1).failed()).await.expect("it says why");
-    assert!(failed.to_string().contains("does not fit") || failed.to_string().contains("cluster"), "{failed}");
+    assert!(failed.to_string().contains("does not match this node") || failed.to_string().contains("cluster"), "{failed}");
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
     let (events, _) = cluster.replay(2, "account-1", strong()).await;
     assert_eq!(events.len(), 1);

@@ -41,8 +41,8 @@ async fn readyz_reports_ready_and_then_no_leader() {
         cluster.kill(id);
     }
     eventually("it is not ready", async || {
-        let answer = http(&cluster, 1, &get("/readyz")).await;
-        (answer.starts_with("HTTP/1.1 503") && answer.contains("no_leader")).then_some(())
+        let response = http(&cluster, 1, &get("/readyz")).await;
+        (response.starts_with("HTTP/1.1 503") && response.contains("no_leader")).then_some(())
     })
     .await;
     assert!(http(&cluster, 1, &get("/livez")).await.starts_with("HTTP/1.1 200"), "it lives");
@@ -51,9 +51,9 @@ async fn readyz_reports_ready_and_then_no_leader() {
 
 /// The rest of the `/readyz` line that starts with `reason`, if the node is listening and reports it.
 async fn readyz_suffix(network: &DuplexNetwork, id: u64, reason: &str) -> Option<String> {
-    let answer = http_over(network.connect(&http_address(id)).await.ok()?, &get("/readyz")).await;
-    let found = answer.lines().find_map(|line| line.strip_prefix(reason)).map(str::to_owned)?;
-    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+    let response = http_over(network.connect(&http_address(id)).await.ok()?, &get("/readyz")).await;
+    let found = response.lines().find_map(|line| line.strip_prefix(reason)).map(str::to_owned)?;
+    assert!(response.starts_with("HTTP/1.1 503"), "{response}");
     Some(found)
 }
 
@@ -177,9 +177,9 @@ async fn http_connection_with_unfinished_headers_times_out() {
     cluster.start(1).await;
     let mut io = cluster.network.connect(&http_address(1)).await.expect("connects");
     io.write_all(b"GET /livez HTTP/1.1\r\nHost: node\r\nX: ").await.expect("more than a first few bytes");
-    let mut answer = Vec::new();
-    let closed = tokio::time::timeout(common::WAIT_MAX, io.read_to_end(&mut answer)).await.expect("in time");
-    assert!(closed.is_err() || !answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));
+    let mut response = Vec::new();
+    let closed = tokio::time::timeout(common::WAIT_MAX, io.read_to_end(&mut response)).await.expect("in time");
+    assert!(closed.is_err() || !response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
     assert!(http(&cluster, 1, &get("/livez")).await.starts_with("HTTP/1.1 200"));
 }
 

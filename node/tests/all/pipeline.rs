@@ -35,8 +35,8 @@ impl Pipeline {
 
     pub async fn response(&mut self, request_id: u64) -> ResponseKind {
         loop {
-            if let Some(answer) = self.ready.remove(&request_id) {
-                return answer.expect("a response has a kind");
+            if let Some(response) = self.ready.remove(&request_id) {
+                return response.expect("a response has a kind");
             }
             let message = self.responses.message().await.expect("continues").expect("has not ended");
             for response in message.responses {

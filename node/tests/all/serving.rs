@@ -265,9 +265,9 @@ async fn minority_rejects_snapshot_loads_and_subscriptions() {
     let follow = v1::FollowRequest { persistence_id: persistence_id(), from: 1 };
     let (mut snapshots, mut of_journal, mut of_shard) =
         (cluster.snapshots(alone), cluster.journal(alone), cluster.journal(alone));
-    let answers =
+    let responses =
         tokio::join!(snapshots.load(load), of_journal.follow(follow), of_shard.follow_shard(v1::FollowShardRequest::default()));
-    for refused in [reason(answers.0), reason(answers.1), reason(answers.2)] {
+    for refused in [reason(responses.0), reason(responses.1), reason(responses.2)] {
         assert!(matches!(refused, Reason::NoLeader | Reason::NotLeader | Reason::Behind), "{refused:?}");
     }
 }

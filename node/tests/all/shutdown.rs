@@ -318,7 +318,7 @@ async fn failed_compaction_stops_an_idle_node() {
     node.ready().await;
     tables.fail_a_merge();
     let failed = tokio::time::timeout(Duration::from_secs(10), node.failed()).await.expect("it ends soon");
-    assert!(failed.to_string().contains("merge in the background"), "{failed}");
+    assert!(failed.to_string().contains("background compaction"), "{failed}");
 }
 
 #[tokio::test]
@@ -334,7 +334,7 @@ async fn flush_failure_during_shutdown_is_reported() {
         }
         node.shutdown().await;
         let failed = node.failed().now_or_never().map(|failed| failed.to_string());
-        assert_eq!(failed.as_ref().map(|failed| failed.contains("the power is off")), fails.then_some(true), "{failed:?}");
+        assert_eq!(failed.as_ref().map(|failed| failed.contains("simulated power loss")), fails.then_some(true), "{failed:?}");
     }
 }
 

@@ -171,9 +171,9 @@ async fn waiting_reads_end_with_their_pipeline() {
     let highest = v1::HighestRequest { persistence_id: "a".into(), freshness: Some(at_least(1)), acknowledged_only: false };
     let requests = (0..100).map(|id| request(id, Kind::Highest(highest.clone()))).collect();
     let before = tasks().await;
-    let answers = journal.pipeline(tokio_stream::once(v1::PipelineRequest { requests })).await.expect("opens");
+    let responses = journal.pipeline(tokio_stream::once(v1::PipelineRequest { requests })).await.expect("opens");
     assert!(tasks().await >= before + 100);
-    drop(answers);
+    drop(responses);
     assert!(tasks().await < before + 10);
 }
 
@@ -184,8 +184,8 @@ async fn pipeline_ends_after_the_client_closes_its_side() {
     pipeline.send(vec![request(1, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
     let Pipeline { requests, mut responses, .. } = std::mem::replace(&mut pipeline, Pipeline::open(&cluster, 1).await);
     drop(requests);
-    let answer = responses.message().await.expect("continues").expect("a response");
-    assert_eq!(answer.responses.len(), 1);
+    let response = responses.message().await.expect("continues").expect("a response");
+    assert_eq!(response.responses.len(), 1);
     assert!(responses.message().await.expect("ends cleanly").is_none());
 }
 
@@ -542,12 +542,13 @@ async fn second_write_with_the_same_request_id_and_sequence_number_conflicts() {
     let cluster = Cluster::of_calm_founders(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send([b"x", b"y"].map(|body| request(7, Kind::Write(write_request("a", 1, body).into()))).into()).await;
-    let mut answers = Vec::new();
-    while answers.len() < 2 {
-        answers.extend(pipeline.responses.message().await.expect("continues").expect("has not ended").responses);
+    let mut responses = Vec::new();
+    while responses.len() < 2 {
+        responses.extend(pipeline.responses.message().await.expect("continues").expect("has not ended").responses);
     }
-    assert!(answers.iter().all(|answer| answer.request_id == 7));
-    let (Some(ResponseKind::Write(first)), Some(ResponseKind::Write(second))) = (answers[0].kind.take(), answers[1].kind.take())
+    assert!(responses.iter().all(|response| response.request_id == 7));
+    let (Some(ResponseKind::Write(first)), Some(ResponseKind::Write(second))) =
+        (responses[0].kind.take(), responses[1].kind.take())
     else {
         panic!("both have a response")
     };

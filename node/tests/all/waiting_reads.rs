@@ -29,8 +29,9 @@ async fn waiting_reads_are_bounded_and_block_no_writes() {
         );
     }
     pipeline.send(vec![request(6, Kind::Write(write_request("a", 1, b"x").into()))]).await;
-    for answer in [pipeline.response(1).await, pipeline.response(2).await, pipeline.response(3).await, other.response(1).await] {
-        assert!(matches!(answer, ResponseKind::Highest(answer) if answer.highest == 1));
+    for response in [pipeline.response(1).await, pipeline.response(2).await, pipeline.response(3).await, other.response(1).await]
+    {
+        assert!(matches!(response, ResponseKind::Highest(response) if response.highest == 1));
     }
     pipeline.send(vec![awaiting_the_first_event(7)]).await;
     assert!(matches!(pipeline.response(7).await, ResponseKind::Highest(_)), "their permits were released");
@@ -42,8 +43,8 @@ async fn waiting_read_fails_at_shutdown() {
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send(vec![awaiting_the_first_event(1), request(2, Kind::Write(write_request("b", 1, b"x").into()))]).await;
     pipeline.response(2).await;
-    let ((), answer) = tokio::join!(cluster.stop(1), pipeline.response(1));
-    assert!(matches!(&answer, ResponseKind::Failure(failure) if failure.reason() == Reason::Unavailable), "{answer:?}");
+    let ((), response) = tokio::join!(cluster.stop(1), pipeline.response(1));
+    assert!(matches!(&response, ResponseKind::Failure(failure) if failure.reason() == Reason::Unavailable), "{response:?}");
 }
 
 #[tokio::test]
