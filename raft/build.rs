@@ -5,7 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={proto}");
     let descriptors = protox::compile([proto], ["proto"])?;
     tonic_prost_build::configure()
-        // Payloads are slices of the message that brought them.
+        // Decodes payloads as zero-copy slices of the received message.
         .bytes(".")
         .emit_rerun_if_changed(false)
         .compile_fds(descriptors)?;

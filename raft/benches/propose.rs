@@ -1,9 +1,9 @@
-//! One batch through a shard's group: what consensus adds to the log, the rules and the tables.
+//! Benchmarks a proposal: the overhead that consensus adds to the WAL, the state machine and the state store.
 //!
-//! The bytes of a log record are private to this crate, and so is openraft around them. The smallest public thing is a proposal to
-//! a group of one node: its record is encoded, appended, committed, decoded, decided and answered. Disk and engine are in memory, so
-//! that no device is in the figures, and the log's writer has its own thread as in production. `storage` benches the log and the
-//! tables alone. Bytes are those of the encoded batches.
+//! The record encoding and openraft are private to this crate, so the smallest public operation is a proposal to a single-node
+//! group: encode, append, commit, decode, apply and respond. The file system and the engine are in memory, to keep device latency
+//! out of the figures. The WAL writer has its own thread, as in production. `cairn-storage` benchmarks the WAL and the state
+//! store alone. Throughput counts the bytes of the encoded batches.
 
 #[path = "../../raft/machine/benches/sample/mod.rs"]
 mod sample;
@@ -29,7 +29,7 @@ use sample::{BATCH_WRITES, assert_stored, batch, each, throughput};
 
 const SHARD: ShardId = ShardId(0);
 
-/// The way to peers of a node that has none.
+/// Connector for a node without peers.
 struct NoPeers;
 
 impl PeerConnector for NoPeers {
@@ -38,7 +38,7 @@ impl PeerConnector for NoPeers {
     }
 }
 
-/// A shard of one node, which leads it.
+/// A single-node shard.
 struct Shard {
     group: Group,
     log: Log,
@@ -48,49 +48,50 @@ struct Shard {
 impl Shard {
     async fn start() -> Self {
         let (fs, dir) = (MemoryFs::new(), PathBuf::from("/log"));
-        Log::create(&fs, &dir).await.expect("a log is made");
-        let (log, writer, _) = Log::open(Arc::new(fs), dir, LogSettings::default()).await.expect("it opens");
-        let log_thread = spawn_log_thread(writer).expect("threads");
+        Log::create(&fs, &dir).await.expect("create the log");
+        let (log, writer, _) = Log::open(Arc::new(fs), dir, LogSettings::default()).await.expect("open the log");
+        let log_thread = spawn_log_thread(writer).expect("spawn the log thread");
         let shard_log = log.shard(SHARD);
         let engine = Arc::new(MemoryEngine::open(MemoryDisk::new()));
         let (blocking, durable) = (Arc::new(InlineBlocking), Some(shard_log.durable()));
-        let tables = ShardStore::open(engine, SHARD, blocking, durable, StoreSettings::default()).await.expect("they open");
+        let store =
+            ShardStore::open(engine, SHARD, blocking, durable, StoreSettings::default()).await.expect("open the state store");
         let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), birth_id: Uuid::from_u128(2) };
         let (pace, seed) = (None, [7; 32]);
         let peers = Peers::new(identity, Arc::new(NoPeers));
-        let parts = GroupParts { log: shard_log, tables, peers, pace, seed };
-        let group = Group::start(GroupSettings::new(SHARD), parts).await.expect("it starts");
+        let parts = GroupParts { log: shard_log, tables: store, peers, pace, seed };
+        let group = Group::start(GroupSettings::new(SHARD), parts).await.expect("start the group");
         let node = NodeInfo { node_id: identity.node_id, birth_id: identity.birth_id, ..NodeInfo::default() };
-        group.initialize(vec![node]).await.expect("it is born");
-        group.watch().wait_for(|now| now.is_leader).await.expect("it runs");
+        group.initialize(vec![node]).await.expect("bootstrap the group");
+        group.watch().wait_for(|now| now.is_leader).await.expect("the group is running");
         Self { group, log, log_thread }
     }
 
-    /// Hands all batches over at once, and waits until each is answered.
+    /// Proposes all batches concurrently and waits for their responses.
     async fn propose(&self, batches: Vec<Batch>) {
-        let answers: Vec<_> = batches.into_iter().map(|batch| self.group.propose_start(batch)).collect();
-        for answer in answers {
-            assert_stored(&answer.await.expect("the only node takes it"));
+        let responses: Vec<_> = batches.into_iter().map(|batch| self.group.propose_start(batch)).collect();
+        for response in responses {
+            assert_stored(&response.await.expect("the proposal commits"));
         }
     }
 
-    /// How long `rounds` take, each of `count` batches with `writes` writes; goes on behind event `number` of every journal.
+    /// Times `rounds` rounds of `count` batches with `writes` writes each. Every journal continues after event `number`.
     async fn measure(&self, rounds: u64, count: u64, writes: u64, number: &mut u64) -> Duration {
-        let mut took = Duration::ZERO;
+        let mut elapsed = Duration::ZERO;
         for _ in 0..rounds {
             let batches = (1..=count).map(|next| batch(each(0..writes, *number + next))).collect();
             *number += count;
-            let began = Instant::now();
+            let started = Instant::now();
             self.propose(batches).await;
-            took += began.elapsed();
+            elapsed += started.elapsed();
         }
-        took
+        elapsed
     }
 
     async fn stop(self) {
         self.group.shutdown().await;
-        self.log.shutdown().await.expect("it ends");
-        self.log_thread.join().expect("nothing panics");
+        self.log.shutdown().await.expect("shut down the log");
+        self.log_thread.join().expect("the log thread does not panic");
     }
 }
 

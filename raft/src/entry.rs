@@ -1,9 +1,9 @@
-//! The bytes of a log record: a header of two bytes, then what the entry carries. Encoded once by the leader; the same bytes go
-//! to the log, its cache, the followers and the tables.
+//! Encoding of log records: a two-byte header followed by the entry's payload. The leader encodes a record once, and the same
+//! bytes go to the WAL, its cache, the followers and the state store.
 //!
 //! Invariants
-//! - Decoding is total: any bytes give a value or an error, and nothing is allocated that the input does not justify.
-//! - A version that this build does not know is an error, never skipped.
+//! - Decoding is total: any input gives a value or an error, and allocations are bounded by the input's size.
+//! - An unknown version is an error and is never skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,15 +17,15 @@ use uuid::Uuid;
 use crate::identity::NodeInfo;
 use crate::type_config::{Ballot, Members, RaftPayload};
 
-/// The version of every record in this file. Persisted: never reuse.
+/// The format version of every record in this file. Persisted: never reuse a value.
 const VERSION: u8 = 1;
-/// What follows the header. Persisted: never reuse.
+/// Payload kinds. Persisted: never reuse a value.
 const KIND_BLANK: u8 = 0;
 const KIND_BATCH: u8 = 1;
 const KIND_MEMBERS: u8 = 2;
 const HEADER_BYTES: usize = 2;
 
-/// Bytes that are not what they should be. The node stops: an entry that was accepted is never skipped.
+/// A record that cannot be decoded. The node stops, because an accepted entry must never be skipped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error("record version {found} is not known to this build, which knows up to {VERSION}")]
@@ -34,27 +34,26 @@ pub(crate) enum RecordError {
     Malformed { what: &'static str },
 }
 
-/// A proposal as it stands in the log: header and batch.
+/// An encoded proposal: header and batch.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Record(Bytes);
 
 impl Record {
-    /// Encodes a batch, once.
     pub fn new(batch: &Batch) -> Self {
         Self(batch.encode_behind(&[VERSION, KIND_BATCH]))
     }
 
-    /// Stands for one that is read from the log when its turn comes. No bytes decode to it.
+    /// A placeholder for a record that is read from the log when it is applied. No input decodes to it.
     pub fn left_in_log() -> Self {
         Self(Bytes::new())
     }
 
-    /// Whether it is [that](Self::left_in_log).
+    /// Whether this is the [placeholder](Self::left_in_log).
     pub fn is_left_in_log(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Its size in bytes, with the header.
+    /// Size in bytes, including the header.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -77,7 +76,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// Encodes what an entry carries.
+/// Encodes an entry's payload.
 pub(crate) fn encode_payload(payload: &RaftPayload) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[VERSION, KIND_BLANK]),
@@ -92,12 +91,12 @@ pub(crate) fn encode_payload(payload: &RaftPayload) -> Bytes {
     }
 }
 
-/// Refuses a record of another version, which its first byte tells.
+/// Rejects a record whose first byte is an unknown version.
 pub(crate) fn check_version(bytes: &[u8]) -> Result<(), RecordError> {
     bytes.first().filter(|found| **found != VERSION).map_or(Ok(()), |&found| Err(RecordError::UnknownVersion { found }))
 }
 
-/// Decodes what an entry carries. A batch is looked into only when it is applied.
+/// Decodes an entry's payload. A batch is decoded only when it is applied.
 pub(crate) fn decode_payload(bytes: &Bytes) -> Result<RaftPayload, RecordError> {
     if bytes.len() < HEADER_BYTES {
         return Err(RecordError::Malformed { what: "record header" });
@@ -126,12 +125,12 @@ pub(crate) fn encode_ballot(ballot: &Ballot) -> Bytes {
     bytes.freeze()
 }
 
-/// The vote that a log holds; none also where it cannot be read, which is for consensus to find.
+/// Returns the log's saved vote. Returns `None` for an undecodable vote too, which the Raft core reports.
 pub(crate) fn ballot_of(state: &ShardLogState) -> Option<Ballot> {
     decode_ballot(state.vote.as_ref()?).ok()
 }
 
-/// Whether a node that has `voted` so knows of a ballot after this one.
+/// Whether `voted` is higher than `ballot`.
 pub(crate) fn is_superseded(ballot: &Ballot, voted: Option<Ballot>) -> bool {
     voted.is_some_and(|voted| voted > *ballot)
 }
@@ -151,16 +150,16 @@ pub(crate) fn decode_ballot(bytes: &Bytes) -> Result<Ballot, RecordError> {
     }
 }
 
-/// What the tables keep about a shard's members: the membership, and every node id that was ever in one.
+/// The membership as kept in the state store, with every node id that was ever a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MembersRecord {
     pub members: Members,
-    /// Node ids ever used; such a number is never given again.
+    /// Node ids that were ever used. They are never reused.
     pub seen: BTreeSet<u64>,
 }
 
 impl MembersRecord {
-    /// The record after another membership took its place.
+    /// Returns the record after a change to `members`.
     pub fn succeeded_by(&self, members: Members) -> Self {
         let mut seen = self.seen.clone();
         seen.extend(members.nodes().map(|(id, _)| *id));
@@ -181,7 +180,7 @@ impl MembersRecord {
         bytes.freeze()
     }
 
-    /// The record from both its parts; `seen` is empty before the first membership.
+    /// Decodes the record from its two parts. `seen` is empty before the first membership.
     pub fn decode(members: &Bytes, seen: &Bytes) -> Result<Self, RecordError> {
         let mut rest = members.clone();
         version(&mut rest)?;
@@ -228,7 +227,7 @@ fn take_members(rest: &mut Bytes) -> Result<Members, RecordError> {
         let peer_address = take_text(rest)?;
         let client_address = take_text(rest)?;
         if rest.len() < 16 {
-            return Err(RecordError::Malformed { what: "birth id" });
+            return Err(RecordError::Malformed { what: "instance id" });
         }
         let birth_id = Uuid::from_u128(rest.get_u128_le());
         nodes.insert(id, NodeInfo { node_id, peer_address, client_address, birth_id });

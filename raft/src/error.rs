@@ -1,4 +1,4 @@
-//! What can fail, by what the caller does next. A refusal by the rules is not here: it is a reply.
+//! Errors, classified by what the caller should do next. A rejection by the state machine is a reply, not an error.
 
 use cairn_machine::ShardId;
 
@@ -7,124 +7,129 @@ use crate::identity::NodeInfo;
 /// Why a proposal has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Not executed: ask the leader. Without one an election is on, or a leader has not yet heard from a quorum: try again soon.
+    /// Not executed: retry at the leader. If no leader is given, an election is in progress or the leader has no lease yet; retry
+    /// shortly.
     #[error("this node does not lead the shard")]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeInfo>,
     },
-    /// It may have happened, or may still happen: only the same proposal again, made idempotent by its numbers, can tell.
+    /// The proposal may have been applied, or may still be. Only a retry, made idempotent by its sequence numbers, can determine
+    /// which.
     #[error("the outcome of the proposal is unknown")]
     Unknown,
-    /// Not executed: this node is going down.
+    /// Not executed: this node is shutting down.
     #[error("the shard is closed on this node")]
     Stopped,
-    /// Not executed: too much is in flight.
+    /// Not executed: too many proposals are in flight.
     #[error("too many proposals are in flight")]
     Overloaded,
 }
 
-/// Why a read barrier was not reached. Nothing happened; a read can always be tried again.
+/// Why a read barrier failed. A read can always be retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader could be asked: try again, or at `leader`.
-    #[error("no leader with a quorum answered")]
+    /// No leader could be reached. Retry here or at `leader`.
+    #[error("no leader with a quorum responded")]
     NoLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeInfo>,
     },
-    /// The deadline passed before this replica had applied what the read must see.
+    /// The deadline passed before this replica had applied the read index.
     #[error("the replica did not catch up before the deadline")]
     Deadline,
-    /// This node is going down.
+    /// This node is shutting down.
     #[error("the shard is closed on this node")]
     Stopped,
-    /// This replica has lost what it acknowledged, or is ahead of a leader, for as long as its node runs: ask another.
+    /// This replica is inconsistent: it lost acknowledged entries or is ahead of a leader. This lasts until the node stops; use
+    /// another node.
     #[error("{reason}")]
     Unsound {
-        /// How that was found.
+        /// How the inconsistency was detected.
         reason: String,
     },
-    /// Too many reads wait.
+    /// Too many reads are waiting.
     #[error("too many reads are waiting")]
     Overloaded,
 }
 
-/// Why a change of the members was not made.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembersError {
-    /// Not made; it must not be made: the text says why. Trying again does not help.
+    /// The change is not allowed. Retrying does not help.
     #[error("{reason}")]
     Refused {
-        /// Why, for an operator.
+        /// The reason, for the operator.
         reason: String,
     },
-    /// Not made: ask the leader, or try again when there is one.
-    #[error("no leader took the change")]
+    /// Not executed: retry at the leader, or once there is one.
+    #[error("no leader accepted the change")]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeInfo>,
     },
-    /// Another change is in progress, or the node has not caught up: try again later.
-    #[error("not now: {reason}")]
+    /// Another change is in progress, or the node has not caught up. Retry later.
+    #[error("try again later: {reason}")]
     Busy {
-        /// Why, for an operator.
+        /// The reason, for the operator.
         reason: String,
     },
-    /// It may have happened: look at the members.
+    /// The change may have been applied. Check the membership.
     #[error("the outcome of the change is unknown: {reason}")]
     Unknown {
-        /// Why, for an operator.
+        /// The reason, for the operator.
         reason: String,
     },
-    /// This node is going down.
+    /// This node is shutting down.
     #[error("the shard is closed on this node")]
     Stopped,
 }
 
-/// Why a shard could not be opened: the node does not start.
+/// Why a shard could not be opened. The node does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The tables are lost and no peer can give them.
+    /// The state store is lost and no peer provided a checkpoint.
     #[error(
-        "shard {shard}: its tables are lost (applied {applied:?}, log purged up to {purged}) and no peer gave a checkpoint: {reason}"
+        "shard {shard}: the state store is lost (applied {applied:?}, log purged up to {purged}) and no peer provided a \
+         checkpoint: {reason}"
     )]
     TablesLost {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// What the tables hold.
+        /// The state store's applied index.
         applied: Option<u64>,
-        /// From where on the log goes.
+        /// The last index purged from the log.
         purged: u64,
-        /// What was tried.
+        /// Why each attempt failed.
         reason: String,
     },
-    /// The settings make no sense.
+    /// The settings are invalid.
     #[error("shard {shard}: {reason}")]
     Settings {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
         /// What is wrong.
         reason: String,
     },
-    /// Log or tables failed.
+    /// The log or the state store failed.
     #[error("shard {shard}: open: {reason}")]
     Broken {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
         /// What failed.
         reason: String,
     },
 }
 
-/// A shard's core has stopped and cannot be repaired in the process: the node must exit, and be started again unless it is lasting.
+/// A shard's Raft core has stopped and cannot recover within the process. The node must exit, and should be restarted unless
+/// [`is_lasting`](Self::is_lasting) is set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("shard {shard} stopped: {reason}")]
 pub struct Fatal {
-    /// Which shard.
+    /// The shard.
     pub shard: ShardId,
-    /// Why.
+    /// The cause.
     pub reason: String,
-    /// Whether the node's files have lost what it acknowledged: they must not be used again.
+    /// Whether the failure is permanent: the data directory has lost acknowledged entries and must not be used again.
     pub is_lasting: bool,
 }

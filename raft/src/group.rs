@@ -1,11 +1,12 @@
-//! One shard's Raft group on this node: the handle that everything else holds.
+//! [`Group`], the handle to one shard's Raft group on this node.
 //!
 //! Invariants
-//! - Proposals stand in the log in the order in which they were handed over.
-//! - What may have happened is never told as failed.
-//! - After [`Group::failed`] tells a fatal error nothing works any more: the node exits and is started again.
+//! - Proposals are appended to the log in submission order.
+//! - A proposal that may have been applied is never reported as failed.
+//! - Once [`Group::failed`] reports a fatal error, the group is unusable: the node must exit and restart.
 
 mod leadership;
+mod log_compaction;
 mod maintenance;
 mod membership;
 pub(crate) mod pending_proposals;
@@ -34,11 +35,11 @@ use crate::error::{Fatal, ProposeError};
 use crate::group::pending_proposals::{PendingProposal, PendingProposals};
 use crate::identity::NodeInfo;
 use crate::replication::divergence_check::Divergence;
-use crate::replication::retention_floor::HeldByAll;
+use crate::replication::retention_floor::RetentionFloor;
 use crate::replication::rollback_check;
-use crate::replication::state::Replicating;
-use crate::replication::sync_stall::OverdueSync;
-use crate::runtime::Life;
+use crate::replication::state::ReplicationState;
+use crate::replication::sync_stall::SyncStall;
+use crate::runtime::ShardRuntime;
 use crate::settings::GroupSettings;
 use crate::status::{self, GroupStatus, Leadership, Replication};
 use crate::store::log_store::LogMeter;
@@ -53,7 +54,7 @@ pub use start::GroupParts;
 pub(crate) use membership::leave_joint;
 pub(crate) use membership::{put_members_error, take_change};
 
-/// Many more than come at one time to a follower that trails.
+/// An apply backlog above this counts as lagging. Far more than a follower receives in one coalesced append.
 pub(crate) const UNAPPLIED_ENTRIES_MAX: u64 = 256;
 
 pub(crate) type RaftGroup = Raft<Types, StateMachineAdapter>;
@@ -69,35 +70,35 @@ struct Inner {
     raft: RaftGroup,
     log: ShardLog,
     log_reads: Reads,
-    tables: ShardStore,
+    store: ShardStore,
     peers: Arc<Peers>,
     shared: Arc<Shared>,
     meter: Arc<LogMeter>,
-    /// What the tables take on disk, as they were opened or as it was told since.
-    tables_bytes: AtomicU64,
-    /// The log's disk has no room to spare.
-    is_room_short: AtomicBool,
-    /// As it was at the last look: see [`leadership::disk_stall`].
+    /// The state store's size on disk, as of opening or the last [`Group::note_tables_bytes`].
+    store_bytes: AtomicU64,
+    /// The WAL's disk is low on space.
+    is_space_low: AtomicBool,
+    /// The result of the last poll: see [`leadership::disk_stall`].
     is_disk_hung: AtomicBool,
-    /// The index behind the last entry that the core was told to purge.
-    purge_told_next: AtomicU64,
-    replicating: Arc<Replicating>,
+    /// The index after the last entry that the core was asked to purge.
+    purge_requested_next: AtomicU64,
+    replication: Arc<ReplicationState>,
     heartbeats_heard: AtomicU64,
-    overdue_sync: OverdueSync,
-    /// Room for proposals that are in flight.
-    room: Arc<Semaphore>,
-    intakes: PendingProposals,
+    sync_stall: SyncStall,
+    /// Limits the proposals in flight.
+    proposal_permits: Arc<Semaphore>,
+    pending_proposals: PendingProposals,
     reads: mpsc::Sender<read_index::Waiter>,
-    /// In rounds of their own: the other reads do not wait for commits.
+    /// Batched separately, so that ordinary reads do not wait for commits.
     settling_reads: mpsc::Sender<read_index::Waiter>,
     leadership: watch::Receiver<Leadership>,
-    /// To stand for election, after the leader has hung up.
-    turn: watch::Sender<Option<leadership::early_election::Turn>>,
+    /// A scheduled early election, after the leader disconnected.
+    election: watch::Sender<Option<leadership::early_election::EarlyElection>>,
     failed: watch::Receiver<Option<Fatal>>,
-    /// What a peer has sent that this program does not know.
+    /// Set when a peer sends a format that this build does not know.
     outdated: watch::Sender<Option<String>>,
-    life: Life,
-    /// Ends the group's tasks.
+    runtime: ShardRuntime,
+    /// Stops the group's tasks.
     stop: CancellationToken,
 }
 
@@ -108,31 +109,31 @@ impl Drop for Inner {
 }
 
 impl Group {
-    /// Which shard it is.
+    /// The shard's id.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.inner.settings.shard
     }
 
-    /// The shard's tables on this node, for reads.
+    /// The shard's state store on this node, for reads.
     #[must_use]
     pub fn tables(&self) -> &ShardStore {
-        &self.inner.tables
+        &self.inner.store
     }
 
-    /// Notes commands that this node, as the leader, is going to propose: [`Self::settling_barrier`] waits for them, on every node.
+    /// Registers commands that this leader is about to propose. [`Self::settling_barrier`] waits for them, on every node.
     #[must_use]
     pub fn take_in(&self) -> PendingProposal {
-        self.inner.intakes.take_in(self.term())
+        self.inner.pending_proposals.take_in(self.term())
     }
 
-    /// The node that it runs on.
+    /// This node's id.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.peers().identity().node_id
     }
 
-    /// The term that this node has voted in.
+    /// This node's current term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.inner.raft.metrics().borrow_watched().current_term
@@ -141,28 +142,29 @@ impl Group {
     /// Proposes a batch and waits for its replies.
     ///
     /// # Errors
-    /// See [`ProposeError`]; a deadline is the caller's, and what was dropped may still happen.
+    /// See [`ProposeError`]. The caller sets the deadline. Dropping the future does not cancel the proposal.
     pub async fn propose(&self, batch: Batch) -> Result<Vec<Reply>, ProposeError> {
         self.propose_start(batch).await
     }
 
-    /// Hands a batch over at once and gives a future of its replies: batches stand in the log in the order of these calls.
+    /// Submits a batch immediately and returns a future of its replies. Batches are appended in the order of these calls.
     ///
-    /// The future gives what [`Self::propose`] does. Dropping it does not take the proposal back.
+    /// The future has the same result as [`Self::propose`]. Dropping it does not cancel the proposal.
     pub fn propose_start(&self, batch: Batch) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
         self.propose_in_term(self.term(), batch)
     }
 
-    /// As [`Self::propose_start`], for commands that were [taken in](Self::take_in): in any other term this node is not the leader.
+    /// Like [`Self::propose_start`], for commands that were [registered](Self::take_in) in `term`. Fails with
+    /// [`ProposeError::NotLeader`] in any other term.
     pub fn propose_in_term(
         &self,
         term: u64,
         batch: Batch,
     ) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
-        let (handed_over, own) = (self.hand_over_batch(term, &batch), self.node_id());
+        let (submitted, own) = (self.submit(term, &batch), self.node_id());
         async move {
-            let (answered, _room) = handed_over?;
-            match answered.await {
+            let (result, _permit) = submitted?;
+            match result.await {
                 Ok(Ok(response)) => {
                     let Replies(replies) = response.data;
                     Ok(replies)
@@ -170,69 +172,70 @@ impl Group {
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                     Err(ProposeError::NotLeader { leader: unless_own(forward.leader_node, own) })
                 }
-                // Cut from this log by another leader, or the core went away: it may be on a quorum, or come there yet.
+                // Another leader truncated the entry, or the core stopped. The entry may be on a quorum, or may still reach one.
                 Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
             }
         }
     }
 
-    fn hand_over_batch(&self, term: u64, batch: &Batch) -> Result<(Answered, tokio::sync::OwnedSemaphorePermit), ProposeError> {
-        // An only voter asks no peer.
-        self.check_sound().map_err(|_| ProposeError::NotLeader { leader: None })?;
-        let room = self.inner.room.clone().try_acquire_owned().map_err(|_| ProposeError::Overloaded)?;
-        let (responder, answered) = ProgressResponder::complete_only();
+    fn submit(&self, term: u64, batch: &Batch) -> Result<(WriteReceiver, tokio::sync::OwnedSemaphorePermit), ProposeError> {
+        // Checked here because a sole voter commits without contacting a peer.
+        self.check_consistent().map_err(|_| ProposeError::NotLeader { leader: None })?;
+        let permit = self.inner.proposal_permits.clone().try_acquire_owned().map_err(|_| ProposeError::Overloaded)?;
+        let (responder, result) = ProgressResponder::complete_only();
         let leader = Ballot::new_committed(term, self.node_id().0).leader_id;
         let write = self.inner.raft.write(Record::new(batch)).responder(responder).with_leader(leader).into_future();
-        // Handing over waits only when the core's queue is full. Polled once, outside of the task's budget: the order of the log is
-        // the order of these calls. It asks for neither time nor tasks, hence needs no scope.
+        // Submitting blocks only if the core's queue is full. Poll once, outside the task's cooperative budget, so that the log
+        // order is the call order. The future uses neither timers nor tasks, so it needs no runtime scope.
         match tokio::task::unconstrained(write).now_or_never() {
-            Some(Ok(())) => Ok((answered, room)),
+            Some(Ok(())) => Ok((result, permit)),
             Some(Err(_)) => Err(ProposeError::Stopped),
             None => Err(ProposeError::Overloaded),
         }
     }
 
-    /// Who leads, if known.
+    /// The leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeInfo> {
         self.inner.leadership.borrow().leader.clone()
     }
 
-    /// Who leads, if that is known to be another node: whom to name to a caller that is not served here.
+    /// The leader, if it is known to be another node. Use this to redirect a caller.
     #[must_use]
     pub fn leader_elsewhere(&self) -> Option<NodeInfo> {
         self.inner.leader_elsewhere()
     }
 
-    /// Whether this node leads.
+    /// Whether this node is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.inner.raft.is_leader()
     }
 
-    /// Whether the shard was ever part of a cluster on this node.
+    /// Whether the shard has been initialized on this node.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         is_initialized(&self.inner.log)
     }
 
-    /// Follows who leads and who the members are.
+    /// Subscribes to changes of the leader and the membership.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
-    /// Tells a fatal error: the node must exit.
+    /// Subscribes to the group's fatal error, after which the node must exit.
     #[must_use]
     pub fn failed(&self) -> watch::Receiver<Option<Fatal>> {
         self.inner.failed.clone()
     }
 
-    /// The core at this moment.
+    /// Returns the group's current status.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
-        // First: what is applied then is in the log now. The core tells later what the log holds, as while it waits for the disk.
-        let applied = self.inner.tables.applied().map(|id| id.index);
+        // Read `applied` first, so that it cannot exceed `last`. The core's metrics lag behind the log, for example while it
+        // waits for the disk.
+        let applied = self.inner.store.applied().map(|id| id.index);
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         let in_log = self.inner.log.state().last.map(|id| id.index);
         let index = |id: &Option<RaftLogId>| id.as_ref().map(|id| id.index);
@@ -249,184 +252,183 @@ impl Group {
             last: metrics.last_log_index.max(in_log),
             committed: index(&metrics.local_committed),
             applied,
-            flushed: self.inner.tables.flushed().map(|id| id.index),
+            flushed: self.inner.store.flushed().map(|id| id.index),
             purged: index(&metrics.purged),
             checkpoint: index(&metrics.snapshot),
             members: status::members(stored, &metrics.committed_membership_config),
-            replication: self.life().enter(|| status::replication(&metrics)),
-            state_hash: match self.inner.tables.state_hash() {
+            replication: self.runtime().enter(|| status::replication(&metrics)),
+            state_hash: match self.inner.store.state_hash() {
                 (Some(applied), hash) => Some((applied.index, hash)),
                 (None, _) => None,
             },
         }
     }
 
-    /// Ends the group on this node: the core and its tasks stop, the log and tables stay usable. Clean only after [`Self::relinquish_leadership`].
+    /// Stops the Raft core and the group's tasks. The log and the state store stay usable. For a clean shutdown, call
+    /// [`Self::relinquish_leadership`] first.
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
-        if let Err(error) = self.life().scope(self.inner.raft.try_shutdown()).await {
-            tracing::warn!(shard = %self.shard(), %error, "a shard's core ended badly");
+        if let Err(error) = self.runtime().scope(self.inner.raft.try_shutdown()).await {
+            tracing::warn!(shard = %self.shard(), %error, "the Raft core did not shut down cleanly");
         }
     }
 
-    /// Flushes the tables, and lets leave the log what is flushed and no follower needs: used when this shard holds back old segments.
+    /// Flushes the state store, then purges the flushed entries that no follower needs. Used when this shard pins old WAL
+    /// segments.
     ///
     /// # Errors
-    /// A text if tables or core have failed.
+    /// Returns a description if the state store or the Raft core has failed.
     pub async fn compact_log(&self) -> Result<(), String> {
-        self.inner.tables.flush().await.map_err(|error| error.to_string())?;
+        self.inner.store.flush().await.map_err(|error| error.to_string())?;
         self.purge_log().await
     }
 
-    /// The same without a flush, unless a purge waits for one.
+    /// Like [`Self::compact_log`], but flushes only if a deferred purge needs it.
     pub(crate) async fn purge_log(&self) -> Result<(), String> {
-        maintenance::purge_now(&self.inner).await
+        log_compaction::purge_now(&self.inner).await
     }
 
-    /// Tells what the tables take on disk, in bytes: of what was not written lately the log keeps no more than that. Until it is told, their
-    /// size at the opening counts. To measure it is not the group's own work, as that waits for a disk which may hang.
+    /// Reports the state store's size on disk. The log retains no more bytes of old entries than that. Until the first call, the
+    /// size at opening is used. The group does not measure it itself, because that could block on a stalled disk.
     pub fn note_tables_bytes(&self, bytes: u64) {
-        self.inner.tables_bytes.store(bytes, Ordering::Relaxed);
+        self.inner.store_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Says whether the log's disk is short of room: then nothing is kept for single followers, and whoever lacks more than the log keeps for
-    /// everybody needs a checkpoint, or another one.
+    /// Sets whether the WAL's disk is low on space. If so, no entries are retained for individual followers. A follower that lags
+    /// beyond the ordinary retention then needs a (new) checkpoint.
     pub fn set_room_short(&self, is_short: bool) {
-        self.inner.is_room_short.store(is_short, Ordering::Relaxed);
+        self.inner.is_space_low.store(is_short, Ordering::Relaxed);
     }
 
-    /// Whether the node's log is short of room, files or memory.
-    pub(crate) fn is_log_short(&self) -> bool {
-        maintenance::is_short(&self.inner)
+    /// Whether the WAL is short of disk space, file descriptors or memory.
+    pub(crate) fn is_log_under_pressure(&self) -> bool {
+        log_compaction::is_under_pressure(&self.inner)
     }
 
-    /// Whether the disk hangs in something that this shard waits for.
+    /// Whether this shard is waiting for a stalled disk.
     #[must_use]
     pub fn is_disk_hung(&self) -> bool {
         self.inner.is_disk_hung.load(Ordering::Relaxed)
     }
 
-    /// Whether so much is committed and not applied here that callers would wait for it, if this node led.
+    /// Whether the apply backlog is so large that callers would wait for it if this node were the leader.
     #[must_use]
     pub(crate) fn applies_behind(&self) -> bool {
         let committed = self.inner.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index);
-        committed > self.inner.tables.applied().map_or(0, |id| id.index) + UNAPPLIED_ENTRIES_MAX
+        committed > self.inner.store.applied().map_or(0, |id| id.index) + UNAPPLIED_ENTRIES_MAX
     }
 
     /// Whether a follower is being sent a checkpoint.
     #[cfg(test)]
     pub(crate) fn is_sending_checkpoint(&self) -> bool {
-        self.inner.replicating.receivers.are_sent_checkpoints()
+        self.inner.replication.receivers.is_transferring()
     }
 
-    /// Whether it leads and says nothing.
+    /// Whether this node is a suspended leader.
     #[cfg(test)]
-    pub(crate) fn is_silent(&self) -> bool {
-        self.inner.replicating.silence.covers(&Ballot::new_committed(self.term(), 0))
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.inner.replication.suspension.covers(&Ballot::new_committed(self.term(), 0))
     }
 
-    /// Whether it is so as its quorum is gone.
+    /// Whether it is suspended because it lost its quorum.
     #[cfg(test)]
-    pub(crate) fn is_silent_for_lost_quorum(&self) -> bool {
-        self.inner.replicating.silence.is_for_lost_quorum()
+    pub(crate) fn is_suspended_for_lost_quorum(&self) -> bool {
+        self.inner.replication.suspension.is_for_lost_quorum()
     }
 
-    /// openraft's handle, to be called within [`Self::life`].
+    /// openraft's handle. Use it within the scope of [`Self::runtime`].
     pub(crate) fn raft(&self) -> &RaftGroup {
         &self.inner.raft
     }
 
-    /// Stops the shard on this node if it does not hold what it has acknowledged to the leader of `ballot`.
+    /// Stops the shard on this node if it lacks an entry that it acknowledged to the leader of `ballot`.
     pub(crate) fn check_holds(&self, ballot: &Ballot, acknowledged: &RaftLogId) -> Result<(), Status> {
-        match rollback_check::missing(&self.inner.log, &self.inner.tables, ballot, acknowledged) {
+        match rollback_check::missing(&self.inner.log, &self.inner.store, ballot, acknowledged) {
             None => Ok(()),
             Some(missing) => {
                 self.note_lost(missing);
-                self.check_sound()
+                self.check_consistent()
             }
         }
     }
 
-    /// Stops the shard on this node for good, as the node does not hold what it has acknowledged.
+    /// Stops the shard on this node permanently, because acknowledged entries were lost.
     pub(crate) fn note_lost(&self, what: String) {
-        // The first reason stands.
-        let _ = self.inner.replicating.lost.set(what);
+        // Keep the first reason.
+        let _ = self.inner.replication.lost.set(what);
     }
 
-    /// Stops the shard on this node, which cannot follow a newer program (decision 30).
+    /// Stops the shard on this node, because the leader writes a newer format. See `ops/docs/upgrades.md`.
     pub(crate) fn note_outdated(&self, what: String) {
         self.inner.outdated.send_replace(Some(what));
     }
 
-    /// Whether this replica holds what the others do.
     pub(crate) fn divergence(&self) -> &Divergence {
-        &self.inner.replicating.divergence
+        &self.inner.replication.divergence
     }
 
-    /// See [`Replicating::check_sound`].
-    pub(crate) fn check_sound(&self) -> Result<(), Status> {
-        self.inner.replicating.check_sound()
+    /// See [`ReplicationState::check_consistent`].
+    pub(crate) fn check_consistent(&self) -> Result<(), Status> {
+        self.inner.replication.check_consistent()
     }
 
-    /// The followers that this node has found, while it led, to hold another state than its own at the same entry; and the node itself, if it has
-    /// applied what a leader lacks.
+    /// The followers whose state hash differed from this node's at the same index while it was the leader. Includes this node if
+    /// it has applied entries that a leader lacks.
     #[must_use]
     pub fn replicas_that_differ(&self) -> Vec<NodeId> {
         let own = self.divergence().check_not_ahead().is_err().then(|| self.node_id());
         self.divergence().found().into_iter().chain(own).collect()
     }
 
-    /// How many heartbeats have come here since the start. That a node reaches its leader says nothing of the way back.
+    /// The number of heartbeats received since startup. Being able to reach the leader does not prove the reverse direction.
     #[must_use]
     pub fn heartbeats_heard(&self) -> u64 {
         self.inner.heartbeats_heard.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn hear_heartbeat(&self) {
+    pub(crate) fn count_heartbeat(&self) {
         self.inner.heartbeats_heard.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits while the log's sync is [overdue](crate::replication::sync_stall).
-    pub(crate) async fn overdue_sync_passed(&self) {
-        self.inner.overdue_sync.passed(&self.inner.log).await;
+    /// Waits while the WAL's fsync is [overdue](crate::replication::sync_stall).
+    pub(crate) async fn wait_for_stalled_sync(&self) {
+        self.inner.sync_stall.wait_if_overdue(&self.inner.log).await;
     }
 
-    /// This member's log.
     pub(crate) fn log(&self) -> &ShardLog {
         &self.inner.log
     }
 
-    /// How far this member holds the log: see [`crate::replication::retention_floor`].
+    /// The end of the log prefix that is durably committed on this member: see [`crate::replication::retention_floor`].
     pub(crate) fn held_end(&self) -> u64 {
         self.inner.held_end()
     }
 
-    /// How far every member does.
-    pub(crate) fn held_by_all(&self) -> &HeldByAll {
-        &self.inner.replicating.held_by_all
+    /// The minimum of [`Self::held_end`] over all members.
+    pub(crate) fn retention_floor(&self) -> &RetentionFloor {
+        &self.inner.replication.retention_floor
     }
 
-    /// The way to the other nodes.
     pub(crate) fn peers(&self) -> &Peers {
         &self.inner.peers
     }
 
-    /// The node's time and dice, as this shard has them.
-    pub(crate) fn life(&self) -> &Life {
-        &self.inner.life
+    /// The clock and RNG that this shard's Raft core uses.
+    pub(crate) fn runtime(&self) -> &ShardRuntime {
+        &self.inner.runtime
     }
 
     pub(crate) fn settings(&self) -> &GroupSettings {
         &self.inner.settings
     }
 
-    /// The birth that the membership knows for a node id.
-    pub(crate) fn known_birth(&self, node_id: NodeId) -> Option<uuid::Uuid> {
+    /// The instance id that the membership records for a node id.
+    pub(crate) fn known_instance(&self, node_id: NodeId) -> Option<uuid::Uuid> {
         self.inner.leadership.borrow().members.get(node_id).map(|node| node.birth_id)
     }
 
-    /// The other voters that have answered this leader within a lease.
-    fn living_voters<'a>(&self, status: &'a GroupStatus) -> impl Iterator<Item = (&'a NodeInfo, &'a Replication)> + use<'a> {
+    /// The other voters that have responded to this leader within a lease.
+    fn live_voters<'a>(&self, status: &'a GroupStatus) -> impl Iterator<Item = (&'a NodeInfo, &'a Replication)> + use<'a> {
         let lease = self.inner.settings.timing.election_max;
         let others = status.members.voters.iter().filter_map(|voter| Some((voter, status.replication.get(&voter.node_id)?)));
         others.filter(move |(_, follower)| follower.silent.is_some_and(|silent| silent < lease))
@@ -439,15 +441,16 @@ impl Inner {
     }
 }
 
-/// A client that is sent to the address that it has called believes that its name has led to another node, and connects anew.
+/// Never redirects to this node. A client that is redirected to the address it called assumes that the name resolved to another
+/// node, and reconnects.
 fn unless_own(leader: Option<NodeInfo>, own: NodeId) -> Option<NodeInfo> {
     leader.filter(|leader| leader.node_id != own)
 }
 
-/// Whether a shard with this log was ever part of a cluster.
+/// Whether the shard with this log has been initialized.
 pub(crate) fn is_initialized(log: &ShardLog) -> bool {
     let state = log.state();
     state.last.is_some() || state.purged.is_some()
 }
 
-type Answered = openraft::alias::OneshotReceiverOf<Types, openraft::raft::ClientWriteResult<Types>>;
+type WriteReceiver = openraft::alias::OneshotReceiverOf<Types, openraft::raft::ClientWriteResult<Types>>;

@@ -1,4 +1,4 @@
-//! Who a node is, and how other members know it.
+//! Node identity: node id, instance id and addresses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,21 +6,21 @@ use std::fmt;
 use cairn_machine::NodeId;
 use uuid::Uuid;
 
-/// A member's data, kept in the membership of every shard.
+/// A member's description, stored in the membership of every shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeInfo {
-    /// Its number; never reused.
+    /// The node id, which is never reused.
     pub node_id: NodeId,
-    /// Where its peer port listens, as `host:port`.
+    /// The address of the peer port, as `host:port`.
     pub peer_address: String,
-    /// Where its client port listens, as `host:port`.
+    /// The address of the client port, as `host:port`.
     pub client_address: String,
-    /// The birth of its data directory: a wiped node has another one and is refused under the old number.
+    /// The instance id of its data directory. A wiped node has a new one and is rejected under its old node id.
     pub birth_id: Uuid,
 }
 
 impl NodeInfo {
-    /// Whether it has another client address than the members know of it, who send clients there.
+    /// Whether its client address differs from the one in the membership, to which clients are sent.
     pub(crate) fn has_moved_from(&self, known: &Self) -> bool {
         self.client_address != known.client_address
     }
@@ -32,25 +32,25 @@ impl fmt::Display for NodeInfo {
     }
 }
 
-/// What a data directory says about its node; written once.
+/// The identity stored in a data directory. Written once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster to which it belongs.
+    /// The cluster's id.
     pub cluster_id: Uuid,
-    /// Its number in the cluster.
+    /// The node's id in the cluster.
     pub node_id: NodeId,
-    /// The birth of its data directory.
+    /// The instance id: a random id created with the data directory.
     pub birth_id: Uuid,
 }
 
 impl Identity {
-    /// The caller or target that this identity is in a peer call.
+    /// This identity as the caller or recipient of a peer RPC.
     pub(crate) fn party(&self) -> Party {
         Party { node_id: self.node_id, birth_id: self.birth_id }
     }
 }
 
-/// One side of a peer call.
+/// The caller or recipient of a peer RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Party {
     pub node_id: NodeId,
@@ -76,12 +76,12 @@ impl fmt::Display for Party {
     }
 }
 
-/// The founders of a cluster, as every one of them has them in its settings: peer addresses by node id.
+/// The initial members of a cluster: peer addresses by node id. All of them must have the same list in their configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Founders(pub BTreeMap<NodeId, String>);
 
 impl Founders {
-    /// One line for each, in order: what founders compare.
+    /// One `id=address` line per member, in id order. Initial members compare these at bootstrap.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
         self.0.iter().map(|(node_id, address)| format!("{node_id}={address}")).collect()

@@ -1,14 +1,14 @@
-//! Consensus for Cairn: openraft over Cairn's log, tables and rules. openraft is imported here alone, and none of its types leaves
-//! this crate.
+//! Consensus for Cairn: openraft on top of Cairn's WAL, state store and state machine. Only this crate imports openraft, and it
+//! exposes none of openraft's types.
 //!
-//! Where to start reading: [`Group`] is one shard's Raft group, the handle that the node holds; `group/start.rs` puts it together
-//! from the log store, the state machine and the network. [`Groups`] are the shards that are open on a node, [`PeerService`] what
-//! its peers may ask of them, [`Peers`] the way to them. [`form`] is the birth of a cluster.
+//! Start with [`Group`], the handle to one shard's Raft group. `group/start.rs` assembles it from the log store, the state
+//! machine and the network. [`Groups`] is the registry of a node's open shards, [`PeerService`] serves the peer RPCs, and
+//! [`Peers`] sends them. [`form`] bootstraps a cluster.
 //!
 //! Invariants
-//! - An entry is encoded once; the same bytes go to the log, its cache, the followers and the tables.
-//! - Acknowledged means synced on a quorum.
-//! - What may have happened is told as unknown, never as failed.
+//! - An entry is encoded once. The same bytes go to the WAL, its cache, the followers and the state store.
+//! - A proposal is acknowledged only after fsync on a quorum.
+//! - An operation that may have been applied is reported as unknown, never as failed.
 
 mod checkpoint;
 mod cluster;
@@ -50,15 +50,9 @@ pub use self::{
     TransferBackoff as FailedHandOvers,
 };
 
-// Public for whoever listens to what nodes say to each other.
+// Public for tools that inspect peer traffic.
 #[doc(hidden)]
-#[allow(
-    missing_docs,
-    clippy::all,
-    unused_qualifications,
-    rustdoc::all,
-    reason = "generated; its comments are in the protocol's file"
-)]
+#[allow(missing_docs, clippy::all, unused_qualifications, rustdoc::all, reason = "generated code, documented in the proto file")]
 pub mod proto {
     tonic::include_proto!("cairn.peer.v1");
 }

@@ -1,87 +1,87 @@
-//! The bounds of the peer protocol, and of the calls that wait for a shard. What bounds one module's own queues, pauses and tries stands
-//! there.
+//! Limits and timeouts of the peer protocol and of calls that wait for a shard. Limits internal to one module are defined there.
 
 use std::time::Duration;
 
-/// Largest message that a node takes from a peer, in bytes: the largest entry still fits.
+/// Maximum size of a peer message, in bytes. The largest entry fits.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Largest frame that a peer may send, in bytes: a system call for each.
+/// Maximum HTTP/2 frame size, in bytes. Each frame costs a system call.
 pub const PEER_FRAME_BYTES: u32 = 64 * 1024;
-/// Replication stops adding entries to one message at this size in bytes; one entry alone may be larger.
+/// Target size of an append request, in bytes. A single entry may be larger.
 pub(crate) const APPEND_BYTES_TARGET: usize = 1024 * 1024;
-/// Most entries in one replication message.
+/// Maximum entries in one append request.
 pub(crate) const APPEND_ENTRIES_MAX: u64 = 512;
-/// A member that lacks at most so many entries has caught up.
+/// A member that lacks at most this many entries is caught up.
 pub(crate) const CAUGHT_UP_ENTRIES: u64 = 1_000;
-/// Most streams that a peer may open at once on one connection: an append stream for each shard, and some to spare.
+/// Maximum concurrent streams on one peer connection: an append stream per shard, plus spares.
 pub const PEER_STREAMS_MAX: u32 = 512;
-/// Largest header list of a peer's call, in bytes.
+/// Maximum size of a peer RPC's header list, in bytes.
 pub const PEER_HEADERS_BYTES_MAX: u32 = 16 * 1024;
-/// Bytes that a peer may have on their way in one stream.
+/// HTTP/2 flow-control window of one stream, in bytes.
 pub(crate) const PEER_STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// The same in one connection.
+/// HTTP/2 flow-control window of one connection, in bytes.
 pub(crate) const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// A connection that is silent for this long is asked whether the peer is still there.
+/// Idle time before a keepalive ping.
 pub(crate) const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// A peer that has not answered that within this time has lost its connection.
+/// The connection is closed if a keepalive ping gets no response within this time.
 pub(crate) const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A ballot whose term is this far above our own is forged or damaged, and refused.
+/// A vote whose term exceeds the local term by more than this is forged or corrupt, and is rejected.
 pub(crate) const TERM_LEAP_MAX: u64 = 1 << 40;
-/// News of a commit waits this long for entries that take it along; a strong read on a follower hurries it.
+/// How long a commit notification waits for entries to piggyback on. A linearizable read on a follower flushes it.
 pub(crate) const COMMIT_HELD_MAX: Duration = Duration::from_millis(2);
-/// Heartbeats that wait to be sent to one peer.
+/// Maximum heartbeats queued for one peer.
 pub(crate) const BEATS_QUEUED_MAX: usize = 256;
-/// Heartbeats that were sent to one peer and not answered yet: more than all shards send while a disk stalls for [`STREAM_STALL_MAX`].
+/// Maximum unanswered heartbeats to one peer: more than all shards send while a disk stalls for [`STREAM_STALL_MAX`].
 pub(crate) const BEATS_IN_FLIGHT_MAX: usize = 1024;
-/// Heartbeats in one message.
+/// Maximum heartbeats in one message.
 pub(crate) const BEATS_PER_MESSAGE_MAX: usize = 128;
-/// A peer that refuses this node is connected to anew at most so often.
+/// Minimum interval between reconnects to a peer that rejects this node.
 pub(crate) const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// After a peer could not be reached it is left alone for this long.
+/// How long RPCs to a peer are skipped after it was found unreachable.
 pub(crate) const UNREACHABLE_PAUSE: Duration = Duration::from_millis(50);
-/// Replication to an unreachable peer is tried again after this long at first, doubling.
+/// Initial replication backoff for an unreachable peer. It doubles with each failure.
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Replication to an unreachable peer is tried again at least this often.
+/// Maximum replication backoff.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(400);
-/// Opening a stream to a peer takes at most this long, beside the time that its first request may travel.
+/// Timeout for opening a stream, in addition to the transmission time of its first request.
 pub(crate) const STREAM_OPEN_MAX: Duration = Duration::from_millis(1_000);
-/// A stream on which something is in flight and nothing came back for this long, beside the time that it may travel, is given up.
+/// Timeout for a response on a stream with requests in flight, in addition to their transmission time.
 pub(crate) const STREAM_STALL_MAX: Duration = Duration::from_millis(1_000);
-/// The slowest link between nodes that is waited for, in bytes a second: 8 Mbit/s.
+/// The slowest link that the timeouts allow for, in bytes per second: 8 Mbit/s.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1024 * 1024;
-/// One frame of a checkpoint travels and is written within this time; one of a very large checkpoint within a multiple, and one
-/// of many shards may travel for longer.
+/// Timeout for sending and writing one checkpoint frame. It is raised for very large checkpoints and for many shards.
 pub(crate) const CHECKPOINT_FRAME_MAX: Duration = Duration::from_secs(20);
-/// A peer that is asked for a checkpoint flushes first, behind its merges: the last time that it is asked it has this long to begin.
+/// How long a peer has to start sending a checkpoint in the final round of a fetch. It must flush first, which may wait for
+/// compactions.
 pub(crate) const CHECKPOINT_FLUSH_MAX: Duration = Duration::from_secs(120);
-/// A follower has this long to switch to a checkpoint that it received whole. Its sender waits longer where many shards share a link.
+/// Timeout for a follower to switch to a fully received checkpoint. The sender waits longer if many shards share the link.
 pub(crate) const CHECKPOINT_FINISH_MAX: Duration = Duration::from_secs(120);
-/// Frames of a checkpoint on their way at once.
+/// Maximum checkpoint frames queued for sending.
 pub(crate) const CHECKPOINT_FRAMES_QUEUED_MAX: usize = 4;
-/// A small question to a peer (hello, read index) is answered within this time.
-pub(crate) const QUESTION_MAX: Duration = Duration::from_millis(1_000);
-/// The same over a connection that is made for it, which has a second of its own.
-pub(crate) const FIRST_QUESTION_MAX: Duration = QUESTION_MAX.saturating_mul(2);
-/// In place of [`QUESTION_MAX`] for a read index behind what the leader has taken in: it waits for commits, and each question anew.
+/// Timeout for a small RPC, such as a probe or ReadIndex.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// The same, plus one second to establish a new connection.
+pub(crate) const FIRST_REQUEST_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_mul(2);
+/// Replaces [`REQUEST_TIMEOUT`] for a settling read. Such a read waits for commits, and a retry starts the wait again.
 pub(crate) const SETTLING_MAX: Duration = Duration::from_secs(10);
-/// A change of the members that was forwarded is answered within this time.
+/// Timeout for a membership change, including a forwarded one.
 pub(crate) const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(60);
-/// Entries that were proposed to one shard and not answered yet.
+/// Maximum proposals in flight per shard.
 pub(crate) const PROPOSALS_IN_FLIGHT_MAX: usize = 4096;
-/// Reads that wait for a barrier of one shard.
+/// Maximum reads waiting for a barrier per shard.
 pub(crate) const READS_WAITING_MAX: usize = 65_536;
-/// Heartbeat messages that wait for the transport; when they are this many the peer does not read, and more are lost.
+/// Maximum heartbeat messages queued for the transport. A full queue means that the peer is not reading, and further ones are
+/// dropped.
 pub(crate) const BEAT_MESSAGES_QUEUED_MAX: usize = 64;
 
-/// How long so many bytes may take on the way to a peer, beside the times above.
+/// The transmission time allowed for `bytes`, in addition to the timeouts above.
 pub(crate) fn travel_time(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 * 1_000_000 / LINK_BYTES_PER_SECOND_MIN as u64)
 }
 
-/// The same for entries of one shard while all others send theirs: the transport lets them take turns, so that all arrive late.
+/// The same while all `shards` send concurrently. The transport interleaves their streams, so all of them arrive late.
 pub(crate) fn shared_travel_time(bytes: usize, shards: u16) -> Duration {
     travel_time(bytes) * u32::from(shards)
 }
 
-/// A follower whose disk has no room for a checkpoint is sent the next one after this time.
-pub(crate) const NO_ROOM_PAUSE: Duration = Duration::from_secs(10);
+/// Delay before another checkpoint is sent to a node that had no disk space for the last one.
+pub(crate) const NO_SPACE_PAUSE: Duration = Duration::from_secs(10);

@@ -1,19 +1,19 @@
-//! Log lines that would come in crowds: whoever causes them could fill the disk with them.
+//! Rate limiter for log lines that would otherwise come in bursts and could fill the disk.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Between two such lines.
+/// Minimum interval between two lines.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// When a line was written last.
+/// Limits a log line to one per minute.
 #[derive(Debug, Default)]
 pub struct LogThrottle(Mutex<Option<Instant>>);
 
 impl LogThrottle {
-    /// Whether the line is due again; it is written then.
+    /// Whether the line may be logged now. If so, records it as logged.
     pub fn is_due(&self) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = last.is_none_or(|last| last.elapsed() >= INTERVAL);
@@ -29,10 +29,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_line_comes_at_once_and_then_once_a_minute() {
-        let seldom = LogThrottle::default();
-        assert!(seldom.is_due() && !seldom.is_due());
+    async fn first_line_is_due_immediately_then_once_a_minute() {
+        let throttle = LogThrottle::default();
+        assert!(throttle.is_due() && !throttle.is_due());
         tokio::time::advance(INTERVAL).await;
-        assert!(seldom.is_due() && !seldom.is_due());
+        assert!(throttle.is_due() && !throttle.is_due());
     }
 }

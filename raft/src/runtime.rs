@@ -1,13 +1,13 @@
-//! The runtime that consensus runs on: tokio's, in one node's time, with that node's dice.
+//! openraft's async runtime: tokio, with a per-node clock and a seeded RNG.
 //!
-//! openraft asks its runtime for the time, for sleep, for tasks and for chance without saying on whose behalf. A [`Life`] is that
-//! answer; it travels with the task, and every task hands it on to those that it spawns. What calls openraft from elsewhere does
-//! so through [`Life::scope`] or [`Life::enter`].
+//! openraft asks its runtime for the time, timers, tasks and randomness without identifying the node. A task-local
+//! [`ShardRuntime`] supplies that identity, and every task passes it on to the tasks that it spawns. Other callers of openraft
+//! must use [`ShardRuntime::scope`] or [`ShardRuntime::enter`].
 //!
 //! Invariants
-//! - Nothing random in consensus comes from anywhere but the node's seed.
-//! - A task of a node that stands still is not polled until it goes on.
-//! - Without a [`TimeControl`] everything is tokio's own.
+//! - All randomness in Raft comes from the node's seed.
+//! - The tasks of a paused node are not polled until it resumes.
+//! - Without a [`TimeControl`], time and scheduling are tokio's own.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -33,40 +33,41 @@ pub(crate) mod time_control;
 pub(crate) use instant::NodeInstant;
 
 tokio::task_local! {
-    static LIFE: Life;
+    static RUNTIME: ShardRuntime;
 }
 
-/// What consensus of one shard on one node lives by. Cheap to clone; all clones throw the same dice.
+/// The clock and RNG of one shard on one node. Cheap to clone; clones share the RNG.
 #[derive(Clone)]
-pub(crate) struct Life {
-    /// None: the runtime's own time.
-    pace: Option<Arc<dyn TimeControl>>,
-    dice: Arc<Mutex<StdRng>>,
-    /// One of its tasks has panicked. In an `Arc`, as a clone of the token itself takes a lock.
+pub(crate) struct ShardRuntime {
+    /// `None` uses tokio's clock.
+    clock: Option<Arc<dyn TimeControl>>,
+    rng: Arc<Mutex<StdRng>>,
+    /// Canceled when one of its tasks panics. In an `Arc`, because cloning the token itself takes a lock.
     panicked: Arc<CancellationToken>,
 }
 
-impl Life {
-    pub fn new(pace: Option<Arc<dyn TimeControl>>, seed: [u8; 32]) -> Self {
-        Self { pace, dice: Arc::new(Mutex::new(StdRng::from_seed(seed))), panicked: Arc::default() }
+impl ShardRuntime {
+    pub fn new(clock: Option<Arc<dyn TimeControl>>, seed: [u8; 32]) -> Self {
+        Self { clock, rng: Arc::new(Mutex::new(StdRng::from_seed(seed))), panicked: Arc::default() }
     }
 
-    /// A future that lives by this, but does not stand still by itself.
+    /// Runs a future with this clock and RNG. Pausing the node does not pause the future.
     pub fn scope<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
-        LIFE.scope(self.clone(), future)
+        RUNTIME.scope(self.clone(), future)
     }
 
-    /// A call that lives by this.
+    /// Runs a closure with this clock and RNG.
     pub fn enter<T>(&self, call: impl FnOnce() -> T) -> T {
-        LIFE.sync_scope(self.clone(), call)
+        RUNTIME.sync_scope(self.clone(), call)
     }
 
-    /// Waits until one of its tasks has panicked: openraft waits for few of its own, and would go on without replicating, or without its timers.
+    /// Waits until one of its tasks has panicked. openraft joins few of its tasks, and would continue without replication or
+    /// timers.
     pub async fn panicked(&self) {
         self.panicked.cancelled().await;
     }
 
-    /// A task that lives by this, and stands still when the node does.
+    /// Spawns a task with this clock and RNG. It pauses when the node does.
     pub fn spawn<T>(&self, future: T) -> tokio::task::JoinHandle<T::Output>
     where
         T: Future + Send + 'static,
@@ -79,47 +80,47 @@ impl Life {
                 resume_unwind(panic)
             })
         });
-        match self.pace.clone() {
-            None => tokio::spawn(LIFE.scope(self.clone(), future)),
-            Some(pace) => tokio::spawn(LIFE.scope(self.clone(), keep_pace(pace, future))),
+        match self.clock.clone() {
+            None => tokio::spawn(RUNTIME.scope(self.clone(), future)),
+            Some(clock) => tokio::spawn(RUNTIME.scope(self.clone(), pausable(clock, future))),
         }
     }
 }
 
-async fn keep_pace<T: Future>(pace: Arc<dyn TimeControl>, future: T) -> T::Output {
+async fn pausable<T: Future>(clock: Arc<dyn TimeControl>, future: T) -> T::Output {
     let mut future = pin!(future);
     poll_fn(|context| {
-        ready!(pace.poll_works(context));
+        ready!(clock.poll_works(context));
         future.as_mut().poll(context)
     })
     .await
 }
 
-/// Spawns a task that lives as its parent does.
+/// Spawns a task that inherits the current task's clock and RNG.
 pub(crate) fn spawn<T>(future: T) -> tokio::task::JoinHandle<T::Output>
 where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
 {
-    match LIFE.try_with(Life::clone) {
-        Ok(life) => life.spawn(future),
+    match RUNTIME.try_with(ShardRuntime::clone) {
+        Ok(runtime) => runtime.spawn(future),
         Err(_) => tokio::spawn(future),
     }
 }
 
-/// A stream that somebody else polls, in this task's time: it stands still when the node does.
-pub(crate) fn keep<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item> {
-    let life = LIFE.try_with(Life::clone).ok();
-    match life.and_then(|life| Some((life.pace.clone()?, life))) {
+/// Binds a stream that another task polls to the current task's clock. It pauses when the node does.
+pub(crate) fn bind_stream<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item> {
+    let runtime = RUNTIME.try_with(ShardRuntime::clone).ok();
+    match runtime.and_then(|runtime| Some((runtime.clock.clone()?, runtime))) {
         None => Either::Left(stream),
-        Some((pace, life)) => Either::Right(futures::stream::poll_fn(move |context| {
-            ready!(pace.poll_works(context));
-            life.enter(|| stream.poll_next_unpin(context))
+        Some((clock, runtime)) => Either::Right(futures::stream::poll_fn(move |context| {
+            ready!(clock.poll_works(context));
+            runtime.enter(|| stream.poll_next_unpin(context))
         })),
     }
 }
 
-/// Sleeps in the node's time.
+/// Sleeps on the node's clock.
 pub(crate) fn sleep(duration: Duration) -> tokio::time::Sleep {
     match arrival_after(duration) {
         Some(arrival) => tokio::time::sleep_until(arrival),
@@ -127,27 +128,27 @@ pub(crate) fn sleep(duration: Duration) -> tokio::time::Sleep {
     }
 }
 
-/// What the pace of the task says, if it has one.
-fn paced<T>(ask: impl FnOnce(&dyn TimeControl) -> T) -> Option<T> {
-    LIFE.try_with(|life| life.pace.as_deref().map(ask)).ok().flatten()
+/// Queries the current task's [`TimeControl`], if it has one.
+fn with_time_control<T>(query: impl FnOnce(&dyn TimeControl) -> T) -> Option<T> {
+    RUNTIME.try_with(|runtime| runtime.clock.as_deref().map(query)).ok().flatten()
 }
 
-/// When the node's instant comes on the runtime's clock.
+/// Converts an instant of the node's clock to tokio's clock.
 fn arrival(instant: NodeInstant) -> Instant {
-    paced(|pace| pace.arrival(instant.0)).unwrap_or(instant.0)
+    with_time_control(|clock| clock.arrival(instant.0)).unwrap_or(instant.0)
 }
 
-/// When a span of the node's time is over, on the runtime's clock.
+/// The instant on tokio's clock at which `duration` has passed on the node's clock.
 pub(crate) fn moment_after(duration: Duration) -> Instant {
     arrival_after(duration).unwrap_or_else(|| Instant::now() + duration)
 }
 
-/// When a span of the node's time is over, on the runtime's clock; none: as the runtime says.
+/// Like [`moment_after`]; `None` without a [`TimeControl`] or on overflow.
 fn arrival_after(duration: Duration) -> Option<Instant> {
-    paced(|pace| Some(pace.arrival(pace.now().checked_add(duration)?))).flatten()
+    with_time_control(|clock| Some(clock.arrival(clock.now().checked_add(duration)?))).flatten()
 }
 
-/// See the module.
+/// openraft's runtime, backed by the task-local [`ShardRuntime`].
 #[derive(Debug)]
 pub(crate) struct NodeRuntime(TokioRuntime);
 
@@ -196,22 +197,22 @@ impl AsyncRuntime for NodeRuntime {
     }
 
     /// # Panics
-    /// Outside of a node's life: two nodes would draw the same, or one would not draw from its seed.
+    /// Outside a [`ShardRuntime`] scope, where there is no seed to draw from.
     fn thread_rng() -> StdRng {
-        LIFE.with(|life| StdRng::from_rng(&mut *life.dice.lock().expect("no one panics while holding it")))
+        RUNTIME.with(|runtime| StdRng::from_rng(&mut *runtime.rng.lock().expect("lock is not poisoned")))
     }
 
-    /// For openraft's suites alone, as [`Self::block_on`].
+    /// Used only by openraft's test suites, like [`Self::block_on`].
     fn new(threads: usize) -> Self {
         Self(TokioRuntime::new(threads))
     }
 
-    /// What runs in here draws from a seed that is always the same.
+    /// Runs the future with a fixed seed.
     fn block_on<F, T>(&mut self, future: F) -> T
     where
         F: Future<Output = T>,
     {
-        self.0.block_on(Life::new(None, [0; 32]).scope(future))
+        self.0.block_on(ShardRuntime::new(None, [0; 32]).scope(future))
     }
 }
 

@@ -1,21 +1,21 @@
-//! What a shard's core is set up with.
+//! Settings of a shard's Raft group.
 
 use std::time::Duration;
 
 use cairn_machine::ShardId;
 
-/// How long nodes wait for each other.
+/// Heartbeat and election timing.
 ///
-/// A follower campaigns when it has not heard from the leader for `election_max` plus a draw between `election_min` and
-/// `election_max`: openraft lets the leader's lease, which is `election_max`, run out first. With the defaults a dead leader is
-/// replaced some 420 to 480 ms after its last sign of life; one whose connections have ended, right after its lease.
+/// A follower campaigns when it has not heard from the leader for `election_max` plus a random timeout between `election_min` and
+/// `election_max`: openraft first waits out the leader's lease, which is `election_max`. With the defaults, a dead leader is
+/// replaced about 420 to 480 ms after its last message. If its connections were closed, it is replaced right after its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// A leader gives a sign of life this often; whole milliseconds.
+    /// The heartbeat interval, in whole milliseconds.
     pub heartbeat: Duration,
-    /// Shortest draw; more than 1.25 heartbeats.
+    /// The minimum election timeout; more than 1.25 heartbeat intervals.
     pub election_min: Duration,
-    /// Longest draw, and the leader's lease.
+    /// The maximum election timeout, which is also the leader's lease.
     pub election_max: Duration,
 }
 
@@ -29,42 +29,43 @@ impl Default for Timing {
     }
 }
 
-/// Settings of one shard's core.
+/// Settings of one shard's Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSettings {
-    /// Which shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// How many shards there are: they share the link to each peer.
+    /// The number of shards. They share the link to each peer.
     pub shards: u16,
-    /// How long nodes wait for each other.
+    /// Heartbeat and election timing.
     pub timing: Timing,
-    /// For so long at most entries are gathered for a follower that no commit waits for, while commits take less than a quarter of it; heartbeats
-    /// for one that no read waits for, half as long. Zero: not at all.
+    /// Maximum coalescing delay for appends to a follower outside the fastest quorum. It applies while commits take less than a
+    /// quarter of it. Heartbeats are delayed for half as long. Zero disables coalescing.
     pub trailing_max: Duration,
-    /// So many flushed entries stay in the log for followers that are a little behind, unless all members hold them.
+    /// The number of flushed entries retained for lagging followers, unless all members hold them.
     pub log_keep_entries: u64,
-    /// About so many bytes of flushed entries stay at most in the log, whatever `log_keep_entries` says.
+    /// Approximate limit on the bytes of flushed entries retained, regardless of `log_keep_entries`.
     pub log_keep_bytes: u64,
-    /// For so many bytes of the tables the log keeps 20,000 entries and 64 MiB at least, whatever those two say, as far as the node can afford it.
+    /// For each multiple of this state store size, the log retains at least 20,000 entries and 64 MiB. This overrides the two
+    /// limits above, as far as the node's WAL limits allow.
     pub tables_step_bytes: u64,
-    /// At least what was written within this time stays in the log, as far as the two bounds above go; of what is older no more than the tables
-    /// weigh.
+    /// Entries written within this time are retained, subject to the limits above. Older ones are retained only up to the size of
+    /// the state store.
     pub log_keep_time: Duration,
-    /// So many bytes stay in the log while a follower reads them: one that is further behind needs a checkpoint. What is written until it has
-    /// that, and has caught up, stays too, as long as the disk has room.
+    /// The bytes retained for a follower that is reading the log. A follower further behind needs a checkpoint. Entries written
+    /// until it has installed that and caught up are retained too, as long as the disk has free space.
     pub log_behind_bytes_max: u64,
-    /// Where the node's log has more segments than this, nothing is kept for single followers: each takes two open files.
+    /// With more WAL segments than this, nothing is retained for individual followers. Each segment takes two file descriptors.
     pub log_segments_max: usize,
-    /// The same where the node's log has more entries than this: each takes 32 bytes of memory.
+    /// The same limit for the number of entries in the WAL. Each takes 32 bytes of memory.
     pub log_entries_max: usize,
-    /// How often the log is looked over for entries that can go.
+    /// Interval of the maintenance loop, which runs log compaction.
     pub upkeep_interval: Duration,
-    /// It is also looked over each time that it has grown by so many bytes.
+    /// Log compaction also runs whenever the log has grown by this many bytes.
     pub upkeep_bytes: u64,
-    /// Peer addresses that are asked for a checkpoint if the tables are lost.
+    /// Addresses of the peers to fetch a checkpoint from if the state store is lost.
     pub recovery_peers: Vec<String>,
-    /// How long peers are asked for it before the last round, behind which the start fails; the time of the first few transfers does not count,
-    /// nor that in which the own disk hangs under one.
+    /// How long to retry that fetch before a final round, after which startup fails. The first few transfers do not count, nor
+    /// does time in which the local disk stalls during one.
     pub recovery_deadline: Duration,
 }
 
@@ -79,7 +80,7 @@ impl GroupSettings {
             trailing_max: Duration::from_millis(8),
             log_keep_entries: 20_000,
             log_keep_bytes: 64 * 1024 * 1024,
-            // Some forty seconds of a checkpoint.
+            // About 40 seconds of checkpoint transfer.
             tables_step_bytes: 4 * 1024 * 1024 * 1024,
             log_keep_time: Duration::from_secs(15),
             log_behind_bytes_max: 512 * 1024 * 1024,

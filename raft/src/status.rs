@@ -1,4 +1,4 @@
-//! What a shard's core looks like from outside.
+//! Status of a shard's Raft group, as reported to the rest of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,36 +11,36 @@ use crate::entry::decode_ballot;
 use crate::identity::NodeInfo;
 use crate::type_config::{Ballot, StoredMembers, Types};
 
-/// What a node is in a shard.
+/// A node's role in a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Takes proposals.
+    /// Accepts proposals.
     Leader,
     /// Votes, and follows a leader.
     Follower,
-    /// Wants to lead.
+    /// Campaigns for leadership.
     Candidate,
-    /// Follows without a vote; also a node that was never in the cluster.
+    /// Replicates without voting. Also the role of an uninitialized node.
     #[default]
     Learner,
-    /// Its core has stopped.
+    /// The Raft core has stopped.
     Stopped,
 }
 
-/// Who leads a shard, as one of its nodes sees it; changes seldom.
+/// A shard's leader and membership, as one node sees them. Changes rarely.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The term of the newest vote.
     pub term: u64,
-    /// Who leads, if known.
+    /// The leader, if known.
     pub leader: Option<NodeInfo>,
-    /// Whether it is this node.
+    /// Whether this node is the leader.
     pub is_leader: bool,
     /// The members.
     pub members: GroupMembers,
 }
 
-/// Whether `count` of so many `voters` are more than half of them.
+/// Whether `count` is a majority of `voters`.
 #[must_use]
 pub fn is_majority(count: usize, voters: usize) -> bool {
     count * 2 > voters
@@ -49,11 +49,11 @@ pub fn is_majority(count: usize, voters: usize) -> bool {
 /// The members of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupMembers {
-    /// They vote.
+    /// Members that count toward the quorum.
     pub voters: Vec<NodeInfo>,
-    /// They follow without a vote.
+    /// Members that replicate without voting.
     pub learners: Vec<NodeInfo>,
-    /// Whether a change from one set of voters to another is on its way.
+    /// Whether a change of the voter set is in progress.
     pub changing: bool,
 }
 
@@ -69,75 +69,75 @@ impl GroupMembers {
         self.all().find(|node| node.node_id == node_id)
     }
 
-    /// Whether a node votes.
+    /// Whether a node is a voter.
     #[must_use]
     pub fn is_voter(&self, node_id: NodeId) -> bool {
         self.voters.iter().any(|node| node.node_id == node_id)
     }
 
-    /// Whether anybody else than a node votes.
+    /// Whether there is a voter other than `node_id`.
     pub(crate) fn has_voters_besides(&self, node_id: NodeId) -> bool {
         self.voters.iter().any(|node| node.node_id != node_id)
     }
 }
 
-/// How far a follower or learner is, as the leader sees it.
+/// The replication progress of a follower or learner, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replication {
-    /// The last entry that it is known to have: it has answered that it is durable there.
+    /// The last index that it has acknowledged as durable.
     pub matched: Option<u64>,
-    /// Entries that it does not have yet.
+    /// The number of entries that it lacks.
     pub lag_entries: u64,
-    /// Since its last answer; none if it never answered this leader.
+    /// Time since its last response; `None` if it has never responded to this leader.
     pub silent: Option<Duration>,
 }
 
-/// A vote as a node gave it: durable before anybody heard of it.
+/// A node's vote. It is durable before any other node learns of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Voted {
-    /// In which term.
+    /// The vote's term.
     pub term: u64,
-    /// For whom; in term 0 for nobody.
+    /// The node voted for. Meaningless in term 0.
     pub node_id: NodeId,
-    /// Whether that one is known to have been elected.
+    /// Whether that node is known to have won the election.
     pub is_elected: bool,
 }
 
-/// A shard's core at one moment.
+/// The status of a shard's Raft group at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Which shard.
+    /// The shard's id.
     pub shard: ShardId,
     /// The term of the newest vote.
     pub term: u64,
     /// The newest vote of this node.
     pub vote: Voted,
-    /// What this node is.
+    /// This node's role.
     pub role: Role,
-    /// Who leads, if known.
+    /// The leader, if known.
     pub leader: Option<NodeInfo>,
     /// Index of the last entry in the log.
     pub last: Option<u64>,
-    /// Index up to which entries are known to be on a quorum.
+    /// The commit index known to this node.
     pub committed: Option<u64>,
     /// Index up to which entries are applied.
     pub applied: Option<u64>,
-    /// Index up to which the tables are flushed.
+    /// Index up to which the state store is flushed.
     pub flushed: Option<u64>,
-    /// Index up to which entries have left the log.
+    /// Index up to which the log is purged.
     pub purged: Option<u64>,
-    /// Index of the checkpoint: entries up to it may leave the log.
+    /// Index of the latest checkpoint. Entries up to it may be purged.
     pub checkpoint: Option<u64>,
     /// The members.
     pub members: GroupMembers,
-    /// For each other member; empty on all but the leader.
+    /// The progress of each other member. Empty except on the leader.
     pub replication: BTreeMap<NodeId, Replication>,
-    /// Index and hash of the state: equal indexes have equal hashes on all replicas.
+    /// The applied index and the state hash. Replicas at the same index have the same hash.
     pub state_hash: Option<(u64, u128)>,
 }
 
 impl Voted {
-    /// A vote as the log holds it; none if the bytes are none. For tools that look into a log.
+    /// Decodes a vote as stored in the log; `None` if the bytes are invalid. For tools that inspect a log.
     #[must_use]
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         decode_ballot(bytes).ok().map(|ballot| voted(&ballot))
@@ -159,10 +159,11 @@ pub(crate) fn role(state: ServerState) -> Role {
     }
 }
 
-/// The members by the newest membership in a log and the last one that is known to be committed.
+/// Combines the newest membership in the log with the last committed one.
 ///
-/// Where all quorums before and after meet, as where one voter comes or goes, openraft makes a change in one entry. Until that is committed
-/// another leader may cut it off: so it is told as a joint one is, with all who vote on either side.
+/// If all old and new quorums intersect, as when one voter is added or removed, openraft makes the change in a single entry.
+/// Another leader may truncate that entry until it commits, so it is reported like a joint membership, with the voters of both
+/// sides.
 pub(crate) fn members(newest: &StoredMembers, committed: &StoredMembers) -> GroupMembers {
     let sets = voter_sets(newest, committed);
     let votes = |id: &u64| sets.iter().any(|voters| voters.contains(id));
@@ -171,7 +172,7 @@ pub(crate) fn members(newest: &StoredMembers, committed: &StoredMembers) -> Grou
     GroupMembers { voters, learners, changing: sets.len() > 1 }
 }
 
-/// The voters; those before a change too, while that may come to nothing.
+/// The voter sets in effect, including the old one while a change may still be rolled back.
 pub(crate) fn voter_sets<'a>(newest: &'a StoredMembers, committed: &'a StoredMembers) -> Vec<&'a BTreeSet<u64>> {
     match (&committed.get_joint_config()[..], &newest.get_joint_config()[..]) {
         ([before], [after]) if before != after => vec![before, after],
@@ -179,13 +180,13 @@ pub(crate) fn voter_sets<'a>(newest: &'a StoredMembers, committed: &'a StoredMem
     }
 }
 
-/// How far the others are, on the leader.
+/// The progress of the other members. Empty except on the leader.
 pub(crate) fn replication(metrics: &RaftMetrics<Types>) -> BTreeMap<NodeId, Replication> {
     let Some(replication) = &metrics.replication else { return BTreeMap::new() };
     let next = metrics.last_log_index.map_or(0, |index| index + 1);
     let silent = |id: &u64| {
-        let heard = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
-        Some(heard.elapsed())
+        let last_response = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
+        Some(last_response.elapsed())
     };
     replication
         .iter()

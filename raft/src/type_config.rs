@@ -1,4 +1,4 @@
-//! The types that openraft works with here. None of them leaves this crate.
+//! openraft's type configuration. None of these types is exposed by this crate.
 
 use cairn_machine::Reply;
 use openraft::impls::leader_id_adv::LeaderId;
@@ -8,12 +8,12 @@ use crate::entry::Record;
 use crate::identity::NodeInfo;
 use crate::runtime::NodeRuntime;
 
-/// The answers to one entry's commands, in order.
+/// The replies to one entry's commands, in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replies(pub Vec<Reply>);
 
 openraft::declare_raft_types!(
-    /// openraft over Cairn's records and members.
+    /// openraft's types for Cairn's records and members.
     pub(crate) Types:
         D = Record,
         R = Replies,
@@ -30,7 +30,7 @@ pub(crate) type Members = Membership<u64, NodeInfo>;
 pub(crate) type StoredMembers = StoredMembership<LeaderId<u64, u64>, Members>;
 pub(crate) type CheckpointMeta = openraft::alias::SnapshotMetaOf<Types>;
 
-/// A log id from its parts.
+/// Builds a log id.
 pub(crate) fn log_id(term: u64, leader: u64, index: u64) -> RaftLogId {
     RaftLogId { leader_id: LeaderId { term, node_id: leader }, index }
 }

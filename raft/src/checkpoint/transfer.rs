@@ -1,10 +1,10 @@
-//! Checkpoints on their way between nodes: a head, frames in order, and an end that says how many there were.
+//! Snapshot transfer: streams a checkpoint between nodes as a header, frames in order, and a trailer with the frame count.
 //!
 //! Invariants
-//! - What is sent is read from the tables when it is sent, with its own applied index: nothing is kept for a follower that may come.
-//! - Half a checkpoint is never installed: the frames go into a new generation of the tables, and one switch makes it current.
-//! - Who answers a checkpoint holds all of it durably: in its tables, or in its log.
-//! - What a follower will lack behind its checkpoint stays in the log: see [`crate::replication::catch_up`].
+//! - A checkpoint is read from the state store when it is sent, and carries its own applied index. None is prepared in advance.
+//! - Installation is atomic: frames are written to a new generation of the state store, and a single switch makes it current.
+//! - A node that acknowledges a checkpoint holds all of it durably, in its state store or its log.
+//! - The leader retains the entries that follow the checkpoint: see [`crate::replication::catch_up`].
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::transport::peers::{NOT_NOW, PeerLink};
 use crate::transport::wire::{put_ballot, put_log_id, take_ballot, take_log_id};
 use crate::type_config::{Ballot, CheckpointMeta, StoredMembers};
 
-/// Brings a checkpoint to a follower, as the leader; gives the follower's ballot.
+/// Sends a checkpoint from the leader to a follower. Returns the follower's vote.
 pub(crate) async fn send(
     link: &PeerLink,
     request: impl FnOnce(ReceiverStream<proto::CheckpointPart>) -> Request<ReceiverStream<proto::CheckpointPart>>,
@@ -36,35 +36,35 @@ pub(crate) async fn send(
     ballot: &Ballot,
     handle: CheckpointHandle,
 ) -> Result<Ballot, Status> {
-    let CheckpointHandle::Local(tables) = handle else {
-        return Err(Status::internal("a checkpoint that was received is not sent on"));
+    let CheckpointHandle::Local(store) = handle else {
+        return Err(Status::internal("a received checkpoint cannot be forwarded"));
     };
-    let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
+    let checkpoint = store.checkpoint().await.map_err(|error| store_failed(&error))?;
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
     let head = put_head(shard, ballot, &checkpoint)?;
-    // What is queued has yet to travel, and so have a frame that is encoded and one that is on its way.
+    // Allow time for the queued frames, plus one that is encoded and one in transit.
     let time_max = finish_max(&head).max(travel_max(shards) * (CHECKPOINT_FRAMES_QUEUED_MAX as u32 + 2));
     let reading = async {
         match put_parts(head, checkpoint, shards, &parts, |part| part).await {
-            // Where the other side has ended the call its answer says why.
+            // If the receiver ended the RPC, its response carries the reason.
             Err(status) if !parts.is_closed() => return Err(status),
             _ => drop(parts),
         }
-        // From here on the follower works alone; the answer below ends the wait.
+        // Everything is sent. The follower's response ends this wait.
         tokio::time::sleep(time_max).await;
         Err::<Ballot, _>(Status::deadline_exceeded("the follower did not install the checkpoint in time"))
     };
-    let line = link.transfer_line()?;
-    let mut client = line.client();
-    let answer = client.checkpoint(request(ReceiverStream::new(stream)));
+    let connection = link.transfer_connection()?;
+    let mut client = connection.client();
+    let response = client.checkpoint(request(ReceiverStream::new(stream)));
     tokio::select! {
         biased;
-        answer = answer => take_ballot(answer?.into_inner().ballot.as_ref()),
+        response = response => take_ballot(response?.into_inner().ballot.as_ref()),
         failed = reading => failed,
     }
 }
 
-/// Reads a checkpoint and hands it over part by part, as fast as it is taken; `wrap` makes of a part what travels.
+/// Reads a checkpoint and sends it to `parts`, with back-pressure. `wrap` converts each part to the channel's item type.
 pub(crate) async fn put_parts<T>(
     head: proto::CheckpointHead,
     checkpoint: Checkpoint,
@@ -76,30 +76,31 @@ pub(crate) async fn put_parts<T>(
     let mut source = Frames::of(checkpoint);
     let (mut frames, time_max) = (0, part_max(&head, shards));
     put_part(wrap(Part::Head(head)), parts, time_max).await?;
-    while let Some(frame) = source.next().await.map_err(|error| tables_failed(&error))? {
+    while let Some(frame) = source.next().await.map_err(|error| store_failed(&error))? {
         frames += 1;
         put_part(wrap(Part::Frame(frame)), parts, time_max).await?;
     }
     put_part(wrap(Part::End(frames)), parts, time_max).await
 }
 
-/// How long a frame of a checkpoint may take: behind one of a large checkpoint more is written at a time.
+/// Timeout for one frame. A large checkpoint is written in larger batches, so its frames get more time.
 fn frame_max(head: &proto::CheckpointHead) -> Duration {
     let times = CheckpointInstall::run_bytes(head.disk_bytes).div_ceil(CheckpointInstall::run_bytes(0));
     CHECKPOINT_FRAME_MAX.saturating_mul(u32::try_from(times).unwrap_or(u32::MAX))
 }
 
-/// How long the largest frame may travel while so many shards send theirs: it holds one row at least, however large that is.
+/// Time allowed to transmit the largest frame while `shards` shards send concurrently. A frame holds at least one row of any
+/// size.
 fn travel_max(shards: u16) -> Duration {
     shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards)
 }
 
-/// How long either side waits for the other one to give or take the next part.
+/// How long either side waits for the other to send or accept the next part.
 fn part_max(head: &proto::CheckpointHead, shards: u16) -> Duration {
     frame_max(head).max(travel_max(shards))
 }
 
-/// How long its end may take, at which what is left of it is written.
+/// Timeout for finishing an install, which writes the remaining data.
 fn finish_max(head: &proto::CheckpointHead) -> Duration {
     CHECKPOINT_FINISH_MAX + frame_max(head) - CHECKPOINT_FRAME_MAX
 }
@@ -107,31 +108,31 @@ fn finish_max(head: &proto::CheckpointHead) -> Duration {
 async fn put_part<T>(part: T, parts: &mpsc::Sender<T>, time_max: Duration) -> Result<(), Status> {
     match tokio::time::timeout(time_max, parts.send(part)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(Status::cancelled("the other side has ended the call")),
-        Err(_) => Err(Status::deadline_exceeded("a part of the checkpoint was not taken in time")),
+        Ok(Err(_)) => Err(Status::cancelled("the receiver ended the RPC")),
+        Err(_) => Err(Status::deadline_exceeded("timed out sending a checkpoint part")),
     }
 }
 
-/// The first part of every checkpoint.
+/// Receives the header, which is the first part of every checkpoint.
 pub(crate) async fn take_head(
     parts: &mut Streaming<proto::CheckpointPart>,
     time_max: Duration,
 ) -> Result<proto::CheckpointHead, Status> {
     match next_part(parts, time_max).await? {
         Part::Head(head) => Ok(head),
-        Part::Frame(_) | Part::End(_) => Err(Status::invalid_argument("a checkpoint begins with its head")),
+        Part::Frame(_) | Part::End(_) => Err(Status::invalid_argument("a checkpoint must start with a header")),
     }
 }
 
-/// Writes all frames into a new generation of the tables.
+/// Writes all frames to a new generation of the state store.
 pub(crate) async fn take_frames(
-    tables: &ShardStore,
+    store: &ShardStore,
     head: &proto::CheckpointHead,
     shards: u16,
     parts: &mut Streaming<proto::CheckpointPart>,
 ) -> Result<CompleteCheckpoint, Status> {
-    let begun = tables.begin_install(head.disk_bytes).await;
-    let mut install = begun.map_err(|error| not_installed(&error))?;
+    let started = store.begin_install(head.disk_bytes).await;
+    let mut install = started.map_err(|error| install_error(&error))?;
     let mut frames = 0_u64;
     loop {
         match next_part(parts, part_max(head, shards)).await? {
@@ -141,27 +142,27 @@ pub(crate) async fn take_frames(
             }
             Part::End(sent) if sent == frames => break,
             Part::End(sent) => {
-                return Err(Status::data_loss(format!("the checkpoint has {sent} frames, {frames} came")));
+                return Err(Status::data_loss(format!("the checkpoint has {sent} frames, but {frames} were received")));
             }
-            Part::Head(_) => return Err(Status::invalid_argument("a checkpoint has one head")),
+            Part::Head(_) => return Err(Status::invalid_argument("the checkpoint has a second header")),
         }
     }
     let finish = tokio::time::timeout(finish_max(head), install.finish());
-    finish.await.map_err(|_| too_late())?.map_err(|error| not_installed(&error))
+    finish.await.map_err(|_| timed_out())?.map_err(|error| install_error(&error))
 }
 
 async fn write_frame(install: &mut CheckpointInstall, frame: Bytes, time_max: Duration) -> Result<(), Status> {
     let written = tokio::time::timeout(time_max, install.write(frame));
-    written.await.map_err(|_| too_late())?.map_err(|error| not_installed(&error))
+    written.await.map_err(|_| timed_out())?.map_err(|error| install_error(&error))
 }
 
 async fn next_part(parts: &mut Streaming<proto::CheckpointPart>, time_max: Duration) -> Result<Part, Status> {
-    let part = tokio::time::timeout(time_max, parts.message()).await.map_err(|_| too_late())??;
+    let part = tokio::time::timeout(time_max, parts.message()).await.map_err(|_| timed_out())??;
     part.and_then(|part| part.part).ok_or_else(|| Status::data_loss("the checkpoint ended early"))
 }
 
 pub(crate) fn put_head(shard: ShardId, ballot: &Ballot, checkpoint: &Checkpoint) -> Result<proto::CheckpointHead, Status> {
-    let applied = checkpoint.applied().ok_or_else(|| Status::failed_precondition("the tables are empty"))?;
+    let applied = checkpoint.applied().ok_or_else(|| Status::failed_precondition("the state store is empty"))?;
     Ok(proto::CheckpointHead {
         shard: u32::from(shard.0),
         ballot: Some(put_ballot(ballot)),
@@ -170,36 +171,36 @@ pub(crate) fn put_head(shard: ShardId, ballot: &Ballot, checkpoint: &Checkpoint)
     })
 }
 
-/// What openraft wants to know of a checkpoint: from what was installed, which is checked, and not from the head. They must agree.
+/// Builds openraft's snapshot metadata from the verified, installed data, and checks that the header agrees with it.
 pub(crate) fn meta_of(installed: &CompleteCheckpoint, head: &proto::CheckpointHead) -> Result<CheckpointMeta, Status> {
     let applied = installed.applied().map(raft_log_id);
     if applied.is_none() || applied != head.applied.as_ref().map(take_log_id) {
-        return Err(Status::data_loss("the checkpoint does not end where its head says"));
+        return Err(Status::data_loss("the checkpoint's applied index does not match its header"));
     }
     let (members_at, record) = decode_members(installed.membership(), &Bytes::new())
-        .map_err(|error| Status::data_loss(format!("the checkpoint's members: {error}")))?;
+        .map_err(|error| Status::data_loss(format!("invalid membership in the checkpoint: {error}")))?;
     Ok(CheckpointMeta { last_log_id: applied, last_membership: StoredMembers::new(members_at, record.members) })
 }
 
-/// What lasts is told apart, so that whoever sends waits before it tries again: a disk without room, and another checkpoint that comes in, as from
-/// the leader before this one.
-fn not_installed(error: &CheckpointError) -> Status {
+/// Gives persistent conditions their own status codes, so that the sender backs off: lack of disk space, and another install in
+/// progress, for example from the previous leader.
+fn install_error(error: &CheckpointError) -> Status {
     if let CheckpointError::NoRoom { .. } | CheckpointError::Refused { .. } = error {
-        tracing::warn!(%error, "a checkpoint is refused");
+        tracing::warn!(%error, "rejected a checkpoint");
     }
     match error {
         CheckpointError::NoRoom { .. } => Status::resource_exhausted(error.to_string()),
         CheckpointError::Tables(StoreError::TooMany { .. }) => Status::new(NOT_NOW, error.to_string()),
-        CheckpointError::Refused { .. } | CheckpointError::Tables(_) => tables_failed(error),
+        CheckpointError::Refused { .. } | CheckpointError::Tables(_) => store_failed(error),
     }
 }
 
-pub(crate) fn tables_failed(error: &impl std::fmt::Display) -> Status {
+pub(crate) fn store_failed(error: &impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
-fn too_late() -> Status {
-    Status::deadline_exceeded("a part of the checkpoint did not come, or was not written, in time")
+fn timed_out() -> Status {
+    Status::deadline_exceeded("timed out receiving or writing a checkpoint part")
 }
 
 #[cfg(test)]
@@ -207,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_has_as_much_more_time_as_more_is_written_behind_it() {
+    fn frame_timeout_grows_with_checkpoint_size() {
         let seconds = |disk_bytes| frame_max(&proto::CheckpointHead { disk_bytes, ..Default::default() }).as_secs();
         assert_eq!([0, 16 << 30, 64 << 30, u64::MAX].map(seconds), [20, 20, 80, 160]);
     }

@@ -4,7 +4,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::checkpoint::transfer::{meta_of, put_head, put_parts, tables_failed, take_frames};
+use crate::checkpoint::transfer::{meta_of, put_head, put_parts, store_failed, take_frames};
 use crate::entry::ballot_of;
 use crate::group::Group;
 use crate::limits::{CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAMES_QUEUED_MAX};
@@ -16,18 +16,19 @@ use crate::type_config::{Ballot, Types};
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 type Parts = ReceiverStream<Result<proto::CheckpointPart, Status>>;
 
-/// Gives a checkpoint to a node that lost its tables.
+/// Streams a checkpoint to a node that lost its state store.
 pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
-    let tables = group.tables().clone();
-    if tables.applied().is_none_or(|id| id.index < index_min) {
-        return Err(Status::failed_precondition(format!("index {index_min} is not applied here")));
+    let store = group.tables().clone();
+    if store.applied().is_none_or(|id| id.index < index_min) {
+        return Err(Status::failed_precondition(format!("index {index_min} is not applied on this node")));
     }
     let (shard, shards, log) = (group.shard(), group.settings().shards, group.log().clone());
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
     tokio::spawn(async move {
         let reading = async {
-            let checkpoint = tables.checkpoint().await.map_err(|error| tables_failed(&error))?;
-            // Behind the checkpoint: what was applied until then was committed under this vote, or a lower one. Without any, nothing is raised.
+            let checkpoint = store.checkpoint().await.map_err(|error| store_failed(&error))?;
+            // Read the vote after taking the checkpoint: everything in it was committed under this vote or a lower one. A zero
+            // vote raises nothing on the receiver.
             let vote = ballot_of(&log.state());
             let head = put_head(shard, &vote.unwrap_or_else(|| Ballot::new(0, 0)), &checkpoint)?;
             put_parts(head, checkpoint, shards, &parts, Ok).await
@@ -39,7 +40,7 @@ pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
     Ok(ReceiverStream::new(stream))
 }
 
-/// Takes a checkpoint from the leader and installs it; gives this node's ballot.
+/// Receives and installs a checkpoint from the leader. Returns this node's vote.
 pub(crate) async fn receive(
     group: &Group,
     ballot: Ballot,
@@ -48,14 +49,16 @@ pub(crate) async fn receive(
 ) -> Result<Ballot, Status> {
     let installed = take_frames(group.tables(), &head, group.settings().shards, parts).await?;
     let meta = meta_of(&installed, &head)?;
-    // Only now, as the transfer may have taken long. openraft panics over a checkpoint of a later term that ends below what is committed here.
+    // Check after the transfer, which may take long. openraft panics on a snapshot of a later term that ends below the local
+    // commit index.
     group.divergence().compare_with_leader(&ballot, meta.last_log_id);
-    group.check_sound()?;
+    group.check_consistent()?;
     let snapshot = Snapshot { meta, snapshot: CheckpointHandle::Received(Box::new(installed)) };
     let install = async {
-        let response = group.life().scope(group.raft().install_full_snapshot(ballot, snapshot)).await;
+        let response = group.runtime().scope(group.raft().install_full_snapshot(ballot, snapshot)).await;
         let response = response.map_err(|fatal| Status::new(NOT_NOW, fatal.to_string()))?;
-        // The answer counts for a quorum: we do not rely on what openraft waits for where it has taken these entries already, and drops the checkpoint.
+        // The response counts toward a quorum, so sync explicitly. If openraft already has these entries it drops the checkpoint,
+        // and we do not rely on it to wait for the fsync then.
         group.log().synced().await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
         Ok(response.vote)
     };

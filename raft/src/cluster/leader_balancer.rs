@@ -1,19 +1,18 @@
-//! Spreads the leaders of shards over the nodes, gently.
+//! Leader balancing: gradually spreads shard leaders over the nodes.
 //!
-//! Each shard has a preferred leader: the voters in order of their node ids, counted round by the shard's number. A leader that is
-//! not the preferred one hands over when that one is healthy and has caught up.
-//! A node that [serves no clients](make_way), or that [they would not find](make_way_where_moved), hands over all that it leads instead.
+//! Each shard has a preferred leader: the voters in node id order, assigned round-robin by shard number. Any other leader
+//! transfers leadership once the preferred node is healthy and caught up. A node that [is not serving](make_way), or whose
+//! [client address has changed](make_way_where_moved), transfers all of its shards instead.
 //!
-//! Invariants, of spreading
-//! - A node that serves hands over at most one shard at a time, with a pause after it.
-//! - Nothing is handed over to a node that is behind with its log or its tables, was silent, or does not serve its clients: what it leads may take no writes while it has
-//!   other shards to open, while its disk hangs, or while it stops.
-//! - Nor to one that has moved: clients are sent to where it was.
-//! - Nor to one that takes longer than a heartbeat to answer while others do not: it could keep no lease.
-//! - Nor to one with another heartbeat, as while the timing is changed node by node: the others would depose a slower one, and a quicker one
-//!   is too quick for what made the change needed.
-//! - Nor soon again to one that did not take over, as where its syncs are too slow for an election: each try is an outage of the shard.
-//!   Nor to one that has soon lost it again, as where its links come and go.
+//! A serving node transfers one shard at a time and pauses after each. It skips a target that:
+//! - lags in its log or state store, or is unresponsive;
+//! - is not serving clients, because it may accept no writes while it opens shards, has a stalled disk, or shuts down;
+//! - has changed its client address, because clients are still sent to the old one;
+//! - takes longer than a heartbeat interval to respond while other nodes do not, because it could not keep a lease;
+//! - has another heartbeat interval, as during a rolling change of the timing: the others would depose a slower leader, and a
+//!   faster one still has the timing that had to be changed;
+//! - recently failed to take over (for example, its fsync is too slow for an election) or soon lost the shard again (flapping
+//!   links), because each attempt is an outage of the shard.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -30,14 +29,14 @@ use crate::identity::NodeInfo;
 use crate::log_throttle::LogThrottle;
 use crate::transport::peers::{Fitness, Hello};
 
-/// How leaders are spread.
+/// Settings for leader balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BalanceSettings {
-    /// Between two looks, and after each hand-over.
+    /// Interval between balancing rounds, and so the minimum pause after a transfer.
     pub interval: Duration,
-    /// A leader stays at least this long after it was elected: a node that just came back is left alone at first.
+    /// Minimum time that a leader keeps a shard after its election. This gives a node that has just returned time to recover.
     pub settle: Duration,
-    /// A successor may lack so many entries.
+    /// Maximum replication lag of a target, in entries.
     pub lag_entries_max: u64,
 }
 
@@ -47,7 +46,7 @@ impl Default for BalanceSettings {
     }
 }
 
-/// Who should lead a shard.
+/// Returns the preferred leader of a shard.
 #[must_use]
 pub fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
     let mut voters = voters.to_vec();
@@ -56,10 +55,10 @@ pub fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
     Some(voters[at])
 }
 
-/// Hands shards over for as long as it runs; the node spawns it.
+/// Runs the leader balancer until it is dropped. The node spawns it.
 pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
     let me = groups.card().node.node_id;
-    // Nodes look at different moments, so that they do not all hand over at once.
+    // Stagger the nodes, so that they do not all transfer at the same time.
     let jitter = settings.interval.mul_f64((me.0 % 8) as f64 / 16.0);
     let (mut led_since, mut failures, other_timing) = (BTreeMap::new(), TransferBackoff::default(), LogThrottle::default());
     loop {
@@ -68,46 +67,49 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
         let all = groups.all();
         let group_of = |shard| all.iter().find(|group| group.shard() == shard);
         led_since.retain(|shard, _| group_of(*shard).is_some_and(Group::is_leader));
-        failures.look(|shard| Some(group_of(shard)?.leader()?.node_id), settings.interval, now);
-        let ripe = all.into_iter().filter(Group::is_leader).filter_map(|group| {
+        failures.evaluate(|shard| Some(group_of(shard)?.leader()?.node_id), settings.interval, now);
+        let candidates = all.into_iter().filter(Group::is_leader).filter_map(|group| {
             let since = *led_since.entry(group.shard()).or_insert(now);
             let successor = successor(&group, me, settings).filter(|node| !failures.is_left_alone(node.node_id, now))?;
             (now.duration_since(since) >= settings.settle).then_some((group, successor))
         });
-        let Some((group, successor)) = first_served(ripe.collect(), me, &other_timing).await else { continue };
+        let Some((group, successor)) = first_ready(candidates.collect(), me, &other_timing).await else { continue };
         match group.transfer_own_leadership(successor).await {
             Ok(()) => {
-                tracing::info!(shard = %group.shard(), %successor, "handed leadership to the preferred node");
-                failures.handed_over(group.shard(), successor, Instant::now());
+                tracing::info!(shard = %group.shard(), %successor, "transferred leadership to the preferred node");
+                failures.note_transfer(group.shard(), successor, Instant::now());
             }
-            // Deposed meanwhile: that says nothing of the successor.
+            // This node was deposed meanwhile, which is not the target's fault.
             Err(MembersError::NotLeader { .. }) => {}
             Err(error) => {
-                tracing::info!(shard = %group.shard(), %successor, %error, "leadership was not handed over");
+                tracing::info!(shard = %group.shard(), %successor, %error, "leadership transfer to the preferred node failed");
                 failures.note(successor, settings.interval, Instant::now());
             }
         }
     }
 }
 
-/// Hands over whatever this node comes to lead, to nodes that serve their clients; for as long as it has shards to open, which may take hours
-/// where tables are fetched, and while it stops. It has to stand in elections all the same: it may have the longest log.
+/// Transfers every shard that this node comes to lead to a serving node.
+///
+/// Runs while the node is opening shards, which may take hours if it fetches state stores, and while it shuts down. The node must
+/// still campaign, because it may have the longest log.
 pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
     loop {
         tokio::time::sleep(interval).await;
         let led = groups.all().into_iter().filter(Group::is_leader).map(|group| async move {
             if let Some((successor, Ok(()))) = group.try_relinquish_leadership(Fitness::Moved, |_| true).await {
-                tracing::info!(shard = %group.shard(), %successor, "handed over: this node serves no clients");
+                tracing::info!(shard = %group.shard(), %successor, "transferred leadership: this node is not serving clients");
             }
         });
         futures::future::join_all(led).await;
     }
 }
 
-/// Hands over whatever this node comes to lead where the members know it by another client address: they send clients there.
+/// Transfers every shard that this node comes to lead while the membership records another client address for it, since clients
+/// are sent to that address.
 ///
-/// Only to a node that is fit, as one with a nearly full disk may have handed the shard here. And not soon again to one that has cost a shard its
-/// leader for nothing: the old address may still lead here.
+/// The target must be fully fit: a node with a nearly full disk may have just transferred the shard here. A target whose transfer
+/// failed is backed off, since the old address may still reach this node.
 pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infallible {
     let (me, mut failures) = (groups.card().node.node_id, TransferBackoff::default());
     let has_moved = |group: &Group| {
@@ -117,52 +119,52 @@ pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infall
     loop {
         tokio::time::sleep(interval).await;
         let led: Vec<_> = groups.all().into_iter().filter(Group::is_leader).collect();
-        // A successor may hand the shard on to the preferred node: it has failed only where that is back here.
-        failures.look(|shard| led.iter().any(|group| group.shard() == shard).then_some(me), interval, Instant::now());
+        // The successor may pass the shard on to the preferred node. The transfer failed only if the shard is back here.
+        failures.evaluate(|shard| led.iter().any(|group| group.shard() == shard).then_some(me), interval, Instant::now());
         for group in led.into_iter().filter(has_moved) {
             let tried =
                 group.try_relinquish_leadership(Fitness::Fit, |voter| !failures.is_left_alone(voter, Instant::now())).await;
             let Some((successor, outcome)) = tried else { continue };
             match outcome {
                 Ok(()) => {
-                    tracing::info!(shard = %group.shard(), %successor, "handed over: clients look for this node elsewhere");
-                    failures.handed_over(group.shard(), successor, Instant::now());
+                    tracing::info!(shard = %group.shard(), %successor, "transferred leadership: this node's client address has changed");
+                    failures.note_transfer(group.shard(), successor, Instant::now());
                 }
                 Err(error @ MembersError::Unknown { .. }) => {
-                    tracing::warn!(shard = %group.shard(), %successor, %error, "hand over from a node that clients look for elsewhere");
+                    tracing::warn!(shard = %group.shard(), %successor, %error, "leadership transfer after a change of client address failed");
                     failures.note(successor, interval, Instant::now());
                 }
-                // It goes on leading.
+                // This node remains the leader.
                 Err(_) => {}
             }
         }
     }
 }
 
-/// The first shard whose successor serves its clients, has this node's heartbeat, and is near if anybody is.
-async fn first_served(ripe: Vec<(Group, NodeInfo)>, me: NodeId, other_timing: &LogThrottle) -> Option<(Group, NodeId)> {
-    let (any, _) = ripe.first()?;
+/// Returns the first shard whose successor is serving, has this node's heartbeat interval, and is near if any voter is.
+async fn first_ready(candidates: Vec<(Group, NodeInfo)>, me: NodeId, other_timing: &LogThrottle) -> Option<(Group, NodeId)> {
+    let (any, _) = candidates.first()?;
     let (peers, heartbeat) = (any.peers(), any.settings().timing.heartbeat);
-    let successors = || ripe.iter().map(|(_, successor)| successor.clone()).collect();
-    let voters = || ripe.iter().flat_map(|(group, _)| group.watch().borrow().members.voters.clone());
+    let successors = || candidates.iter().map(|(_, successor)| successor.clone()).collect();
+    let voters = || candidates.iter().flat_map(|(group, _)| group.watch().borrow().members.voters.clone());
     let others = || voters().filter(|voter| voter.node_id != me).collect();
-    let mut greeted = peers.greet_near(successors(), heartbeat).await;
-    // Where nobody is near, the slow end of the links is likely to be this one.
-    if greeted.is_empty() && peers.greet_near(others(), heartbeat).await.is_empty() {
-        greeted = peers.greet(successors()).await;
+    let mut probed = peers.probe_near(successors(), heartbeat).await;
+    // If no node is near, the latency is probably on this node's side.
+    if probed.is_empty() && peers.probe_near(others(), heartbeat).await.is_empty() {
+        probed = peers.greet(successors()).await;
     }
-    greeted.retain(|node, hello| {
+    probed.retain(|node, hello| {
         let theirs = hello.heartbeat.filter(|theirs| *theirs != heartbeat);
         if let Some(theirs) = theirs.filter(|_| other_timing.is_due()) {
-            tracing::warn!(%node, ?theirs, own = ?heartbeat, "a node has another raft.heartbeat_interval_ms: it is handed no shard");
+            tracing::warn!(%node, ?theirs, own = ?heartbeat, "a node has a different raft.heartbeat_interval_ms: no shard is transferred to it");
         }
         theirs.is_none()
     });
-    let is_served = |(_, successor): &(Group, NodeInfo)| greeted.get(&successor.node_id).is_some_and(Hello::is_fit_to_lead);
-    ripe.into_iter().find(is_served).map(|(group, successor)| (group, successor.node_id))
+    let is_served = |(_, successor): &(Group, NodeInfo)| probed.get(&successor.node_id).is_some_and(Hello::is_fit_to_lead);
+    candidates.into_iter().find(is_served).map(|(group, successor)| (group, successor.node_id))
 }
 
-/// The preferred leader, if it is another node and fit to lead.
+/// Returns the preferred leader if it is another node and is fit to lead.
 fn successor(group: &Group, me: NodeId, settings: BalanceSettings) -> Option<NodeInfo> {
     let status = group.status();
     let voters: Vec<_> = status.members.voters.iter().map(|node| node.node_id).collect();

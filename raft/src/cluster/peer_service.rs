@@ -1,15 +1,15 @@
-//! The peer port: what other nodes may ask of this one.
+//! The gRPC server for peer RPCs.
 //!
 //! Invariants
-//! - Every call is refused unless it comes from this cluster, means this node and birth, and its sender's birth is not another
-//!   than the one that the members know.
-//! - Nobody votes or appends in another's name, and a ballot with an absurd term changes nothing.
-//! - An id that no member has is believed: a node that was away may not know its leader yet. Who reaches this service is a node: the network
-//!   below lets nobody through who does not know the cluster's secret. In a cluster without one whoever reaches the port can do harm; that is
-//!   why it listens on loopback then, unless the operator says `insecure`.
-//! - A shard that is not open here neither votes nor answers, and does not make this node look unreachable.
-//! - An append stream is taken only once the core has taken all that came before it. What was handed to a core that waits for its disk stays
-//!   in its queue, and the leader sends the same entries again on each new stream.
+//! - An RPC is rejected unless it comes from this cluster, is addressed to this node and instance, and the caller's instance id
+//!   does not conflict with the membership.
+//! - No node votes or appends in another's name, and a vote with an implausible term changes nothing.
+//! - A node id that is not in the membership is trusted, because a node that was offline may not know its leader yet. The
+//!   transport authenticates callers with the cluster secret. Without a secret, any process that reaches the port can do harm, so
+//!   the port then listens on loopback unless the operator sets `insecure`.
+//! - A shard that is not open neither votes nor responds, and does not make this node look unreachable.
+//! - An append stream is accepted only after the Raft core has drained its queue. Entries stay queued while the core waits for
+//!   the disk, and the leader sends the same entries again on each new stream.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::replication::divergence_check::applied_state;
 use crate::transport::append_timeout;
-use crate::transport::peers::{Behind, CLUSTER_KEY, FROM_KEY, NOT_NOW, TO_KEY, put_hello};
+use crate::transport::peers::{CLUSTER_KEY, FROM_KEY, NOT_NOW, ReadKind, TO_KEY, put_hello};
 use crate::transport::wire::{
     put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_ballot, take_log_id, take_shard,
     take_transfer, take_vote_request,
@@ -48,7 +48,7 @@ use crate::type_config::{Ballot, Types};
 
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Answers the peers of a node.
+/// Serves the peer RPCs of a node.
 #[derive(Clone)]
 pub struct PeerService {
     groups: Arc<Groups>,
@@ -61,11 +61,13 @@ impl PeerService {
         Self { groups }
     }
 
-    /// Serves peers over connections that come in until `stop` is ready, with all limits set. TCP connections must come without
-    /// delay (`TCP_NODELAY`) on both sides: else a small answer waits 40 ms for an acknowledgement, and a lone writer with it.
+    /// Serves peers on the `incoming` connections, with all limits applied, until `stop` completes.
+    ///
+    /// TCP connections need `TCP_NODELAY` on both sides. Otherwise a small response waits 40 ms for a delayed ACK, and so does a
+    /// lone writer.
     ///
     /// # Errors
-    /// The transport's.
+    /// Returns the transport's error.
     pub async fn serve<I, IO, E>(self, incoming: I, stop: impl Future<Output = ()>) -> Result<(), tonic::transport::Error>
     where
         I: Stream<Item = Result<IO, E>>,
@@ -77,7 +79,7 @@ impl PeerService {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         Server::builder()
             .max_concurrent_streams(Some(PEER_STREAMS_MAX))
-            // After a pause of this node all calls of a peer may have been given up: that is no flood.
+            // After a pause of this node a peer may have canceled all of its RPCs. That is not a reset flood.
             .http2_max_pending_accept_reset_streams(Some(PEER_STREAMS_MAX as usize))
             .http2_max_header_list_size(Some(PEER_HEADERS_BYTES_MAX))
             .initial_stream_window_size(Some(PEER_STREAM_WINDOW_BYTES))
@@ -90,37 +92,37 @@ impl PeerService {
             .await
     }
 
-    /// Who calls, if the call is for this node and may be answered.
+    /// Checks that the RPC is addressed to this node and may be served. Returns the caller.
     fn admit(&self, metadata: &MetadataMap) -> Result<Party, Status> {
-        let (from, to) = self.admit_stranger(metadata)?;
+        let (from, to) = self.admit_cluster(metadata)?;
         let to = to.ok_or_else(|| malformed(TO_KEY))?;
         let me = self.groups.identity().party();
         if to != me {
             return Err(Status::permission_denied(format!("this is node {me}, not {to}")));
         }
-        if self.groups.knows_another_birth(from.node_id, from.birth_id) {
+        if self.groups.knows_another_instance(from.node_id, from.birth_id) {
             return Err(Status::permission_denied(format!(
-                "node {} is a member under another birth: a wiped node must be added under a new node id",
+                "node {} is a member with another instance id: a wiped node must be added under a new node id",
                 from.node_id
             )));
         }
         Ok(from)
     }
 
-    /// Who calls, and whom if it says so, if it is of this cluster.
-    fn admit_stranger(&self, metadata: &MetadataMap) -> Result<(Party, Option<Party>), Status> {
+    /// Checks only the cluster id. Returns the caller, and the recipient if the RPC names one.
+    fn admit_cluster(&self, metadata: &MetadataMap) -> Result<(Party, Option<Party>), Status> {
         let mine = self.groups.card().cluster_id;
         match text(metadata, CLUSTER_KEY).and_then(|text| text.parse::<uuid::Uuid>().ok()) {
             Some(theirs) if theirs == mine => {}
             Some(theirs) => {
-                return Err(Status::permission_denied(format!("this node is of cluster {mine}, not {theirs}")));
+                return Err(Status::permission_denied(format!("this node belongs to cluster {mine}, not {theirs}")));
             }
             None => return Err(malformed(CLUSTER_KEY)),
         }
         let from = text(metadata, FROM_KEY).and_then(Party::parse).ok_or_else(|| malformed(FROM_KEY))?;
         let to = text(metadata, TO_KEY).and_then(Party::parse);
         if let Some(to) = to {
-            self.groups.hear_call(from, to);
+            self.groups.note_call(from, to);
         }
         Ok((from, to))
     }
@@ -129,19 +131,19 @@ impl PeerService {
         let shard = take_shard(shard)?;
         let group = self.groups.get(shard);
         let group = group.ok_or_else(|| Status::new(NOT_NOW, format!("shard {shard} is not open on this node")))?;
-        group.check_sound()?;
+        group.check_consistent()?;
         Ok(group)
     }
 
-    async fn vote_either(&self, request: Request<proto::VoteRequest>, pre: bool) -> Result<Response<proto::VoteReply>, Status> {
+    async fn handle_vote(&self, request: Request<proto::VoteRequest>, pre: bool) -> Result<Response<proto::VoteReply>, Status> {
         let from = self.admit(request.metadata())?;
         let message = request.into_inner();
         let group = self.group(message.shard)?;
         let vote = take_vote_request(&message)?;
         check_ballot(&group, &vote.vote, from)?;
-        let answer = async { if pre { group.raft().pre_vote(vote).await } else { group.raft().vote(vote).await } };
-        let answer = group.life().scope(answer).await;
-        let response = answer.map_err(|error| stopped(&error))?;
+        let response = async { if pre { group.raft().pre_vote(vote).await } else { group.raft().vote(vote).await } };
+        let response = group.runtime().scope(response).await;
+        let response = response.map_err(|error| stopped(&error))?;
         Ok(Response::new(put_vote_response(&response)))
     }
 }
@@ -149,7 +151,7 @@ impl PeerService {
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn hello(&self, request: Request<proto::HelloRequest>) -> Result<Response<proto::HelloReply>, Status> {
-        self.admit_stranger(request.metadata())?;
+        self.admit_cluster(request.metadata())?;
         Ok(Response::new(put_hello(&self.groups.hello())))
     }
 
@@ -163,12 +165,12 @@ impl Peer for PeerService {
         let group = self.group(shard)?;
         let first = admit_append(&group, first, from, None)?;
         wait_for_core(&group).await?;
-        // What openraft cannot be told, because its input holds requests only, ends the stream with this.
-        let (refuse, mut refused) = mpsc::channel::<Status>(1);
+        // openraft's input stream carries only requests, so a rejection ends the response stream through this channel.
+        let (reject, mut rejected) = mpsc::channel::<Status>(1);
         let requests = {
             let group = group.clone();
             futures::stream::once(async move { first }).chain(futures::stream::unfold(incoming, move |mut incoming| {
-                let (group, refuse) = (group.clone(), refuse.clone());
+                let (group, reject) = (group.clone(), reject.clone());
                 async move {
                     let message = match incoming.message().await {
                         Ok(message) => message?,
@@ -182,7 +184,7 @@ impl Peer for PeerService {
                     match admitted {
                         Ok(append) => Some((append, incoming)),
                         Err(status) => {
-                            let _ = refuse.try_send(status);
+                            let _ = reject.try_send(status);
                             None
                         }
                     }
@@ -190,11 +192,11 @@ impl Peer for PeerService {
             }))
         };
         let replies = append_timeout::bounded(requests, |requests| {
-            let results = group.life().enter(|| group.raft().stream_append(requests));
+            let results = group.runtime().enter(|| group.raft().stream_append(requests));
             results.map(|result| result.map(put_append_result).map_err(|fatal| stopped(&fatal)))
         });
-        let refusal = futures::stream::poll_fn(move |context| refused.poll_recv(context)).map(Err);
-        Ok(Response::new(Box::pin(replies.chain(refusal))))
+        let rejection = futures::stream::poll_fn(move |context| rejected.poll_recv(context)).map(Err);
+        Ok(Response::new(Box::pin(replies.chain(rejection))))
     }
 
     type BeatStream = ReceiverStream<Result<proto::BeatReplies, Status>>;
@@ -204,18 +206,18 @@ impl Peer for PeerService {
         let (replies, outgoing) = mpsc::channel(BEAT_MESSAGES_QUEUED_MAX);
         let service = self.clone();
         tokio::spawn(async move {
-            answer_beats(&service, from, request.into_inner(), replies).await;
-            service.groups.all().iter().for_each(|group| group.peer_has_hung_up(from.node_id));
+            serve_heartbeats(&service, from, request.into_inner(), replies).await;
+            service.groups.all().iter().for_each(|group| group.peer_disconnected(from.node_id));
         });
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteReply>, Status> {
-        self.vote_either(request, false).await
+        self.handle_vote(request, false).await
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteReply>, Status> {
-        self.vote_either(request, true).await
+        self.handle_vote(request, true).await
     }
 
     async fn transfer_leader(
@@ -227,8 +229,9 @@ impl Peer for PeerService {
         let group = self.group(message.shard)?;
         let transfer = take_transfer(&message)?;
         check_ballot(&group, transfer.from_leader(), from)?;
-        let answer = group.life().scope(group.raft().handle_transfer_leader(transfer)).await.map_err(|error| stopped(&error))?;
-        Ok(Response::new(match answer {
+        let response =
+            group.runtime().scope(group.raft().handle_transfer_leader(transfer)).await.map_err(|error| stopped(&error))?;
+        Ok(Response::new(match response {
             Ok(()) => proto::TransferLeaderReply { accepted: true, ..Default::default() },
             Err(error) => {
                 let reason = error.to_string();
@@ -251,8 +254,8 @@ impl Peer for PeerService {
         let group = self.group(head.shard)?;
         let ballot = take_ballot(head.ballot.as_ref())?;
         check_ballot(&group, &ballot, from)?;
-        let answer = checkpoint_rpc::receive(&group, ballot, head, &mut parts).await?;
-        Ok(Response::new(proto::CheckpointReply { ballot: Some(put_ballot(&answer)) }))
+        let response = checkpoint_rpc::receive(&group, ballot, head, &mut parts).await?;
+        Ok(Response::new(proto::CheckpointReply { ballot: Some(put_ballot(&response)) }))
     }
 
     type FetchCheckpointStream = ReceiverStream<Result<proto::CheckpointPart, Status>>;
@@ -272,15 +275,15 @@ impl Peer for PeerService {
         let from = self.admit(request.metadata())?;
         let group = self.group(request.get_ref().shard)?;
         check_member(&group, from)?;
-        let behind = if request.get_ref().settles { Behind::TakenIn } else { Behind::Acknowledged };
-        let index = group.leader_read_index(behind).await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
+        let kind = if request.get_ref().settles { ReadKind::Settling } else { ReadKind::Acknowledged };
+        let index = group.leader_read_index(kind).await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
         Ok(Response::new(proto::ReadIndexReply { index }))
     }
 
     async fn was_removed(&self, request: Request<proto::WasRemovedRequest>) -> Result<Response<proto::WasRemovedReply>, Status> {
         let from = self.admit(request.metadata())?;
         let group = self.group(request.get_ref().shard)?;
-        let reply = group.tell_whether_removed(from.node_id).await;
+        let reply = group.removal_status(from.node_id).await;
         reply.map(Response::new).map_err(|error| Status::new(NOT_NOW, error.to_string()))
     }
 
@@ -299,81 +302,82 @@ impl Peer for PeerService {
     }
 }
 
-/// Answers heartbeats as they come; those of one message at once, so that a slow shard holds up nobody, and one that is stuck not for
-/// long.
-async fn answer_beats(
+/// Handles heartbeats concurrently, so that a slow shard does not delay the others. A stuck shard times out.
+async fn serve_heartbeats(
     service: &PeerService,
     from: Party,
     mut incoming: Streaming<proto::Beats>,
     replies: mpsc::Sender<Result<proto::BeatReplies, Status>>,
 ) {
-    let mut answering = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
-            Some(reply) = answering.next(), if !answering.is_empty() => {
+            Some(reply) = in_flight.next(), if !in_flight.is_empty() => {
                 let mut ready = vec![reply];
-                while let Some(Some(reply)) = futures::FutureExt::now_or_never(answering.next()) {
+                while let Some(Some(reply)) = futures::FutureExt::now_or_never(in_flight.next()) {
                     ready.push(reply);
                 }
                 if replies.send(Ok(proto::BeatReplies { replies: ready })).await.is_err() {
                     return;
                 }
             }
-            message = incoming.message(), if answering.len() < BEATS_IN_FLIGHT_MAX => {
+            message = incoming.message(), if in_flight.len() < BEATS_IN_FLIGHT_MAX => {
                 let Ok(Some(message)) = message else { return };
                 if message.beats.len() > BEATS_PER_MESSAGE_MAX {
                     let _ = replies.send(Err(Status::invalid_argument("too many heartbeats in one message"))).await;
                     return;
                 }
-                answering.extend(message.beats.into_iter().map(|beat| answer_beat(service, from, beat)));
+                in_flight.extend(message.beats.into_iter().map(|beat| handle_heartbeat(service, from, beat)));
             }
         }
     }
 }
 
-async fn answer_beat(service: &PeerService, from: Party, beat: proto::Beat) -> proto::BeatReply {
+async fn handle_heartbeat(service: &PeerService, from: Party, beat: proto::Beat) -> proto::BeatReply {
     let ticket = beat.ticket;
-    let answer = async {
+    let response = async {
         let message = beat.append.ok_or_else(|| Status::invalid_argument("a heartbeat without an append"))?;
         let group = service.group(message.shard)?;
         let append = admit_append(&group, message, from, beat.applied_beyond_index)?;
-        // Before the core accepts the ballot: then its leader has all of that.
+        // Sample before the core accepts the vote. If it accepts, that leader must have all of these entries.
         let applied = applied_state(group.tables());
-        group.hear_heartbeat();
-        let result = group.life().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
+        group.count_heartbeat();
+        let result = group.runtime().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
         if result.is_ok() {
-            group.held_by_all().set_end(beat.held_by_all_end);
-            group.overdue_sync_passed().await;
+            group.retention_floor().set_end(beat.held_by_all_end);
+            group.wait_for_stalled_sync().await;
         }
         let append = Some(put_append_result(result));
         Ok::<_, Status>(proto::BeatReply { ticket, append, held_end: group.held_end(), applied })
     };
-    // Whoever sent it has given it up by then. A core that is stuck would take the place of all others' heartbeats for ever.
-    let answer = tokio::time::timeout(STREAM_STALL_MAX, answer).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the shard's core does not answer")));
-    let answer = answer.inspect_err(|status| tracing::debug!(%from, %status, "a heartbeat was not answered"));
-    answer.unwrap_or(proto::BeatReply { ticket, ..proto::BeatReply::default() })
+    // The sender has timed out by then. Without this limit a stuck core would permanently use up the heartbeat slots of all
+    // shards.
+    let response = tokio::time::timeout(STREAM_STALL_MAX, response).await;
+    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the Raft core does not respond")));
+    let response = response.inspect_err(|status| tracing::debug!(%from, %status, "could not respond to a heartbeat"));
+    response.unwrap_or(proto::BeatReply { ticket, ..proto::BeatReply::default() })
 }
 
-/// A stream that brings nothing is held no longer than the largest request may travel.
+/// Waits for a stream's first request, at most as long as the largest request may take to arrive.
 async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u16) -> Result<proto::AppendRequest, Status> {
-    let patience = STREAM_OPEN_MAX + shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards);
-    let first = tokio::time::timeout(patience, incoming.message()).await;
-    let first = first.map_err(|_| Status::deadline_exceeded("nothing came on the append stream"))??;
+    let time_max = STREAM_OPEN_MAX + shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards);
+    let first = tokio::time::timeout(time_max, incoming.message()).await;
+    let first =
+        first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first request of the append stream"))??;
     first.ok_or_else(|| Status::invalid_argument("an append stream without an append"))
 }
 
-/// Until the core has taken all that was queued for it. Before the stream is answered, and not for long: one that its sender gives up later is
-/// not reset, and holds a part of the connection's window until it is [ended here](unanswered).
+/// Waits briefly until the core has drained its queue. Must run before the response headers are sent: a stream that its sender
+/// abandons later is not reset, and holds part of the connection's flow-control window until it [times out here](append_timeout).
 async fn wait_for_core(group: &Group) -> Result<(), Status> {
-    match tokio::time::timeout(STREAM_OPEN_MAX, group.life().scope(group.raft().with_raft_state(|_| ()))).await {
-        Ok(answer) => answer.map_err(|fatal| stopped(&fatal)),
-        Err(_) => Err(Status::new(NOT_NOW, "the shard's core is busy with what came before")),
+    match tokio::time::timeout(STREAM_OPEN_MAX, group.runtime().scope(group.raft().with_raft_state(|_| ()))).await {
+        Ok(response) => response.map_err(|fatal| stopped(&fatal)),
+        Err(_) => Err(Status::new(NOT_NOW, "the Raft core is busy with earlier requests")),
     }
 }
 
-/// With a heartbeat the leader may name an index that this node had applied beyond its log.
+/// Validates an append. In a heartbeat, the leader may report that this node applied an index beyond the leader's log.
 fn admit_append(
     group: &Group,
     message: proto::AppendRequest,
@@ -382,7 +386,7 @@ fn admit_append(
 ) -> Result<AppendEntriesRequest<Types>, Status> {
     check_ballot(group, &take_ballot(message.ballot.as_ref())?, from)?;
     if let Some(index) = applied_beyond_index {
-        group.divergence().hear_beyond(index);
+        group.divergence().note_beyond(index);
     }
     let acknowledged = message.acknowledged.as_ref().map(take_log_id);
     if let Some(unknown) = message.entries.iter().find_map(|entry| crate::entry::check_version(&entry.record).err()) {
@@ -394,34 +398,31 @@ fn admit_append(
     }
     let sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
     group.divergence().compare_with_leader(&append.vote, sent);
-    group.check_sound()?;
+    group.check_consistent()?;
     Ok(append)
 }
 
-/// One that was removed does not hear of what is written any more, and must not think that it does.
+/// Rejects non-members. A removed node no longer receives writes, and must not assume that it is up to date.
 fn check_member(group: &Group, from: Party) -> Result<(), Status> {
-    if group.known_birth(from.node_id) != Some(from.birth_id) {
+    if group.known_instance(from.node_id) != Some(from.birth_id) {
         return Err(Status::permission_denied(format!("node {} is not a member of the shard", from.node_id)));
     }
     Ok(())
 }
 
-/// A ballot is its owner's alone, and terms grow by one.
+/// Rejects a vote that is not the sender's own, or whose term is implausibly high.
 fn check_ballot(group: &Group, ballot: &Ballot, from: Party) -> Result<(), Status> {
     if ballot.leader_id.node_id != from.node_id.0 {
-        return Err(Status::permission_denied(format!(
-            "node {} brings a ballot of node {}",
-            from.node_id, ballot.leader_id.node_id
-        )));
+        return Err(Status::permission_denied(format!("node {} sent a vote of node {}", from.node_id, ballot.leader_id.node_id)));
     }
     if ballot.leader_id.term > group.term().saturating_add(TERM_LEAP_MAX) {
-        return Err(Status::permission_denied(format!("term {} is absurd", ballot.leader_id.term)));
+        return Err(Status::permission_denied(format!("term {} is implausibly high", ballot.leader_id.term)));
     }
     Ok(())
 }
 
 fn stopped(error: &impl std::fmt::Display) -> Status {
-    Status::new(NOT_NOW, format!("the shard's core does not answer: {error}"))
+    Status::new(NOT_NOW, format!("the Raft core does not respond: {error}"))
 }
 
 fn text<'a>(metadata: &'a MetadataMap, key: &str) -> Option<&'a str> {

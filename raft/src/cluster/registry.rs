@@ -1,4 +1,4 @@
-//! The shards that are open on this node, and what the node says of itself.
+//! Registry of the Raft groups that are open on this node, and the node's response to probes.
 
 use std::collections::BTreeMap;
 use std::sync::RwLock;
@@ -15,34 +15,34 @@ use crate::identity::{Identity, NodeInfo, Party};
 use crate::log_throttle::LogThrottle;
 use crate::transport::peers::Hello;
 
-/// What a node says of itself to its peers.
+/// A node's static description, as reported to its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeCard {
-    /// The cluster to which it belongs.
+    /// The cluster's id.
     pub cluster_id: Uuid,
-    /// Itself.
+    /// The node's ids and addresses.
     pub node: NodeInfo,
-    /// How many shards it is set up with.
+    /// The configured number of shards.
     pub shards: u16,
-    /// The founders in its settings.
+    /// The configured initial members.
     pub founders: Founders,
 }
 
-/// The shards of a node. A shard that is not here yet neither votes nor answers.
+/// The registry of a node's open shards. A shard that is not registered neither votes nor responds.
 pub struct Groups {
     card: NodeCard,
-    /// Whether any shard was part of a cluster when the node started, its group open or not.
+    /// Whether any shard is initialized, including shards whose group is not open yet.
     born: AtomicBool,
     serves: AtomicBool,
     disk_nearly_full: AtomicBool,
-    /// Who knows this node from a life that it has forgotten.
-    former_life_known_to: SetOnce<NodeId>,
+    /// The first peer that addressed this node by a previous instance id.
+    previous_instance_known_to: SetOnce<NodeId>,
     second_cluster: LogThrottle,
     open: RwLock<BTreeMap<ShardId, Group>>,
 }
 
 impl Groups {
-    /// No shard is open yet; `logs` are those of all of them.
+    /// Creates an empty registry. `logs` are the logs of all shards.
     #[must_use]
     pub fn new(card: NodeCard, logs: &[ShardLog]) -> Self {
         let born = logs.iter().any(is_initialized);
@@ -51,13 +51,13 @@ impl Groups {
             born: AtomicBool::new(born),
             serves: AtomicBool::default(),
             disk_nearly_full: AtomicBool::default(),
-            former_life_known_to: SetOnce::new(),
+            previous_instance_known_to: SetOnce::new(),
             second_cluster: LogThrottle::default(),
             open: RwLock::default(),
         }
     }
 
-    /// What the node says of itself.
+    /// The node's static description.
     #[must_use]
     pub fn card(&self) -> &NodeCard {
         &self.card
@@ -69,29 +69,29 @@ impl Groups {
         Identity { cluster_id: self.card.cluster_id, node_id: self.card.node.node_id, birth_id: self.card.node.birth_id }
     }
 
-    /// Opens a shard to its peers.
+    /// Registers a shard, so that peers can reach it.
     pub fn insert(&self, group: Group) {
-        self.open.write().expect("no one panics while holding it").insert(group.shard(), group);
+        self.open.write().expect("lock is not poisoned").insert(group.shard(), group);
     }
 
-    /// Closes a shard to its peers.
+    /// Unregisters a shard.
     pub fn remove(&self, shard: ShardId) -> Option<Group> {
-        self.open.write().expect("no one panics while holding it").remove(&shard)
+        self.open.write().expect("lock is not poisoned").remove(&shard)
     }
 
     /// A shard, if it is open.
     #[must_use]
     pub fn get(&self, shard: ShardId) -> Option<Group> {
-        self.open.read().expect("no one panics while holding it").get(&shard).cloned()
+        self.open.read().expect("lock is not poisoned").get(&shard).cloned()
     }
 
     /// Every open shard, in order.
     #[must_use]
     pub fn all(&self) -> Vec<Group> {
-        self.open.read().expect("no one panics while holding it").values().cloned().collect()
+        self.open.read().expect("lock is not poisoned").values().cloned().collect()
     }
 
-    /// Whether this node was ever part of a cluster.
+    /// Whether this node has been initialized as part of a cluster.
     #[must_use]
     pub fn is_born(&self) -> bool {
         if !self.born.load(Ordering::Relaxed) && self.all().iter().any(Group::is_initialized) {
@@ -100,17 +100,18 @@ impl Groups {
         self.born.load(Ordering::Relaxed)
     }
 
-    /// Whether the node serves its clients. As long as it does not, as at first, its peers hand leadership to others where they can.
+    /// Sets whether the node is serving clients (initially false). While it is not, peers prefer other targets for a leadership
+    /// transfer.
     pub fn set_serves(&self, serves: bool) {
         self.serves.store(serves, Ordering::Relaxed);
     }
 
-    /// Whether the node's disk is nearly full: its peers take writes where enough others have room.
+    /// Sets whether the node's disk is nearly full. Peers accept writes as long as enough other nodes have free space.
     pub fn set_disk_nearly_full(&self, nearly_full: bool) {
         self.disk_nearly_full.store(nearly_full, Ordering::Relaxed);
     }
 
-    /// What this node says of itself to its peers.
+    /// Returns this node's response to a probe.
     #[must_use]
     pub fn hello(&self) -> Hello {
         let all = self.all();
@@ -122,41 +123,44 @@ impl Groups {
             founders: self.card.founders.lines(),
             serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
             applies_behind: all.iter().any(Group::applies_behind),
-            unsound_shards: all.iter().filter(|group| group.check_sound().is_err()).map(Group::shard).collect(),
+            unsound_shards: all.iter().filter(|group| group.check_consistent().is_err()).map(Group::shard).collect(),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
             has_moved: false,
             heartbeat: all.first().map(|group| group.settings().timing.heartbeat),
         }
     }
 
-    /// Takes note of whom a call means. Who founds a cluster alone knows nobody to ask whether it is there already. If it is, and has lost
-    /// its founder's files, its members call the founder by the birth that they know. Heard in time, that keeps it from forming a second
-    /// cluster. Later both may hold acknowledged writes, and only an operator can say which one is to stay.
-    pub(crate) fn hear_call(&self, caller: Party, called: Party) {
+    /// Detects that a sole initial member was wiped.
+    ///
+    /// Such a node has no peer to ask whether its cluster already exists. If it does, the other members address the node by its
+    /// previous instance id. Detected in time, this prevents a second bootstrap. Detected later, both clusters may hold
+    /// acknowledged writes, and only an operator can choose between them.
+    pub(crate) fn note_call(&self, caller: Party, called: Party) {
         let me = self.identity().party();
-        let is_former_life = called.node_id == me.node_id && called.birth_id != me.birth_id;
-        if !is_former_life || self.card.founders.0.len() != 1 {
+        let is_previous_instance = called.node_id == me.node_id && called.birth_id != me.birth_id;
+        if !is_previous_instance || self.card.founders.0.len() != 1 {
             return;
         }
-        // The first one is enough.
-        let _ = self.former_life_known_to.set(caller.node_id);
+        // Only the first caller is kept.
+        let _ = self.previous_instance_known_to.set(caller.node_id);
         if self.is_born() && self.second_cluster.is_due() {
             tracing::error!(
                 this = %me, %caller, %called,
-                "there are two clusters with this id: this node was wiped, and has formed a second one; the caller is of the first. Both \
-                 may hold acknowledged writes: end one of them, and wipe nothing before its events are exported"
+                "there are two clusters with this id: this node was wiped and bootstrapped a second one, and the caller \
+                 belongs to the first. Both may hold acknowledged writes: shut one down, and export its events before \
+                 wiping it"
             );
         }
     }
 
-    /// Waits until somebody calls this node by the birth of a life that it has forgotten.
-    pub(crate) async fn former_life_known_to(&self) -> NodeId {
-        *self.former_life_known_to.wait().await
+    /// Waits until a peer addresses this node by a previous instance id, and returns that peer.
+    pub(crate) async fn previous_instance_known_to(&self) -> NodeId {
+        *self.previous_instance_known_to.wait().await
     }
 
-    /// Whether the members of any shard know this node id under another birth.
-    pub(crate) fn knows_another_birth(&self, node_id: NodeId, birth_id: Uuid) -> bool {
-        let open = self.open.read().expect("no one panics while holding it");
-        open.values().filter_map(|group| group.known_birth(node_id)).any(|known| known != birth_id)
+    /// Whether any shard's membership records another instance id for this node id.
+    pub(crate) fn knows_another_instance(&self, node_id: NodeId, birth_id: Uuid) -> bool {
+        let open = self.open.read().expect("lock is not poisoned");
+        open.values().filter_map(|group| group.known_instance(node_id)).any(|known| known != birth_id)
     }
 }

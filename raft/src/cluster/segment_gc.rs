@@ -1,15 +1,16 @@
-//! Gives the log's segments back although shards move at different speeds.
+//! WAL segment GC: frees the segments that slow or idle shards pin.
 //!
-//! One log serves all shards of a node, and its files go oldest first: one shard that is idle holds all of them. Such a shard is
-//! flushed, and of its entries leaves what no follower needs; what is still live is copied forward.
+//! All shards of a node share one WAL, whose segments are deleted oldest first, so one idle shard can pin all of them. Such a
+//! shard is flushed and its log is purged as far as its followers allow. The remaining live entries are copied forward.
 //!
 //! Invariants
-//! - At most half of the segments that are held, and a few, hold nothing that is live, except while much is written and there is room: so what left the log
-//!   gives its space back, and what a follower reads, or needs behind its checkpoint, does not hold what other shards wrote.
-//! - No more is copied than is written: a shard that was copied holds twice what is live again only when so much was written since.
-//! - A log that nobody writes to shrinks to the current segment and the spare, as far as its entries are [held by all](crate::replication::retention_floor).
-//!   For that a shard is flushed at most once for each segment that was begun, and once more for a purge that it has put off as the leader: what
-//!   is committed only later waits for the next one.
+//! - At most half of the retained segments, plus a few, hold no live entries, except under heavy writes with enough free space.
+//!   Purged entries therefore free their space, and entries retained for a follower do not pin the data of other shards.
+//! - No more is copied than is written: after a copy, a shard pins twice the live data again only once that much has been
+//!   written.
+//! - An idle WAL shrinks to the current segment and the spare, as far as the [retention
+//!   floor](crate::replication::retention_floor) allows. For this a shard is flushed at most once per new segment, and once more
+//!   for a purge that it deferred as the leader. Entries committed later wait for the next segment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,27 +22,29 @@ use cairn_storage::log::{Log, Pin};
 use crate::cluster::registry::Groups;
 use crate::group::Group;
 
-/// So many segments may hold nothing that is live, beside as many as the live entries fill.
+/// Number of segments without live entries that are tolerated, in addition to as many as the live entries fill.
 const SEGMENTS_EMPTY_MAX: u32 = 3;
-/// A log that has begun no segment for so many looks is at rest. One that is written to lets go by itself, and the shards beside it need not
-/// be flushed for it all the time.
-const LOOKS_AT_REST: u32 = 5;
-/// One that has written nothing at all for so many looks is idle.
-const LOOKS_IDLE: u32 = 2;
+/// The WAL is at rest if it has started no segment for this many polls. A busy WAL frees segments by itself, and should not force
+/// the other shards to flush all the time.
+const AT_REST_POLLS: u32 = 5;
+/// The WAL is idle if it has written nothing for this many polls.
+const IDLE_POLLS: u32 = 2;
 
-/// Frees segments for as long as it runs; the node spawns it. Unless the log is at rest, or short of room, files or memory, a shard is acted upon only when it holds more than
-/// `segments_max` segments behind the current one: more than all shards together keep for their followers, or busy shards would be flushed
-/// all the time.
+/// Frees WAL segments until it is dropped. The node spawns it.
+///
+/// A shard is compacted only if it pins more than `segments_max` segments before the current one, unless the WAL is at rest or
+/// short of disk space, file descriptors or memory. `segments_max` must exceed what all shards together retain for their
+/// followers, or busy shards would be flushed constantly.
 pub async fn release_log_pins(log: Log, groups: Arc<Groups>, segments_max: u32, interval: Duration) {
     let (mut at_rest, mut idle) = (Unchanged::default(), Unchanged::default());
     let mut flushed_at = BTreeMap::new();
     loop {
         tokio::time::sleep(interval).await;
-        if idle.looks(log.operations()) >= LOOKS_IDLE {
+        if idle.polls(log.operations()) >= IDLE_POLLS {
             shrink(&log, &groups, &mut flushed_at).await;
         }
-        let is_at_rest = at_rest.looks(log.current_segment().into()) >= LOOKS_AT_REST;
-        let segments_min = if is_at_rest || groups.all().iter().any(Group::is_log_short) { 0 } else { segments_max };
+        let is_at_rest = at_rest.polls(log.current_segment().into()) >= AT_REST_POLLS;
+        let segments_min = if is_at_rest || groups.all().iter().any(Group::is_log_under_pressure) { 0 } else { segments_max };
         for Pin { shard, segments_behind, .. } in log.pins() {
             let twice_what_is_live = log.segments_filled().saturating_mul(2).saturating_add(SEGMENTS_EMPTY_MAX);
             if segments_behind > twice_what_is_live.max(segments_min) {
@@ -51,23 +54,24 @@ pub async fn release_log_pins(log: Log, groups: Arc<Groups>, segments_max: u32, 
     }
 }
 
-/// For how long a count has stood still.
+/// Tracks how long a counter has been unchanged.
 #[derive(Default)]
 struct Unchanged {
     seen: u64,
-    looks: u32,
+    polls: u32,
 }
 
 impl Unchanged {
-    /// Takes a look; says how many before it, in a row, have seen the same.
-    fn looks(&mut self, now: u64) -> u32 {
-        self.looks = if now == self.seen { self.looks.saturating_add(1) } else { 0 };
+    /// Records a sample. Returns the number of consecutive earlier samples with the same value.
+    fn polls(&mut self, now: u64) -> u32 {
+        self.polls = if now == self.seen { self.polls.saturating_add(1) } else { 0 };
         self.seen = now;
-        self.looks
+        self.polls
     }
 }
 
-/// Gives back what can go without a copy. `flushed_at` is the segment that was current when a shard was last flushed for this.
+/// Frees the segments that need no copying. `flushed_at` holds the segment that was current when each shard was last flushed
+/// here.
 async fn shrink(log: &Log, groups: &Groups, flushed_at: &mut BTreeMap<ShardId, u32>) {
     log.shrink();
     let current = log.current_segment();
@@ -75,20 +79,21 @@ async fn shrink(log: &Log, groups: &Groups, flushed_at: &mut BTreeMap<ShardId, u
         let is_flushed = flushed_at.insert(group.shard(), current) == Some(current);
         let purged = if is_flushed { group.purge_log().await } else { group.compact_log().await };
         if let Err(reason) = purged {
-            tracing::debug!(shard = %group.shard(), reason, "an idle log keeps its segments until the next look");
+            tracing::debug!(shard = %group.shard(), reason, "could not purge an idle log; retrying at the next poll");
         }
     }
 }
 
-/// A shard that fetches its tables has no group yet, and would hold all that the others write meanwhile.
+/// Compacts a shard's log and copies the rest forward. A shard that is fetching its state store has no group yet, but must not
+/// pin everything that the others write meanwhile.
 async fn release(log: &Log, shard: ShardId, group: Option<Group>) {
     if let Some(group) = group
         && let Err(reason) = group.compact_log().await
     {
-        tracing::warn!(%shard, reason, "the shard's log was not compacted: all of it moves forward");
+        tracing::warn!(%shard, reason, "log compaction failed; copying the shard's whole log forward");
     }
     match log.copy_forward(shard).await {
-        Ok(entries) => tracing::debug!(%shard, entries, "the shard's log moved forward"),
-        Err(error) => tracing::warn!(%shard, %error, "the shard's log was not copied forward"),
+        Ok(entries) => tracing::debug!(%shard, entries, "copied the shard's log forward"),
+        Err(error) => tracing::warn!(%shard, %error, "could not copy the shard's log forward"),
     }
 }

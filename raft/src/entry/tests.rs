@@ -1,4 +1,4 @@
-//! Records round-trip, and any bytes give a value or an error.
+//! Records round-trip, and decoding never panics.
 
 use proptest::prelude::*;
 
@@ -25,7 +25,7 @@ fn members() -> impl Strategy<Value = Members> {
 
 proptest! {
     #[test]
-    fn members_and_every_node_id_ever_seen_come_back(members in members(), seen in proptest::collection::btree_set(any::<u64>(), 0..9)) {
+    fn members_and_seen_ids_round_trip(members in members(), seen in proptest::collection::btree_set(any::<u64>(), 0..9)) {
         let record = MembersRecord { members: members.clone(), seen };
         let decoded = MembersRecord::decode(&record.encode_members(), &record.encode_seen());
         prop_assert_eq!(decoded, Ok(record));
@@ -34,7 +34,7 @@ proptest! {
     }
 
     #[test]
-    fn votes_come_back(term in any::<u64>(), node_id in any::<u64>(), committed in any::<bool>()) {
+    fn votes_round_trip(term in any::<u64>(), node_id in any::<u64>(), committed in any::<bool>()) {
         let ballot = if committed { Ballot::new_committed(term, node_id) } else { Ballot::new(term, node_id) };
         prop_assert_eq!(decode_ballot(&encode_ballot(&ballot)), Ok(ballot));
         let voted = crate::Voted { term, node_id: NodeId(node_id), is_elected: committed };
@@ -42,22 +42,22 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_give_a_value_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..4) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..4) {
         let raw = Bytes::from(bytes.clone());
         let _ = decode_payload(&raw);
         let _ = decode_ballot(&raw);
         let _ = MembersRecord::decode(&raw, &raw);
-        // Also behind a header that is right, where most of the decoder is.
+        // Repeat after a valid header, to reach the rest of the decoder.
         let mut plausible = vec![VERSION, kind];
         plausible.extend(bytes);
         let _ = decode_payload(&Bytes::from(plausible));
     }
 
     #[test]
-    fn a_record_of_members_cut_or_changed_anywhere_never_panics(members in members(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn truncated_or_corrupt_membership_never_panics(members in members(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let whole = encode_payload(&EntryPayload::Membership(members));
         let at = at.index(whole.len());
-        prop_assert!(decode_payload(&whole.slice(..at)).is_err(), "a cut record is refused");
+        prop_assert!(decode_payload(&whole.slice(..at)).is_err(), "a truncated record is rejected");
         let mut changed = whole.to_vec();
         changed[at] = byte;
         let _ = decode_payload(&Bytes::from(changed));
@@ -65,27 +65,27 @@ proptest! {
 }
 
 #[test]
-fn a_batch_is_carried_as_it_was_encoded() {
+fn batch_bytes_are_stored_unchanged() {
     let batch = Batch { moment: cairn_machine::Timestamp(7), commands: Vec::new() };
     let payload = EntryPayload::Normal(Record::new(&batch));
     let encoded = encode_payload(&payload);
     assert_eq!(&encoded[HEADER_BYTES..], &batch.encode()[..]);
-    let Ok(EntryPayload::Normal(decoded)) = decode_payload(&encoded) else { panic!("a batch comes back") };
+    let Ok(EntryPayload::Normal(decoded)) = decode_payload(&encoded) else { panic!("expected a batch") };
     assert_eq!(Batch::decode(&decoded.batch()), Ok(batch));
 }
 
-/// What is committed and cannot be read stops every node, at each start anew.
+/// A committed entry that cannot be decoded would stop every node at every start.
 #[test]
-fn members_at_addresses_of_any_length_come_back() {
+fn long_addresses_round_trip() {
     let node = NodeInfo { client_address: format!("{}:7001", "a".repeat(9_000)), ..node(1) };
     let members = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, node)])).expect("the voter has a node");
     let payload = EntryPayload::Membership(members);
     assert_eq!(decode_payload(&encode_payload(&payload)), Ok(payload));
 }
 
-/// The bytes of version 1, as they stand in logs and tables: never to change.
+/// Pins the on-disk bytes of version 1. They must never change.
 #[test]
-fn version_one_is_read_for_ever() {
+fn version_one_format_is_stable() {
     assert_eq!(decode_payload(&Bytes::from_static(&[1, 0])), Ok(EntryPayload::Blank));
     let ballot = [1, 5, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1];
     assert_eq!(decode_ballot(&Bytes::copy_from_slice(&ballot)), Ok(Ballot::new_committed(5, 2)));

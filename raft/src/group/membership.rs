@@ -1,12 +1,15 @@
-//! Changes of a shard's members. Every check is made by the leader, whoever asks.
+//! Membership changes of a shard. The leader makes every check, whichever node receives the request.
 //!
 //! Invariants
-//! - A node id that was ever used is never given to another node.
-//! - No change is begun that would leave the new voters without a quorum that answers and has nearly everything, and nobody silent becomes a voter or leader.
-//! - A change begins with members that are not changing: openraft makes it to those that the change before aimed at, and others vote still.
-//! - A change is made to the members that it was checked against, or not at all.
-//! - A change is said to be made only when it is committed, and no joint membership is left behind it.
-//! - A change is forwarded to the leader once and never further; what may have happened, or was half made, is unknown.
+//! - A node id is never reused.
+//! - A change starts only if a quorum of the new voters responds and has nearly the whole log. An unresponsive node never becomes
+//!   a voter or the leader.
+//! - A change starts from a stable membership. openraft would apply it to the target of the previous change, while the old voters
+//!   still vote.
+//! - A change is applied to the membership that it was checked against, or not at all.
+//! - Success is reported only once the change is committed and no joint membership remains.
+//! - A change is forwarded to the leader at most once. A change that may have been applied, fully or in part, has an unknown
+//!   outcome.
 
 mod forwarded;
 pub(super) mod removal_check;
@@ -34,10 +37,10 @@ pub(crate) use forwarded::{put_members_error, take_change};
 
 type WriteError = RaftError<Types, ClientWriteError<Types>>;
 
-/// How often progress is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a change's progress is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// One change.
+/// A membership change, a leadership transfer, or a dry run.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     AddLearner(NodeInfo),
@@ -49,39 +52,41 @@ pub(crate) enum Change {
     ConfirmRemovable(NodeId),
 }
 
-/// Members that are not changing, and the entry that has brought them.
-struct Settled {
+/// A stable membership and the id of its log entry.
+struct StableMembers {
     members: GroupMembers,
     at: Option<RaftLogId>,
 }
 
-/// How far the newest membership in this node's log has come.
-enum Standing {
-    /// It is between two sets of voters, since this entry.
+/// The state of the newest membership in this node's log.
+enum MembershipState {
+    /// A joint configuration, introduced by this entry.
     Joint(Option<RaftLogId>),
-    /// It has one set of voters, and is not known to be committed.
+    /// A single voter set that is not known to be committed.
     Uncommitted,
-    /// It has one set of voters, for good, since this entry.
+    /// A single, committed voter set, introduced by this entry.
     Committed(Option<RaftLogId>),
 }
 
 impl Group {
-    /// Makes this shard part of a new cluster with these voters. Once: by one of them, on a node that has never been in a cluster.
+    /// Initializes this shard of a new cluster with these voters. Call it once, on one of them, which must never have been in a
+    /// cluster.
     ///
     /// # Errors
-    /// Refused if it has been, if this node is not among the members, or if it has lost what it acknowledged in another life.
+    /// [`MembersError::Refused`] if the shard is already initialized, this node is not among the members, or a previous instance
+    /// of this node lost acknowledged entries.
     pub async fn initialize(&self, members: Vec<NodeInfo>) -> Result<(), MembersError> {
-        self.check_sound().map_err(|status| refused(status.message()))?;
+        self.check_consistent().map_err(|status| refused(status.message()))?;
         let nodes: BTreeMap<u64, NodeInfo> = members.into_iter().map(|node| (node.node_id.0, node)).collect();
-        self.life().scope(self.inner.raft.initialize(nodes)).await.map_err(|error| match error {
-            RaftError::APIError(InitializeError::NotAllowed(_)) => refused("the shard is part of a cluster already"),
+        self.runtime().scope(self.inner.raft.initialize(nodes)).await.map_err(|error| match error {
+            RaftError::APIError(InitializeError::NotAllowed(_)) => refused("the shard already belongs to a cluster"),
             RaftError::APIError(InitializeError::NotInMembers(_)) => refused("this node is not among the members"),
             RaftError::APIError(InitializeError::InvalidMembership(error)) => refused(error.to_string()),
             RaftError::Fatal(_) => MembersError::Stopped,
         })
     }
 
-    /// Adds a node that follows without a vote. A node that is there already, with the same birth, is left as it is.
+    /// Adds a learner, which replicates the log but does not vote. Does nothing if the same instance is already a member.
     ///
     /// # Errors
     /// See [`MembersError`].
@@ -89,15 +94,15 @@ impl Group {
         self.change(Change::AddLearner(node)).await
     }
 
-    /// Makes learners voters, when they have caught up.
+    /// Promotes caught-up learners to voters.
     ///
     /// # Errors
-    /// See [`MembersError`]; busy while one is far behind.
+    /// See [`MembersError`]; `Busy` while one of them is far behind.
     pub async fn promote(&self, node_ids: impl IntoIterator<Item = NodeId>) -> Result<(), MembersError> {
         self.change(Change::Promote(node_ids.into_iter().collect())).await
     }
 
-    /// Removes a voter or learner for good: its node id is never given again.
+    /// Removes a voter or learner permanently. Its node id is never reused.
     ///
     /// # Errors
     /// See [`MembersError`].
@@ -105,8 +110,8 @@ impl Group {
         self.change(Change::Remove(node_id)).await
     }
 
-    /// Puts a new node in the place of an old one, which may be lost: the new one catches up, then one change swaps them. It votes if the
-    /// old one does.
+    /// Replaces `old`, which may be lost, with `new`. The new node catches up as a learner, and then a single change swaps them.
+    /// It becomes a voter if `old` is one.
     ///
     /// # Errors
     /// See [`MembersError`].
@@ -114,18 +119,18 @@ impl Group {
         self.change(Change::Replace { old, new }).await
     }
 
-    /// Changes nothing: makes sure that a member was heard of lately and has nearly everything, as the leader alone knows.
+    /// Asks the leader whether a member has responded recently and has nearly the whole log. Changes nothing.
     ///
     /// # Errors
-    /// See [`MembersError`]; busy while it is silent or far behind, refused if it is no member.
+    /// See [`MembersError`]; `Busy` while it is unresponsive or far behind, `Refused` if it is not a member.
     pub async fn confirm_caught_up(&self, node_id: NodeId) -> Result<(), MembersError> {
         self.change(Change::ConfirmCaughtUp(node_id)).await
     }
 
-    /// Removes nobody: makes sure that the others could go on without a node.
+    /// Checks that the shard would keep a quorum without a node. Changes nothing.
     ///
     /// # Errors
-    /// As [`Self::remove`] would now.
+    /// The same as [`Self::remove`] would return now.
     pub async fn confirm_removable(&self, node_id: NodeId) -> Result<(), MembersError> {
         self.change(Change::ConfirmRemovable(node_id)).await
     }
@@ -143,20 +148,21 @@ impl Group {
             .map_err(|status| take_members_error(&status, leader))
     }
 
-    /// Makes a change as the leader. One that was begun goes on when its caller goes away: it is in the log.
+    /// Applies a change as the leader. It runs in its own task, so that it continues if the caller is dropped: it may already be
+    /// in the log.
     pub(crate) async fn change_here(&self, change: Change) -> Result<(), MembersError> {
         let group = self.clone();
-        let made = tokio::spawn(async move { tokio::time::timeout(MEMBERS_CHANGE_MAX, group.make_change(change)).await });
+        let applied = tokio::spawn(async move { tokio::time::timeout(MEMBERS_CHANGE_MAX, group.make_change(change)).await });
         let unknown = |reason: &str| MembersError::Unknown { reason: reason.to_owned() };
-        match made.await {
+        match applied.await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(unknown("the change was not done in time; look at the members")),
-            Err(_) => Err(unknown("the change ended badly; look at the members")),
+            Ok(Err(_)) => Err(unknown("the change timed out; check the membership")),
+            Err(_) => Err(unknown("the change was aborted; check the membership")),
         }
     }
 
     pub(crate) async fn make_change(&self, change: Change) -> Result<(), MembersError> {
-        if !self.is_leader() || self.check_sound().is_err() {
+        if !self.is_leader() || self.check_consistent().is_err() {
             return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
         }
         match change {
@@ -170,7 +176,7 @@ impl Group {
         }
     }
 
-    /// The members as they are now, not as the watch told last.
+    /// The current membership. The leadership watch may lag behind it.
     pub(super) fn members_now(&self) -> GroupMembers {
         let (newest, committed) = self.memberships();
         status::members(&newest, &committed)
@@ -183,43 +189,43 @@ impl Group {
         (metrics.membership_config.clone(), metrics.committed_membership_config.clone())
     }
 
-    /// The entry that has brought them.
+    /// The id of the newest membership entry.
     fn members_at(&self) -> Option<RaftLogId> {
         *self.inner.raft.metrics().borrow_watched().membership_config.log_id()
     }
 
-    /// The members when they are not changing: a change that was left half done is brought to its end before.
-    async fn settled_members(&self) -> Result<Settled, MembersError> {
+    /// Returns a stable membership, first completing any unfinished change.
+    async fn stable_members(&self) -> Result<StableMembers, MembersError> {
         loop {
             let (newest, committed) = self.memberships();
             let members = status::members(&newest, &committed);
             if !members.changing {
-                return Ok(Settled { members, at: *newest.log_id() });
+                return Ok(StableMembers { members, at: *newest.log_id() });
             }
-            self.settle().await?;
+            self.finalize().await?;
         }
     }
 
     async fn add_learner_here(&self, node: NodeInfo) -> Result<(), MembersError> {
-        let Settled { members, at } = self.settled_members().await?;
+        let StableMembers { members, at } = self.stable_members().await?;
         if let Some(known) = members.get(node.node_id) {
             return if *known == node {
-                self.settle().await
+                self.finalize().await
             } else {
                 Err(refused(format!("node id {} belongs to another node: {known}", node.node_id)))
             };
         }
         if self.has_known(node.node_id) {
-            return Err(refused(format!("node id {} was used before; a node id is never given again", node.node_id)));
+            return Err(refused(format!("node id {} was used before; node ids are never reused", node.node_id)));
         }
         self.change_members(ChangeMembers::AddNodes(BTreeMap::from([(node.node_id.0, node)])), at).await
     }
 
     async fn promote_here(&self, ids: BTreeSet<NodeId>) -> Result<(), MembersError> {
-        let Settled { members, at } = self.settled_members().await?;
+        let StableMembers { members, at } = self.stable_members().await?;
         let ids: BTreeSet<NodeId> = ids.into_iter().filter(|id| !members.is_voter(*id)).collect();
         if ids.is_empty() {
-            return self.settle().await;
+            return self.finalize().await;
         }
         for id in &ids {
             self.check_caught_up(*id)?;
@@ -231,49 +237,51 @@ impl Group {
     }
 
     async fn remove_here(&self, id: NodeId) -> Result<(), MembersError> {
-        let Settled { members, at } = self.check_removable(id).await?;
+        let StableMembers { members, at } = self.check_removable(id).await?;
         if members.get(id).is_none() {
             self.check_was_member(id)?;
-            return self.settle().await;
+            return self.finalize().await;
         }
         self.change_members(removal(&members, id), at).await
     }
 
-    /// The members, if they could go on without a node.
-    async fn check_removable(&self, id: NodeId) -> Result<Settled, MembersError> {
-        let settled = self.settled_members().await?;
-        if settled.members.is_voter(id) {
-            let rest = settled.members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != id).collect();
+    /// Returns the stable membership if it would keep a quorum without `id`.
+    async fn check_removable(&self, id: NodeId) -> Result<StableMembers, MembersError> {
+        let stable = self.stable_members().await?;
+        if stable.members.is_voter(id) {
+            let rest = stable.members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != id).collect();
             self.check_quorum(&rest).await?;
         }
-        Ok(settled)
+        Ok(stable)
     }
 
     async fn replace_here(&self, old: NodeId, new: NodeInfo) -> Result<(), MembersError> {
         let new_id = new.node_id;
         if old == new_id {
-            return Err(refused("a wiped node comes back under a new node id"));
+            return Err(refused("a wiped node must rejoin under a new node id"));
         }
         if self.members_now().get(old).is_some() {
             self.add_learner_here(new).await?;
             self.wait_caught_up(new_id, MEMBERS_CHANGE_MAX * 3 / 4).await?;
         }
-        // Looked at only now: what waited may have brought an earlier try of this to its end.
-        let Settled { members, at } = self.settled_members().await?;
+        // Read the membership after the wait, during which an earlier attempt of this change may have completed.
+        let StableMembers { members, at } = self.stable_members().await?;
         if members.get(old).is_none() {
             self.check_was_member(old)?;
-            // Without a vote, too: whoever replaced a learner has none.
+            // The new node need not be a voter: it may have replaced a learner.
             return match members.get(new_id) {
-                Some(_) => self.settle().await,
-                None => Err(refused(format!("node {old} is not a member any more, nor is node {new_id}"))),
+                Some(_) => self.finalize().await,
+                None => Err(refused(format!("node {old} is no longer a member, and node {new_id} is not one either"))),
             };
         }
-        // No earlier try of this brings that about.
+        // An earlier attempt of this change cannot have caused this.
         if members.is_voter(new_id) {
-            return Err(refused(format!("node {new_id} votes already, and takes nobody's place: remove node {old} instead")));
+            return Err(refused(format!(
+                "node {new_id} is already a voter and cannot replace another node: remove node {old} instead"
+            )));
         }
         if !members.is_voter(old) {
-            // Its successor follows already, as it does.
+            // Its replacement is already a learner.
             return self.change_members(removal(&members, old), at).await;
         }
         let voters = members.voters.iter().map(|node| node.node_id).filter(|voter| *voter != old);
@@ -282,77 +290,81 @@ impl Group {
         self.change_members(ChangeMembers::Batch(swap), at).await
     }
 
-    /// Whether a voter is one whatever becomes of a change that is on its way. Nobody else may be handed leadership: one that leaves would
-    /// cost the shard a second election, or one in vain.
-    pub(super) fn votes_on(&self, id: NodeId) -> bool {
+    /// Whether a node stays a voter however a pending change ends. Only such a node may be given leadership: a departing voter
+    /// would cost the shard a second election, or a failed one.
+    pub(super) fn stays_voter(&self, id: NodeId) -> bool {
         let (newest, committed) = self.memberships();
         status::voter_sets(&newest, &committed).iter().all(|voters| voters.contains(&id.0))
     }
 
-    /// Changes the members that an entry has brought, unless others have come since.
+    /// Applies `change` only if the newest membership is still the one at entry `at`.
     async fn change_members(&self, change: ChangeMembers<u64, NodeInfo>, at: Option<RaftLogId>) -> Result<(), MembersError> {
-        self.check_votes()?;
-        let made = match self.life().scope(self.inner.raft.change_membership_if(change, false, still(at))).await {
-            Ok(made) => made,
+        self.check_is_voter()?;
+        let applied = match self.runtime().scope(self.inner.raft.change_membership_if(change, false, unchanged_since(at))).await {
+            Ok(applied) => applied,
             Err(error) => return self.outcome_after(error, at).await,
         };
-        // On several threads the core's answer can overtake its metrics, by which the next step goes.
-        while *self.memberships().1.log_id() < Some(made.log_id) {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+        // On a multi-threaded runtime the core's response can arrive before its metrics, which the next step reads.
+        while *self.memberships().1.log_id() < Some(applied.log_id) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// What has become of a change of which a step has failed. That it was not made is said only where none of its steps can be in the
-    /// log: openraft tells the failure of the second one as that of the whole, and the joint membership of the first may be committed.
+    /// Determines the outcome of a change after one of its steps failed.
+    ///
+    /// A change is reported as not applied only if none of its steps can be in the log. openraft reports a failure of the second
+    /// step as a failure of the whole, although the joint membership of the first may be committed.
     async fn outcome_after(&self, error: WriteError, before: Option<RaftLogId>) -> Result<(), MembersError> {
         if let Some(ClientWriteError::PreconditionFailed(PreconditionFailed::LastMembershipLogIdMismatch { expected, .. })) =
             error.api_error()
         {
             if *expected == before {
-                return Err(MembersError::Busy { reason: "another change of the members has come first".to_owned() });
+                return Err(MembersError::Busy { reason: "another membership change came first".to_owned() });
             }
-            // The upkeep, or the next change, has taken the second step: the change is made all the same.
+            // The maintenance loop or the next change took the second step, so the change still completes.
             if self.wait_left(*expected).await {
                 return Ok(());
             }
         }
         match members_error(error, self.node_id()) {
             error @ (MembersError::NotLeader { .. } | MembersError::Busy { .. }) if self.members_at() != before => {
-                Err(MembersError::Unknown { reason: format!("the members have changed, and then: {error}") })
+                Err(MembersError::Unknown { reason: format!("the membership changed, and then: {error}") })
             }
             error => Err(error),
         }
     }
 
-    /// Waits until a committed joint membership is left for good; false if this node does not lead until then.
+    /// Waits until the membership after a committed joint one is committed. Returns false if this node loses leadership first.
     async fn wait_left(&self, joint: Option<RaftLogId>) -> bool {
         loop {
-            // Asked first: a leader that was removed steps down because that is committed.
+            // Read this first: a removed leader steps down because its removal is committed.
             let is_leader = self.is_leader();
-            let is_left = matches!(self.standing(), Standing::Committed(at) if joint < at);
+            let is_left = matches!(self.membership_state(), MembershipState::Committed(at) if joint < at);
             if is_left || !is_leader {
                 return is_left;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// A leader that was removed leads on until that is committed, and a little longer: it begins no other change.
-    fn check_votes(&self) -> Result<(), MembersError> {
+    /// A removed leader keeps leading until shortly after its removal commits, but must start no other change.
+    fn check_is_voter(&self) -> Result<(), MembersError> {
         match self.members_now().is_voter(self.node_id()) {
             true => Ok(()),
-            false => Err(MembersError::Busy { reason: "the leader has just left the shard; another one takes over".to_owned() }),
+            false => {
+                Err(MembersError::Busy { reason: "the leader has just left the shard; another node is taking over".to_owned() })
+            }
         }
     }
 
-    /// Whether a node is a member or has been one, as far as this node knows.
+    /// Whether a node is or was a member, as far as this node knows.
     #[must_use]
     pub fn has_known(&self, id: NodeId) -> bool {
         self.members_now().get(id).is_some() || self.inner.shared.seen().contains(&id.0)
     }
 
-    /// A change that was made before is done; one that names a node that never was is a mistake.
+    /// Distinguishes a repeated change, which succeeds, from one that names an unknown node.
     fn check_was_member(&self, id: NodeId) -> Result<(), MembersError> {
         match self.has_known(id) {
             true => Ok(()),
@@ -360,28 +372,30 @@ impl Group {
         }
     }
 
-    /// The members are as they should be: waits until that is for good, and leaves a joint membership that somebody left behind.
-    async fn settle(&self) -> Result<(), MembersError> {
-        match self.standing() {
-            Standing::Joint(at) => self.change_members(leave_joint(), at).await,
-            Standing::Uncommitted => Err(MembersError::Busy { reason: "the change before is not committed yet".to_owned() }),
-            Standing::Committed(_) => Ok(()),
+    /// Makes the current membership final: leaves a joint membership, and returns `Busy` if the newest one is not committed yet.
+    async fn finalize(&self) -> Result<(), MembersError> {
+        match self.membership_state() {
+            MembershipState::Joint(at) => self.change_members(leave_joint(), at).await,
+            MembershipState::Uncommitted => {
+                Err(MembersError::Busy { reason: "the previous change is not committed yet".to_owned() })
+            }
+            MembershipState::Committed(_) => Ok(()),
         }
     }
 
-    fn standing(&self) -> Standing {
+    fn membership_state(&self) -> MembershipState {
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
         match *metrics.membership_config.log_id() {
-            at if metrics.membership_config.get_joint_config().len() > 1 => Standing::Joint(at),
-            at if at > metrics.local_committed => Standing::Uncommitted,
-            at => Standing::Committed(at),
+            at if metrics.membership_config.get_joint_config().len() > 1 => MembershipState::Joint(at),
+            at if at > metrics.local_committed => MembershipState::Uncommitted,
+            at => MembershipState::Committed(at),
         }
     }
 
-    /// Whether a member was heard of lately and has nearly everything. One that was removed meanwhile is not waited for.
+    /// Checks that a member has responded recently and has nearly the whole log.
     ///
     /// # Errors
-    /// [`MembersError::Busy`] says what it lacks; a refusal, that it is no member.
+    /// [`MembersError::Busy`] with the reason if it has not; [`MembersError::Refused`] if it is not a member, or no longer one.
     pub fn check_caught_up(&self, id: NodeId) -> Result<(), MembersError> {
         if self.members_now().get(id).is_none() {
             return Err(refused(format!("node {id} is not a member")));
@@ -392,18 +406,18 @@ impl Group {
         }
         let status = self.status();
         let Some(follower) = status.replication.get(&id) else {
-            return busy(format!("nothing is known of node {id} yet"));
+            return busy(format!("the progress of node {id} is not known yet"));
         };
         if follower.matched.is_none() || is_far_behind(follower, &status) {
             return busy(format!("node {id} still lacks {} entries", follower.lag_entries));
         }
         if follower.silent.is_none_or(|silent| silent >= self.silent_max()) {
-            return busy(format!("node {id} does not answer"));
+            return busy(format!("node {id} does not respond"));
         }
         Ok(())
     }
 
-    /// Who has not answered the leader for so long does not count as alive.
+    /// The time without a response after which the leader considers a member unreachable.
     #[must_use]
     pub fn silent_max(&self) -> Duration {
         self.inner.settings.timing.election_max * 2
@@ -414,29 +428,29 @@ impl Group {
         loop {
             match self.check_caught_up(id) {
                 Err(MembersError::Busy { .. }) if Instant::now() < end && self.is_leader() => {
-                    tokio::time::sleep(LOOK_INTERVAL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 outcome => return outcome,
             }
         }
     }
 
-    /// As [`Self::count_quorum`], but nothing is refused for good by a leader that is too new to have heard of everybody alive.
+    /// Like [`Self::count_quorum`], but a leader too new to have heard from all live voters waits before it rejects a change.
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
-        // In this order: one that answers in between is counted.
+        // Order matters: a voter that responds between the two calls is counted.
         let (status, counted) = (self.status(), self.count_quorum(voters));
-        let is_unheard = |id| status.replication.get(id).is_some_and(|follower| follower.silent.is_none());
-        if !matches!(counted, Err(MembersError::Refused { .. })) || !voters.iter().any(is_unheard) {
+        let never_responded = |id| status.replication.get(id).is_some_and(|follower| follower.silent.is_none());
+        if !matches!(counted, Err(MembersError::Refused { .. })) || !voters.iter().any(never_responded) {
             return counted;
         }
         tokio::time::sleep(self.silent_max()).await;
         self.count_quorum(voters)?;
-        // The members may be others by now: the next try looks at them again.
-        Err(MembersError::Busy { reason: "the leader has only just heard of the voters".to_owned() })
+        // The membership may have changed meanwhile. The retry reads it again.
+        Err(MembersError::Busy { reason: "the leader has only just heard from the voters".to_owned() })
     }
 
-    /// Whether enough of the voters-to-be were heard of lately, and could store the next entry soon. One that waits for a checkpoint
-    /// answers every heartbeat, and nothing would be committed until it has one.
+    /// Checks that a quorum of the future voters has responded recently and could store the next entry soon. A voter that waits
+    /// for a checkpoint responds to every heartbeat, but nothing would commit until it has one.
     fn count_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
         if voters.is_empty() {
             return Err(refused("the last voter cannot be removed"));
@@ -444,30 +458,31 @@ impl Group {
         let me = self.node_id();
         let silent_max = self.silent_max();
         let (status, all) = (self.status(), voters.len());
-        // Nobody answers a node that was deposed meanwhile.
+        // A leader that was deposed meanwhile gets no responses.
         if status.role != Role::Leader {
             return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
         }
-        let heard_of =
+        let responsive =
             |id| status.replication.get(id).filter(|follower| follower.silent.is_some_and(|silent| silent < silent_max));
-        let silent = Vec::from_iter(voters.iter().filter(|id| **id != me && heard_of(*id).is_none()).map(ToString::to_string));
+        let silent = Vec::from_iter(voters.iter().filter(|id| **id != me && responsive(*id).is_none()).map(ToString::to_string));
         let healthy = all - silent.len();
         if !is_majority(healthy, all) {
             return Err(refused(format!(
-                "only {healthy} of the {all} voters that would be left answer: the shard would stop without node(s) {}",
+                "only {healthy} of the {all} remaining voters respond: the shard would stop without node(s) {}",
                 silent.join(", ")
             )));
         }
-        let caught_up = healthy - voters.iter().filter_map(heard_of).filter(|follower| is_far_behind(follower, &status)).count();
+        let caught_up =
+            healthy - voters.iter().filter_map(responsive).filter(|follower| is_far_behind(follower, &status)).count();
         if !is_majority(caught_up, all) {
-            let reason = format!("only {caught_up} of the {all} voters that would be left have caught up");
+            let reason = format!("only {caught_up} of the {all} remaining voters have caught up");
             return Err(MembersError::Busy { reason });
         }
         Ok(())
     }
 }
 
-/// Whether a follower lacks many entries, or one that its leader's log does not hold any more.
+/// Whether a follower lacks many entries, or one that the leader has purged.
 fn is_far_behind(follower: &Replication, leader: &GroupStatus) -> bool {
     follower.lag_entries > CAUGHT_UP_ENTRIES || follower.matched < leader.purged
 }
@@ -476,25 +491,26 @@ pub(super) fn refused(reason: impl Into<String>) -> MembersError {
     MembersError::Refused { reason: reason.into() }
 }
 
-/// Takes a member out: each of openraft's two ways leaves in whom the other one is for.
+/// The change that removes a member. openraft has one operation for voters and one for learners, and each leaves the other kind
+/// in place.
 fn removal(members: &GroupMembers, id: NodeId) -> ChangeMembers<u64, NodeInfo> {
-    let gone = BTreeSet::from([id.0]);
-    if members.is_voter(id) { ChangeMembers::RemoveVoters(gone) } else { ChangeMembers::RemoveNodes(gone) }
+    let removed = BTreeSet::from([id.0]);
+    if members.is_voter(id) { ChangeMembers::RemoveVoters(removed) } else { ChangeMembers::RemoveNodes(removed) }
 }
 
-/// The step from a joint membership to the one that was aimed at.
+/// The change from a joint membership to its target.
 pub(crate) fn leave_joint() -> ChangeMembers<u64, NodeInfo> {
     ChangeMembers::AddVoterIds(BTreeSet::new())
 }
 
-/// That the members are still those which an entry has brought.
-pub(super) fn still(at: Option<RaftLogId>) -> [Precondition<Types>; 1] {
+/// The precondition that the newest membership is still the one at entry `at`.
+pub(super) fn unchanged_since(at: Option<RaftLogId>) -> [Precondition<Types>; 1] {
     [Precondition::LastMembershipLogId { last_membership_log_id: at }]
 }
 
 fn members_error(error: WriteError, own: NodeId) -> MembersError {
     match error {
-        // The core may have put it into the log before it stopped.
+        // The core may have appended the change before it stopped.
         RaftError::Fatal(error) => MembersError::Unknown { reason: error.to_string() },
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             MembersError::NotLeader { leader: unless_own(forward.leader_node, own) }

@@ -1,70 +1,74 @@
-//! What a leader has taken in, and of which it cannot say yet whether it is stored: a settling read waits for that (decision 57).
+//! Pending proposals: commands that a leader has admitted but that are not yet applied or rejected.
+//!
+//! A settling read waits for them (see `ops/docs/design/reads.md`).
 //!
 //! Invariants
-//! - Who holds an [`PendingProposal`] proposes its commands in the term of it or never, and keeps it until the group has answered the proposal.
+//! - The holder of a [`PendingProposal`] proposes its commands in that term or never, and keeps it until the proposal has a
+//!   result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// The intakes of one shard on one node.
+/// The pending proposals of one shard on one node.
 #[derive(Debug, Default)]
-pub struct PendingProposals(watch::Sender<Unsettled>);
+pub struct PendingProposals(watch::Sender<Unresolved>);
 
 #[derive(Debug, Default)]
-struct Unsettled {
+struct Unresolved {
     numbers: BTreeSet<u64>,
     next_number: u64,
 }
 
-/// Stands for commands from when a leader has taken them in. They are settled when its last clone is dropped.
+/// A guard for commands that a leader has admitted. They count as resolved when its last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct PendingProposal(Arc<Held>);
+pub struct PendingProposal(Arc<Guard>);
 
 #[derive(Debug)]
-struct Held {
+struct Guard {
     number: u64,
     term: u64,
-    unsettled: watch::Sender<Unsettled>,
+    unresolved: watch::Sender<Unresolved>,
 }
 
 impl PendingProposals {
-    /// One more, by the leader of a term.
+    /// Registers a proposal that the leader of `term` has admitted.
     #[must_use]
     pub fn take_in(&self, term: u64) -> PendingProposal {
         let mut number = 0;
-        // Nobody waits for more to come.
-        self.0.send_if_modified(|unsettled| {
-            number = unsettled.next_number;
-            unsettled.next_number += 1;
-            unsettled.numbers.insert(number);
+        // Waiters are not notified: none of them waits for an addition.
+        self.0.send_if_modified(|unresolved| {
+            number = unresolved.next_number;
+            unresolved.next_number += 1;
+            unresolved.numbers.insert(number);
             false
         });
-        PendingProposal(Arc::new(Held { number, term, unsettled: self.0.clone() }))
+        PendingProposal(Arc::new(Guard { number, term, unresolved: self.0.clone() }))
     }
 
-    /// Ready when all that were taken in before this call are settled, whatever comes after it.
+    /// Completes when all proposals registered before this call are resolved. Later ones do not delay it.
     pub fn settled(&self) -> impl Future<Output = ()> + use<> {
-        let mut unsettled = self.0.subscribe();
-        let end = unsettled.borrow().next_number;
-        // It fails only where no intake is left.
-        async move { drop(unsettled.wait_for(|now| now.numbers.range(..end).next().is_none()).await) }
+        let mut unresolved = self.0.subscribe();
+        let end = unresolved.borrow().next_number;
+        // Fails only if no proposal is left.
+        async move { drop(unresolved.wait_for(|now| now.numbers.range(..end).next().is_none()).await) }
     }
 }
 
 impl PendingProposal {
-    /// The term in which it was taken in. The first entry of a later one settles it for every reader, so that it must not be proposed then.
+    /// The term in which it was admitted. It must not be proposed in a later term, because that term's first entry resolves it
+    /// for every reader.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.0.term
     }
 }
 
-impl Drop for Held {
+impl Drop for Guard {
     fn drop(&mut self) {
-        self.unsettled
-            .send_if_modified(|unsettled| unsettled.numbers.remove(&self.number) && self.unsettled.receiver_count() > 0);
+        self.unresolved
+            .send_if_modified(|unresolved| unresolved.numbers.remove(&self.number) && self.unresolved.receiver_count() > 0);
     }
 }
 
@@ -75,14 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_waits_for_every_clone_of_every_earlier_intake_and_for_no_later_one() {
-        let intakes = PendingProposals::default();
-        let (first, second) = (intakes.take_in(1), intakes.take_in(1));
-        let mut settled = Box::pin(intakes.settled());
-        let _later = intakes.take_in(1);
-        for intake in [second, first.clone(), first] {
+    fn settled_waits_for_all_clones_of_earlier_proposals_only() {
+        let pending_proposals = PendingProposals::default();
+        let (first, second) = (pending_proposals.take_in(1), pending_proposals.take_in(1));
+        let mut settled = Box::pin(pending_proposals.settled());
+        let _later = pending_proposals.take_in(1);
+        for proposal in [second, first.clone(), first] {
             assert!(settled.as_mut().now_or_never().is_none());
-            drop(intake);
+            drop(proposal);
         }
         assert!(settled.now_or_never().is_some());
     }

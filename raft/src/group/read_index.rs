@@ -1,10 +1,12 @@
-//! Linearizable reads: one question to the quorum serves everybody who asked before it was put.
+//! ReadIndex: linearizable reads by a batched read index (Raft dissertation, section 6.4).
+//!
+//! One round trip to a quorum serves all reads that arrived before it started.
 //!
 //! Invariants
-//! - A read is served only by a round that began after the read asked.
-//! - On a follower the round asks the leader for its read index, and the read waits until that is applied here.
-//! - A round of settling reads asks the quorum only when all that the leader had taken in before that round is settled, and counts only
-//!   once the leader's first entry is committed, which settles what those before it had.
+//! - A read is served only by a round that started after the read arrived.
+//! - On a follower, a round asks the leader for its read index, and the read waits until that index is applied locally.
+//! - A round of settling reads contacts the quorum only after all proposals that the leader admitted before the round are
+//!   resolved. It counts only once the leader's first entry is committed, which resolves the proposals of earlier leaders.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -19,18 +21,19 @@ use super::{Group, Inner, unless_own};
 use crate::error::ReadError;
 use crate::identity::NodeInfo;
 use crate::limits::SETTLING_MAX;
-use crate::transport::peers::Behind;
+use crate::transport::peers::ReadKind;
 
-/// After a round that found no leader the next one waits at least this long.
+/// Delay before a retry after a round found no leader.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
-/// Somebody who waits for a round.
+/// A read that waits for a round.
 pub(super) struct Waiter {
-    answer: oneshot::Sender<Result<u64, ReadError>>,
+    respond: oneshot::Sender<Result<u64, ReadError>>,
 }
 
 impl Group {
-    /// Refuses where what is applied here may not be what the cluster has acknowledged, however far it goes. Barriers do so by themselves.
+    /// Fails if this replica is inconsistent, so that its applied state may differ from what the cluster acknowledged. Barriers
+    /// make this check themselves.
     ///
     /// # Errors
     /// [`ReadError::Unsound`].
@@ -38,58 +41,59 @@ impl Group {
         check_sound_for_reads(&self.inner)
     }
 
-    /// Waits until what is applied here includes everything that was acknowledged before this call, and gives the log index that is
-    /// applied at least. While there is no leader it goes on asking until the deadline.
+    /// Waits until this replica has applied everything that was acknowledged before this call, and returns the read index.
+    /// Retries until the deadline while there is no leader.
     ///
     /// # Errors
-    /// See [`ReadError`]; nothing happened in any case.
+    /// See [`ReadError`]. A failed barrier has no effect.
     pub async fn read_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
-        self.barrier(Behind::Acknowledged, deadline).await
+        self.barrier(ReadKind::Acknowledged, deadline).await
     }
 
-    /// As [`Self::read_barrier`], and until all that a leader had [taken in](Self::take_in) before this call is applied here, or never will be
-    /// (contract 1.6). Where nothing is committed for a while, this waits too.
+    /// Like [`Self::read_barrier`], but also waits until every command that a leader [admitted](Self::take_in) before this call
+    /// is either applied here or can never be. It therefore blocks while nothing commits.
     ///
     /// # Errors
-    /// See [`ReadError`]; nothing happened in any case.
+    /// See [`ReadError`]. A failed barrier has no effect.
     pub async fn settling_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
-        self.barrier(Behind::TakenIn, deadline).await
+        self.barrier(ReadKind::Settling, deadline).await
     }
 
-    async fn barrier(&self, behind: Behind, deadline: Duration) -> Result<u64, ReadError> {
+    async fn barrier(&self, kind: ReadKind, deadline: Duration) -> Result<u64, ReadError> {
         let end = Instant::now() + deadline;
         let mut leadership = self.watch();
         leadership.mark_unchanged();
-        let mut index = self.read_index(behind, end).await?;
+        let mut index = self.read_index(kind, end).await?;
         loop {
-            // The index may be that of the first entry of a leader that is lost before it is committed: the next one's log may never get so long.
+            // The index may be the first entry of a leader that fails before committing it. The next leader's log may never reach
+            // that index, so ask again after a leader change.
             let of_next_leader = async {
                 leadership.changed().await.ok()?;
-                self.read_index(behind, end).await.ok()
+                self.read_index(kind, end).await.ok()
             };
             tokio::select! {
                 biased;
-                // It may have been found ahead since its round began.
+                // The replica may have been found inconsistent since the round started.
                 applied = self.wait_applied(index, end) => return applied.and_then(|()| self.check_sound_for_reads()).map(|()| index),
                 Some(next) = of_next_leader => index = index.min(next),
             }
         }
     }
 
-    /// How many entries that were committed before this call are not applied here, as a leader with a quorum says. While there is no
-    /// leader it goes on asking until the deadline.
+    /// The number of entries committed before this call that are not applied here, according to a leader with a quorum. Retries
+    /// until the deadline while there is no leader.
     ///
     /// # Errors
     /// See [`ReadError`].
     pub async fn lag(&self, deadline: Duration) -> Result<u64, ReadError> {
-        let index = self.read_index(Behind::Acknowledged, Instant::now() + deadline).await?;
-        let applied = self.inner.tables.applied().map_or(0, |entry| entry.index);
+        let index = self.read_index(ReadKind::Acknowledged, Instant::now() + deadline).await?;
+        let applied = self.inner.store.applied().map_or(0, |entry| entry.index);
         Ok(index.saturating_sub(applied))
     }
 
     /// Waits until an index is applied here.
     pub(crate) async fn wait_applied(&self, index: u64, end: Instant) -> Result<(), ReadError> {
-        let mut progress = self.inner.tables.progress();
+        let mut progress = self.inner.store.progress();
         let reached = progress.wait_for(|progress| progress.applied.is_some_and(|id| id.index >= index));
         match timeout_at(end, reached).await {
             Ok(Ok(_)) => Ok(()),
@@ -98,22 +102,22 @@ impl Group {
         }
     }
 
-    /// The index that must be applied before a linearizable read that begins now.
-    async fn read_index(&self, behind: Behind, end: Instant) -> Result<u64, ReadError> {
-        let reads = match behind {
-            Behind::Acknowledged => &self.inner.reads,
-            Behind::TakenIn => &self.inner.settling_reads,
+    /// Returns the index that must be applied before a linearizable read that starts now.
+    async fn read_index(&self, kind: ReadKind, end: Instant) -> Result<u64, ReadError> {
+        let reads = match kind {
+            ReadKind::Acknowledged => &self.inner.reads,
+            ReadKind::Settling => &self.inner.settling_reads,
         };
         loop {
-            let (answer, answered) = oneshot::channel();
-            match reads.try_send(Waiter { answer }) {
+            let (respond, response) = oneshot::channel();
+            match reads.try_send(Waiter { respond }) {
                 Ok(()) => {}
                 Err(mpsc::error::TrySendError::Full(_)) => return Err(ReadError::Overloaded),
                 Err(mpsc::error::TrySendError::Closed(_)) => return Err(ReadError::Stopped),
             }
-            let no_leader = match timeout_at(end, answered).await {
+            let no_leader = match timeout_at(end, response).await {
                 Ok(Ok(Err(error @ ReadError::NoLeader { .. }))) => error,
-                Ok(Ok(answer)) => return answer,
+                Ok(Ok(result)) => return result,
                 Ok(Err(_)) => return Err(ReadError::Stopped),
                 Err(_) => return Err(ReadError::Deadline),
             };
@@ -123,21 +127,21 @@ impl Group {
         }
     }
 
-    /// The read index of this node as the leader, for a follower that asks.
-    pub(crate) async fn leader_read_index(&self, behind: Behind) -> Result<u64, ReadError> {
+    /// Serves a follower's ReadIndex request on the leader.
+    pub(crate) async fn leader_read_index(&self, kind: ReadKind) -> Result<u64, ReadError> {
         if !self.is_leader() {
             return Err(ReadError::NoLeader { leader: self.leader_elsewhere() });
         }
-        let index = self.read_index(behind, Instant::now() + behind.question_max()).await;
-        // The follower waits until it has applied that.
-        self.inner.replicating.trailing.hurry();
-        self.inner.replicating.commit_news.hurry();
+        let index = self.read_index(kind, Instant::now() + kind.timeout_max()).await;
+        // The follower waits until it has applied this index, so flush delayed entries and commit notifications.
+        self.inner.replication.append_coalescer.flush();
+        self.inner.replication.commit_piggyback.flush();
         index
     }
 }
 
-/// Serves rounds until the group ends.
-pub(super) async fn serve(group: Weak<Inner>, behind: Behind, mut reads: mpsc::Receiver<Waiter>) {
+/// Runs read index rounds until the group stops.
+pub(super) async fn serve(group: Weak<Inner>, kind: ReadKind, mut reads: mpsc::Receiver<Waiter>) {
     let mut waiting = Vec::new();
     loop {
         waiting.clear();
@@ -149,11 +153,11 @@ pub(super) async fn serve(group: Weak<Inner>, behind: Behind, mut reads: mpsc::R
         let outcome = tokio::select! {
             biased;
             () = stop.cancelled() => Err(ReadError::Stopped),
-            outcome = round(&inner, behind) => outcome,
+            outcome = round(&inner, kind) => outcome,
         };
         drop(inner);
         for waiter in waiting.drain(..) {
-            let _ = waiter.answer.send(outcome.clone());
+            let _ = waiter.respond.send(outcome.clone());
         }
         if stop.is_cancelled() {
             return;
@@ -162,64 +166,66 @@ pub(super) async fn serve(group: Weak<Inner>, behind: Behind, mut reads: mpsc::R
 }
 
 fn check_sound_for_reads(inner: &Inner) -> Result<(), ReadError> {
-    inner.replicating.check_sound().map_err(|status| ReadError::Unsound { reason: status.message().to_owned() })
+    inner.replication.check_consistent().map_err(|status| ReadError::Unsound { reason: status.message().to_owned() })
 }
 
-/// Asks the quorum once, or the leader.
-async fn round(inner: &Inner, behind: Behind) -> Result<u64, ReadError> {
-    // It may have applied that index, of another history.
+/// One round: confirms leadership with a quorum, or asks the leader.
+async fn round(inner: &Inner, kind: ReadKind) -> Result<u64, ReadError> {
+    // An inconsistent replica may have applied the read index from another history.
     check_sound_for_reads(inner)?;
     if !inner.raft.is_leader() {
         let leader = inner.leadership.borrow().leader.clone();
-        return ask_leader(inner, leader, behind).await;
+        return ask_leader(inner, leader, kind).await;
     }
-    if behind == Behind::TakenIn {
-        settle(inner).await?;
+    if kind == ReadKind::Settling {
+        wait_for_pending(inner).await?;
     }
     match inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
         Ok((read, applied)) => {
             let is_established = applied.is_some_and(|applied| applied.committed_leader_id() == read.committed_leader_id());
-            // Else another leader may put a tail of its own at that index, and behind it.
-            if is_established || behind == Behind::Acknowledged {
+            // Until this leader's first entry commits, another leader may put its own uncommitted entries at and after that
+            // index.
+            if is_established || kind == ReadKind::Acknowledged {
                 Ok(read.index())
             } else {
                 Err(ReadError::NoLeader { leader: None })
             }
         }
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-            ask_leader(inner, forward.leader_node, behind).await
+            ask_leader(inner, forward.leader_node, kind).await
         }
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ReadError::NoLeader { leader: None }),
         Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
     }
 }
 
-/// Waits for what this leader has taken in. One that is deposed may never hear of it again: the first entry of the next one settles it.
-async fn settle(inner: &Inner) -> Result<(), ReadError> {
+/// Waits for this leader's pending proposals. A deposed leader may never learn their outcome; the next leader's first entry
+/// resolves them.
+async fn wait_for_pending(inner: &Inner) -> Result<(), ReadError> {
     let mut leadership = inner.leadership.clone();
     leadership.mark_unchanged();
     tokio::select! {
         biased;
-        settled = timeout(SETTLING_MAX, inner.intakes.settled()) => settled.map_err(|_| ReadError::NoLeader { leader: None }),
+        settled = timeout(SETTLING_MAX, inner.pending_proposals.settled()) => settled.map_err(|_| ReadError::NoLeader { leader: None }),
         _ = leadership.changed() => Err(ReadError::NoLeader { leader: inner.leader_elsewhere() }),
     }
 }
 
-async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>, behind: Behind) -> Result<u64, ReadError> {
+async fn ask_leader(inner: &Inner, leader: Option<NodeInfo>, kind: ReadKind) -> Result<u64, ReadError> {
     let Some(leader) = unless_own(leader, inner.peers.identity().node_id) else {
         return Err(ReadError::NoLeader { leader: None });
     };
     let mut leadership = inner.leadership.clone();
     let reply = tokio::select! {
         biased;
-        reply = inner.peers.read_index(&leader, inner.settings.shard, behind, behind.question_max()) => reply,
-        // A machine that is gone breaks no connection.
+        reply = inner.peers.read_index(&leader, inner.settings.shard, kind, kind.timeout_max()) => reply,
+        // A lost machine closes no connection, so also watch for a new leader.
         _ = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|other| other.node_id != leader.node_id)) => {
-            Err(Status::unavailable("another node leads by now"))
+            Err(Status::unavailable("another node is now the leader"))
         }
     };
     reply.map_err(|status| {
-        tracing::debug!(shard = %inner.settings.shard, %leader, %status, "the leader gave no read index");
+        tracing::debug!(shard = %inner.settings.shard, %leader, %status, "the leader returned no read index");
         ReadError::NoLeader { leader: inner.leader_elsewhere() }
     })
 }

@@ -1,8 +1,8 @@
-//! Whether a shard's core still lives: openraft tells of a core that ended, not of one that waits for ever.
+//! Watchdog: detects a deadlocked Raft core. openraft reports a core that has stopped, but not one that is blocked forever.
 //!
-//! The core is asked a question that it answers between two pieces of work, and is given a minute. One that waits for a disk that hangs
-//! is not dead: a restart would wait for the same disk, and the shard goes on elsewhere meanwhile. So the log and the tables are asked
-//! too, and only a core that is silent beside a disk that works makes the node exit.
+//! The watchdog pings the core, which responds between two pieces of work, and allows it a minute. A core that waits for a
+//! stalled disk is not dead: a restart would wait for the same disk, and the shard continues on other nodes. So the node exits
+//! only if the core is unresponsive while the log and the state store work.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,43 +14,43 @@ use cairn_storage::read_progress::Reads;
 use super::RaftGroup;
 use crate::runtime;
 
-/// Between two questions.
-const ASK_INTERVAL: Duration = Duration::from_secs(10);
-/// A core that has not answered for so long is silent.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// A core that is silent for so long beside a disk that works is dead.
-const SILENT_MAX: Duration = Duration::from_secs(60);
-/// What stood still with the core has so long to go on, when it is dead but for that.
+/// Interval between pings.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// A core that has not responded for this long is logged.
+const WARN_AFTER: Duration = Duration::from_secs(10);
+/// A core that has not responded for this long while the disk works is dead.
+const DEAD_AFTER: Duration = Duration::from_secs(60);
+/// Extra time for the core to respond once the disk has been found to work.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Resolves, with the reason, when the core lives no more; never if it ends otherwise.
-pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: Reads, tables: ShardStore) -> String {
+/// Completes with the reason when the core is deadlocked. Never completes if the core stops in another way.
+pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: Reads, store: ShardStore) -> String {
     loop {
-        runtime::sleep(ASK_INTERVAL).await;
-        // One question at a time: those that nobody answers would pile up.
-        let mut answer = pin!(raft.with_raft_state(|_| ()));
-        let mut silence = pin!(silence(&log, &log_reads, &tables));
+        runtime::sleep(PING_INTERVAL).await;
+        // One ping at a time, because unanswered ones would pile up.
+        let mut response = pin!(raft.with_raft_state(|_| ()));
+        let mut deadlock = pin!(deadlock(&log, &log_reads, &store));
         tokio::select! {
             biased;
-            answer = &mut answer => if answer.is_err() { std::future::pending().await },
-            () = &mut silence => return format!("the core gives no sign of life for {SILENT_MAX:?} beside a disk that works"),
+            response = &mut response => if response.is_err() { std::future::pending().await },
+            () = &mut deadlock => return format!("the Raft core has not responded for {DEAD_AFTER:?} although the disk works"),
         }
     }
 }
 
-/// Resolves when a core that does not answer meanwhile is dead.
-async fn silence(log: &ShardLog, log_reads: &Reads, tables: &ShardStore) {
-    runtime::sleep(ANSWER_MAX).await;
-    tracing::warn!(shard = %tables.shard(), "a shard's core is silent: it waits for the disk, or for ever");
-    runtime::sleep(SILENT_MAX - ANSWER_MAX).await;
-    // A flush of nothing asks no disk, and says nothing of a read that hangs.
+/// Completes when a core that has not responded in the meantime must be dead.
+async fn deadlock(log: &ShardLog, log_reads: &Reads, store: &ShardStore) {
+    runtime::sleep(WARN_AFTER).await;
+    tracing::warn!(shard = %store.shard(), "the Raft core has not responded for {WARN_AFTER:?}: blocked on disk I/O or deadlocked");
+    runtime::sleep(DEAD_AFTER - WARN_AFTER).await;
+    // An empty flush does no I/O, so it would not reveal a stalled read.
     while log_reads.progress().is_under_way {
-        runtime::sleep(ASK_INTERVAL).await;
+        runtime::sleep(PING_INTERVAL).await;
     }
-    tables.apply_ended().await;
-    let works = log.synced().await.is_ok() && tables.flush().await.is_ok();
+    store.apply_ended().await;
+    let works = log.synced().await.is_ok() && store.flush().await.is_ok();
     if !works {
-        // Log and tables tell by themselves that they are broken.
+        // The log and the state store report their own failures.
         std::future::pending::<()>().await;
     }
     runtime::sleep(GRACE).await;

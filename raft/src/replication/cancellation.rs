@@ -1,8 +1,8 @@
-//! When a call to a follower is of no use any more.
+//! Cancels RPCs to a follower when their leadership ends.
 //!
-//! openraft does not give up what is on its way to one whom it no longer replicates to: it waits for the end. Where that peer has frozen, a node
-//! that has stopped would still hold its tables. And where the transport has left off in the middle of a [read of the log](crate::transport::revocable_stream), a purge
-//! would wait for that, and the whole core behind the purge.
+//! openraft does not abort RPCs to a follower that it no longer replicates to; it waits for them to end. If that peer is frozen,
+//! a stopped node would keep its state store open. And if the transport stopped polling in the middle of a [log
+//! read](crate::transport::revocable_stream), a purge would wait for that read and block the whole core.
 
 use cairn_machine::NodeId;
 use openraft::ServerState;
@@ -13,32 +13,32 @@ use tokio::sync::SetOnce;
 
 use crate::type_config::{Ballot, Types};
 
-type Told = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
+type ServerMetrics = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 
-/// Listens to one shard's core.
+/// Watches one shard's Raft core.
 #[derive(Default)]
-pub(crate) struct Closing(SetOnce<Told>);
+pub(crate) struct Cancellation(SetOnce<ServerMetrics>);
 
-impl Closing {
-    /// The core has started: it gets its clients of the peers before.
-    pub fn listen_to(&self, told: Told) {
-        assert!(self.0.set(told).is_ok(), "a shard has one core");
+impl Cancellation {
+    /// Connects the started core. Its peer clients are created earlier, so this cannot be done at construction.
+    pub fn listen_to(&self, metrics_watch: ServerMetrics) {
+        assert!(self.0.set(metrics_watch).is_ok(), "a shard has one core");
     }
 
-    /// Waits until this node leads under a ballot no more, a follower has left the members, or the core has ended.
+    /// Waits until this node no longer leads under `ballot`, the follower has left the membership, or the core has stopped.
     pub async fn closed(&self, ballot: Ballot, NodeId(follower): NodeId) {
-        // The core may tell of its election, and of a new member, only after the first call.
-        let (mut told, mut was_member) = (self.0.wait().await.clone(), false);
+        // The core may publish its election, or a new member, only after the first RPC has started.
+        let (mut metrics_watch, mut was_member) = (self.0.wait().await.clone(), false);
         loop {
             {
-                let now = told.borrow_and_update();
+                let now = metrics_watch.borrow_and_update();
                 let is_member = now.membership_config.get_node(&follower).is_some();
                 if now.vote > ballot || now.vote == ballot && now.state != ServerState::Leader || was_member && !is_member {
                     return;
                 }
                 was_member = is_member;
             }
-            if told.changed().await.is_err() {
+            if metrics_watch.changed().await.is_err() {
                 return;
             }
         }

@@ -1,12 +1,14 @@
-//! Followers that are sent a checkpoint, and what the log keeps for them until they have caught up.
+//! Log retention for followers that receive a checkpoint, until they have caught up.
 //!
-//! The checkpoint of a large shard travels for long, and meanwhile more may be written than the log keeps for everybody. Whoever got it
-//! reads on in the log where it ends: were that gone it would need another checkpoint, which would come too late as well.
+//! Transferring a large checkpoint takes long, and meanwhile more may be written than the ordinary retention covers. The receiver
+//! continues in the log where the checkpoint ends. If those entries were purged it would need another checkpoint, which would
+//! also arrive too late.
 //!
 //! Invariants
-//! - What a receiver lacks stays in the log from when its checkpoint leaves until it needs no more than is kept for everybody.
-//! - Nobody holds the log for ever: a receiver that falls twice as far behind as it was when its checkpoint came reads more slowly than
-//!   others write, and is given up. All of them are where the node gets short of room, files or memory (see `group/upkeep`).
+//! - The entries that a receiver lacks are retained from the start of the transfer until the ordinary retention covers them.
+//! - No receiver pins the log indefinitely. One whose lag doubles after its checkpoint arrived reads more slowly than the log
+//!   grows, and is released. All are released if the node runs short of disk space, file descriptors or memory (see
+//!   `group/log_compaction.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -22,28 +24,28 @@ use crate::type_config::RaftLogId;
 pub(crate) struct Receivers {
     shard: ShardId,
     meter: Arc<LogMeter>,
-    /// So much of the log may everybody lack who reads it.
+    /// The lag, in bytes, that any follower reading the log is allowed.
     behind_bytes_max: u64,
     followers: Mutex<BTreeMap<u64, Receiver>>,
-    /// Each checkpoint that is on its way holds it, also one whose receiver was given up.
+    /// Each transfer in progress holds a reference, even if its receiver was released.
     sent: Arc<()>,
 }
 
-/// A checkpoint on its way.
+/// Guard for a checkpoint transfer in progress.
 pub(crate) struct Sending {
     _sent: Arc<()>,
 }
 
 struct Receiver {
-    /// The first entry that it lacks.
+    /// The first entry that the receiver lacks.
     log_from: u64,
     checkpoint: Checkpoint,
 }
 
 enum Checkpoint {
-    /// It is on its way as long as somebody holds this.
+    /// In transit while the guard is alive.
     Sent(Weak<Sending>),
-    /// So many bytes of the log the receiver may lack while it catches up.
+    /// Installed. The receiver may lag by this many bytes while it catches up.
     Arrived { behind_bytes_max: u64 },
 }
 
@@ -52,8 +54,8 @@ impl Receivers {
         Self { shard: settings.shard, meter, behind_bytes_max: settings.log_behind_bytes_max, ..Self::default() }
     }
 
-    /// A checkpoint leaves for a follower, which will read the log from an entry on: that stays as long as what this gives is held, and
-    /// where the checkpoint has arrived by then, until the follower has caught up.
+    /// Registers a transfer to a follower that will read the log from `log_from`. Those entries are retained while the returned
+    /// guard is held and, if the checkpoint has arrived by then, until the follower has caught up.
     #[must_use]
     pub fn send(&self, node_id: u64, log_from: u64) -> Arc<Sending> {
         let sending = Arc::new(Sending { _sent: Arc::clone(&self.sent) });
@@ -62,7 +64,7 @@ impl Receivers {
         sending
     }
 
-    /// The checkpoint has arrived. To be said while what [`Self::send`] gave is held.
+    /// Records that the checkpoint arrived. Call this while holding the guard from [`Self::send`].
     pub fn arrived(&self, node_id: u64) {
         if let Some(receiver) = self.lock().get_mut(&node_id) {
             let behind_bytes = self.meter.bytes_from(receiver.log_from);
@@ -71,8 +73,9 @@ impl Receivers {
         }
     }
 
-    /// Takes note of what the followers hold by now, and lets go whoever needs nothing before `kept_from`, which stays for everybody.
-    pub fn look(&self, matched: &BTreeMap<u64, Option<RaftLogId>>, kept_from: u64) {
+    /// Updates the followers' progress, and releases those that need nothing before `retained_from`, where the ordinary retention
+    /// starts.
+    pub fn update(&self, matched: &BTreeMap<u64, Option<RaftLogId>>, retained_from: u64) {
         self.lock().retain(|node_id, receiver| match &receiver.checkpoint {
             Checkpoint::Sent(sending) => sending.strong_count() > 0,
             Checkpoint::Arrived { behind_bytes_max } => {
@@ -83,37 +86,37 @@ impl Receivers {
                     let shard = self.shard;
                     tracing::warn!(%shard, node_id, "a follower reads the log more slowly than it grows: it will need another checkpoint");
                 }
-                receiver.log_from < kept_from && !is_too_slow
+                receiver.log_from < retained_from && !is_too_slow
             }
         });
     }
 
-    /// Keeps nothing for them any more.
-    pub fn give_up(&self) {
+    /// Releases all receivers.
+    pub fn release_all(&self) {
         let is_over =
             |receiver: &Receiver| matches!(&receiver.checkpoint, Checkpoint::Sent(sending) if sending.strong_count() == 0);
         for (node_id, _) in std::mem::take(&mut *self.lock()).into_iter().filter(|(_, receiver)| !is_over(receiver)) {
             tracing::warn!(
                 shard = %self.shard,
                 node_id,
-                "the log keeps nothing more for a follower behind its checkpoint, so that it will need another one: the disk is nearly full, \
-                 or the log has too many files, or more entries than `raft.log_entries_max`"
+                "stopped retaining the log for a checkpoint receiver, which will need another checkpoint: the disk is \
+                 nearly full, or the log has too many files or more entries than `raft.log_entries_max`"
             );
         }
     }
 
-    /// The first entry that a receiver lacks, or will lack; none: there is no receiver.
+    /// The first entry that any receiver lacks or will lack; `None` without receivers.
     pub fn log_from(&self) -> Option<u64> {
         self.lock().values().map(|receiver| receiver.log_from).min()
     }
 
-    /// Whether a checkpoint is on its way.
-    pub fn are_sent_checkpoints(&self) -> bool {
+    /// Whether a checkpoint transfer is in progress.
+    pub fn is_transferring(&self) -> bool {
         Arc::strong_count(&self.sent) > 1
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Receiver>> {
-        self.followers.lock().expect("no one panics while holding it")
+        self.followers.lock().expect("lock is not poisoned")
     }
 }
 
@@ -126,13 +129,13 @@ mod tests {
     use crate::store::log_store::entry_id;
     use crate::type_config::log_id;
 
-    /// Keeps no more than it must.
+    /// Receivers with the minimum retention.
     fn strict(meter: &Arc<LogMeter>) -> Receivers {
         let settings = GroupSettings { log_behind_bytes_max: 0, ..GroupSettings::new(ShardId(0)) };
         Receivers::new(&settings, meter.clone())
     }
 
-    /// Entries of a megabyte each.
+    /// Appends entries of 1 MiB each.
     fn append(meter: &LogMeter, indexes: std::ops::Range<u64>) {
         let payload = Bytes::from(vec![0; 1024 * 1024]);
         let entries: Vec<_> =
@@ -145,49 +148,49 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_kept_for_a_receiver_until_it_has_caught_up() {
+    fn log_is_retained_until_the_receiver_catches_up() {
         let meter = Arc::<LogMeter>::default();
         let receivers = strict(&meter);
         append(&meter, 0..10);
         let sending = receivers.send(2, 10);
         append(&meter, 10..50);
-        receivers.look(&matched(3), 45);
+        receivers.update(&matched(3), 45);
         assert_eq!(receivers.log_from(), Some(10));
         receivers.arrived(2);
         drop(sending);
-        // What it holds is told later.
-        receivers.look(&matched(3), 45);
+        // The follower's progress is reported later.
+        receivers.update(&matched(3), 45);
         assert_eq!(receivers.log_from(), Some(10));
-        receivers.look(&matched(29), 45);
+        receivers.update(&matched(29), 45);
         assert_eq!(receivers.log_from(), Some(30));
-        receivers.look(&matched(44), 45);
+        receivers.update(&matched(44), 45);
         assert_eq!(receivers.log_from(), None);
     }
 
     #[test]
-    fn nothing_is_kept_for_a_follower_whose_checkpoint_did_not_come_or_that_was_removed() {
+    fn failed_transfer_or_removed_follower_retains_nothing() {
         let receivers = Receivers::default();
         drop(receivers.send(2, 10));
-        receivers.look(&matched(3), 45);
+        receivers.update(&matched(3), 45);
         assert_eq!(receivers.log_from(), None);
         let _sending = receivers.send(2, 10);
         receivers.arrived(2);
-        receivers.look(&BTreeMap::new(), 45);
+        receivers.update(&BTreeMap::new(), 45);
         assert_eq!(receivers.log_from(), None);
     }
 
     #[test]
-    fn the_checkpoint_of_a_receiver_that_was_given_up_is_on_its_way_until_it_ends() {
+    fn transfer_to_a_released_receiver_counts_until_it_ends() {
         let receivers = Receivers::default();
         let sending = receivers.send(2, 10);
-        receivers.give_up();
-        assert_eq!((receivers.log_from(), receivers.are_sent_checkpoints()), (None, true));
+        receivers.release_all();
+        assert_eq!((receivers.log_from(), receivers.is_transferring()), (None, true));
         drop(sending);
-        assert!(!receivers.are_sent_checkpoints());
+        assert!(!receivers.is_transferring());
     }
 
     #[test]
-    fn a_receiver_that_reads_more_slowly_than_others_write_is_given_up() {
+    fn receiver_slower_than_the_log_is_released() {
         let meter = Arc::<LogMeter>::default();
         let receivers = strict(&meter);
         append(&meter, 0..10);
@@ -195,10 +198,10 @@ mod tests {
         append(&meter, 10..30);
         receivers.arrived(2);
         append(&meter, 30..60);
-        receivers.look(&matched(20), 60);
-        assert_eq!(receivers.log_from(), Some(21), "it lacks less than twice what it did");
+        receivers.update(&matched(20), 60);
+        assert_eq!(receivers.log_from(), Some(21), "its lag has not doubled");
         append(&meter, 60..90);
-        receivers.look(&matched(30), 90);
+        receivers.update(&matched(30), 90);
         assert_eq!(receivers.log_from(), None);
     }
 }

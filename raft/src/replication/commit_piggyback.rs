@@ -1,14 +1,14 @@
-//! When a follower hears of a commit: with the next entries, or a moment later if none come.
+//! Commit piggybacking: a commit notification is delayed briefly, so that the next append can carry it.
 //!
-//! openraft tells of each commit at once, in a request of its own if no entries wait. For a writer that waits for each answer that is a
-//! second round to every follower for each write, and it leaves before the answer does. Nobody waits for it but reads on followers,
-//! and those that must be linearizable say so.
+//! openraft announces each commit immediately, in an empty append if no entries are waiting. For a writer that waits for each
+//! response, that is a second round trip to every follower per write, and it leaves before the client's response. Only reads on
+//! followers wait for it, and linearizable ones flush it.
 //!
 //! Invariants
-//! - A request with entries is never held. It carries a commit at least as new as the one that was held, which it replaces; openraft
-//!   takes one answer for both, as it counts by log id.
-//! - A commit leaves within [`COMMIT_HELD_MAX`] and a tick of the timer, at once when somebody [hurries](CommitNews::hurry) it or has done so
-//!   since the last news, and before the stream ends: as far as the stream is asked for its next request.
+//! - A request with entries is never held. It replaces the held notification and carries a commit index at least as new. openraft
+//!   accepts one response for both, because it counts by log id.
+//! - Provided that the stream is polled, a notification is sent within [`COMMIT_HELD_MAX`] plus one timer tick, and before the
+//!   stream ends. It is sent immediately on a [flush](CommitPiggyback::flush), including a flush since the previous notification.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -26,42 +26,42 @@ use crate::type_config::Types;
 
 type Append = AppendEntriesRequest<Types>;
 
-/// One shard's news of commits, to all its followers.
+/// Delays one shard's commit notifications to all its followers.
 #[derive(Default)]
-pub(crate) struct CommitNews {
-    hurry: watch::Sender<()>,
+pub(crate) struct CommitPiggyback {
+    flush: watch::Sender<()>,
 }
 
-impl CommitNews {
-    /// Somebody waits on a follower: what is held leaves now.
-    pub fn hurry(&self) {
-        self.hurry.send_replace(());
+impl CommitPiggyback {
+    /// Sends held notifications now, because a read is waiting on a follower.
+    pub fn flush(&self) {
+        self.flush.send_replace(());
     }
 
-    /// The requests to one follower, with news of commits held back for entries to carry them.
-    pub fn carried_by_entries<S: Stream<Item = Append> + Unpin>(&self, requests: S) -> CarriedByEntries<S> {
-        CarriedByEntries {
+    /// Wraps one follower's request stream, holding back commit notifications for entries to carry.
+    pub fn wrap<S: Stream<Item = Append> + Unpin>(&self, requests: S) -> Piggybacked<S> {
+        Piggybacked {
             requests: requests.fuse(),
             held: None,
             timer: None,
-            hurry: WatchStream::from_changes(self.hurry.subscribe()),
+            flush: WatchStream::from_changes(self.flush.subscribe()),
         }
     }
 }
 
-/// See [`CommitNews::carried_by_entries`].
-pub(crate) struct CarriedByEntries<S: Stream> {
+/// See [`CommitPiggyback::wrap`].
+pub(crate) struct Piggybacked<S: Stream> {
     requests: Fuse<S>,
     held: Option<Append>,
-    /// When what is held leaves; kept, as making one costs more than setting it.
+    /// Fires when the held notification is due. Reused, because creating a timer costs more than resetting one.
     timer: Option<Pin<Box<Sleep>>>,
-    hurry: WatchStream<()>,
+    flush: WatchStream<()>,
 }
 
-impl<S: Stream<Item = Append> + Unpin> CarriedByEntries<S> {
-    fn hold(&mut self, news: Append) {
-        if self.held.replace(news).is_some() {
-            // The older one's wait counts.
+impl<S: Stream<Item = Append> + Unpin> Piggybacked<S> {
+    fn hold(&mut self, notification: Append) {
+        if self.held.replace(notification).is_some() {
+            // Keep the older notification's deadline.
             return;
         }
         let until = runtime::moment_after(COMMIT_HELD_MAX);
@@ -71,20 +71,20 @@ impl<S: Stream<Item = Append> + Unpin> CarriedByEntries<S> {
         }
     }
 
-    /// Whether what is held has to leave; this task is woken when it has.
+    /// Whether the held notification is due. Otherwise registers this task to be woken when it is.
     fn poll_due(&mut self, context: &mut Context<'_>) -> bool {
         let is_late = self.timer.as_mut().is_none_or(|timer| timer.as_mut().poll(context).is_ready());
-        is_late || self.hurry.poll_next_unpin(context).is_ready()
+        is_late || self.flush.poll_next_unpin(context).is_ready()
     }
 }
 
-impl<S: Stream<Item = Append> + Unpin> Stream for CarriedByEntries<S> {
+impl<S: Stream<Item = Append> + Unpin> Stream for Piggybacked<S> {
     type Item = Append;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Append>> {
         loop {
             match self.requests.poll_next_unpin(context) {
-                Poll::Ready(Some(news)) if news.entries.is_empty() => self.hold(news),
+                Poll::Ready(Some(notification)) if notification.entries.is_empty() => self.hold(notification),
                 Poll::Ready(Some(request)) => {
                     self.held = None;
                     return Poll::Ready(Some(request));
@@ -109,40 +109,40 @@ mod tests {
     use super::*;
     use crate::type_config::{Ballot, RaftEntry, log_id};
 
-    /// What a test says to one follower, and what of it leaves.
+    /// The input and output of one follower's stream.
     struct Follower {
-        news: CommitNews,
+        commits: CommitPiggyback,
         requests: Option<mpsc::UnboundedSender<Append>>,
-        leaving: CarriedByEntries<UnboundedReceiverStream<Append>>,
+        output: Piggybacked<UnboundedReceiverStream<Append>>,
     }
 
     impl Follower {
         fn new() -> Self {
-            let (requests, asked) = mpsc::unbounded_channel();
-            let news = CommitNews::default();
-            let leaving = news.carried_by_entries(UnboundedReceiverStream::new(asked));
-            Self { news, requests: Some(requests), leaving }
+            let (requests, input) = mpsc::unbounded_channel();
+            let commits = CommitPiggyback::default();
+            let output = commits.wrap(UnboundedReceiverStream::new(input));
+            Self { commits, requests: Some(requests), output }
         }
 
         fn send(&self, request: Append) {
-            self.requests.as_ref().expect("the stream has not ended").send(request).expect("the other half is here");
+            self.requests.as_ref().expect("the stream has not ended").send(request).expect("the receiver is alive");
         }
 
-        /// What leaves next, and how long that took.
+        /// The next request sent, and how long that took.
         async fn next(&mut self) -> (Option<Append>, Duration) {
-            let began = Instant::now();
-            (self.leaving.next().await, began.elapsed())
+            let start = Instant::now();
+            (self.output.next().await, start.elapsed())
         }
 
-        /// Lets it look at what it was given, and take it in if it does not leave.
-        async fn nothing_leaves(&mut self) {
-            let soon = tokio::time::timeout(Duration::from_micros(1), self.leaving.next()).await;
-            assert!(soon.is_err(), "{:?} left at once", soon.unwrap());
+        /// Polls the stream and asserts that it sends nothing.
+        async fn assert_nothing_sent(&mut self) {
+            let soon = tokio::time::timeout(Duration::from_micros(1), self.output.next()).await;
+            assert!(soon.is_err(), "{:?} was sent immediately", soon.unwrap());
         }
     }
 
-    /// News of a commit, behind entries up to `previous`.
-    fn news(previous: u64, committed: u64) -> Append {
+    /// A commit notification after entries up to `previous`.
+    fn notification(previous: u64, committed: u64) -> Append {
         Append {
             vote: Ballot::new_committed(1, 1),
             prev_log_id: Some(log_id(1, 1, previous)),
@@ -153,87 +153,87 @@ mod tests {
 
     fn entry(index: u64, committed: u64) -> Append {
         let entries = vec![RaftEntry { log_id: log_id(1, 1, index), payload: EntryPayload::Blank }];
-        Append { entries, ..news(index - 1, committed) }
+        Append { entries, ..notification(index - 1, committed) }
     }
 
     fn committed(request: Option<&Append>) -> u64 {
-        request.and_then(|request| request.leader_commit).expect("something left, with a commit").index
+        request.and_then(|request| request.leader_commit).expect("a request with a commit index was sent").index
     }
 
     #[tokio::test(start_paused = true)]
-    async fn entries_leave_at_once_and_take_a_held_commit_along() {
+    async fn entries_are_sent_immediately_and_replace_a_held_commit() {
         let mut follower = Follower::new();
-        follower.send(news(4, 4));
-        follower.nothing_leaves().await;
+        follower.send(notification(4, 4));
+        follower.assert_nothing_sent().await;
         follower.send(entry(5, 4));
-        let (left, waited) = follower.next().await;
-        assert_eq!((left.map(|request| request.entries.len()), waited), (Some(1), Duration::ZERO));
+        let (sent, waited) = follower.next().await;
+        assert_eq!((sent.map(|request| request.entries.len()), waited), (Some(1), Duration::ZERO));
         tokio::time::sleep(COMMIT_HELD_MAX * 3).await;
-        follower.nothing_leaves().await;
+        follower.assert_nothing_sent().await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_that_no_entries_follow_leaves_within_its_bound() {
+    async fn commit_without_entries_is_sent_within_its_bound() {
         let mut follower = Follower::new();
         for round in 1..4 {
-            follower.send(news(round, round));
-            let (left, waited) = follower.next().await;
-            assert_eq!(committed(left.as_ref()), round);
+            follower.send(notification(round, round));
+            let (sent, waited) = follower.next().await;
+            assert_eq!(committed(sent.as_ref()), round);
             assert!(waited > Duration::ZERO && waited <= COMMIT_HELD_MAX + Duration::from_millis(1), "{waited:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_newer_commit_replaces_an_older_one_and_does_not_prolong_its_wait() {
+    async fn newer_commit_replaces_the_held_one_and_keeps_its_deadline() {
         let mut follower = Follower::new();
-        let began = Instant::now();
+        let start = Instant::now();
         let mut last = 0;
-        let left = loop {
+        let sent = loop {
             last += 1;
-            follower.send(news(9, last));
+            follower.send(notification(9, last));
             tokio::select! {
-                left = follower.leaving.next() => break left,
+                sent = follower.output.next() => break sent,
                 () = tokio::time::sleep(COMMIT_HELD_MAX / 2) => {}
             }
         };
-        assert!(began.elapsed() <= COMMIT_HELD_MAX * 2, "{:?}", began.elapsed());
-        assert_eq!(committed(left.as_ref()), last);
+        assert!(start.elapsed() <= COMMIT_HELD_MAX * 2, "{:?}", start.elapsed());
+        assert_eq!(committed(sent.as_ref()), last);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_on_a_follower_hurries_it() {
+    async fn flush_sends_the_held_commit() {
         let mut follower = Follower::new();
-        follower.send(news(4, 4));
-        follower.nothing_leaves().await;
-        follower.news.hurry();
-        let (left, waited) = follower.next().await;
-        assert_eq!((committed(left.as_ref()), waited), (4, Duration::ZERO));
-        follower.send(news(4, 5));
-        follower.nothing_leaves().await;
+        follower.send(notification(4, 4));
+        follower.assert_nothing_sent().await;
+        follower.commits.flush();
+        let (sent, waited) = follower.next().await;
+        assert_eq!((committed(sent.as_ref()), waited), (4, Duration::ZERO));
+        follower.send(notification(4, 5));
+        follower.assert_nothing_sent().await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_hurries_before_the_news_is_there_does_not_wait_for_it() {
+    async fn flush_before_the_notification_also_sends_it_immediately() {
         let mut follower = Follower::new();
-        let mut another = follower.news.carried_by_entries(futures::stream::iter([news(4, 4)]).chain(futures::stream::pending()));
-        follower.nothing_leaves().await;
-        follower.news.hurry();
-        follower.send(news(4, 4));
-        let (left, waited) = follower.next().await;
-        assert_eq!((committed(left.as_ref()), waited), (4, Duration::ZERO));
-        let began = Instant::now();
-        assert_eq!(committed(another.next().await.as_ref()), 4, "every follower's news is hurried");
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        let mut another = follower.commits.wrap(futures::stream::iter([notification(4, 4)]).chain(futures::stream::pending()));
+        follower.assert_nothing_sent().await;
+        follower.commits.flush();
+        follower.send(notification(4, 4));
+        let (sent, waited) = follower.next().await;
+        assert_eq!((committed(sent.as_ref()), waited), (4, Duration::ZERO));
+        let start = Instant::now();
+        assert_eq!(committed(another.next().await.as_ref()), 4, "the flush applies to every follower");
+        assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_held_leaves_before_the_stream_ends() {
+    async fn held_commit_is_sent_before_the_stream_ends() {
         let mut follower = Follower::new();
-        follower.send(news(4, 4));
-        follower.nothing_leaves().await;
+        follower.send(notification(4, 4));
+        follower.assert_nothing_sent().await;
         follower.requests = None;
-        let (left, waited) = follower.next().await;
-        assert_eq!((committed(left.as_ref()), waited), (4, Duration::ZERO));
+        let (sent, waited) = follower.next().await;
+        assert_eq!((committed(sent.as_ref()), waited), (4, Duration::ZERO));
         assert!(follower.next().await.0.is_none());
         assert!(follower.next().await.0.is_none(), "an ended stream stays ended");
     }

@@ -1,4 +1,4 @@
-//! The requests of one append stream that have left and are not answered: by them a stream that stalls is told from one that rests.
+//! Tracks the unacknowledged requests of an append stream, to distinguish a stalled stream from an idle one.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,42 +7,42 @@ use std::task::ready;
 
 use futures::{Stream, StreamExt};
 
-/// See the module.
+/// The requests that were sent and have no response yet.
 #[derive(Default)]
 pub(crate) struct InFlight {
-    /// What the entries of each take, the oldest first.
+    /// The size of each request's entries, oldest first.
     entry_bytes: Mutex<VecDeque<usize>>,
     has_ended: AtomicBool,
 }
 
 impl InFlight {
-    /// A request leaves.
+    /// Records a sent request.
     pub fn sent(&self, entry_bytes: usize) {
         self.entry_bytes().push_back(entry_bytes);
     }
 
-    /// The oldest request is answered; false if there is none.
-    pub fn answered(&self) -> bool {
+    /// Records a response to the oldest request. Returns false if none is in flight.
+    pub fn acked(&self) -> bool {
         self.entry_bytes().pop_front().is_some()
     }
 
-    /// Whether something is unanswered.
+    /// Whether any request is in flight.
     pub fn is_waiting(&self) -> bool {
         !self.entry_bytes().is_empty()
     }
 
-    /// What the entries of the largest unanswered request take.
+    /// The entry bytes of the largest request in flight.
     pub fn largest_bytes(&self) -> usize {
         self.entry_bytes().iter().copied().max().unwrap_or(0)
     }
 
-    /// Whether no more requests will leave.
+    /// Whether the request stream has ended.
     pub fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Relaxed)
     }
 
-    /// Requests as they leave.
-    pub fn leaving<S: Stream + Unpin, F: Fn(&S::Item) -> usize + Unpin>(
+    /// Wraps `requests` so that each is recorded when it is sent.
+    pub fn track<S: Stream + Unpin, F: Fn(&S::Item) -> usize + Unpin>(
         self: &Arc<Self>,
         mut requests: S,
         entry_bytes: F,
@@ -59,7 +59,7 @@ impl InFlight {
     }
 
     fn entry_bytes(&self) -> MutexGuard<'_, VecDeque<usize>> {
-        self.entry_bytes.lock().expect("no one panics while holding it")
+        self.entry_bytes.lock().expect("lock is not poisoned")
     }
 }
 
@@ -68,16 +68,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_are_in_flight_from_when_they_leave_until_they_are_answered_in_turn() {
+    async fn requests_are_in_flight_until_acknowledged_in_order() {
         let in_flight = Arc::new(InFlight::default());
-        let mut requests = in_flight.leaving(futures::stream::iter([9, 5, 0]), |entry_bytes| *entry_bytes);
+        let mut requests = in_flight.track(futures::stream::iter([9, 5, 0]), |entry_bytes| *entry_bytes);
         assert!(!in_flight.is_waiting());
         assert_eq!(requests.by_ref().take(3).count().await, 3);
         for largest in [9, 5, 0] {
             assert_eq!((in_flight.is_waiting(), in_flight.largest_bytes()), (true, largest));
-            assert!(in_flight.answered());
+            assert!(in_flight.acked());
         }
-        assert!(!in_flight.is_waiting() && !in_flight.answered());
+        assert!(!in_flight.is_waiting() && !in_flight.acked());
         assert!(!in_flight.has_ended());
         assert_eq!(requests.next().await, None);
         assert!(in_flight.has_ended());

@@ -1,13 +1,13 @@
-//! What a follower has told a leader to be on its disk, and the follower's check that it still has it.
+//! Rollback check: detects a follower that has lost entries which it acknowledged.
 //!
-//! A node that comes back with an older copy of its files has broken the promise on which every quorum rests, and nothing in its own
-//! directory tells: all checksums are right. Its leader can tell. With every append it says what the receiver has acknowledged to it;
-//! a receiver that does not hold that any more stops, loudly, before it votes or answers again.
+//! A node restored from an older copy of its files breaks the guarantee that every quorum relies on, and cannot detect that
+//! itself: all checksums are valid. So every append names the last entry that the receiver acknowledged to this leader. A
+//! receiver that lacks it stops with an error before it votes or responds again.
 //!
 //! Invariants
-//! - Only what was acknowledged as stored on disk under the same ballot is held against a node: another leader's ballot may have
-//!   truncated entries that were acknowledged to this one.
-//! - A leader's memory ends with its process; what nobody remembers cannot be found here.
+//! - Only entries acknowledged as durable under the same vote are checked. Another leader may have legitimately truncated entries
+//!   that were acknowledged to this one.
+//! - The leader keeps this state in memory only. A rollback is missed if that leader's process has ended too.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -20,19 +20,19 @@ use crate::identity::Party;
 use crate::store::log_store::entry_id;
 use crate::type_config::{Ballot, RaftLogId};
 
-/// One shard's followers: the last entry that each has acknowledged, and to which ballot.
+/// The last entry that each follower of a shard has acknowledged, and under which vote.
 #[derive(Default)]
 pub(crate) struct Acknowledged {
     followers: Mutex<BTreeMap<Party, (Ballot, RaftLogId)>>,
 }
 
 impl Acknowledged {
-    /// Takes note that `follower` has everything up to `last` on its disk.
+    /// Records that `follower` has durably stored everything up to `last`.
     pub fn note(&self, follower: Party, ballot: Ballot, last: RaftLogId) {
-        let mut followers = self.followers.lock().expect("no one panics while holding it");
+        let mut followers = self.followers.lock().expect("lock is not poisoned");
         match followers.get_mut(&follower) {
             Some((known, until)) if *known == ballot => *until = (*until).max(last),
-            // The stream of a term that is over may have a last answer.
+            // A late response from the stream of an earlier term.
             Some((known, _)) if *known > ballot => {}
             Some(other) => *other = (ballot, last),
             None => {
@@ -41,41 +41,41 @@ impl Acknowledged {
         }
     }
 
-    /// What `follower` has acknowledged to `ballot`.
+    /// The last entry that `follower` acknowledged under `ballot`.
     pub fn to(&self, follower: Party, ballot: &Ballot) -> Option<RaftLogId> {
-        let followers = self.followers.lock().expect("no one panics while holding it");
+        let followers = self.followers.lock().expect("lock is not poisoned");
         followers.get(&follower).filter(|(known, _)| known == ballot).map(|(_, last)| *last)
     }
 }
 
-/// What log and tables lack of what their node has acknowledged to the leader of `ballot`; none if nothing is missing, or if that leader is not
-/// the one that the node follows.
-pub(crate) fn missing(log: &ShardLog, tables: &ShardStore, ballot: &Ballot, acknowledged: &RaftLogId) -> Option<String> {
+/// Describes the loss if this node lacks an entry that it acknowledged to the leader of `ballot`. Returns `None` if nothing is
+/// missing, or if the node has a later vote.
+pub(crate) fn missing(log: &ShardLog, store: &ShardStore, ballot: &Ballot, acknowledged: &RaftLogId) -> Option<String> {
     let voted = ballot_of(&log.state());
     if is_superseded(ballot, voted) {
         return None;
     }
     let acknowledged = entry_id(acknowledged);
-    if voted.is_some_and(|voted| voted == *ballot) && holds(log, tables, acknowledged) {
+    if voted.is_some_and(|voted| voted == *ballot) && holds(log, store, acknowledged) {
         return None;
     }
-    // Whoever was elected meanwhile may have truncated what was looked for.
+    // If the vote changed meanwhile, a new leader may have truncated the entry.
     let state = log.state();
     (ballot_of(&state) == voted).then(|| {
         format!(
-            "this node has acknowledged entry {acknowledged} to the leader of {ballot}, but its log ends at {} and its vote is {}: \
-             the data directory is an older copy. Wipe it and replace the node under a new id; but keep it if all nodes are going \
-             back to copies: then that leader is not to run yet",
+            "this node has acknowledged entry {acknowledged} to the leader of {ballot}, but its log ends at {} and its \
+             vote is {}: the data directory is an older copy. Wipe it and replace the node under a new id. If you are \
+             restoring all nodes from backup, keep it instead: that leader must not be running yet",
             state.last.or(state.purged).map_or_else(|| "the beginning".to_owned(), |last| last.to_string()),
             voted.map_or_else(|| "none".to_owned(), |voted| voted.to_string()),
         )
     })
 }
 
-/// A checkpoint stands for the entries that it holds, before the log has taken note of it.
-fn holds(log: &ShardLog, tables: &ShardStore, id: EntryId) -> bool {
+/// Whether the node holds an entry. An installed checkpoint covers its entries before the log has recorded it.
+fn holds(log: &ShardLog, store: &ShardStore, id: EntryId) -> bool {
     let is_covered = |until: Option<EntryId>| until.is_some_and(|until| id.index <= until.index);
-    log.entry_id(id.index) == Some(id) || is_covered(log.state().purged) || is_covered(tables.applied())
+    log.entry_id(id.index) == Some(id) || is_covered(log.state().purged) || is_covered(store.applied())
 }
 
 #[cfg(test)]
@@ -87,18 +87,18 @@ mod tests {
     use crate::type_config::log_id;
 
     #[test]
-    fn what_was_acknowledged_to_one_ballot_is_not_held_against_a_node_under_another() {
+    fn acknowledgements_are_tracked_per_vote_and_instance() {
         let acknowledged = Acknowledged::default();
         let follower = Party { node_id: NodeId(2), birth_id: Uuid::from_u128(2) };
         let (first, second) = (Ballot::new_committed(1, 1), Ballot::new_committed(3, 1));
         acknowledged.note(follower, first, log_id(1, 1, 9));
         acknowledged.note(follower, first, log_id(1, 1, 7));
-        assert_eq!(acknowledged.to(follower, &first), Some(log_id(1, 1, 9)), "answers may come late");
+        assert_eq!(acknowledged.to(follower, &first), Some(log_id(1, 1, 9)), "responses may arrive late");
         assert_eq!(acknowledged.to(follower, &second), None);
         acknowledged.note(follower, second, log_id(3, 1, 8));
         acknowledged.note(follower, first, log_id(1, 1, 10));
-        assert_eq!(acknowledged.to(follower, &second), Some(log_id(3, 1, 8)), "so may those of an earlier term");
-        let reborn = Party { birth_id: Uuid::from_u128(3), ..follower };
-        assert_eq!(acknowledged.to(reborn, &second), None, "a new birth has promised nothing");
+        assert_eq!(acknowledged.to(follower, &second), Some(log_id(3, 1, 8)), "a late response of an earlier term is ignored");
+        let wiped = Party { birth_id: Uuid::from_u128(3), ..follower };
+        assert_eq!(acknowledged.to(wiped, &second), None, "a new instance has acknowledged nothing");
     }
 }

@@ -1,4 +1,4 @@
-//! What a shard keeps about its replication beside the core: the group, its tasks and its clients of the peers all look at the same one.
+//! A shard's replication state outside the Raft core, shared by the group, its tasks and its peer clients.
 
 use std::sync::Arc;
 
@@ -7,56 +7,57 @@ use cairn_storage::log::ShardLog;
 use tokio::sync::SetOnce;
 use tonic::Status;
 
-use crate::replication::append_coalescing::Trailing;
-use crate::replication::cancellation::Closing;
+use crate::replication::append_coalescing::AppendCoalescer;
+use crate::replication::cancellation::Cancellation;
 use crate::replication::catch_up::Receivers;
-use crate::replication::commit_piggyback::CommitNews;
+use crate::replication::commit_piggyback::CommitPiggyback;
 use crate::replication::divergence_check::Divergence;
-use crate::replication::heartbeat_coalescing::TrailingBeats;
-use crate::replication::retention_floor::HeldByAll;
+use crate::replication::heartbeat_coalescing::HeartbeatCoalescer;
+use crate::replication::retention_floor::RetentionFloor;
 use crate::replication::rollback_check::Acknowledged;
-use crate::replication::suspension::Silence;
+use crate::replication::suspension::Suspension;
 use crate::settings::GroupSettings;
 use crate::store::log_store::{LogFloor, LogMeter};
 
-/// See the module, and that of each part.
-pub(crate) struct Replicating {
+/// Each field is documented in the module of its type.
+pub(crate) struct ReplicationState {
     pub receivers: Receivers,
     pub acknowledged: Acknowledged,
-    pub held_by_all: HeldByAll,
+    pub retention_floor: RetentionFloor,
     pub divergence: Divergence,
-    /// What this node has acknowledged and does not hold any more.
+    /// Set, with a description, if this node has lost acknowledged entries.
     pub lost: SetOnce<String>,
-    pub closing: Closing,
-    pub commit_news: CommitNews,
-    pub trailing: Arc<Trailing>,
-    pub trailing_beats: TrailingBeats,
-    pub silence: Silence,
+    pub cancellation: Cancellation,
+    pub commit_piggyback: CommitPiggyback,
+    pub append_coalescer: Arc<AppendCoalescer>,
+    pub heartbeat_coalescer: HeartbeatCoalescer,
+    pub suspension: Suspension,
     pub log_floor: LogFloor,
 }
 
-impl Replicating {
-    pub fn new(settings: &GroupSettings, log: ShardLog, tables: ShardStore, meter: Arc<LogMeter>) -> Self {
+impl ReplicationState {
+    pub fn new(settings: &GroupSettings, log: ShardLog, store: ShardStore, meter: Arc<LogMeter>) -> Self {
         Self {
             receivers: Receivers::new(settings, meter),
             acknowledged: Acknowledged::default(),
-            held_by_all: HeldByAll::default(),
-            divergence: Divergence::new(log, tables),
+            retention_floor: RetentionFloor::default(),
+            divergence: Divergence::new(log, store),
             lost: SetOnce::new(),
-            closing: Closing::default(),
-            commit_news: CommitNews::default(),
-            trailing: Arc::new(Trailing::new(settings.trailing_max)),
-            // A read waits no longer for a follower that trails than a commit does.
-            trailing_beats: TrailingBeats::new(settings.trailing_max / 2),
-            silence: Silence::default(),
+            cancellation: Cancellation::default(),
+            commit_piggyback: CommitPiggyback::default(),
+            append_coalescer: Arc::new(AppendCoalescer::new(settings.trailing_max)),
+            // Half the bound, so that a delayed follower holds up a read no longer than it does a commit.
+            heartbeat_coalescer: HeartbeatCoalescer::new(settings.trailing_max / 2),
+            suspension: Suspension::default(),
             log_floor: LogFloor::default(),
         }
     }
 
-    /// Refuses once something that was acknowledged is found to be lost: by this node, or by its leader. Such a replica answers no peer,
-    /// stands for no election, proposes nothing and serves no linearizable read. If it takes itself for the leader it goes on calling the
-    /// others: only by their answers does its core hear that it was deposed.
-    pub fn check_sound(&self) -> Result<(), Status> {
+    /// Fails once this node or its leader is found to have lost acknowledged entries.
+    ///
+    /// Such a replica does not respond to peers, campaign, propose or serve linearizable reads. If it believes that it is the
+    /// leader it keeps sending, because only the responses tell its core that it was deposed.
+    pub fn check_consistent(&self) -> Result<(), Status> {
         match self.lost.get() {
             None => self.divergence.check_not_ahead(),
             Some(lost) => Err(Status::data_loss(lost)),

@@ -7,68 +7,68 @@ use std::time::Duration;
 use crate::runtime;
 use crate::type_config::Ballot;
 
-/// So many times the longest draw a leader is silent: followers wait for its lease, which is as long, and for their draws; then they vote.
-pub(crate) const SILENT_ELECTIONS: u32 = 3;
+/// Length of a suspension, in election timeouts. Followers wait out the lease and their own election timeout, and then vote.
+pub(crate) const SUSPENSION_ELECTIONS: u32 = 3;
 
-/// The time doubles so often at most: votes wait for disks, which may be slow.
-const LONGER_MAX: u32 = 3;
+/// The length doubles at most this many times. Votes wait for fsync, which may be slow.
+const DOUBLINGS_MAX: u32 = 3;
 
-/// Why a leader is silent.
+/// Why a leader is suspended.
 #[derive(Clone, Copy)]
 pub(crate) enum Cause {
     LostQuorum,
-    HungDisk,
-    SlowLinks,
-    FickleQuorum,
+    DiskStall,
+    HighLatency,
+    FlappingQuorum,
 }
 
 impl Cause {
-    /// How often the time of a silence is doubled at least.
-    fn longer_min(self) -> u32 {
+    /// The minimum number of doublings for this cause.
+    fn doublings_min(self) -> u32 {
         match self {
-            Self::LostQuorum | Self::HungDisk | Self::FickleQuorum => 0,
-            // What was said before still arrives for a while.
-            Self::SlowLinks => 1,
+            Self::LostQuorum | Self::DiskStall | Self::FlappingQuorum => 0,
+            // Messages sent earlier keep arriving for a while.
+            Self::HighLatency => 1,
         }
     }
 }
 
-/// Whether this node leads a shard and is silent.
+/// Whether this node is a suspended leader of a shard.
 #[derive(Default)]
-pub(crate) struct Silence {
-    /// For each cause the term in which it is, as each has an end of its own; 0: none.
+pub(crate) struct Suspension {
+    /// The suspended term for each cause, or 0. Each cause ends independently.
     terms: [AtomicU64; 4],
-    /// The last such term, and how often it was silent in it before.
+    /// The last suspended term, and the number of earlier suspensions in it.
     before: Mutex<(u64, u32)>,
 }
 
-impl Silence {
-    /// Whether nothing is to be said under this ballot.
+impl Suspension {
+    /// Whether sending is suspended under this vote.
     pub fn covers(&self, ballot: &Ballot) -> bool {
         self.terms.iter().any(|term| term.load(Ordering::Relaxed) == ballot.leader_id.term)
     }
 
-    /// Whether it is silent as its quorum is gone, whatever else is the matter.
+    /// Whether it is suspended for a lost quorum, regardless of other causes.
     #[cfg(test)]
     pub fn is_for_lost_quorum(&self) -> bool {
         self.terms[Cause::LostQuorum as usize].load(Ordering::Relaxed) != 0
     }
 
-    /// Says nothing in a term for as long as an election takes, or until `over`; for longer each time that nobody was elected meanwhile.
-    pub async fn fall(&self, cause: Cause, term: u64, election_max: Duration, over: impl Future<Output = ()>) {
+    /// Suspends `term` for the length of an election, or until `over` completes. Repeated suspensions of one term last longer.
+    pub async fn suspend(&self, cause: Cause, term: u64, election_max: Duration, over: impl Future<Output = ()>) {
         let times = {
-            let mut before = self.before.lock().expect("no one panics while holding it");
+            let mut before = self.before.lock().expect("lock is not poisoned");
             *before = if before.0 == term { (term, before.1 + 1) } else { (term, 0) };
-            before.1.clamp(cause.longer_min(), LONGER_MAX)
+            before.1.clamp(cause.doublings_min(), DOUBLINGS_MAX)
         };
-        let silent_in = &self.terms[cause as usize];
-        silent_in.store(term, Ordering::Relaxed);
+        let suspended_term = &self.terms[cause as usize];
+        suspended_term.store(term, Ordering::Relaxed);
         tokio::select! {
             biased;
             () = over => {}
-            () = runtime::sleep(election_max * (SILENT_ELECTIONS << times)) => {}
+            () = runtime::sleep(election_max * (SUSPENSION_ELECTIONS << times)) => {}
         }
-        silent_in.store(0, Ordering::Relaxed);
+        suspended_term.store(0, Ordering::Relaxed);
     }
 }
 
@@ -77,13 +77,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_one_silence_is_not_that_of_the_other() {
-        let (silence, ballot, election_max) = (Silence::default(), Ballot::new_committed(7, 1), Duration::from_millis(240));
-        let mut hung = Box::pin(silence.fall(Cause::HungDisk, 7, election_max, std::future::pending()));
-        assert!(futures::poll!(&mut hung).is_pending());
-        silence.fall(Cause::LostQuorum, 7, election_max, std::future::ready(())).await;
-        assert!(silence.covers(&ballot), "the disk hangs on");
-        hung.await;
-        assert!(!silence.covers(&ballot));
+    async fn suspensions_with_different_causes_end_independently() {
+        let (suspension, ballot, election_max) = (Suspension::default(), Ballot::new_committed(7, 1), Duration::from_millis(240));
+        let mut stalled = Box::pin(suspension.suspend(Cause::DiskStall, 7, election_max, std::future::pending()));
+        assert!(futures::poll!(&mut stalled).is_pending());
+        suspension.suspend(Cause::LostQuorum, 7, election_max, std::future::ready(())).await;
+        assert!(suspension.covers(&ballot), "the disk is still stalled");
+        stalled.await;
+        assert!(!suspension.covers(&ballot));
     }
 }

@@ -1,17 +1,17 @@
-//! An instant of a node's time.
+//! An instant on a node's clock.
 
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// An instant of the time of the node whose task asks.
+/// An instant on the clock of the current task's node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NodeInstant(pub Instant);
 
 impl openraft::Instant for NodeInstant {
     fn now() -> Self {
-        Self(super::paced(|pace| pace.now()).unwrap_or_else(Instant::now))
+        Self(super::with_time_control(|clock| clock.now()).unwrap_or_else(Instant::now))
     }
 
     fn checked_add(&self, duration: Duration) -> Option<Self> {

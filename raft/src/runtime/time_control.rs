@@ -1,23 +1,23 @@
-//! How one node lives through time, as a part: real by default, faster, slower or standing still where a test or a simulation wants it.
+//! Injectable clock: lets tests and the simulation make a node's time run fast or slow, or pause the node.
 
 use std::task::{Context, Poll};
 
 use tokio::time::Instant;
 
-/// The time that one node's consensus goes by: all shards of a node have the same.
+/// The clock that one node's Raft groups use. All shards of a node share it.
 ///
-/// The runtime's clock goes for all nodes of a process alike. A pace makes the clock of one of them go wrong, as clocks do, and stops
-/// its work for a while, as a busy host or a debugger does.
+/// tokio's clock is the same for all nodes in a process. This trait lets one node's clock drift, and pauses that node's work as a
+/// busy host or a debugger would.
 ///
-/// What sleeps when the pace changes wakes at the moment that was told when it fell asleep.
+/// A timer keeps the deadline computed when it was set, even if the clock rate changes later.
 pub trait TimeControl: Send + Sync + 'static {
-    /// The node's time. It never goes back.
+    /// The node's current time. Must be monotonic.
     fn now(&self) -> Instant;
 
-    /// When the runtime's clock shows that the node's time has come to `instant`; what is past may be told as anything that is past.
+    /// The time on tokio's clock at which the node's clock reaches `instant`. For a past instant, any past time will do.
     fn arrival(&self, instant: Instant) -> Instant;
 
-    /// Ready while the node works. Otherwise the task of this context is left alone until it is woken, which must happen when the
-    /// node goes on.
+    /// Ready while the node is running. Otherwise the calling task is not polled again until it is woken, which the
+    /// implementation must do when the node resumes.
     fn poll_works(&self, context: &mut Context<'_>) -> Poll<()>;
 }

@@ -5,31 +5,31 @@ use cairn_storage::{Checkpoint, CheckpointCursor, CheckpointError, CompleteCheck
 
 /// openraft's snapshot data.
 pub(crate) enum CheckpointHandle {
-    /// A node's own tables: read when a follower needs them.
+    /// This node's state store, which is read when a follower needs a checkpoint.
     Local(ShardStore),
-    /// Received whole, ready to become current.
+    /// Fully received and ready to become current.
     Received(Box<CompleteCheckpoint>),
 }
 
 impl CheckpointHandle {
-    /// Makes it the current state of `tables`.
-    pub async fn install_into(self, tables: &ShardStore) -> Result<(), CheckpointError> {
+    /// Installs the checkpoint as the current state of `store`.
+    pub async fn install_into(self, store: &ShardStore) -> Result<(), CheckpointError> {
         let complete = match self {
             Self::Received(complete) => *complete,
             Self::Local(source) => {
                 let mut frames = Frames::of(source.checkpoint().await?);
-                let mut install = tables.begin_install(0).await?;
+                let mut install = store.begin_install(0).await?;
                 while let Some(frame) = frames.next().await? {
                     install.write(frame).await?;
                 }
                 install.finish().await?
             }
         };
-        tables.switch(complete).await.map(|_| ())
+        store.switch(complete).await.map(|_| ())
     }
 }
 
-/// The frames of a checkpoint, one after the other.
+/// Reads the frames of a checkpoint in order.
 pub(crate) struct Frames {
     checkpoint: Checkpoint,
     cursor: Option<CheckpointCursor>,

@@ -1,12 +1,12 @@
-//! openraft's state machine, on a shard's tables.
+//! openraft's state machine on top of a shard's state store.
 //!
-//! The tables are a memtable over the log: what was applied and not flushed is applied again from the log after a restart.
-//! openraft's snapshot is our checkpoint, and building one is only saying how far the tables are flushed; its data are read from
-//! the tables when a follower needs them.
+//! The log is the state store's WAL: entries that were applied but not flushed are applied again after a restart. An openraft
+//! snapshot is a checkpoint. Building one only records the flushed index; its data is read from the store when a follower needs
+//! it.
 //!
 //! Invariants
-//! - Entries are applied in order, and each is answered as soon as it is.
-//! - A checkpoint's meta never names an entry that is not flushed: the log goes up to it and no further.
+//! - Entries are applied in order, and each gets its response as soon as it is applied.
+//! - A checkpoint's metadata never names an unflushed entry, because the log is purged up to it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -31,16 +31,16 @@ type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 /// A shard's state machine.
 pub(crate) struct StateMachineAdapter {
     shard: ShardId,
-    tables: ShardStore,
-    store: LogStore,
+    store: ShardStore,
+    log_store: LogStore,
     shared: Arc<Shared>,
 }
 
 impl StateMachineAdapter {
-    /// Over tables that are not lost.
-    pub fn new(tables: ShardStore, store: LogStore) -> Result<Self, RecordError> {
-        let shared = Arc::new(Shared::read(&tables)?);
-        Ok(Self { shard: tables.shard(), tables, store, shared })
+    /// The state store must not be lost: see [`crate::checkpoint::fetch`].
+    pub fn new(store: ShardStore, log_store: LogStore) -> Result<Self, RecordError> {
+        let shared = Arc::new(Shared::read(&store)?);
+        Ok(Self { shard: store.shard(), store, log_store, shared })
     }
 
     pub fn shared(&self) -> Arc<Shared> {
@@ -50,19 +50,19 @@ impl StateMachineAdapter {
     async fn apply_one(&self, (entry, responder): EntryResponder<Types>) -> io::Result<()> {
         let id = entry_id(&entry.log_id);
         let replies = match entry.payload {
-            EntryPayload::Blank => self.tables.apply(id, None, None).await,
+            EntryPayload::Blank => self.store.apply(id, None, None).await,
             EntryPayload::Normal(record) => {
                 let batch = Batch::decode(&record.batch()).map_err(|error| {
                     io::Error::new(io::ErrorKind::InvalidData, format!("shard {}: entry {id}: {error}", self.shard))
                 })?;
-                self.tables.apply(id, Some(&batch), None).await
+                self.store.apply(id, Some(&batch), None).await
             }
             EntryPayload::Membership(members) => {
                 let record = self.shared.current().1.succeeded_by(members);
                 let change = MembershipChange { membership: record.encode_members(), seen_nodes: record.encode_seen() };
-                // Told first: a checkpoint that covers this entry must know its members.
+                // Record the membership before the apply: a checkpoint that covers this entry needs it.
                 self.shared.push(entry.log_id, record);
-                self.tables.apply(id, None, Some(change)).await
+                self.store.apply(id, None, Some(change)).await
             }
         };
         let replies = replies.map_err(failed)?;
@@ -73,15 +73,15 @@ impl StateMachineAdapter {
     }
 
     fn builder(&self, flush: bool) -> CheckpointBuilder {
-        CheckpointBuilder { tables: self.tables.clone(), shared: self.shared.clone(), flush }
+        CheckpointBuilder { store: self.store.clone(), shared: self.shared.clone(), flush }
     }
 }
 
-/// A committed entry, out of the log from some index before it on.
+/// Reads a committed entry from a stream that starts at or before it.
 async fn read_again(entries: impl Stream<Item = io::Result<RaftEntry>> + Unpin, id: RaftLogId) -> io::Result<RaftEntry> {
     let mut from_it = entries.try_filter(|entry| std::future::ready(entry.log_id.index >= id.index));
     let found = from_it.try_next().await?.filter(|entry| entry.log_id == id);
-    found.ok_or_else(|| failed(format_args!("log entry {} has gone before it was applied", entry_id(&id))))
+    found.ok_or_else(|| failed(format_args!("log entry {} was removed before it was applied", entry_id(&id))))
 }
 
 fn failed(error: impl std::fmt::Display) -> io::Error {
@@ -94,26 +94,26 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembers), io::Error> {
         let (at, record) = self.shared.current();
-        Ok((self.tables.applied().map(raft_log_id), StoredMembers::new(at, record.members)))
+        Ok((self.store.applied().map(raft_log_id), StoredMembers::new(at, record.members)))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut has_answered, mut rest_of_log) = (false, None);
+        let (mut has_responded, mut rest_of_log) = (false, None);
         while let Some(entry) = entries.next().await {
             let (mut entry, responder) = entry?;
             if matches!(&entry.payload, EntryPayload::Normal(record) if record.is_left_in_log()) {
-                let rest = rest_of_log.get_or_insert_with(|| self.store.entries(entry.log_id.index..u64::MAX));
+                let rest = rest_of_log.get_or_insert_with(|| self.log_store.entries(entry.log_id.index..u64::MAX));
                 entry = read_again(rest, entry.log_id).await?;
             }
-            has_answered |= responder.is_some();
+            has_responded |= responder.is_some();
             self.apply_one((entry, responder)).await?;
         }
-        if has_answered {
-            // The answers go through several tasks before they leave: these come before what the core does when this returns, and before the
-            // next entries (decision 56).
+        if has_responded {
+            // Responses pass through several tasks before they are sent. Let those run before the core's follow-up work and the
+            // next entries.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -128,22 +128,23 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
     }
 
     async fn install_snapshot(&mut self, meta: &CheckpointMeta, snapshot: CheckpointHandle) -> Result<(), io::Error> {
-        snapshot.install_into(&self.tables).await.map_err(failed)?;
-        let members = members_of(&self.tables)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("checkpoint's members: {error}")))?;
+        snapshot.install_into(&self.store).await.map_err(failed)?;
+        let members = members_of(&self.store).map_err(|error| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("invalid membership in the checkpoint: {error}"))
+        })?;
         self.shared.replace(meta.clone(), members);
         tracing::info!(shard = %self.shard, applied = ?meta.last_log_id, "installed a checkpoint");
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.shared.checkpoint().map(|meta| Snapshot { meta, snapshot: CheckpointHandle::Local(self.tables.clone()) }))
+        Ok(self.shared.checkpoint().map(|meta| Snapshot { meta, snapshot: CheckpointHandle::Local(self.store.clone()) }))
     }
 }
 
-/// Says how far the tables are flushed, after flushing them if that is wanted.
+/// Builds checkpoint metadata from the flushed index, optionally flushing first.
 pub(crate) struct CheckpointBuilder {
-    tables: ShardStore,
+    store: ShardStore,
     shared: Arc<Shared>,
     flush: bool,
 }
@@ -152,25 +153,25 @@ impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
     type SnapshotData = CheckpointHandle;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let flushed = match self.tables.flushed() {
+        let flushed = match self.store.flushed() {
             Some(flushed) if !self.flush => Some(flushed),
-            _ => self.tables.flush().await.map_err(failed)?,
+            _ => self.store.flush().await.map_err(failed)?,
         };
         let meta = self.shared.advance_checkpoint(flushed);
-        Ok(Snapshot { meta, snapshot: CheckpointHandle::Local(self.tables.clone()) })
+        Ok(Snapshot { meta, snapshot: CheckpointHandle::Local(self.store.clone()) })
     }
 }
 
-/// A membership, and the entry that brought it.
+/// A membership and the id of its entry.
 type MembersAt = (Option<RaftLogId>, MembersRecord);
 
-/// What the state machine and the rest of the group both look at.
+/// State shared between the state machine and the rest of the group.
 pub(crate) struct Shared {
     state: Mutex<SharedState>,
 }
 
 struct SharedState {
-    /// Memberships since the one of the checkpoint, oldest first, the newest that was applied included.
+    /// The memberships from the checkpoint's to the newest applied one, oldest first.
     since_checkpoint: VecDeque<MembersAt>,
     checkpoint: Option<CheckpointMeta>,
 }
@@ -181,25 +182,25 @@ impl SharedState {
     }
 
     fn current(&self) -> &MembersAt {
-        self.since_checkpoint.back().expect("the newest is always there")
+        self.since_checkpoint.back().expect("never empty")
     }
 }
 
-/// What tables hold as their membership, beside the ids that were ever `seen`.
+/// Decodes the state store's membership and the node ids ever `seen`.
 pub(crate) fn decode_members(membership: Option<&Membership>, seen: &Bytes) -> Result<MembersAt, RecordError> {
     let Some(membership) = membership else { return Ok(MembersAt::default()) };
     Ok((membership.entry.map(raft_log_id), MembersRecord::decode(&membership.bytes, seen)?))
 }
 
-fn members_of(tables: &ShardStore) -> Result<MembersAt, RecordError> {
-    decode_members(tables.membership().as_ref(), &tables.seen_nodes())
+fn members_of(store: &ShardStore) -> Result<MembersAt, RecordError> {
+    decode_members(store.membership().as_ref(), &store.seen_nodes())
 }
 
 impl Shared {
-    /// As the tables are when they were opened: all that they hold is flushed.
-    fn read(tables: &ShardStore) -> Result<Self, RecordError> {
-        let members = members_of(tables)?;
-        let checkpoint = tables.flushed().map(|at| meta(at, &members));
+    /// Reads a newly opened state store, whose contents are all flushed.
+    fn read(store: &ShardStore) -> Result<Self, RecordError> {
+        let members = members_of(store)?;
+        let checkpoint = store.flushed().map(|at| meta(at, &members));
         Ok(Self { state: Mutex::new(SharedState::new(checkpoint, members)) })
     }
 
@@ -208,12 +209,12 @@ impl Shared {
         self.lock().current().1.seen.clone()
     }
 
-    /// Who votes, by what is applied.
+    /// The voters of the applied membership.
     pub fn voters(&self) -> Vec<u64> {
         self.lock().current().1.members.voter_ids().collect()
     }
 
-    /// Whether a node was a member and is none any more.
+    /// Whether a node was a member and no longer is.
     pub fn has_removed(&self, node_id: NodeId) -> bool {
         let state = self.lock();
         let (_, record) = state.current();
@@ -232,11 +233,11 @@ impl Shared {
         self.lock().since_checkpoint.push_back((Some(at), record));
     }
 
-    /// The checkpoint is now what is flushed, with the membership that was in force there.
+    /// Advances the checkpoint to `flushed`, with the membership in effect there.
     fn advance_checkpoint(&self, flushed: Option<EntryId>) -> CheckpointMeta {
         let mut state = self.lock();
         let Some(flushed) = flushed else { return CheckpointMeta::default() };
-        // One that was installed since that was asked for goes further.
+        // A newer checkpoint may have been installed since this one was requested.
         if let Some(newer) = state.checkpoint.as_ref().filter(|known| known.last_log_id > Some(raft_log_id(flushed))) {
             return newer.clone();
         }
@@ -244,7 +245,7 @@ impl Shared {
         while state.since_checkpoint.get(1).is_some_and(|(at, _)| in_force(at)) {
             state.since_checkpoint.pop_front();
         }
-        let members = state.since_checkpoint.front().expect("the newest is always there");
+        let members = state.since_checkpoint.front().expect("never empty");
         let meta = meta(flushed, members);
         state.checkpoint = Some(meta.clone());
         meta
@@ -255,7 +256,7 @@ impl Shared {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, SharedState> {
-        self.state.lock().expect("no one panics while holding it")
+        self.state.lock().expect("lock is not poisoned")
     }
 }
 
@@ -271,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_that_was_installed_meanwhile_is_not_taken_back() {
+    fn advancing_never_reverts_a_newer_installed_checkpoint() {
         let (at, members) = (|index| EntryId { term: 1, leader: 1, index }, MembersAt::default());
         let state = SharedState::new(Some(meta(at(9), &members)), members.clone());
         let shared = Shared { state: Mutex::new(state) };

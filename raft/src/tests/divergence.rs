@@ -1,4 +1,4 @@
-//! Replicas that differ are found, and no others.
+//! The divergence check finds replicas that differ, without false positives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +7,13 @@ use cairn_machine::{Command, Decision, NodeId, Timestamp};
 use cairn_storage::store::{Applying, CairnStateMachine, StateMachine};
 use cairn_storage::{EntryId, StoreError};
 
-use super::world::{Node, PATIENCE, World, until, write};
+use super::harness::{Node, TIMEOUT, TestCluster, until, write};
 use crate::entry::encode_ballot;
 use crate::proto::AppliedState;
 use crate::replication::divergence_check::Divergence;
 use crate::type_config::{Ballot, log_id};
 
-/// Decides everything a moment later than the others.
+/// A state machine that adds 1 to every timestamp.
 struct Late;
 
 impl StateMachine for Late {
@@ -23,139 +23,142 @@ impl StateMachine for Late {
 }
 
 #[tokio::test]
-async fn a_leader_finds_the_follower_that_holds_another_state_and_not_one_that_is_behind() {
-    let mut world = World::born_calm(3).await;
-    let leader = world.leader().await;
+async fn leader_detects_a_divergent_follower_but_not_a_lagging_one() {
+    let mut cluster = TestCluster::bootstrapped_stable(3).await;
+    let leader = cluster.leader().await;
     let (differs, behind) = ((leader + 1) % 3, (leader + 2) % 3);
-    world.nodes[differs].kill();
-    world.nodes[differs].rules = Arc::new(Late);
-    world.start(differs).await;
-    world.nodes[behind].held_tables.hold(true);
-    world.write_bytes("a", 1, "event".into()).await;
-    let found = || world.nodes[leader].group().replicas_that_differ();
-    until("it is found", || (!found().is_empty()).then_some(())).await;
-    tokio::time::sleep(3 * world.nodes[leader].settings.timing.heartbeat).await;
-    assert_eq!(found(), [world.nodes[differs].peers().identity().node_id]);
-    world.nodes[behind].held_tables.hold(false);
+    cluster.nodes[differs].kill();
+    cluster.nodes[differs].state_machine = Arc::new(Late);
+    cluster.start(differs).await;
+    cluster.nodes[behind].store_gate.hold(true);
+    cluster.write_bytes("a", 1, "event".into()).await;
+    let found = || cluster.nodes[leader].group().replicas_that_differ();
+    until("the divergence is detected", || (!found().is_empty()).then_some(())).await;
+    tokio::time::sleep(3 * cluster.nodes[leader].settings.timing.heartbeat).await;
+    assert_eq!(found(), [cluster.nodes[differs].peers().identity().node_id]);
+    cluster.nodes[behind].store_gate.hold(false);
 }
 
-/// As after going back to copies of three disks that were not made at the same moment: the two older ones have written since. The newest
-/// one has twenty events, and is not started yet.
-async fn with_two_older_copies() -> World {
-    let mut world = World::born_calm(3).await;
-    world.write("a", 1).await;
-    world.converge("a", &[1]).await;
-    let copies = [0, 1].map(|older| world.nodes[older].copy_log());
+/// Simulates restoring three backups taken at different times. The two older copies are running and have written since. The
+/// newest has twenty events and is not started yet.
+async fn with_two_older_copies() -> TestCluster {
+    let mut cluster = TestCluster::bootstrapped_stable(3).await;
+    cluster.write("a", 1).await;
+    cluster.converge("a", &[1]).await;
+    let copies = [0, 1].map(|older| cluster.nodes[older].copy_log());
     for number in 2..=20 {
-        world.write("a", number).await;
+        cluster.write("a", number).await;
     }
-    world.converge("a", &Vec::from_iter(1..=20)).await;
-    world.nodes[2].group().tables().flush().await.expect("flushes");
-    world.nodes.iter_mut().for_each(Node::kill);
+    cluster.converge("a", &Vec::from_iter(1..=20)).await;
+    cluster.nodes[2].group().tables().flush().await.expect("flushes");
+    cluster.nodes.iter_mut().for_each(Node::kill);
     for (older, copy) in copies.into_iter().enumerate() {
-        world.nodes[older].put_log_back(copy);
-        world.nodes[older].lose_tables();
-        world.start(older).await;
+        cluster.nodes[older].restore_log(copy);
+        cluster.nodes[older].lose_store();
+        cluster.start(older).await;
     }
-    world.write("b", 1).await;
-    world
+    cluster.write("b", 1).await;
+    cluster
 }
 
 #[tokio::test]
-async fn a_replica_that_has_applied_what_its_leader_lacks_says_so_and_acknowledges_nothing() {
-    let mut world = with_two_older_copies().await;
-    world.start(2).await;
-    let ahead = &world.nodes[2];
-    until("it is found", || (ahead.group().replicas_that_differ() == [ahead.info.node_id]).then_some(())).await;
-    let refused = ahead.group().check_sound().expect_err("it answers no peer");
+async fn replica_ahead_of_its_leader_reports_it_and_acknowledges_nothing() {
+    let mut cluster = with_two_older_copies().await;
+    cluster.start(2).await;
+    let ahead = &cluster.nodes[2];
+    until("the divergence is detected", || (ahead.group().replicas_that_differ() == [ahead.info.node_id]).then_some(())).await;
+    let refused = ahead.group().check_consistent().expect_err("it responds to no peer");
     assert!(refused.message().contains("replicas differ"), "{refused}");
-    assert_eq!(ahead.events("a").await.len(), 20, "what it alone has can be read");
+    assert_eq!(ahead.events("a").await.len(), 20, "its own events can still be read");
 
-    let leader = world.leader().await;
-    world.nodes[1 - leader].kill();
-    let proposed = tokio::time::timeout(Duration::from_secs(1), world.nodes[leader].group().propose(write("b", 2))).await;
-    assert!(!matches!(proposed, Ok(Ok(_))), "it is on one disk alone");
-    assert!(world.nodes[2].group().failed().borrow().is_none());
+    let leader = cluster.leader().await;
+    cluster.nodes[1 - leader].kill();
+    let proposed = tokio::time::timeout(Duration::from_secs(1), cluster.nodes[leader].group().propose(write("b", 2))).await;
+    assert!(!matches!(proposed, Ok(Ok(_))), "the entry is on only one disk");
+    assert!(cluster.nodes[2].group().failed().borrow().is_none());
 }
 
 /// A leader that has purged its log sends a checkpoint before any entry.
 #[tokio::test]
-async fn a_replica_that_is_found_ahead_by_a_checkpoint_refuses_it_and_goes_on() {
-    let mut world = with_two_older_copies().await;
-    let leader = world.nodes[world.leader().await].group().clone();
-    // So that no heartbeat comes first.
-    let end = tokio::time::Instant::now() + PATIENCE;
-    while let Err(error) = leader.remove(world.nodes[2].info.node_id).await {
+async fn replica_found_ahead_by_a_checkpoint_rejects_it_and_keeps_running() {
+    let mut cluster = with_two_older_copies().await;
+    let leader = cluster.nodes[cluster.leader().await].group().clone();
+    // Remove the node, so that no heartbeat reaches it first.
+    let end = tokio::time::Instant::now() + TIMEOUT;
+    while let Err(error) = leader.remove(cluster.nodes[2].info.node_id).await {
         assert!(tokio::time::Instant::now() < end, "{error}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    world.start(2).await;
-    let ahead = &world.nodes[2];
-    // As openraft does: the first try may not reach a node that has only just started.
+    cluster.start(2).await;
+    let ahead = &cluster.nodes[2];
+    // Retry, as openraft does: the first attempt may not reach a node that has just started.
     while ahead.group().replicas_that_differ() != [ahead.info.node_id] {
-        let refused = super::no_room::send(&world, ahead, std::future::pending()).await.expect_err("it takes none");
+        let refused = super::checkpoint_backoff::send(&cluster, ahead, std::future::pending())
+            .await
+            .expect_err("the checkpoint is rejected");
         assert!(tokio::time::Instant::now() < end, "{refused}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!((ahead.events("a").await.len(), ahead.group().failed().borrow().clone()), (20, None));
 }
 
-/// As where the same ballot was elected twice: no id tells.
+/// Simulates the same vote being elected twice, where log ids reveal nothing.
 #[tokio::test]
-async fn one_that_has_applied_more_than_its_leaders_log_holds_is_told_so_and_neither_reads_nor_leads() {
-    let mut world = World::born_calm(3).await;
-    world.write("a", 1).await;
-    world.converge("a", &[1]).await;
-    let leader = world.leader().await;
-    let (ahead, id) = (world.nodes[(leader + 1) % 3].group().clone(), world.nodes[(leader + 1) % 3].info.node_id);
+async fn replica_applied_beyond_the_leaders_log_neither_reads_nor_leads() {
+    let mut cluster = TestCluster::bootstrapped_stable(3).await;
+    cluster.write("a", 1).await;
+    cluster.converge("a", &[1]).await;
+    let leader = cluster.leader().await;
+    let (ahead, id) = (cluster.nodes[(leader + 1) % 3].group().clone(), cluster.nodes[(leader + 1) % 3].info.node_id);
     ahead.lag(Duration::from_secs(10)).await.expect("it reads");
     let applied = ahead.tables().applied().expect("something was written");
     ahead.tables().apply(EntryId { index: applied.index + 1, ..applied }, None, None).await.expect("applies");
-    for group in [world.nodes[leader].group(), &ahead] {
-        until("it is found", || (group.replicas_that_differ() == [id]).then_some(())).await;
+    for group in [cluster.nodes[leader].group(), &ahead] {
+        until("the divergence is detected", || (group.replicas_that_differ() == [id]).then_some(())).await;
     }
     let refused = ahead.lag(Duration::from_secs(60)).await;
-    assert!(matches!(refused, Err(crate::ReadError::Unsound { .. })), "what it has is not what its leader has: {refused:?}");
-    world.nodes[leader].kill();
-    tokio::time::sleep(3 * world.nodes[leader].settings.timing.election_max).await;
-    assert!(world.nodes.iter().filter(|node| node.is_running()).all(|node| !node.group().is_leader()));
+    assert!(matches!(refused, Err(crate::ReadError::Unsound { .. })), "its state differs from the leader's: {refused:?}");
+    cluster.nodes[leader].kill();
+    tokio::time::sleep(3 * cluster.nodes[leader].settings.timing.election_max).await;
+    assert!(cluster.nodes.iter().filter(|node| node.is_running()).all(|node| !node.group().is_leader()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_waits_while_its_replica_is_found_ahead_is_refused() {
-    let world = World::born_here(3, 4).await;
-    world.write("a", 1).await;
-    world.converge("a", &[1]).await;
-    let leader = world.leader().await;
-    let (intake, follower) = (world.nodes[leader].group().take_in(), world.nodes[(leader + 1) % 3].group());
-    let mut read = std::pin::pin!(follower.settling_barrier(PATIENCE));
+async fn waiting_read_fails_when_its_replica_is_found_ahead() {
+    let cluster = TestCluster::in_virtual_time(3, 4).await;
+    cluster.write("a", 1).await;
+    cluster.converge("a", &[1]).await;
+    let leader = cluster.leader().await;
+    let (proposal, follower) = (cluster.nodes[leader].group().take_in(), cluster.nodes[(leader + 1) % 3].group());
+    let mut read = std::pin::pin!(follower.settling_barrier(TIMEOUT));
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut read).await.is_err(), "it waits");
-    follower.divergence().hear_beyond(1);
-    drop(intake);
+    follower.divergence().note_beyond(1);
+    drop(proposal);
     let refused = read.await;
     assert!(matches!(refused, Err(crate::ReadError::Unsound { .. })), "{refused:?}");
 }
 
-/// Each try that it refused would count as one that broke off, and those wait for minutes in the end: also when it has been restarted.
+/// Each rejected attempt would count as a failed transfer, and the backoff would grow to minutes and outlast the follower's
+/// restart.
 #[tokio::test]
-async fn no_checkpoint_is_begun_for_an_unsound_follower() {
-    let world = World::born_calm(3).await;
-    world.write("a", 1).await;
-    world.converge("a", &[1]).await;
-    let leader = world.leader().await;
-    let (tables, unsound) = (world.nodes[leader].group().tables(), &world.nodes[(leader + 1) % 3]);
-    unsound.group().divergence().hear_beyond(1);
-    let flushed = tables.flushed();
-    assert_ne!(flushed, tables.applied(), "a checkpoint would flush");
-    super::no_room::send(&world, unsound, std::future::pending()).await.expect_err("it takes none");
-    assert_eq!(tables.flushed(), flushed);
+async fn no_checkpoint_is_started_for_an_inconsistent_follower() {
+    let cluster = TestCluster::bootstrapped_stable(3).await;
+    cluster.write("a", 1).await;
+    cluster.converge("a", &[1]).await;
+    let leader = cluster.leader().await;
+    let (store, inconsistent) = (cluster.nodes[leader].group().tables(), &cluster.nodes[(leader + 1) % 3]);
+    inconsistent.group().divergence().note_beyond(1);
+    let flushed = store.flushed();
+    assert_ne!(flushed, store.applied(), "a checkpoint would flush");
+    super::checkpoint_backoff::send(&cluster, inconsistent, std::future::pending()).await.expect_err("no checkpoint is sent");
+    assert_eq!(store.flushed(), flushed);
 }
 
 #[tokio::test]
-async fn an_id_out_of_order_with_what_is_applied_is_a_difference_unless_a_deposed_leader_sends_it() {
-    let world = World::born_calm(1).await;
-    world.write("a", 1).await;
-    let group = world.nodes[0].group();
+async fn out_of_order_log_id_is_divergence_unless_the_leader_is_deposed() {
+    let cluster = TestCluster::bootstrapped_stable(1).await;
+    cluster.write("a", 1).await;
+    let group = cluster.nodes[0].group();
     let EntryId { term, leader, index } = group.tables().applied().expect("something was written");
     group.log().save_vote(encode_ballot(&Ballot::new_committed(term + 2, 3))).await.expect("is saved");
     let differs = |elected_in, sent| {
@@ -173,22 +176,22 @@ async fn an_id_out_of_order_with_what_is_applied_is_a_difference_unless_a_depose
 }
 
 #[tokio::test]
-async fn an_index_beyond_the_log_counts_under_the_ballot_that_leads_and_also_when_both_have_gone_on() {
-    let world = World::born_calm(1).await;
-    world.write("a", 1).await;
-    let (group, follower) = (world.nodes[0].group(), NodeId(2));
+async fn index_beyond_the_log_counts_under_the_current_vote_even_after_progress() {
+    let cluster = TestCluster::bootstrapped_stable(1).await;
+    cluster.write("a", 1).await;
+    let (group, follower) = (cluster.nodes[0].group(), NodeId(2));
     let EntryId { term, leader, index } = group.tables().applied().expect("something was written");
     let divergence = Divergence::new(group.log().clone(), group.tables().clone());
     let (deposed, leading) = (Ballot::new_committed(term - 1, leader), Ballot::new_committed(term, leader));
-    let answer = |ballot, index| divergence.compare(follower, ballot, AppliedState { index, ..AppliedState::default() });
-    answer(&deposed, index + 5);
+    let respond = |ballot, index| divergence.compare(follower, ballot, AppliedState { index, ..AppliedState::default() });
+    respond(&deposed, index + 5);
     assert_eq!((divergence.beyond(follower, &deposed), divergence.found()), (None, Vec::new()));
-    answer(&leading, index + 5);
-    answer(&leading, index - 1);
+    respond(&leading, index + 5);
+    respond(&leading, index - 1);
     assert_eq!([&deposed, &leading].map(|ballot| divergence.beyond(follower, ballot)), [None, Some(index + 5)]);
 
-    divergence.hear_beyond(index + 1);
-    divergence.check_not_ahead().expect("that was said by another copy");
-    divergence.hear_beyond(index - 1);
-    divergence.check_not_ahead().expect_err("it has gone on from there");
+    divergence.note_beyond(index + 1);
+    divergence.check_not_ahead().expect("another copy reported that index");
+    divergence.note_beyond(index - 1);
+    divergence.check_not_ahead().expect_err("it has applied past that index");
 }

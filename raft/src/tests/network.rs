@@ -1,4 +1,4 @@
-//! The network of the nodes of one test: links that can be cut, slowed, and held without a word.
+//! In-memory test network whose links can be cut, throttled, delayed or silently held.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -24,21 +24,21 @@ pub struct Network {
 #[derive(Default)]
 struct NetworkState {
     listeners: BTreeMap<String, mpsc::Sender<std::io::Result<DuplexStream>>>,
-    /// Pairs of caller and called that cannot reach each other; neither new nor open connections.
+    /// (caller, callee) pairs whose new and open connections fail.
     cut: BTreeSet<(String, String)>,
-    /// Pairs of caller and called on whose connections nothing leaves the caller, without a word.
+    /// (caller, callee) pairs whose outgoing bytes are silently held.
     calls_held: BTreeSet<(String, String)>,
-    /// Pairs of caller and called on whose connections nothing reaches the caller, without a word.
-    answers_held: BTreeSet<(String, String)>,
+    /// (caller, callee) pairs whose incoming bytes are silently held.
+    responses_held: BTreeSet<(String, String)>,
     /// Connections that wait for a release.
     waiting: Vec<Waker>,
-    /// Who has last read each connection.
+    /// The last reader of each connection.
     readers: Vec<Waker>,
-    /// Bytes a second that leave a caller for the called, where that is bounded.
+    /// Bandwidth limits from caller to callee, in bytes per second.
     rates: BTreeMap<(String, String), u32>,
-    /// How long answers take on the connections of a node, whoever calls.
+    /// The round-trip time of a node's connections, in either direction.
     delays: BTreeMap<String, Duration>,
-    /// How long it takes to make a connection.
+    /// The time to establish a connection.
     connect_time: Option<Duration>,
     connects: BTreeMap<(String, String), u64>,
     cuts: u64,
@@ -66,7 +66,7 @@ impl Network {
         Ok(Wire { stream: near, network: self.clone(), number, pair, pause: None, late: VecDeque::new() })
     }
 
-    /// Cuts a node from all others, both ways.
+    /// Partitions a node from all others, in both directions.
     pub fn isolate(&self, address: &str) {
         let mut state = self.state.lock().unwrap();
         let others: Vec<String> = state.listeners.keys().filter(|other| *other != address).cloned().collect();
@@ -77,20 +77,20 @@ impl Network {
         state.cuts += 1;
     }
 
-    /// As [`Self::isolate`], and also connections on which nothing is said end at once: as when a process ends.
-    pub fn hang_up(&self, address: &str) {
+    /// Like [`Self::isolate`], but idle connections also close immediately, as when a process exits.
+    pub fn disconnect(&self, address: &str) {
         self.isolate(address);
         self.state.lock().unwrap().readers.iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Cuts two nodes from each other, both ways.
-    pub fn part(&self, one: &str, other: &str) {
+    /// Partitions two nodes from each other, in both directions.
+    pub fn partition(&self, one: &str, other: &str) {
         let mut state = self.state.lock().unwrap();
         state.cut.insert((one.to_owned(), other.to_owned()));
         state.cut.insert((other.to_owned(), one.to_owned()));
     }
 
-    /// Lets a node's links bring nothing, without a word: as when its machine stands still.
+    /// Silently holds all traffic of a node, as when its machine freezes.
     pub fn hold(&self, address: &str) {
         let others: Vec<String> =
             self.state.lock().unwrap().listeners.keys().filter(|other| *other != address).cloned().collect();
@@ -100,22 +100,22 @@ impl Network {
         }
     }
 
-    /// Lets what one node calls another one for wait, and the answers; what that one calls for goes on.
+    /// Holds the requests from `from` to `to` and their responses. RPCs in the other direction continue.
     pub fn hold_calls(&self, from: &str, to: &str) {
         let mut state = self.state.lock().unwrap();
         let pair = (from.to_owned(), to.to_owned());
         state.calls_held.insert(pair.clone());
-        state.answers_held.insert(pair);
+        state.responses_held.insert(pair);
     }
 
-    /// The answers to what one node called another one for come in; what it calls for now waits on.
-    pub fn release_answers(&self, from: &str, to: &str) {
+    /// Releases the responses to `from`'s earlier requests. Its new requests stay held.
+    pub fn release_responses(&self, from: &str, to: &str) {
         let mut state = self.state.lock().unwrap();
-        state.answers_held.remove(&(from.to_owned(), to.to_owned()));
+        state.responses_held.remove(&(from.to_owned(), to.to_owned()));
         state.waiting.drain(..).for_each(Waker::wake);
     }
 
-    /// Bounds how many bytes a second one node brings another one.
+    /// Limits the bandwidth from one node to another.
     pub fn throttle(&self, from: &str, to: &str, bytes_per_second: Option<u32>) {
         let mut state = self.state.lock().unwrap();
         let pair = (from.to_owned(), to.to_owned());
@@ -125,21 +125,21 @@ impl Network {
         }
     }
 
-    /// Lets every round trip from and to a node take so long.
+    /// Sets the round-trip time of all connections from and to a node.
     pub fn delay(&self, address: &str, round_trip: Duration) {
         self.state.lock().unwrap().delays.insert(address.to_owned(), round_trip);
     }
 
-    /// Lets every new connection take so long to be made.
+    /// Sets the time to establish a connection.
     pub fn delay_connects(&self, time: Duration) {
         self.state.lock().unwrap().connect_time = Some(time);
     }
 
-    /// What was held travels on.
+    /// Releases all held traffic.
     pub fn release(&self) {
         let mut state = self.state.lock().unwrap();
         state.calls_held.clear();
-        state.answers_held.clear();
+        state.responses_held.clear();
         state.waiting.drain(..).for_each(Waker::wake);
     }
 
@@ -147,44 +147,44 @@ impl Network {
         self.state.lock().unwrap().cut.clear();
     }
 
-    /// How often a node tried to connect to another one.
+    /// The number of connection attempts from one node to another.
     pub fn connects(&self, from: &str, to: &str) -> u64 {
         self.state.lock().unwrap().connects.get(&(from.to_owned(), to.to_owned())).copied().unwrap_or(0)
     }
 }
 
-/// A link that is throttled takes so many bytes at a time.
+/// Maximum bytes per write on a throttled link.
 const THROTTLED_WRITE_BYTES: usize = 16 * 1024;
 
-/// The caller's end of a connection: it breaks when its link is cut.
+/// The caller's end of a connection. It fails when its link is cut.
 struct Wire {
     stream: DuplexStream,
     network: Network,
-    /// Among all connections that were made.
+    /// Index among all connections made.
     number: usize,
     pair: (String, String),
-    /// What left last is on its way until then.
+    /// The transmission time of the last write.
     pause: Option<Pin<Box<tokio::time::Sleep>>>,
-    /// Answers on their way, each with its arrival; an empty one is the end.
+    /// Delayed incoming data, with arrival times. An empty chunk marks the end of the stream.
     late: VecDeque<(Pin<Box<tokio::time::Sleep>>, Bytes)>,
 }
 
-/// Which way something goes on a connection.
+/// A direction on a connection.
 #[derive(Clone, Copy)]
-enum Way {
-    Call,
-    Answer,
+enum Direction {
+    Request,
+    Response,
 }
 
 impl Wire {
-    fn poll_open(&self, way: Way, context: &Context<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_open(&self, direction: Direction, context: &Context<'_>) -> Poll<std::io::Result<()>> {
         let mut state = self.network.state.lock().unwrap();
         if state.cut.contains(&self.pair) {
             return Poll::Ready(Err(std::io::ErrorKind::ConnectionReset.into()));
         }
-        let held = match way {
-            Way::Call => &state.calls_held,
-            Way::Answer => &state.answers_held,
+        let held = match direction {
+            Direction::Request => &state.calls_held,
+            Direction::Response => &state.responses_held,
         };
         if !held.contains(&self.pair) {
             return Poll::Ready(Ok(()));
@@ -199,9 +199,9 @@ impl Wire {
     }
 
     fn poll_read_late(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
-        let mut room = [0; 4096];
+        let mut chunk = [0; 4096];
         while self.late.back().is_none_or(|(_, bytes)| !bytes.is_empty()) {
-            let mut read = ReadBuf::new(&mut room);
+            let mut read = ReadBuf::new(&mut chunk);
             if Pin::new(&mut self.stream).poll_read(context, &mut read)?.is_pending() {
                 break;
             }
@@ -220,7 +220,7 @@ impl Wire {
 impl AsyncRead for Wire {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
         self.network.state.lock().unwrap().readers[self.number].clone_from(context.waker());
-        std::task::ready!(self.poll_open(Way::Answer, context))?;
+        std::task::ready!(self.poll_open(Direction::Response, context))?;
         if !self.delay().is_zero() || !self.late.is_empty() {
             return self.poll_read_late(context, buffer);
         }
@@ -230,7 +230,7 @@ impl AsyncRead for Wire {
 
 impl AsyncWrite for Wire {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
-        std::task::ready!(self.poll_open(Way::Call, context))?;
+        std::task::ready!(self.poll_open(Direction::Request, context))?;
         if let Some(pause) = &mut self.pause {
             std::task::ready!(pause.as_mut().poll(context));
             self.pause = None;
@@ -246,7 +246,7 @@ impl AsyncWrite for Wire {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        std::task::ready!(self.poll_open(Way::Call, context))?;
+        std::task::ready!(self.poll_open(Direction::Request, context))?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

@@ -1,12 +1,12 @@
-//! A follower ends an append stream on which it has long owed an answer.
+//! Follower-side timeout for an append stream whose responses are overdue.
 //!
-//! The leader gives such a stream up within seconds, but its transport resets none whose requests are still on their way. Those that a follower
-//! with a hung disk does not read would stay in the window of the connection, and with a few such streams nothing more would come through: no
-//! heartbeat, and nothing for any other shard. What waits for the window piles up at the leader.
+//! The leader abandons such a stream within seconds, but its transport does not reset a stream with requests still in transit.
+//! Requests that a follower with a stalled disk does not read would keep occupying the connection's flow-control window. A few
+//! such streams would block all heartbeats and all other shards, and traffic would pile up on the leader.
 //!
 //! Invariants
-//! - A stream on which nothing is owed is never ended: an idle shard keeps its own.
-//! - The requests are let go of with the answers, wherever their reader waits.
+//! - A stream with no response outstanding never times out, so an idle shard keeps its stream.
+//! - The request stream is dropped with the response stream, wherever its reader is blocked.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,41 +17,43 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use crate::transport::peers::NOT_NOW;
-use crate::transport::revocable_stream::{Lent, lend};
+use crate::transport::revocable_stream::{RevocableStream, revocable};
 
-/// A stream ends when an answer was owed for so long at least, and for twice as long at most, and none has come.
-pub(crate) const UNANSWERED_MAX: Duration = Duration::from_secs(10);
+/// A stream ends when a response has been outstanding for between one and two times this long, with none arriving.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The answers that `answer` gives to requests, one for each; an error in the place of one that does not come.
+/// Returns the stream of responses that `respond` produces, one per request, with an error in place of an overdue one.
 pub(crate) fn bounded<Request, Reply, Replies>(
     requests: impl Stream<Item = Request> + Send + 'static,
-    answer: impl FnOnce(Lent<Request>) -> Replies,
+    respond: impl FnOnce(RevocableStream<Request>) -> Replies,
 ) -> impl Stream<Item = Result<Reply, Status>> + 'static
 where
     Request: 'static,
     Reply: 'static,
     Replies: Stream<Item = Result<Reply, Status>> + 'static,
 {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&asked);
-    let (lender, requests) = lend(requests.map(move |request| {
+    let requests_seen = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&requests_seen);
+    let (owner, requests) = revocable(requests.map(move |request| {
         counted.fetch_add(1, Ordering::Relaxed);
         request
     }));
-    let mut looks = tokio::time::interval_at(Instant::now() + UNANSWERED_MAX, UNANSWERED_MAX);
-    // After a pause of the process the disk has its time too.
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut answered, mut was_owed) = (0, false);
-    answer(requests).timeout_repeating(looks).filter_map(move |reply| {
-        let _lent_until_here = &lender;
+    let mut checks = tokio::time::interval_at(Instant::now() + RESPONSE_TIMEOUT, RESPONSE_TIMEOUT);
+    // Allow the disk a full interval after a pause of the process too.
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut responses_sent, mut was_outstanding) = (0, false);
+    respond(requests).timeout_repeating(checks).filter_map(move |reply| {
+        let _keep_alive = &owner;
         match reply {
             Ok(reply) => {
-                (answered, was_owed) = (answered + 1, false);
+                (responses_sent, was_outstanding) = (responses_sent + 1, false);
                 Some(reply)
             }
-            Err(_) if was_owed => Some(Err(Status::new(NOT_NOW, "the shard has long answered no append"))),
+            Err(_) if was_outstanding => {
+                Some(Err(Status::new(NOT_NOW, "timed out waiting for the shard to respond to an append")))
+            }
             Err(_) => {
-                was_owed = asked.load(Ordering::Relaxed) > answered;
+                was_outstanding = requests_seen.load(Ordering::Relaxed) > responses_sent;
                 None
             }
         }

@@ -1,4 +1,4 @@
-//! When it is worth a log line that calls to a peer fail.
+//! Decides when repeated RPC failures to a peer are worth a log line.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -7,33 +7,34 @@ use tokio::time::Instant;
 
 use crate::log_throttle::LogThrottle;
 
-/// Longer than a restart takes. Failures that are as far apart have nothing to do with each other: what a stream carries between them is not seen here.
-const TOLD_AFTER: Duration = Duration::from_secs(20);
+/// How long failures must persist to be logged: longer than a restart takes. Failures further apart count as unrelated, because
+/// successful stream traffic between them is not seen here.
+const LOG_AFTER: Duration = Duration::from_secs(20);
 
-/// Failures in a row.
+/// Tracks consecutive failures.
 #[derive(Default)]
-pub(crate) struct PeerSilence {
-    /// When the first and the last one were.
+pub(crate) struct FailureLog {
+    /// The times of the first and the last failure.
     failures: Mutex<Option<(Instant, Instant)>>,
-    told: LogThrottle,
+    throttle: LogThrottle,
 }
 
-impl PeerSilence {
-    /// The peer has answered.
-    pub fn end(&self) {
+impl FailureLog {
+    /// Records a response from the peer.
+    pub fn note_success(&self) {
         *self.failures() = None;
     }
 
-    /// Another call has failed. Gives how long that has been so, if it is to be told now.
-    pub fn goes_on(&self) -> Option<Duration> {
+    /// Records a failure. Returns how long the failures have lasted, if that should be logged now.
+    pub fn note_failure(&self) -> Option<Duration> {
         let (mut failures, now) = (self.failures(), Instant::now());
-        let first = failures.filter(|(_, last)| now - *last < TOLD_AFTER).map_or(now, |(first, _)| first);
+        let first = failures.filter(|(_, last)| now - *last < LOG_AFTER).map_or(now, |(first, _)| first);
         *failures = Some((first, now));
-        Some(now - first).filter(|lasts| *lasts >= TOLD_AFTER && self.told.is_due())
+        Some(now - first).filter(|lasts| *lasts >= LOG_AFTER && self.throttle.is_due())
     }
 
     fn failures(&self) -> MutexGuard<'_, Option<(Instant, Instant)>> {
-        self.failures.lock().expect("no one panics while holding it")
+        self.failures.lock().expect("lock is not poisoned")
     }
 }
 
@@ -42,14 +43,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_failures_that_go_on_without_an_answer_or_a_pause_are_told_and_those_seldom() {
-        let silence = PeerSilence::default();
+    async fn only_persistent_failures_are_logged_and_rate_limited() {
+        let failure_log = FailureLog::default();
         let fails_after = async |seconds| {
             tokio::time::advance(Duration::from_secs(seconds)).await;
-            silence.goes_on().map(|lasts| lasts.as_secs())
+            failure_log.note_failure().map(|lasts| lasts.as_secs())
         };
         assert_eq!([fails_after(0).await, fails_after(300).await, fails_after(15).await], [None; 3]);
-        silence.end();
+        failure_log.note_success();
         assert_eq!([fails_after(15).await, fails_after(15).await], [None; 2]);
         assert_eq!([fails_after(15).await, fails_after(15).await], [Some(30), None]);
     }

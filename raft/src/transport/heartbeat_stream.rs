@@ -1,12 +1,12 @@
-//! Heartbeats of all shards to one peer, over one stream.
+//! Multiplexes the heartbeats of all shards to one peer over one stream.
 //!
-//! openraft makes a call for each heartbeat of each shard; a call costs ten times a message on a stream that is open already, and
-//! an idle cluster does little else. A read barrier is a heartbeat too.
+//! openraft makes one RPC per heartbeat per shard. An RPC costs ten times as much as a message on an open stream, and an idle
+//! cluster does little else. Read index rounds are heartbeats too.
 //!
 //! Invariants
-//! - Nothing waits here longer than its sender does: a stream that is stuck fails everything that waits on it.
-//! - The stream is opened by a heartbeat that wants to be sent, never by itself: an unreachable peer is not called in a loop.
-//! - Whoever waits here holds neither the link nor its owner: both hold the line, and all would stay for ever.
+//! - Nothing waits here longer than its sender does: a stuck stream fails all heartbeats that wait on it.
+//! - Only a pending heartbeat opens the stream, so an unreachable peer is not called in a loop.
+//! - The task holds neither the link nor its owner while it waits. Both hold the task's handle, so the cycle would leak.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -26,16 +26,16 @@ use crate::transport::peers::{self, PeerLink};
 use crate::transport::wire::{AppendResult, put_append, take_append_result};
 use crate::type_config::{RaftLogId, Types};
 
-/// One heartbeat on its way.
+/// A queued heartbeat.
 struct Beat {
     append: proto::AppendRequest,
     held_by_all_end: u64,
     applied_beyond_index: Option<u64>,
-    answer: oneshot::Sender<Result<Answer, Status>>,
+    responder: oneshot::Sender<Result<HeartbeatResponse, Status>>,
 }
 
-/// What a follower says to a heartbeat.
-pub(crate) struct Answer {
+/// A follower's response to a heartbeat.
+pub(crate) struct HeartbeatResponse {
     pub append: AppendResult,
     /// See [`crate::replication::retention_floor`].
     pub held_end: u64,
@@ -43,17 +43,17 @@ pub(crate) struct Answer {
     pub applied: Option<proto::AppliedState>,
 }
 
-/// Hands heartbeats to the task that owns the stream.
+/// Handle to the task that owns the stream.
 #[derive(Clone)]
-pub(crate) struct BeatLine {
+pub(crate) struct HeartbeatStream {
     queue: mpsc::Sender<Beat>,
 }
 
-impl BeatLine {
-    /// The task lives as long as a handle of it, in the time of the node whose task opens it.
+impl HeartbeatStream {
+    /// Spawns the task on the current node's clock. It runs as long as a handle exists.
     pub fn open(from: Identity, link: Weak<PeerLink>, to: Party) -> Self {
         let (queue, beats) = mpsc::channel(BEATS_QUEUED_MAX);
-        runtime::spawn(carry(from, link, to, beats));
+        runtime::spawn(run_streams(from, link, to, beats));
         Self { queue }
     }
 
@@ -66,7 +66,7 @@ impl BeatLine {
         self.queue.same_channel(&other.queue)
     }
 
-    /// Sends one heartbeat. The caller bounds how long it waits.
+    /// Sends one heartbeat. The caller must apply a timeout.
     pub async fn send(
         &self,
         shard: cairn_machine::ShardId,
@@ -74,21 +74,21 @@ impl BeatLine {
         acknowledged: Option<RaftLogId>,
         held_by_all_end: u64,
         applied_beyond_index: Option<u64>,
-    ) -> Result<Answer, Status> {
-        let (answer, answered) = oneshot::channel();
-        let beat = Beat { append: put_append(shard, request, acknowledged), held_by_all_end, applied_beyond_index, answer };
+    ) -> Result<HeartbeatResponse, Status> {
+        let (responder, response) = oneshot::channel();
+        let beat = Beat { append: put_append(shard, request, acknowledged), held_by_all_end, applied_beyond_index, responder };
         self.queue.try_send(beat).map_err(|_| Status::unavailable("too many heartbeats are waiting for this peer"))?;
-        answered.await.unwrap_or_else(|_| Err(Status::unavailable("the heartbeat stream ended")))
+        response.await.unwrap_or_else(|_| Err(Status::unavailable("the heartbeat stream ended")))
     }
 }
 
-/// Opens a stream when there is something to send, and again after it broke.
-async fn carry(from: Identity, link: Weak<PeerLink>, to: Party, mut beats: mpsc::Receiver<Beat>) {
+/// Opens a stream when there is a heartbeat to send, and again after a failure.
+async fn run_streams(from: Identity, link: Weak<PeerLink>, to: Party, mut beats: mpsc::Receiver<Beat>) {
     while let Some(first) = beats.recv().await {
         let mut client = match link.upgrade().map(|link| link.check_open().map(|()| link.client())) {
             Some(Ok(client)) => client,
             Some(Err(status)) => {
-                let _ = first.answer.send(Err(status));
+                let _ = first.responder.send(Err(status));
                 continue;
             }
             None => return,
@@ -107,32 +107,32 @@ async fn carry(from: Identity, link: Weak<PeerLink>, to: Party, mut beats: mpsc:
         };
         let (Some(status), Some(link)) = (status, link.upgrade()) else { return };
         link.note(&status);
-        for (_, answer) in session.waiting {
-            let _ = answer.send(Err(status.clone()));
+        for (_, responder) in session.waiting {
+            let _ = responder.send(Err(status.clone()));
         }
     }
 }
 
-/// One stream, from opening to breaking.
+/// One stream, from opening to failure.
 struct Session {
     outgoing: mpsc::Sender<proto::Beats>,
-    waiting: BTreeMap<u64, oneshot::Sender<Result<Answer, Status>>>,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<HeartbeatResponse, Status>>>,
     next_ticket: u64,
 }
 
 impl Session {
-    /// Runs until the stream breaks, which it tells, or until nobody can send any more, which is none.
+    /// Runs until the stream fails, and returns the error. Returns `None` once all handles are dropped.
     async fn run(&mut self, beats: &mut mpsc::Receiver<Beat>, mut incoming: Streaming<proto::BeatReplies>) -> Option<Status> {
         let mut stalled = tokio::time::interval(STREAM_STALL_MAX);
         stalled.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut heard = true;
+        let mut has_progress = true;
         loop {
             tokio::select! {
                 biased;
                 replies = incoming.message() => match replies {
                     Ok(Some(replies)) => {
-                        heard = true;
-                        self.answer(replies);
+                        has_progress = true;
+                        self.dispatch(replies);
                     }
                     Ok(None) => return Some(Status::unavailable("the peer ended the heartbeat stream")),
                     Err(status) => return Some(status),
@@ -142,17 +142,17 @@ impl Session {
                     Err(status) => return Some(status),
                 },
                 _ = stalled.tick() => {
-                    self.waiting.retain(|_, answer| !answer.is_closed());
-                    if !heard && !self.waiting.is_empty() {
-                        return Some(Status::unavailable("the peer does not answer heartbeats"));
+                    self.waiting.retain(|_, responder| !responder.is_closed());
+                    if !has_progress && !self.waiting.is_empty() {
+                        return Some(Status::unavailable("the peer does not respond to heartbeats"));
                     }
-                    heard = self.waiting.is_empty();
+                    has_progress = self.waiting.is_empty();
                 }
             }
         }
     }
 
-    /// Sends one heartbeat and those that wait behind it in one message.
+    /// Sends one heartbeat and those queued after it in a single message.
     fn send(&mut self, first: Beat, beats: &mut mpsc::Receiver<Beat>) -> Result<(), Status> {
         let mut message = vec![self.ticket(first)];
         while message.len() < BEATS_PER_MESSAGE_MAX {
@@ -164,7 +164,7 @@ impl Session {
         if self.waiting.len() > BEATS_IN_FLIGHT_MAX {
             return Err(Status::unavailable("too many heartbeats are unanswered"));
         }
-        // A full channel means that the peer does not read: its heartbeats are lost, as on any broken line.
+        // A full channel means that the peer is not reading. Drop the heartbeats, as a broken link would.
         match self.outgoing.try_send(proto::Beats { beats: message }) {
             Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Status::unavailable("the heartbeat stream ended")),
@@ -174,21 +174,23 @@ impl Session {
     fn ticket(&mut self, beat: Beat) -> proto::Beat {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        let Beat { append, held_by_all_end, applied_beyond_index, answer } = beat;
-        self.waiting.insert(ticket, answer);
+        let Beat { append, held_by_all_end, applied_beyond_index, responder } = beat;
+        self.waiting.insert(ticket, responder);
         proto::Beat { ticket, append: Some(append), held_by_all_end, applied_beyond_index }
     }
 
-    fn answer(&mut self, replies: proto::BeatReplies) {
+    fn dispatch(&mut self, replies: proto::BeatReplies) {
         for reply in replies.replies {
-            let Some(answer) = self.waiting.remove(&reply.ticket) else { continue };
+            let Some(responder) = self.waiting.remove(&reply.ticket) else { continue };
             let result = match &reply.append {
-                Some(append) => {
-                    take_append_result(append).map(|append| Answer { append, held_end: reply.held_end, applied: reply.applied })
-                }
+                Some(append) => take_append_result(append).map(|append| HeartbeatResponse {
+                    append,
+                    held_end: reply.held_end,
+                    applied: reply.applied,
+                }),
                 None => Err(Status::unavailable("the shard is not open on the peer")),
             };
-            let _ = answer.send(result);
+            let _ = responder.send(result);
         }
     }
 }

@@ -1,9 +1,9 @@
-//! The way to the other nodes: one HTTP/2 channel to each peer, shared by all shards, and another one while checkpoints travel.
+//! Peer connections: one HTTP/2 channel per peer, shared by all shards, and a second one while checkpoints are transferred.
 //!
 //! Invariants
-//! - Every call carries who calls and whom it means, and has a deadline.
-//! - A peer that could not be reached is left alone for a moment: nothing here spins. One that says itself that a shard cannot answer
-//!   is asked on for the others.
+//! - Every RPC identifies its caller and recipient, and has a deadline.
+//! - An unreachable peer is backed off briefly, so nothing here spins. A peer that reports one shard as unavailable stays usable
+//!   for the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -18,96 +18,98 @@ use tonic::{Code, Request, Status};
 
 use crate::identity::{Identity, NodeInfo, Party};
 use crate::limits::{
-    FIRST_QUESTION_MAX, PEER_MESSAGE_BYTES_MAX, QUESTION_MAX, RECONNECT_INTERVAL_MIN, SETTLING_MAX, UNREACHABLE_PAUSE,
+    FIRST_REQUEST_TIMEOUT, PEER_MESSAGE_BYTES_MAX, RECONNECT_INTERVAL_MIN, REQUEST_TIMEOUT, SETTLING_MAX, UNREACHABLE_PAUSE,
 };
 use crate::log_throttle::LogThrottle;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
-use crate::transport::failure_log::PeerSilence;
-use crate::transport::heartbeat_stream::BeatLine;
+use crate::transport::failure_log::FailureLog;
+use crate::transport::heartbeat_stream::HeartbeatStream;
 use crate::transport::wire::{put_node, take_node, take_shard, take_uuid};
 
-/// What a linearizable read comes behind.
+/// What a linearizable read must observe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Behind {
-    /// What was acknowledged before it.
+pub(crate) enum ReadKind {
+    /// Everything acknowledged before it.
     Acknowledged,
-    /// Also what the leader had [taken in](crate::PendingProposal) before it.
-    TakenIn,
+    /// Also the [pending proposals](crate::PendingProposal) that the leader admitted before it.
+    Settling,
 }
 
-impl Behind {
-    /// How long the leader may take to tell its read index.
-    pub(crate) fn question_max(self) -> Duration {
+impl ReadKind {
+    /// How long the leader may take to return its read index.
+    pub(crate) fn timeout_max(self) -> Duration {
         match self {
-            Self::Acknowledged => QUESTION_MAX,
-            Self::TakenIn => SETTLING_MAX,
+            Self::Acknowledged => REQUEST_TIMEOUT,
+            Self::Settling => SETTLING_MAX,
         }
     }
 }
 
-/// The metadata keys of every peer call.
+/// The metadata keys of every peer RPC.
 pub(crate) const CLUSTER_KEY: &str = "cairn-cluster-id";
 pub(crate) const FROM_KEY: &str = "cairn-from";
 pub(crate) const TO_KEY: &str = "cairn-to";
 
-/// What a node answers for a shard that is closed, or cannot answer now. Never unavailable, which is what a transport says.
+/// Status code for a shard that is closed or cannot respond now. Not `Unavailable`, which the transport uses.
 pub(crate) const NOT_NOW: Code = Code::Aborted;
 
-/// A peer is near if it answers so many greetings in a row in time: some of them may come quickly through a link that is mostly slow.
-const NEAR_GREETINGS: u32 = 10;
+/// A peer is near if it responds in time to this many consecutive probes. A mostly slow link may deliver a few quickly.
+const NEAR_PROBES: u32 = 10;
 
-/// Gives channels to peers. The node makes one over its network, lazily connected: the call must not wait.
+/// Creates channels to peers. The node implements it over its network. It must connect lazily and never block.
 pub trait PeerConnector: Send + Sync + 'static {
-    /// A channel to `address` (`host:port`) that connects at the first call and again after a failure.
+    /// Returns a channel to `address` (`host:port`) that connects on the first RPC and again after a failure.
     ///
     /// # Errors
-    /// A text if the address is malformed.
+    /// Returns a description if the address is malformed.
     fn channel(&self, address: &str) -> Result<Channel, String>;
 }
 
-/// What a node answers to "who are you, and how?".
+/// A node's response to a probe: its identity and health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The cluster to which it belongs.
+    /// Its cluster id.
     pub cluster_id: uuid::Uuid,
-    /// Itself.
+    /// Its ids and addresses.
     pub node: NodeInfo,
-    /// Whether any of its shards was ever part of a cluster.
+    /// Whether any of its shards has been initialized.
     pub born: bool,
-    /// How many shards it is set up with.
+    /// Its configured number of shards.
     pub shards: u16,
-    /// The founders it knows, as in [`crate::Founders`].
+    /// Its configured initial members, as in [`crate::Founders::lines`].
     pub founders: Vec<String>,
-    /// Whether it serves its clients: not while it has shards to open yet, while its disk hangs, or while it stops.
+    /// Whether it is serving clients. False while it opens shards, has a stalled disk, or shuts down.
     pub serves: bool,
-    /// Whether it has much of its log to apply yet.
+    /// Whether it has a large apply backlog.
     pub applies_behind: bool,
-    /// The shards in which it is unsound: it has lost what it acknowledged or is ahead of a leader, and takes no part in them.
+    /// The shards in which its replica is inconsistent: it lost acknowledged entries or is ahead of a leader. It does not
+    /// participate in them.
     pub unsound_shards: Vec<ShardId>,
-    /// Whether it has found its disk nearly full; one of an earlier version looks for the first time when it begins to serve.
+    /// Whether its disk is nearly full. Earlier versions first check this when they start serving.
     pub disk_nearly_full: bool,
-    /// Whether it has another client address than the members know, who send clients there. Known once it is [held against](Self::held_against) them.
+    /// Whether its client address differs from the one in the membership, to which clients are sent. Set by
+    /// [`Self::held_against`].
     pub has_moved: bool,
-    /// Between its heartbeats where it leads; none before a shard is open.
+    /// Its heartbeat interval; `None` until a shard is open.
     pub heartbeat: Option<Duration>,
 }
 
 impl Hello {
-    /// Held against what the members of a shard know of the node: that tells whether it [has moved](Self::has_moved).
+    /// Compares the response with the node's membership record, and sets [`Self::has_moved`].
     #[must_use]
     pub fn held_against(mut self, known: &NodeInfo) -> Self {
         self.has_moved |= self.node.has_moved_from(known);
         self
     }
 
-    /// Whether it may count for a quorum of this shard.
+    /// Whether its replica of `shard` is consistent, so that it may count toward a quorum.
     #[must_use]
     pub fn is_sound_in(&self, shard: ShardId) -> bool {
         !self.unsound_shards.contains(&shard)
     }
 
-    /// How callers would fare, if it were handed a shard.
+    /// How well it would serve clients as a leader.
     #[must_use]
     pub fn fitness(&self) -> Fitness {
         if !self.serves {
@@ -121,35 +123,35 @@ impl Hello {
         }
     }
 
-    /// Whether callers would be served at once, if it were handed a shard.
+    /// Whether it would serve clients immediately as a leader.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
         self.fitness() == Fitness::Fit
     }
 }
 
-/// How well a node would lead, by what it says of itself; the worst first.
+/// How well a node would serve as a leader, according to its probe response. Ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fitness {
-    /// It serves no clients.
+    /// It is not serving clients.
     NotServing,
-    /// Clients are sent to where it was, and may never find it.
+    /// Its client address has changed. Clients are sent to the old one and may never find it.
     Moved,
-    /// Clients find it, and wait until it has applied its log, or cannot write while its disk is nearly full.
+    /// Clients reach it, but must wait for its apply backlog, or cannot write because its disk is nearly full.
     Burdened,
-    /// Clients are served at once.
+    /// It serves clients immediately.
     Fit,
 }
 
 impl Fitness {
-    /// That of each node that has answered a [greeting](Peers::greet).
+    /// The fitness of each node that responded to a [probe](Peers::greet).
     #[must_use]
-    pub fn of_each(greeted: &BTreeMap<NodeId, Hello>) -> BTreeMap<NodeId, Self> {
-        greeted.iter().map(|(id, hello)| (*id, hello.fitness())).collect()
+    pub fn of_each(probed: &BTreeMap<NodeId, Hello>) -> BTreeMap<NodeId, Self> {
+        probed.iter().map(|(id, hello)| (*id, hello.fitness())).collect()
     }
 }
 
-/// Every peer of this node, by address.
+/// This node's connections to its peers, by address.
 pub struct Peers {
     identity: Identity,
     connector: Arc<dyn PeerConnector>,
@@ -157,36 +159,42 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// No connection is opened before it is needed.
+    /// Creates an empty pool. Connections are opened on demand.
     pub fn new(identity: Identity, connector: Arc<dyn PeerConnector>) -> Arc<Self> {
         Arc::new(Self { identity, connector, links: Mutex::default() })
     }
 
-    /// This node.
+    /// This node's identity.
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// Asks the node at `address` who it is.
+    /// Probes the node at `address`.
     ///
     /// # Errors
-    /// The status of the call: unreachable, too late, or refused.
+    /// The RPC's status: unreachable, timed out, or rejected.
     pub async fn hello(&self, address: &str, founders: &[String]) -> Result<Hello, Status> {
-        self.ask_who(address, founders, None, FIRST_QUESTION_MAX).await
+        self.send_hello(address, founders, None, FIRST_REQUEST_TIMEOUT).await
     }
 
-    /// Asks who is at `address` now, and leaves the link that was kept: that may lead to whoever had the address before, and runs on.
+    /// Probes `address` over a new connection and drops the cached link, which may lead to a node that had the address before.
     ///
     /// # Errors
-    /// As [`Self::hello`].
+    /// As for [`Self::hello`].
     pub async fn hello_anew(&self, address: &str) -> Result<Hello, Status> {
-        self.links.lock().expect("no one panics while holding it").remove(address);
+        self.links.lock().expect("lock is not poisoned").remove(address);
         self.hello(address, &[]).await
     }
 
-    async fn ask_who(&self, address: &str, founders: &[String], to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
-        // Who is meant is known, and is asked again and again.
-        let link = if to.is_some() { self.link(address) } else { self.passing_link(address) }?;
+    async fn send_hello(
+        &self,
+        address: &str,
+        founders: &[String],
+        to: Option<Party>,
+        deadline: Duration,
+    ) -> Result<Hello, Status> {
+        // Cache the link only for a known recipient, which is probed repeatedly.
+        let link = if to.is_some() { self.link(address) } else { self.temporary_link(address) }?;
         let request = self.request(proto::HelloRequest { founders: founders.to_vec() }, to);
         let reply = link.unary(deadline, |mut client| async move { client.hello(request).await }).await?;
         Ok(Hello {
@@ -204,11 +212,11 @@ impl Peers {
         })
     }
 
-    /// Makes sure that a node which answered at one address is reached at the one that it advertises too, which goes into the membership for
-    /// good.
+    /// Checks that a node which responded at `answered_at` is also reachable at its advertised address, which becomes permanent
+    /// in the membership.
     ///
     /// # Errors
-    /// Permission denied where somebody else is there, else the status of the call: it may answer later.
+    /// `PermissionDenied` if another node is there. Otherwise the RPC's status; a retry may succeed.
     pub async fn check_advertised(&self, node: &NodeInfo, answered_at: &str) -> Result<(), Status> {
         let advertised = &node.peer_address;
         if advertised == answered_at {
@@ -216,40 +224,40 @@ impl Peers {
         }
         let status = match self.hello_anew(advertised).await {
             Ok(hello) if Party::from(&hello.node) == Party::from(node) => return Ok(()),
-            Ok(hello) => Status::permission_denied(format!("there is node {}", hello.node.node_id)),
+            Ok(hello) => Status::permission_denied(format!("found node {}", hello.node.node_id)),
             Err(status) => status,
         };
-        let message = format!("it advertises {advertised} to its peers, where it does not answer: {}", status.message());
+        let message = format!("it advertises {advertised} to its peers, but does not respond there: {}", status.message());
         Err(Status::new(status.code(), message))
     }
 
-    /// Asks members how they are, each once and all side by side, which waits for no disk. Missing are those that do not answer soon, and those
-    /// at whose address somebody else does.
+    /// Probes the nodes concurrently, once each. A probe needs no disk I/O. The result omits nodes that time out, and nodes at
+    /// whose address another node responds.
     pub async fn greet(&self, nodes: Vec<NodeInfo>) -> BTreeMap<NodeId, Hello> {
-        self.greet_each(nodes, 1, QUESTION_MAX).await
+        self.probe_each(nodes, 1, REQUEST_TIMEOUT).await
     }
 
-    /// The same of those alone that answer several times in a row within `round_trip_max`.
-    pub(crate) async fn greet_near(&self, nodes: Vec<NodeInfo>, round_trip_max: Duration) -> BTreeMap<NodeId, Hello> {
-        self.greet_each(nodes, NEAR_GREETINGS, round_trip_max).await
+    /// Like [`Self::greet`], but returns only nodes that respond to several consecutive probes within `round_trip_max` each.
+    pub(crate) async fn probe_near(&self, nodes: Vec<NodeInfo>, round_trip_max: Duration) -> BTreeMap<NodeId, Hello> {
+        self.probe_each(nodes, NEAR_PROBES, round_trip_max).await
     }
 
-    async fn greet_each(&self, nodes: Vec<NodeInfo>, times: u32, deadline: Duration) -> BTreeMap<NodeId, Hello> {
+    async fn probe_each(&self, nodes: Vec<NodeInfo>, times: u32, deadline: Duration) -> BTreeMap<NodeId, Hello> {
         let nodes: BTreeMap<NodeId, NodeInfo> = nodes.into_iter().map(|node| (node.node_id, node)).collect();
-        let greeted = nodes.into_iter().map(|(id, node)| async move {
-            let meant = Party::from(&node);
-            let ask = || self.ask_who(&node.peer_address, &[], Some(meant), deadline);
+        let probed = nodes.into_iter().map(|(id, node)| async move {
+            let recipient = Party::from(&node);
+            let probe = || self.send_hello(&node.peer_address, &[], Some(recipient), deadline);
             for _ in 1..times {
-                ask().await.ok()?;
+                probe().await.ok()?;
             }
-            let hello = ask().await.ok()?;
-            (Party::from(&hello.node) == meant).then_some((id, hello.held_against(&node)))
+            let hello = probe().await.ok()?;
+            (Party::from(&hello.node) == recipient).then_some((id, hello.held_against(&node)))
         });
-        join_all(greeted).await.into_iter().flatten().collect()
+        join_all(probed).await.into_iter().flatten().collect()
     }
 
     pub(crate) fn link(&self, address: &str) -> Result<Arc<PeerLink>, Status> {
-        let mut links = self.links.lock().expect("no one panics while holding it");
+        let mut links = self.links.lock().expect("lock is not poisoned");
         if let Some(link) = links.get(address) {
             return Ok(link.clone());
         }
@@ -258,10 +266,10 @@ impl Peers {
         Ok(link)
     }
 
-    /// The link to a peer, or one that is not kept: whoever asks at any address must not fill the memory with links.
-    fn passing_link(&self, address: &str) -> Result<Arc<PeerLink>, Status> {
-        let kept = self.links.lock().expect("no one panics while holding it").get(address).cloned();
-        kept.map_or_else(|| self.new_link(address), Ok)
+    /// The cached link to a peer, or else a temporary one, so that probing arbitrary addresses does not fill the cache.
+    fn temporary_link(&self, address: &str) -> Result<Arc<PeerLink>, Status> {
+        let cached = self.links.lock().expect("lock is not poisoned").get(address).cloned();
+        cached.map_or_else(|| self.new_link(address), Ok)
     }
 
     fn new_link(&self, address: &str) -> Result<Arc<PeerLink>, Status> {
@@ -272,29 +280,29 @@ impl Peers {
             address: address.to_owned(),
             closed_until: Mutex::default(),
             refusals: LogThrottle::default(),
-            silence: PeerSilence::default(),
+            failure_log: FailureLog::default(),
             beats: Mutex::default(),
             transfers: Mutex::default(),
         }))
     }
 
     #[cfg(test)]
-    pub(crate) fn links_kept(&self) -> usize {
-        self.links.lock().expect("no one panics while holding it").len()
+    pub(crate) fn cached_links(&self) -> usize {
+        self.links.lock().expect("lock is not poisoned").len()
     }
 
-    /// A call's request with who calls and whom it means.
+    /// Builds a request with the caller's and the recipient's identity.
     pub(crate) fn request<T>(&self, message: T, to: Option<Party>) -> Request<T> {
         request(&self.identity, message, to)
     }
 
     /// The stream that carries all shards' heartbeats to one peer.
-    pub(crate) fn beat_line(&self, node: &NodeInfo) -> Result<BeatLine, Status> {
+    pub(crate) fn heartbeat_stream(&self, node: &NodeInfo) -> Result<HeartbeatStream, Status> {
         let link = self.link(&node.peer_address)?;
         let to = Party::from(node);
-        let mut beats = link.beats.lock().expect("no one panics while holding it");
-        beats.retain(|_, line| line.is_open());
-        Ok(beats.entry(to).or_insert_with(|| BeatLine::open(self.identity, Arc::downgrade(&link), to)).clone())
+        let mut beats = link.beats.lock().expect("lock is not poisoned");
+        beats.retain(|_, stream| stream.is_open());
+        Ok(beats.entry(to).or_insert_with(|| HeartbeatStream::open(self.identity, Arc::downgrade(&link), to)).clone())
     }
 
     /// Asks a shard's leader to change its members.
@@ -304,26 +312,27 @@ impl Peers {
         change: proto::ChangeMembersRequest,
         deadline: Duration,
     ) -> Result<(), Status> {
-        self.ask(leader, deadline, change, |mut client, request| async move { client.change_members(request).await })
+        self.call_member(leader, deadline, change, |mut client, request| async move { client.change_members(request).await })
             .await
             .map(|_| ())
     }
 
-    /// Asks a shard's leader for its read index, which it tells once a quorum has heard of it again.
+    /// Asks a shard's leader for its read index, which it returns after confirming its leadership with a quorum.
     pub(crate) async fn read_index(
         &self,
         leader: &NodeInfo,
         shard: ShardId,
-        behind: Behind,
+        kind: ReadKind,
         deadline: Duration,
     ) -> Result<u64, Status> {
-        let message = proto::ReadIndexRequest { shard: u32::from(shard.0), settles: behind == Behind::TakenIn };
-        let reply = self.ask(leader, deadline, message, |mut client, request| async move { client.read_index(request).await });
+        let message = proto::ReadIndexRequest { shard: u32::from(shard.0), settles: kind == ReadKind::Settling };
+        let reply =
+            self.call_member(leader, deadline, message, |mut client, request| async move { client.read_index(request).await });
         Ok(reply.await?.index)
     }
 
-    /// Puts one question to a member, and waits for its answer within `deadline`.
-    pub(crate) async fn ask<M, R, F>(
+    /// Makes a unary RPC to a member, with a timeout.
+    pub(crate) async fn call_member<M, R, F>(
         &self,
         node: &NodeInfo,
         deadline: Duration,
@@ -339,7 +348,7 @@ impl Peers {
     }
 }
 
-/// A call's request with who calls and whom it means.
+/// Builds a request with the caller's and the recipient's identity.
 pub(crate) fn request<T>(from: &Identity, message: T, to: Option<Party>) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
@@ -355,7 +364,7 @@ pub(crate) fn request<T>(from: &Identity, message: T, to: Option<Party>) -> Requ
     request
 }
 
-/// What a node answers to a hello, on the wire.
+/// Encodes a probe response.
 pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
     proto::HelloReply {
         cluster_id: crate::transport::wire::put_uuid(hello.cluster_id),
@@ -371,15 +380,17 @@ pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
     }
 }
 
-/// tonic says "transport error", and why stands behind that. Who was reached and does not greet as nodes do refuses this node; of a connection that
-/// was open before, nobody knows what it has carried.
-fn explained(status: Status) -> Status {
+/// Adds the root cause to tonic's bare "transport error".
+///
+/// A peer that was reached but failed the handshake has rejected this node, which becomes `PermissionDenied`. An error on an
+/// established connection keeps its code, because the request may have been delivered.
+fn with_cause(status: Status) -> Status {
     let Some(first) = std::error::Error::source(&status) else { return status };
     let causes = || std::iter::successors(Some(first), |cause| cause.source());
-    let is_stranger = |cause: &(dyn std::error::Error + 'static)| {
+    let is_handshake_failure = |cause: &(dyn std::error::Error + 'static)| {
         cause.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::InvalidData)
     };
-    let is_refusal = status.code() == Code::Unavailable && causes().any(is_stranger);
+    let is_refusal = status.code() == Code::Unavailable && causes().any(is_handshake_failure);
     let code = if is_refusal { Code::PermissionDenied } else { status.code() };
     let cause = causes().last().map(ToString::to_string).unwrap_or_default();
     let message = status.message();
@@ -388,24 +399,26 @@ fn explained(status: Status) -> Status {
 
 /// The channel to one peer.
 pub(crate) struct PeerLink {
-    /// And when it was made.
+    /// The channel and its creation time.
     channel: Mutex<(Channel, Instant)>,
     connector: Arc<dyn PeerConnector>,
     address: String,
-    /// Until when the peer is left alone after it could not be reached.
+    /// The end of the backoff after the peer was found unreachable.
     closed_until: Mutex<Option<Instant>>,
     refusals: LogThrottle,
-    silence: PeerSilence,
-    /// A node that is replaced and its successor may be members side by side, at one address.
-    beats: Mutex<BTreeMap<Party, BeatLine>>,
-    transfers: Mutex<Weak<TransferLine>>,
+    failure_log: FailureLog,
+    /// Keyed by node and instance: a node and its replacement may both be members at one address.
+    beats: Mutex<BTreeMap<Party, HeartbeatStream>>,
+    transfers: Mutex<Weak<TransferConnection>>,
 }
 
-/// The connection that all checkpoints to and from one peer share, as long as one is on its way. Their receivers read nothing while they write a run:
-/// in the link's own connection a few of them would use up its window, and heartbeats, entries and votes of all shards would wait.
-pub(crate) struct TransferLine(Channel);
+/// The connection that all checkpoint transfers with one peer share, while any is in progress.
+///
+/// A receiver reads nothing while it writes an SST. On the main connection a few transfers would use up the flow-control window
+/// and block the heartbeats, appends and votes of all shards.
+pub(crate) struct TransferConnection(Channel);
 
-impl TransferLine {
+impl TransferConnection {
     pub fn client(&self) -> PeerClient<Channel> {
         client_over(self.0.clone())
     }
@@ -417,21 +430,21 @@ fn client_over(channel: Channel) -> PeerClient<Channel> {
 
 impl PeerLink {
     pub fn client(&self) -> PeerClient<Channel> {
-        client_over(self.channel.lock().expect("no one panics while holding it").0.clone())
+        client_over(self.channel.lock().expect("lock is not poisoned").0.clone())
     }
 
-    /// To be held while a checkpoint travels.
-    pub fn transfer_line(&self) -> Result<Arc<TransferLine>, Status> {
-        let mut shared = self.transfers.lock().expect("no one panics while holding it");
-        if let Some(line) = shared.upgrade() {
-            return Ok(line);
+    /// Returns the checkpoint connection. Hold it for the duration of a transfer.
+    pub fn transfer_connection(&self) -> Result<Arc<TransferConnection>, Status> {
+        let mut shared = self.transfers.lock().expect("lock is not poisoned");
+        if let Some(connection) = shared.upgrade() {
+            return Ok(connection);
         }
-        let line = Arc::new(TransferLine(self.connector.channel(&self.address).map_err(Status::invalid_argument)?));
-        *shared = Arc::downgrade(&line);
-        Ok(line)
+        let connection = Arc::new(TransferConnection(self.connector.channel(&self.address).map_err(Status::invalid_argument)?));
+        *shared = Arc::downgrade(&connection);
+        Ok(connection)
     }
 
-    /// One question, one answer, within `deadline`.
+    /// Makes a unary RPC with a timeout.
     pub async fn unary<R, F>(&self, deadline: Duration, call: impl FnOnce(PeerClient<Channel>) -> F) -> Result<R, Status>
     where
         F: Future<Output = Result<tonic::Response<R>, Status>>,
@@ -439,34 +452,34 @@ impl PeerLink {
         self.check_open()?;
         match tokio::time::timeout(deadline, call(self.client())).await {
             Ok(Ok(response)) => {
-                self.silence.end();
+                self.failure_log.note_success();
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => {
                 self.note(&status);
-                Err(explained(status))
+                Err(with_cause(status))
             }
             Err(_) => {
-                let late = Status::deadline_exceeded("the peer did not answer in time");
-                self.note_silence(&late);
-                Err(late)
+                let timed_out = Status::deadline_exceeded("the peer did not respond in time");
+                self.note_unreachable(&timed_out);
+                Err(timed_out)
             }
         }
     }
 
-    /// Says why a peer is not reached, once that has lasted: between two nodes that lead nothing it shows in no other way.
-    fn note_silence(&self, status: &Status) {
-        if let Some(lasts) = self.silence.goes_on() {
-            let reason = explained(status.clone());
-            tracing::warn!(peer = self.address, ?lasts, reason = reason.message(), "a peer is not reached");
+    /// Logs a persistently unreachable peer. Between two nodes that lead no shard, nothing else would reveal it.
+    fn note_unreachable(&self, status: &Status) {
+        if let Some(lasts) = self.failure_log.note_failure() {
+            let reason = with_cause(status.clone());
+            tracing::warn!(peer = self.address, ?lasts, reason = reason.message(), "a peer is unreachable");
         }
     }
 
-    /// Refuses while the peer is left alone.
+    /// Fails while the link is backed off.
     pub fn check_open(&self) -> Result<(), Status> {
-        let mut closed_until = self.closed_until.lock().expect("no one panics while holding it");
+        let mut closed_until = self.closed_until.lock().expect("lock is not poisoned");
         match *closed_until {
-            Some(until) if Instant::now() < until => Err(Status::unavailable("the peer could not be reached a moment ago")),
+            Some(until) if Instant::now() < until => Err(Status::unavailable("the peer was recently unreachable")),
             Some(_) => {
                 *closed_until = None;
                 Ok(())
@@ -475,24 +488,24 @@ impl PeerLink {
         }
     }
 
-    /// Takes note of a failed call.
+    /// Records a failed RPC.
     pub fn note(&self, status: &Status) {
-        // What has a source is the transport's own: the peer may have hung up after its greeting.
+        // A status with a source comes from the transport: the peer may have disconnected after the handshake.
         if status.code() == Code::Unavailable || std::error::Error::source(status).is_some() {
-            *self.closed_until.lock().expect("no one panics while holding it") = Some(Instant::now() + UNREACHABLE_PAUSE);
-            self.note_silence(status);
+            *self.closed_until.lock().expect("lock is not poisoned") = Some(Instant::now() + UNREACHABLE_PAUSE);
+            self.note_unreachable(status);
         } else if status.code() == Code::PermissionDenied {
             self.reconnect();
             if self.refusals.is_due() {
-                // A node that its peers refuse looks like one that has no leader: only its log can tell why.
-                tracing::warn!(peer = self.address, reason = status.message(), "a peer refuses this node");
+                // A rejected node otherwise looks like one without a leader. Only this line gives the reason.
+                tracing::warn!(peer = self.address, reason = status.message(), "a peer rejects this node");
             }
         }
     }
 
-    /// The peer's name may have led to another node, whose connection would last for ever.
+    /// Replaces the channel. The peer's name may have resolved to another node, and that connection would last indefinitely.
     fn reconnect(&self) {
-        let mut channel = self.channel.lock().expect("no one panics while holding it");
+        let mut channel = self.channel.lock().expect("lock is not poisoned");
         if channel.1.elapsed() >= RECONNECT_INTERVAL_MIN
             && let Ok(new) = self.connector.channel(&self.address)
         {

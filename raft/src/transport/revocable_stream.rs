@@ -1,9 +1,10 @@
-//! A stream that is lent to somebody who may keep it for longer than it may be read.
+//! A revocable stream: dropping its owner drops the inner stream, even while the transport holds it.
 //!
-//! The transport holds the requests of a call until it has sent their end, and to a peer that takes nothing it sends nothing. A stream that
-//! was given up may be in the middle of a read of the log: openraft lets no other one to that peer read meanwhile, and its core waits with a purge.
+//! The transport keeps an RPC's request stream until it has sent its end, and sends nothing to a peer that is not reading. An
+//! abandoned append stream may be in the middle of a log read. openraft lets no other stream to that peer read meanwhile, and its
+//! core blocks on the next purge.
 //!
-//! Invariant: once the [`Lender`] is gone the stream is gone too, and whoever has it comes to its end.
+//! Invariant: once the [`StreamOwner`] is dropped, the inner stream is dropped too and the reader sees the end of the stream.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,32 +13,32 @@ use std::task::{Context, Poll, Waker};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 
-/// Ends the loan when it is dropped.
-pub(crate) struct Lender<T>(Arc<Mutex<Loan<T>>>);
+/// Revokes the stream when dropped.
+pub(crate) struct StreamOwner<T>(Arc<Mutex<Shared<T>>>);
 
-/// The stream as its borrower has it.
-pub(crate) struct Lent<T>(Arc<Mutex<Loan<T>>>);
+/// The reader's side of the stream.
+pub(crate) struct RevocableStream<T>(Arc<Mutex<Shared<T>>>);
 
-struct Loan<T> {
-    /// None: it has ended, or was taken back.
+struct Shared<T> {
+    /// `None` once it has ended or was revoked.
     stream: Option<BoxStream<'static, T>>,
-    /// Who waits for the next item.
+    /// The task that waits for the next item.
     reader: Option<Waker>,
 }
 
-/// Lends a stream for as long as its lender is there.
-pub(crate) fn lend<T>(stream: impl Stream<Item = T> + Send + 'static) -> (Lender<T>, Lent<T>) {
-    let loan = Arc::new(Mutex::new(Loan { stream: Some(stream.boxed()), reader: None }));
-    (Lender(loan.clone()), Lent(loan))
+/// Wraps a stream so that it lives only as long as the returned owner.
+pub(crate) fn revocable<T>(stream: impl Stream<Item = T> + Send + 'static) -> (StreamOwner<T>, RevocableStream<T>) {
+    let shared = Arc::new(Mutex::new(Shared { stream: Some(stream.boxed()), reader: None }));
+    (StreamOwner(shared.clone()), RevocableStream(shared))
 }
 
-fn lock<T>(loan: &Mutex<Loan<T>>) -> MutexGuard<'_, Loan<T>> {
-    loan.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(shared: &Mutex<Shared<T>>) -> MutexGuard<'_, Shared<T>> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<T> Drop for Lender<T> {
+impl<T> Drop for StreamOwner<T> {
     fn drop(&mut self) {
-        let Loan { stream, reader } = std::mem::replace(&mut *lock(&self.0), Loan { stream: None, reader: None });
+        let Shared { stream, reader } = std::mem::replace(&mut *lock(&self.0), Shared { stream: None, reader: None });
         drop(stream);
         if let Some(reader) = reader {
             reader.wake();
@@ -45,19 +46,19 @@ impl<T> Drop for Lender<T> {
     }
 }
 
-impl<T> Stream for Lent<T> {
+impl<T> Stream for RevocableStream<T> {
     type Item = T;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
-        let mut loan = lock(&self.0);
-        let Some(stream) = &mut loan.stream else { return Poll::Ready(None) };
+        let mut shared = lock(&self.0);
+        let Some(stream) = &mut shared.stream else { return Poll::Ready(None) };
         let next = stream.poll_next_unpin(context);
         match &next {
             Poll::Ready(Some(_)) => {}
-            Poll::Ready(None) => loan.stream = None,
-            Poll::Pending => match &mut loan.reader {
+            Poll::Ready(None) => shared.stream = None,
+            Poll::Pending => match &mut shared.reader {
                 Some(reader) => reader.clone_from(context.waker()),
-                None => loan.reader = Some(context.waker().clone()),
+                None => shared.reader = Some(context.waker().clone()),
             },
         }
         next
@@ -74,16 +75,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stream_that_is_taken_back_is_gone_and_who_waits_for_it_comes_to_its_end() {
+    async fn dropping_the_owner_drops_the_stream_and_wakes_the_reader() {
         let (items, stream) = mpsc::channel(1);
-        let (lender, mut lent) = lend(ReceiverStream::new(stream));
+        let (owner, mut borrowed) = revocable(ReceiverStream::new(stream));
         items.send(1).await.expect("it is read");
-        assert_eq!(lent.next().await, Some(1));
-        let waits = tokio::spawn(async move { (lent.next().await, lent) });
+        assert_eq!(borrowed.next().await, Some(1));
+        let waits = tokio::spawn(async move { (borrowed.next().await, borrowed) });
         tokio::time::sleep(Duration::from_millis(10)).await;
-        drop(lender);
-        assert!(items.is_closed(), "it went with its lender, not with its borrower");
-        let (next, _lent) = waits.await.expect("no panic");
+        drop(owner);
+        assert!(items.is_closed(), "the stream is dropped with its owner, not its reader");
+        let (next, _borrowed) = waits.await.expect("no panic");
         assert_eq!(next, None);
     }
 }

@@ -1,6 +1,6 @@
-//! Between the peer protocol's messages and openraft's.
+//! Conversion between the peer protocol's messages and openraft's.
 //!
-//! Everything that comes from a peer is checked here: a message that lacks a part is refused, never guessed.
+//! Everything from a peer is validated here. A message with a missing field is rejected, never defaulted.
 
 use cairn_machine::{NodeId, ShardId};
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -13,7 +13,7 @@ use crate::limits::TERM_LEAP_MAX;
 use crate::proto;
 use crate::type_config::{Ballot, RaftEntry, RaftLogId, Types, log_id};
 
-/// What a follower answers to one append.
+/// A follower's response to one append.
 pub(crate) type AppendResult = openraft::raft::AppendResult<Types>;
 
 pub(crate) fn put_log_id(id: &RaftLogId) -> proto::LogId {
@@ -86,13 +86,13 @@ pub(crate) fn put_append(
 pub(crate) fn take_append(request: proto::AppendRequest) -> Result<AppendEntriesRequest<Types>, Status> {
     let vote = take_ballot(request.ballot.as_ref())?;
     if !vote.committed {
-        return Err(Status::invalid_argument("an append needs an elected leader's ballot"));
+        return Err(Status::invalid_argument("an append needs a committed vote"));
     }
     let prev_log_id = request.previous.as_ref().map(take_log_id);
     let mut next = prev_log_id.map_or(0, |id| id.index.saturating_add(1));
     let mut entries = Vec::with_capacity(request.entries.len());
     for entry in request.entries {
-        // openraft takes entries as contiguous; a peer that sends others must not reach it.
+        // openraft assumes contiguous entries, so others must not reach it.
         if entry.index != next {
             return Err(Status::invalid_argument("entries are not contiguous"));
         }
@@ -122,7 +122,7 @@ pub(crate) fn put_append_result(result: AppendResult) -> proto::AppendReply {
         Ok(stored) => {
             proto::AppendReply { outcome: Outcome::Stored.into(), log_id: stored.as_ref().map(put_log_id), ballot: None }
         }
-        // Its hint stays here: the leader finds where the logs part by halving.
+        // The hint is not sent: the leader finds the divergence point by binary search.
         Err(AppendError::Conflict { log_id: at, .. }) => {
             proto::AppendReply { outcome: Outcome::Conflict.into(), log_id: Some(put_log_id(&at)), ballot: None }
         }
@@ -155,7 +155,7 @@ pub(crate) fn put_vote_request(shard: ShardId, request: &VoteRequest<Types>) -> 
 pub(crate) fn take_vote_request(request: &proto::VoteRequest) -> Result<VoteRequest<Types>, Status> {
     let ballot = take_ballot(request.ballot.as_ref())?;
     if ballot.committed {
-        return Err(Status::invalid_argument("a candidate's ballot is not granted yet"));
+        return Err(Status::invalid_argument("a candidate's vote must not be committed"));
     }
     let mut vote = VoteRequest::new(ballot, request.last.as_ref().map(take_log_id));
     vote.leadership_transfer_from = request.handed_over_by.as_ref().map(|by| take_ballot(Some(by))).transpose()?;
@@ -193,11 +193,11 @@ fn missing(what: &str) -> Status {
     Status::invalid_argument(format!("{what} is missing"))
 }
 
-/// Terms grow by one: who answers with one that is far beyond the question is damaged, and must not end this node's terms.
-pub(crate) fn check_answered(answered: &Ballot, asked: &Ballot) -> Result<(), Status> {
-    let term = answered.leader_id.term;
-    if term > asked.leader_id.term.saturating_add(TERM_LEAP_MAX) {
-        return Err(Status::permission_denied(format!("the peer answers with term {term}, which is absurd")));
+/// Rejects a response whose term is implausibly far beyond the request's. A corrupt peer must not exhaust this node's terms.
+pub(crate) fn check_response_ballot(returned: &Ballot, requested: &Ballot) -> Result<(), Status> {
+    let term = returned.leader_id.term;
+    if term > requested.leader_id.term.saturating_add(TERM_LEAP_MAX) {
+        return Err(Status::permission_denied(format!("the peer responded with the implausibly high term {term}")));
     }
     Ok(())
 }

@@ -1,19 +1,19 @@
-//! A leader that reaches no quorum falls silent for as long as an election takes.
+//! CheckQuorum: leader step-down for a leader that cannot reach a quorum.
 //!
-//! Whoever hears a leader votes for nobody else. Where links are cut only in part, a leader may reach too few followers to commit anything, and
-//! keep from an election the very ones that are a quorum with the others: then nothing goes on although a connected quorum is there. Raft has such
-//! a leader step down (Ongaro, "Consensus: Bridging Theory and Practice", section 6.2); openraft steps down only for somebody. So it says
-//! nothing for a while, and goes on to lead if nobody was elected meanwhile.
+//! A follower that hears a leader votes for no other node. In a partial partition, a leader may reach too few followers to
+//! commit, yet keep those followers from forming a quorum with the rest. Raft has such a leader step down (Ongaro, "Consensus:
+//! Bridging Theory and Practice", section 6.2), but openraft steps down only in favor of another node. So the leader suspends
+//! heartbeats and replication for the length of an election, and resumes if no other node was elected.
 //!
-//! An answer that does not come is no sign of such links by itself: followers do not answer while a sync is overdue, and heartbeats are given up
-//! when the next ones are due. An election would wait for the same disks and links. So the voters are asked who they are, which waits for no
-//! disk, before the leader falls silent. One whose own links stay slow makes way all the same: see [`high_latency`]; and so does one
-//! whose quorum comes and goes: see [`flapping`].
+//! Missing responses alone do not prove a partition: followers withhold them while an fsync is overdue, and a heartbeat times out
+//! when the next is due. An election would wait for the same disks and links. The leader therefore first sends a probe, which
+//! peers handle without disk I/O. openraft's `quorum_loss_probe_interval` is not used because it cannot tell a slow disk from a
+//! cut link. [`high_latency`] handles a leader with persistently slow links, and [`flapping`] a quorum that comes and goes.
 //!
 //! Invariants
-//! - Silence is of one term: whoever is elected again speaks at once.
-//! - It ends when a quorum is back, unless that comes and goes: nobody but this leader may be able to lead it.
-//! - Nothing is given up by it: what was proposed waits, until this leader commits it or the next one cuts it off.
+//! - A suspension applies to one term. A re-elected leader sends immediately.
+//! - It ends when a quorum is back, unless the quorum is flapping: this node may be the only one able to lead it.
+//! - It fails no proposal. Pending proposals wait until this leader commits them or the next one truncates them.
 
 mod flapping;
 mod high_latency;
@@ -29,74 +29,80 @@ use tokio_util::sync::CancellationToken;
 
 use crate::group::RaftGroup;
 use crate::identity::NodeInfo;
-use crate::replication::state::Replicating;
-use crate::replication::suspension::{Cause, SILENT_ELECTIONS};
+use crate::replication::state::ReplicationState;
+use crate::replication::suspension::{Cause, SUSPENSION_ELECTIONS};
 use crate::runtime::{self, NodeInstant};
 use crate::settings::Timing;
 use crate::status::{Leadership, is_majority};
 use crate::store::log_store::LogMeter;
 use crate::transport::peers::{Hello, Peers};
 
-/// A quorum that has answered nothing new for so many times the longest draw of an election is asked whether it is there.
-const UNHEARD_ELECTIONS: u32 = 4;
-/// One that is there and answers nothing new is believed in so many times while something waits for it, or it does not serve. Beyond that
-/// those who hang, or have not opened the shard yet, may keep the others from a quorum without them.
-const BELIEVED_MAX: u32 = 10;
+/// The quorum is probed after it has acknowledged nothing new for this many election timeouts.
+const UNACKED_ELECTIONS: u32 = 4;
+/// A quorum that responds only to probes is trusted this many times while entries wait to commit or it is not serving. Beyond
+/// that, voters with stalled disks or unopened shards could keep the others from forming a quorum without them.
+const TRUSTED_MAX: u32 = 10;
 
-/// Watches over the quorum of one shard while this node leads it.
+/// Monitors a shard's quorum while this node is its leader.
 pub(in crate::group) struct QuorumWatch {
     pub shard: ShardId,
     pub raft: RaftGroup,
     pub peers: Arc<Peers>,
     pub timing: Timing,
     pub leadership: watch::Receiver<Leadership>,
-    pub replicating: Arc<Replicating>,
+    pub replication: Arc<ReplicationState>,
     pub meter: Arc<LogMeter>,
 }
 
 impl QuorumWatch {
-    /// Runs until the group ends.
+    /// Runs until the group stops.
     pub async fn run(self, stop: CancellationToken) {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
             () = self.watch() => {}
-            () = self.watch_links() => {}
-            () = self.watch_fickle() => {}
+            () = self.watch_latency() => {}
+            () = self.watch_flapping() => {}
         }
     }
 
     async fn watch(&self) {
-        let mut believed = 0;
+        let mut trusted = 0;
         while let Some(term) = self.leading().await {
-            let (alone, answered) = (self.is_alone(), self.answered());
-            runtime::sleep(self.timing.election_max * UNHEARD_ELECTIONS).await;
-            if alone || !self.is_unheard(term, answered) {
-                believed = 0;
+            let (alone, acked) = (self.is_alone(), self.acked());
+            runtime::sleep(self.timing.election_max * UNACKED_ELECTIONS).await;
+            if alone || !self.is_unacked(term, acked) {
+                trusted = 0;
                 continue;
             }
-            let is_believed = believed < BELIEVED_MAX;
-            if is_believed && self.is_quorum_there().await {
-                // Without a lease no write comes into the log: so that nothing waits there does not say that nobody does.
-                believed += u32::from(self.has_uncommitted() || !self.is_quorum_serving().await);
+            let is_trusted = trusted < TRUSTED_MAX;
+            if is_trusted && self.is_quorum_reachable().await {
+                // Without a lease no write enters the log, so clients may be waiting even if nothing is uncommitted.
+                trusted += u32::from(self.has_uncommitted() || !self.is_quorum_serving().await);
                 continue;
             }
-            // One that comes and goes is not believed in anew each time.
-            if !is_believed {
-                believed = 0;
+            // Keep the count otherwise, so that a flapping quorum does not regain full trust each time.
+            if !is_trusted {
+                trusted = 0;
             }
-            if !self.is_unheard(term, answered) {
+            if !self.is_unacked(term, acked) {
                 continue;
             }
-            tracing::warn!(term, "no quorum answers this leader: it is silent for a while, so that another one can be elected");
-            self.replicating.silence.fall(Cause::LostQuorum, term, self.timing.election_max, self.quorum_back(is_believed)).await;
+            tracing::warn!(
+                term,
+                "no quorum responds to this leader: suspending heartbeats so that another leader can be elected"
+            );
+            self.replication
+                .suspension
+                .suspend(Cause::LostQuorum, term, self.timing.election_max, self.quorum_back(is_trusted))
+                .await;
         }
     }
 
-    /// Waits for a reason to speak again. A quorum that says all the time that it serves, and stores nothing, gives none.
-    async fn quorum_back(&self, is_believed: bool) {
-        if is_believed {
-            self.until(|| self.is_quorum_there()).await;
+    /// Waits for a reason to resume. Never completes for a quorum that keeps reporting that it serves but stores nothing.
+    async fn quorum_back(&self, is_trusted: bool) {
+        if is_trusted {
+            self.until(|| self.is_quorum_reachable()).await;
         } else if !self.is_quorum_serving().await {
             self.until(|| self.is_quorum_serving()).await;
         } else {
@@ -104,47 +110,47 @@ impl QuorumWatch {
         }
     }
 
-    /// Waits until this node leads, and gives its term; none if the group ends before.
+    /// Waits until this node is the leader and returns its term, or `None` if the group stops first.
     async fn leading(&self) -> Option<u64> {
         self.leadership.clone().wait_for(|leadership| leadership.is_leader).await.ok().map(|leads| leads.term)
     }
 
-    /// Asks after the quorum from time to time, until the answer is yes.
-    async fn until<F: Future<Output = bool>>(&self, ask: impl Fn() -> F) {
+    /// Polls `check` once per election timeout until it returns true.
+    async fn until<F: Future<Output = bool>>(&self, check: impl Fn() -> F) {
         loop {
             runtime::sleep(self.timing.election_max).await;
-            if ask().await {
+            if check().await {
                 return;
             }
         }
     }
 
-    /// Whether this node leads in the term still, and no quorum has answered anything newer.
-    fn is_unheard(&self, term: u64, answered: Option<NodeInstant>) -> bool {
-        self.answered() == answered && self.leads_in(term)
+    /// Whether this node still leads in `term` and no quorum has acknowledged anything since `acked`.
+    fn is_unacked(&self, term: u64, acked: Option<NodeInstant>) -> bool {
+        self.acked() == acked && self.leads_in(term)
     }
 
-    /// Whether a quorum says at once that it is there, whatever its disks do.
-    async fn is_quorum_there(&self) -> bool {
+    /// Whether a quorum responds to a probe, regardless of its disks.
+    async fn is_quorum_reachable(&self) -> bool {
         self.is_quorum(Some(self.me()), |others| self.peers.greet(others)).await
     }
 
-    /// Whether a quorum says that it has the shard open, on disks that do not hang.
+    /// Whether a quorum reports that it has the shard open and no stalled disk.
     async fn is_quorum_serving(&self) -> bool {
         let serving = async |others| self.peers.greet(others).await.into_iter().filter(|(_, hello)| hello.serves).collect();
         self.is_quorum(Some(self.me()), serving).await
     }
 
-    /// Whether those of the other members that answer a greeting, and take part in this shard, are a quorum, with one more if that is given.
-    /// The members are those that were greeted: who is taken in meanwhile was not asked.
-    async fn is_quorum<F>(&self, with: Option<NodeId>, greet: impl FnOnce(Vec<NodeInfo>) -> F) -> bool
+    /// Whether the other members that respond to `probe` and are consistent in this shard form a quorum, together with `with` if
+    /// given. Uses the membership from before the probe, because a node added meanwhile was not probed.
+    async fn is_quorum<F>(&self, with: Option<NodeId>, probe: impl FnOnce(Vec<NodeInfo>) -> F) -> bool
     where
         F: Future<Output = BTreeMap<NodeId, Hello>>,
     {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect();
-        let sound = greet(others).await.into_iter().filter(|(_, hello)| hello.is_sound_in(self.shard));
-        let nodes: BTreeSet<u64> = sound.map(|(node_id, _)| node_id).chain(with).map(|NodeId(id)| id).collect();
+        let consistent = probe(others).await.into_iter().filter(|(_, hello)| hello.is_sound_in(self.shard));
+        let nodes: BTreeSet<u64> = consistent.map(|(node_id, _)| node_id).chain(with).map(|NodeId(id)| id).collect();
         members.get_joint_config().iter().all(|voters| is_majority(voters.intersection(&nodes).count(), voters.len()))
     }
 
@@ -152,22 +158,20 @@ impl QuorumWatch {
         self.peers.identity().node_id
     }
 
-    /// Whether something waits for a quorum.
+    /// Whether entries are waiting to commit.
     fn has_uncommitted(&self) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
         metrics.last_log_index > metrics.local_committed.map(|id| id.index)
     }
 
-    /// Whether it leads without a lease.
-    fn refuses_writes(&self, term: u64) -> bool {
-        self.leads_in(term)
-            && !self.is_alone()
-            && self.answered().is_none_or(|answered| answered.elapsed() >= self.timing.election_max)
+    /// Whether this node is the leader but has no lease.
+    fn lacks_lease(&self, term: u64) -> bool {
+        self.leads_in(term) && !self.is_alone() && self.acked().is_none_or(|acked| acked.elapsed() >= self.timing.election_max)
     }
 
-    /// When the newest request was sent that a quorum has answered.
-    fn answered(&self) -> Option<NodeInstant> {
-        self.raft.metrics().borrow_watched().last_quorum_acked.map(|answered| *answered)
+    /// The send time of the latest request that a quorum has acknowledged.
+    fn acked(&self) -> Option<NodeInstant> {
+        self.raft.metrics().borrow_watched().last_quorum_acked.map(|acked| *acked)
     }
 
     fn is_alone(&self) -> bool {

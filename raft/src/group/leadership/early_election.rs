@@ -1,12 +1,13 @@
-//! A leader that has hung up is not waited for longer than its lease (decision 55).
+//! Early election: when the leader disconnects, followers wait only for its lease to expire.
 //!
-//! A process that ends closes its connections, and its followers know at once. No election can begin before its lease is over; the draw
-//! behind that is patience with a leader that may only be late.
+//! A process that exits closes its connections, so its followers notice immediately. No election can start before the lease
+//! expires, but the randomized timeout after it only allows for a leader that may be late.
 //!
 //! Invariants
-//! - It only begins pre-votes, which those refuse who still hear of the leader.
-//! - Nobody stands early against a leader that says by then that it leads (one that was started again does not), nor who has seen another term since.
-//! - Voters stand one after the other, the greatest id first, as its ballot would win anyway.
+//! - This only starts pre-votes, which nodes that still hear the leader reject.
+//! - A node does not campaign early if the leader still confirms its leadership (a restarted one does not), or if it has seen
+//!   another term.
+//! - Voters campaign one after another, highest id first, because that id's vote would win anyway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,84 +19,86 @@ use crate::group::{Group, RaftGroup};
 use crate::identity::NodeInfo;
 use crate::runtime;
 use crate::settings::GroupSettings;
-use crate::transport::peers::{Behind, Peers};
+use crate::transport::peers::{Peers, ReadKind};
 
-/// From one voter's turn to the next there is such a part of a heartbeat.
-const TURNS_PER_HEARTBEAT: u32 = 16;
-/// For such a part of a heartbeat the leader's last word is waited for: a process that starts may listen, and not answer yet.
-const LAST_WORDS_PER_HEARTBEAT: u32 = 4;
-/// A lease counts from when a core has dealt with the leader's last message, which may be after the connection's end: then a pre-vote is in vain.
-/// It is tried again after such parts of a heartbeat. Each try begins openraft's own draw anew: so the last one comes about when that would have ended.
-const AGAIN_PER_HEARTBEAT: [u32; 3] = [4, 2, 2];
-const AFTER_A_PRE_VOTE: bool = true;
+/// Voters are staggered by the heartbeat interval divided by this.
+const SLOTS_PER_HEARTBEAT: u32 = 16;
+/// The leader has the heartbeat interval divided by this to confirm its leadership. A starting process may listen but not respond
+/// yet.
+const CONFIRM_TIMEOUT_DIVISOR: u32 = 4;
+/// Delays before the pre-vote is retried, as divisors of the heartbeat interval. A lease starts when the core processes the
+/// leader's last message, which may be after the disconnect, so the first pre-vote can fail. Each attempt restarts openraft's
+/// election timeout, so the last one is timed for about when that would have expired.
+const RETRY_DIVISORS: [u32; 3] = [4, 2, 2];
+const WITH_PRE_VOTE: bool = true;
 
-/// When this node is to stand for election.
+/// A scheduled early election.
 #[derive(Clone)]
-pub(in crate::group) struct Turn {
-    /// Who has hung up.
+pub(in crate::group) struct EarlyElection {
+    /// The leader that disconnected.
     leader: NodeInfo,
     term: u64,
-    /// From then on.
+    /// Delay from the disconnect.
     wait: Duration,
 }
 
 impl Group {
-    /// A peer's stream of heartbeats has ended.
-    pub(crate) fn peer_has_hung_up(&self, peer: NodeId) {
+    /// Called when a peer's heartbeat stream ends.
+    pub(crate) fn peer_disconnected(&self, peer: NodeId) {
         let leadership = self.inner.leadership.borrow();
         let Some(leader) = leadership.leader.clone().filter(|leader| leader.node_id == peer) else { return };
         let (me, timing) = (self.node_id(), self.inner.settings.timing);
         let before_me = leadership.members.voters.iter().filter(|voter| voter.node_id > me && voter.node_id != peer);
-        // The first one waits a turn, too: the others may have heard of the leader a moment later.
-        let turns = before_me.fold(1, |turns, _| turns + 1);
-        let wait = timing.election_max + timing.heartbeat / TURNS_PER_HEARTBEAT * turns;
-        self.inner.turn.send_replace(Some(Turn { leader, term: leadership.term, wait }));
+        // The first voter also waits one slot, because the others may have heard the leader slightly later.
+        let slots = before_me.fold(1, |slots, _| slots + 1);
+        let wait = timing.election_max + timing.heartbeat / SLOTS_PER_HEARTBEAT * slots;
+        self.inner.election.send_replace(Some(EarlyElection { leader, term: leadership.term, wait }));
     }
 }
 
-/// Takes each turn that no newer one replaces, until the group is dropped.
-pub(in crate::group) async fn take_turns(
+/// Runs each scheduled election unless a newer one replaces it, until the group is dropped.
+pub(in crate::group) async fn run_early_elections(
     raft: RaftGroup,
     peers: Arc<Peers>,
     settings: GroupSettings,
-    mut turns: watch::Receiver<Option<Turn>>,
+    mut elections: watch::Receiver<Option<EarlyElection>>,
 ) {
     loop {
-        let turn = turns.borrow_and_update().clone();
-        let taken = async {
-            if let Some(turn) = turn {
-                turn.take(&raft, &peers, &settings).await;
+        let election = elections.borrow_and_update().clone();
+        let running = async {
+            if let Some(election) = election {
+                election.run(&raft, &peers, &settings).await;
             }
             std::future::pending().await
         };
         tokio::select! {
             biased;
-            changed = turns.changed() => if changed.is_err() { return },
-            () = taken => {}
+            changed = elections.changed() => if changed.is_err() { return },
+            () = running => {}
         }
     }
 }
 
-impl Turn {
-    async fn take(self, raft: &RaftGroup, peers: &Peers, settings: &GroupSettings) {
-        let again = AGAIN_PER_HEARTBEAT.map(|part| settings.timing.heartbeat / part);
-        for wait in std::iter::once(self.wait).chain(again) {
+impl EarlyElection {
+    async fn run(self, raft: &RaftGroup, peers: &Peers, settings: &GroupSettings) {
+        let retries = RETRY_DIVISORS.map(|part| settings.timing.heartbeat / part);
+        for wait in std::iter::once(self.wait).chain(retries) {
             runtime::sleep(wait).await;
             if !self.is_vacant(raft, peers, settings).await {
                 return;
             }
-            // That the core has stopped is told elsewhere.
-            let _ = raft.trigger().elect(AFTER_A_PRE_VOTE).await;
+            // A stopped core is reported elsewhere.
+            let _ = raft.trigger().elect(WITH_PRE_VOTE).await;
         }
     }
 
-    /// Whether the leader does not say that it leads, and no other term has begun.
+    /// Whether the leader fails to confirm its leadership, and no other term has started.
     async fn is_vacant(&self, raft: &RaftGroup, peers: &Peers, settings: &GroupSettings) -> bool {
-        let patience = settings.timing.heartbeat / LAST_WORDS_PER_HEARTBEAT;
-        if peers.read_index(&self.leader, settings.shard, Behind::Acknowledged, patience).await.is_ok() {
+        let time_max = settings.timing.heartbeat / CONFIRM_TIMEOUT_DIVISOR;
+        if peers.read_index(&self.leader, settings.shard, ReadKind::Acknowledged, time_max).await.is_ok() {
             return false;
         }
-        // Of the core itself: what it tells others lacks a vote while that is being synced.
+        // Ask the core itself: its metrics omit a vote that is still being synced.
         let term = raft.with_raft_state(|state| state.vote_ref().leader_id.term).await;
         term.is_ok_and(|term| term == self.term)
     }

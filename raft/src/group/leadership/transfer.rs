@@ -10,8 +10,8 @@
 //!
 //! Invariants
 //! - A transfer starts only after the successor has caught up, because the shard accepts no writes until it ends.
-//! - The old leader campaigns again after a bounded cooldown. The successor may be unable to open connections, and if both nodes are
-//!   needed for a quorum the shard would otherwise stay without a leader.
+//! - The old leader campaigns again after a bounded cooldown. The successor may be unable to open connections, and if both nodes
+//!   are needed for a quorum the shard would otherwise stay without a leader.
 
 mod backoff;
 mod ranking;
@@ -60,7 +60,8 @@ impl Group {
         self.transfer_own_leadership(successor).await
     }
 
-    /// Transfers leadership to the best reachable voter, retrying until `timeout`. Returns whether this node is no longer the leader.
+    /// Transfers leadership to the best reachable voter, retrying until `timeout`. Returns whether this node is no longer the
+    /// leader.
     ///
     /// After this process was paused, all followers look unreachable, so it waits up to two leases for one to respond.
     pub async fn relinquish_leadership(&self, timeout: Duration) -> bool {
@@ -101,8 +102,8 @@ impl Group {
 
     /// Chooses a successor for a leader whose disk is nearly full.
     ///
-    /// `eligible` holds the other voters that have free space, each with its last matched log index. `fitness` holds the nodes that
-    /// responded to the last probe.
+    /// `eligible` holds the other voters that have free space, each with its last matched log index. `fitness` holds the nodes
+    /// that responded to the last probe.
     #[must_use]
     pub fn successor_for_full_disk(
         &self,
@@ -121,15 +122,15 @@ impl Group {
             return Ok(());
         }
         if !self.members_now().is_voter(to) {
-            return Err(refused(format!("node {to} does not vote in shard {}", self.shard())));
+            return Err(refused(format!("node {to} is not a voter of shard {}", self.shard())));
         }
         // A new leader does not know yet how far its followers are, so wait instead of refusing.
         self.wait_caught_up(to, timeout.min(self.silent_max())).await?;
-        if !self.votes_on(to) {
-            return Err(MembersError::Busy { reason: format!("whether node {to} votes is just changing") });
+        if !self.stays_voter(to) {
+            return Err(MembersError::Busy { reason: format!("a membership change of voter {to} is in progress") });
         }
         // Writes are blocked until the successor has the whole log, so send coalesced entries now.
-        self.inner.replicating.trailing.hurry();
+        self.inner.replication.append_coalescer.flush();
         let term = self.term();
         self.suspend_elections(term, self.takeover_timeout());
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembersError::Stopped)?;
@@ -137,8 +138,8 @@ impl Group {
         let taken = leadership.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node_id != me || now.term > term));
         let reason = match tokio::time::timeout(timeout, taken).await {
             Ok(Ok(now)) if now.leader.as_ref().is_some_and(|leader| leader.node_id == to) => return Ok(()),
-            Ok(Ok(_)) => format!("another node than {to} was elected"),
-            Ok(Err(_)) => "the node is stopping".to_owned(),
+            Ok(Ok(_)) => format!("a node other than {to} was elected"),
+            Ok(Err(_)) => "the node is shutting down".to_owned(),
             Err(_) => format!("node {to} did not take over in time"),
         };
         // This node has given up its term, so the outcome is unknown rather than a refusal.
@@ -147,12 +148,12 @@ impl Group {
 
     /// Stops this node from campaigning until a leader of a later term is known, for at most `cooldown`.
     ///
-    /// openraft would campaign after one election timeout. A successor with a slow disk may not have synced its log and vote by then,
-    /// and the old leader would win the shard back.
+    /// openraft would campaign after one election timeout. A successor with a slow disk may not have synced its log and vote by
+    /// then, and the old leader would win the shard back.
     fn suspend_elections(&self, term: u64, cooldown: Duration) {
         let (raft, mut leadership) = (self.inner.raft.clone(), self.watch());
         raft.runtime_config().elect(false);
-        self.life().spawn(async move {
+        self.runtime().spawn(async move {
             tokio::select! {
                 biased;
                 // Also completes when the group shuts down.
@@ -167,7 +168,7 @@ impl Group {
     async fn best_successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<Candidate> {
         let (status, lease) = (self.status(), self.inner.settings.timing.election_max);
         let reachable: Vec<_> =
-            self.living_voters(&status).filter(|(node, _)| is_eligible(node.node_id) && self.votes_on(node.node_id)).collect();
+            self.live_voters(&status).filter(|(node, _)| is_eligible(node.node_id) && self.stays_voter(node.node_id)).collect();
         // One timeout per probe: a voter that has just become unreachable must not hide the other responses.
         let probes = reachable.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
         let responses: BTreeMap<_, _> = join_all(probes).await.into_iter().flatten().flatten().collect();

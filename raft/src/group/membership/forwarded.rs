@@ -1,4 +1,4 @@
-//! A change on its way to the leader, and what comes back.
+//! Wire conversion for a membership change that is forwarded to the leader, and for its outcome.
 
 use cairn_machine::NodeId;
 use tonic::{Code, Status};
@@ -11,7 +11,7 @@ use crate::proto::change_members_request::Change as WireChange;
 use crate::transport::peers::NOT_NOW;
 use crate::transport::wire::{put_node, take_node};
 
-/// What a node answers that does not lead: a code that no transport makes up.
+/// Status code for "not the leader". No transport generates it.
 const NOT_LEADER: Code = Code::NotFound;
 
 pub(super) fn put_change(shard: cairn_machine::ShardId, change: Change) -> proto::ChangeMembersRequest {
@@ -39,7 +39,7 @@ pub(crate) fn take_change(request: proto::ChangeMembersRequest) -> Result<Change
     })
 }
 
-/// What a forwarded change comes back as.
+/// Encodes the error of a forwarded change.
 pub(crate) fn put_members_error(error: &MembersError) -> Status {
     let text = error.to_string();
     match error {
@@ -50,13 +50,13 @@ pub(crate) fn put_members_error(error: &MembersError) -> Status {
     }
 }
 
-/// What that means to the node which has forwarded it to a leader.
+/// Decodes that error on the node that forwarded the change.
 pub(super) fn take_members_error(status: &Status, leader: NodeInfo) -> MembersError {
     match status.code() {
         Code::FailedPrecondition => refused(status.message()),
         NOT_NOW => MembersError::Busy { reason: status.message().to_owned() },
         NOT_LEADER | Code::PermissionDenied => MembersError::NotLeader { leader: Some(leader) },
-        // Also unavailable: a connection that broke may have carried the change before.
+        // Includes UNAVAILABLE: the change may have been delivered before the connection broke.
         _ => MembersError::Unknown { reason: status.message().to_owned() },
     }
 }

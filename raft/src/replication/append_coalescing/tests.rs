@@ -9,65 +9,65 @@ const PAUSE: Duration = Duration::from_millis(80);
 const QUICK: Duration = Duration::from_millis(20);
 const MOMENT: Duration = Duration::from_millis(3);
 
-/// A leader's log, and its stream to one follower.
+/// A leader's log and its stream to one follower.
 struct Leader {
-    trailing: Arc<Trailing>,
+    coalescer: Arc<AppendCoalescer>,
     last: u64,
-    answers: Answers,
+    acks: Acks,
     requests: mpsc::UnboundedSender<AppendEntriesRequest<Types>>,
-    /// When each request has left.
-    left: mpsc::UnboundedReceiver<Instant>,
+    /// The send time of each request.
+    sent_at: mpsc::UnboundedReceiver<Instant>,
 }
 
 impl Leader {
-    /// One whose commits were quick without the follower.
+    /// A leader whose commits were fast without the follower.
     fn ahead(pause_max: Duration) -> Self {
-        let trailing = Arc::new(Trailing::new(pause_max));
-        let ((requests, made), (leaves, left)) = (mpsc::unbounded(), mpsc::unbounded());
-        let (pausing, answers) = trailing.stream(made);
-        tokio::spawn(pausing.map(|_| Ok(Instant::now())).forward(leaves));
-        let mut leader = Self { trailing, last: 0, answers, requests, left };
+        let coalescer = Arc::new(AppendCoalescer::new(pause_max));
+        let ((requests, source), (sink, sent_at)) = (mpsc::unbounded(), mpsc::unbounded());
+        let (pausing, acks) = coalescer.stream(source);
+        tokio::spawn(pausing.map(|_| Ok(Instant::now())).forward(sink));
+        let mut leader = Self { coalescer, last: 0, acks, requests, sent_at };
         leader.commit_quickly(QUICK_COMMITS_MIN);
-        leader.answers.stored(leader.last);
+        leader.acks.stored(leader.last);
         leader
     }
 
     fn append(&mut self, bytes: usize) {
         self.last += 1;
-        self.trailing.appended(self.last, bytes);
+        self.coalescer.appended(self.last, bytes);
     }
 
     fn commit_quickly(&mut self, count: u32) {
         for _ in 0..count {
             self.append(1);
-            self.trailing.committed(self.last);
+            self.coalescer.committed(self.last);
         }
     }
 
     fn send(&self, index: Option<u64>) {
         let entries = Vec::from_iter(index.map(|index| RaftEntry { log_id: log_id(1, 1, index), payload: EntryPayload::Blank }));
         let request = AppendEntriesRequest { vote: Ballot::new_committed(1, 1), prev_log_id: None, entries, leader_commit: None };
-        self.requests.unbounded_send(request).expect("the stream goes on");
+        self.requests.unbounded_send(request).expect("the stream is open");
     }
 
-    /// How long the stream pauses behind a request up to this index, where something happens a moment after that has left.
-    async fn pause_behind(&mut self, index: u64, meanwhile: impl AsyncFnOnce(&mut Self)) -> Duration {
+    /// Measures the pause after a request up to `index`. `meanwhile` runs shortly after the request is sent.
+    async fn pause_after(&mut self, index: u64, meanwhile: impl AsyncFnOnce(&mut Self)) -> Duration {
         self.send(Some(index));
         self.send(None);
-        let first = self.left.next().await.expect("it leaves");
+        let first = self.sent_at.next().await.expect("a request is sent");
         sleep(MOMENT).await;
         meanwhile(self).await;
-        self.left.next().await.expect("it leaves") - first
+        self.sent_at.next().await.expect("a request is sent") - first
     }
 
-    /// The same at the end of the log, while nothing happens.
+    /// Measures the pause at the end of the log with no other activity.
     async fn pause(&mut self) -> Duration {
-        self.pause_behind(self.last, async |_| ()).await
+        self.pause_after(self.last, async |_| ()).await
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_is_outrun_trails_by_the_bound_while_entries_come() {
+async fn outrun_follower_is_delayed_by_the_bound_while_entries_arrive() {
     let writes_on = async |leader: &mut Leader| {
         for _ in 0..50 {
             leader.commit_quickly(1);
@@ -76,12 +76,12 @@ async fn a_follower_that_is_outrun_trails_by_the_bound_while_entries_come() {
     };
     for bound in [PAUSE, Duration::ZERO] {
         let mut leader = Leader::ahead(bound);
-        assert_eq!(leader.pause_behind(leader.last, writes_on).await, bound);
+        assert_eq!(leader.pause_after(leader.last, writes_on).await, bound);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_trails_where_entries_are_few() {
+async fn sparse_entries_are_not_coalesced() {
     let mut leader = Leader::ahead(PAUSE);
     assert_eq!(leader.pause().await, QUICK);
     leader.commit_quickly(1);
@@ -89,31 +89,31 @@ async fn nobody_trails_where_entries_are_few() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_race_on_equal_terms_now_and_then() {
+async fn streak_resets_so_that_followers_race_again() {
     let mut leader = Leader::ahead(PAUSE);
-    let fills_the_row = async |leader: &mut Leader| leader.commit_quickly(QUICK_COMMITS_MAX - QUICK_COMMITS_MIN);
-    assert_eq!(leader.pause_behind(leader.last, fills_the_row).await, MOMENT);
+    let completes_streak = async |leader: &mut Leader| leader.commit_quickly(QUICK_COMMITS_MAX - QUICK_COMMITS_MIN);
+    assert_eq!(leader.pause_after(leader.last, completes_streak).await, MOMENT);
     assert_eq!(leader.pause().await, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_catches_up_does_not_trail() {
+async fn catching_up_follower_is_not_delayed() {
     let mut leader = Leader::ahead(PAUSE);
-    assert_eq!(leader.pause_behind(leader.last - 1, async |_| ()).await, Duration::ZERO);
+    assert_eq!(leader.pause_after(leader.last - 1, async |_| ()).await, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_answers_before_the_commit_trails_no_more_nor_for_its_answer_to_the_news() {
+async fn follower_that_acks_before_the_commit_is_no_longer_delayed() {
     let mut leader = Leader::ahead(PAUSE);
     leader.append(1);
-    assert_eq!(leader.pause_behind(leader.last, async |leader| leader.answers.stored(leader.last)).await, MOMENT);
-    leader.trailing.committed(leader.last);
-    leader.answers.stored(leader.last);
+    assert_eq!(leader.pause_after(leader.last, async |leader| leader.acks.stored(leader.last)).await, MOMENT);
+    leader.coalescer.committed(leader.last);
+    leader.acks.stored(leader.last);
     assert_eq!(leader.pause().await, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_commit_ends_the_pause_and_none_follows_before_a_row_of_quick_ones() {
+async fn late_commit_ends_the_pause_until_a_new_fast_streak() {
     let mut leader = Leader::ahead(PAUSE);
     let none_is_committed = async |leader: &mut Leader| {
         for _ in 0..10 {
@@ -121,9 +121,9 @@ async fn a_late_commit_ends_the_pause_and_none_follows_before_a_row_of_quick_one
             sleep(MOMENT).await;
         }
     };
-    assert_eq!(leader.pause_behind(leader.last, none_is_committed).await, MOMENT + QUICK);
+    assert_eq!(leader.pause_after(leader.last, none_is_committed).await, MOMENT + QUICK);
     assert_eq!(leader.pause().await, Duration::ZERO);
-    leader.trailing.committed(leader.last);
+    leader.coalescer.committed(leader.last);
     leader.commit_quickly(QUICK_COMMITS_MIN - 1);
     assert_eq!(leader.pause().await, Duration::ZERO);
     leader.commit_quickly(1);
@@ -131,53 +131,53 @@ async fn a_late_commit_ends_the_pause_and_none_follows_before_a_row_of_quick_one
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entry_that_is_not_timed_itself_waits_less_than_half_the_bound() {
+async fn untimed_entry_waits_less_than_half_the_bound() {
     let mut leader = Leader::ahead(PAUSE);
     let second_is_not_committed = async |leader: &mut Leader| {
         leader.append(1);
         leader.append(1);
         sleep(QUICK - MOMENT).await;
         leader.append(1);
-        leader.trailing.committed(leader.last - 2);
+        leader.coalescer.committed(leader.last - 2);
     };
-    assert!(leader.pause_behind(leader.last, second_is_not_committed).await - MOMENT < PAUSE / 2);
+    assert!(leader.pause_after(leader.last, second_is_not_committed).await - MOMENT < PAUSE / 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_on_a_follower_ends_the_pause() {
+async fn follower_read_ends_the_pause() {
     let mut leader = Leader::ahead(PAUSE);
-    assert_eq!(leader.pause_behind(leader.last, async |leader| leader.trailing.hurry()).await, MOMENT);
+    assert_eq!(leader.pause_after(leader.last, async |leader| leader.coalescer.flush()).await, MOMENT);
     assert_eq!(leader.pause().await, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_trails_behind_large_entries() {
+async fn large_entries_are_not_coalesced() {
     for (bytes, pause) in [(APPEND_BYTES_MAX, QUICK), (APPEND_BYTES_MAX + 1, Duration::ZERO)] {
         let mut leader = Leader::ahead(PAUSE);
         leader.append(bytes);
-        leader.trailing.committed(leader.last);
+        leader.coalescer.committed(leader.last);
         assert_eq!(leader.pause().await, pause);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn news_of_a_commit_waits_for_the_tasks_that_are_ready_and_entries_do_not() {
+async fn commit_notification_yields_to_ready_tasks_but_entries_do_not() {
     for has_entries in [false, true] {
         let mut leader = Leader::ahead(Duration::ZERO);
         leader.append(1);
         leader.send(Some(leader.last));
-        leader.left.next().await.expect("it leaves");
-        leader.trailing.committed(leader.last);
+        leader.sent_at.next().await.expect("a request is sent");
+        leader.coalescer.committed(leader.last);
         if has_entries {
             leader.append(1);
         }
         leader.send(has_entries.then_some(leader.last));
-        let next_task = tokio::spawn(async move { (leader.left.next().now_or_never().is_some(), leader) });
-        let (has_left, mut leader) = next_task.await.expect("no panic");
-        assert_eq!(has_left, has_entries);
-        if !has_left {
+        let next_task = tokio::spawn(async move { (leader.sent_at.next().now_or_never().is_some(), leader) });
+        let (was_sent, mut leader) = next_task.await.expect("no panic");
+        assert_eq!(was_sent, has_entries);
+        if !was_sent {
             let now = Instant::now();
-            assert_eq!(leader.left.next().await, Some(now), "it waits for no time");
+            assert_eq!(leader.sent_at.next().await, Some(now), "yielding takes no time");
         }
     }
 }

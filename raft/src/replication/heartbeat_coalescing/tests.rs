@@ -1,4 +1,4 @@
-//! Rounds of reads against followers that are sent their heartbeats as openraft does it: one at a time, and the newest next.
+//! Runs read index rounds against followers that get heartbeats as in openraft: one at a time, and the newest one next.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::*;
 const PAUSE: Duration = Duration::from_millis(100);
 const NEAR: Duration = Duration::from_millis(2);
 const FAR: Duration = Duration::from_millis(3);
-/// Longer than a heartbeat is waited for.
+/// Longer than the heartbeat timeout.
 const SILENT: Duration = Duration::from_secs(60);
 const HEARTBEAT: Duration = Duration::from_millis(300);
 const ROUNDS: usize = 500;
@@ -19,14 +19,14 @@ const ROUNDS: usize = 500;
 #[derive(Clone, Default)]
 struct Peer {
     round_trip: Duration,
-    heard: usize,
-    /// The newest round that it has answered.
-    answered: u64,
+    received: usize,
+    /// The newest round that it has responded to.
+    acked: u64,
 }
 
-/// Node 0 leads; the followers are the nodes from 1 on, the voters first.
+/// Node 0 is the leader. The followers are numbered from 1, voters first.
 struct Shard {
-    beats: Arc<TrailingBeats>,
+    beats: Arc<HeartbeatCoalescer>,
     voters: usize,
     round: watch::Sender<u64>,
     peers: watch::Sender<Vec<Peer>>,
@@ -35,8 +35,8 @@ struct Shard {
 
 impl Shard {
     fn new(voters: usize, round_trips: &[Duration]) -> Self {
-        let beats = Arc::new(TrailingBeats::new(PAUSE));
-        beats.begin_anew((0..voters as u64).map(NodeId).collect());
+        let beats = Arc::new(HeartbeatCoalescer::new(PAUSE));
+        beats.reset((0..voters as u64).map(NodeId).collect());
         let (round, peers) = (watch::Sender::new(0), watch::Sender::new(vec![Peer::default(); round_trips.len()]));
         let workers = (0..round_trips.len()).map(|index| work(beats.clone(), index, round.subscribe(), peers.clone())).collect();
         let shard = Self { beats, voters, round, peers, _workers: workers };
@@ -48,14 +48,14 @@ impl Shard {
         self.peers.send_modify(|peers| peers.iter_mut().zip(round_trips).for_each(|(peer, time)| peer.round_trip = *time));
     }
 
-    /// How long it takes.
+    /// Runs one read and returns its latency.
     async fn read(&self) -> Duration {
-        let begun = Instant::now();
+        let start = Instant::now();
         self.round.send_modify(|round| *round += 1);
         let round = *self.round.borrow();
-        let answered = |peers: &[Peer]| peers[..self.voters - 1].iter().filter(|peer| peer.answered >= round).count();
-        self.peers.subscribe().wait_for(|peers| answered(peers) >= self.voters / 2).await.expect("they are there");
-        begun.elapsed()
+        let acked = |peers: &[Peer]| peers[..self.voters - 1].iter().filter(|peer| peer.acked >= round).count();
+        self.peers.subscribe().wait_for(|peers| acked(peers) >= self.voters / 2).await.expect("the workers are running");
+        start.elapsed()
     }
 
     async fn slowest_read(&self) -> Duration {
@@ -66,57 +66,57 @@ impl Shard {
         slowest
     }
 
-    /// Which followers hear of less than a tenth of the rounds, and the slowest read, once they have found their places.
-    async fn settled(&self) -> (Vec<usize>, Duration) {
+    /// After a warm-up, returns the followers that receive less than a tenth of the rounds, and the slowest read.
+    async fn steady_state(&self) -> (Vec<usize>, Duration) {
         self.slowest_read().await;
-        self.peers.send_modify(|peers| peers.iter_mut().for_each(|peer| peer.heard = 0));
+        self.peers.send_modify(|peers| peers.iter_mut().for_each(|peer| peer.received = 0));
         let slowest = self.slowest_read().await;
-        let trailing = (1..).zip(self.peers.borrow().clone()).filter(|(_, peer)| peer.heard < ROUNDS / 10);
-        (trailing.map(|(id, _)| id).collect(), slowest)
+        let delayed = (1..).zip(self.peers.borrow().clone()).filter(|(_, peer)| peer.received < ROUNDS / 10);
+        (delayed.map(|(id, _)| id).collect(), slowest)
     }
 }
 
-async fn work(beats: Arc<TrailingBeats>, index: usize, mut rounds: watch::Receiver<u64>, peers: watch::Sender<Vec<Peer>>) {
+async fn work(beats: Arc<HeartbeatCoalescer>, index: usize, mut rounds: watch::Receiver<u64>, peers: watch::Sender<Vec<Peer>>) {
     while rounds.changed().await.is_ok() {
         let round = *rounds.borrow_and_update();
         let heartbeat = async {
-            peers.send_modify(|peers| peers[index].heard += 1);
+            peers.send_modify(|peers| peers[index].received += 1);
             let round_trip = peers.borrow()[index].round_trip;
             sleep(round_trip).await;
             Ok::<_, ()>(())
         };
         if timeout(HEARTBEAT, beats.send(NodeId(index as u64 + 1), heartbeat)).await.is_ok() {
-            peers.send_modify(|peers| peers[index].answered = round);
+            peers.send_modify(|peers| peers[index].acked = round);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn as_many_trail_as_a_quorum_can_spare_and_no_read_waits_for_them() {
+async fn followers_outside_the_quorum_are_delayed_without_slowing_reads() {
     for (voters, spare) in [(2, 0), (3, 1), (4, 1), (5, 2)] {
-        let (trailing, slowest) = Shard::new(voters, &vec![NEAR; voters - 1]).settled().await;
-        assert_eq!((trailing.len(), slowest), (spare, NEAR), "of {voters} voters");
+        let (delayed, slowest) = Shard::new(voters, &vec![NEAR; voters - 1]).steady_state().await;
+        assert_eq!((delayed.len(), slowest), (spare, NEAR), "of {voters} voters");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_far_one_trails_also_after_they_have_changed_places() {
+async fn slower_follower_is_delayed_even_after_latencies_swap() {
     let shard = Shard::new(3, &[NEAR, FAR]);
-    assert_eq!(shard.settled().await, (vec![2], NEAR));
+    assert_eq!(shard.steady_state().await, (vec![2], NEAR));
     shard.delay(&[FAR, NEAR]);
-    assert_eq!(shard.settled().await, (vec![1], NEAR));
+    assert_eq!(shard.steady_state().await, (vec![1], NEAR));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_learner_trails_and_stands_in_for_nobody() {
-    assert_eq!(Shard::new(2, &[FAR, FAR]).settled().await, (vec![2], FAR));
+async fn learner_is_delayed_and_never_counts_for_the_quorum() {
+    assert_eq!(Shard::new(2, &[FAR, FAR]).steady_state().await, (vec![2], FAR));
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_follower_of_the_quorum_falls_silent_one_read_waits_for_one_pause() {
+async fn unresponsive_quorum_member_delays_one_read_by_one_pause() {
     for reads_before in 0..60 {
         let shard = Shard::new(3, &[NEAR, FAR]);
-        shard.settled().await;
+        shard.steady_state().await;
         for _ in 0..reads_before {
             shard.read().await;
         }
@@ -128,18 +128,18 @@ async fn when_the_follower_of_the_quorum_falls_silent_one_read_waits_for_one_pau
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_comes_alone_asks_all_at_once() {
+async fn isolated_read_is_sent_to_all_followers_immediately() {
     let shard = Shard::new(3, &[NEAR, FAR]);
-    shard.settled().await;
+    shard.steady_state().await;
     sleep(3 * PAUSE).await;
     shard.delay(&[SILENT, FAR]);
     assert_eq!(shard.read().await, FAR);
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_trails_while_voters_change() {
+async fn no_heartbeat_is_delayed_during_a_membership_change() {
     let shard = Shard::new(3, &[NEAR, NEAR]);
-    shard.settled().await;
-    shard.beats.begin_anew(BTreeSet::new());
-    assert_eq!(shard.settled().await, (vec![], NEAR));
+    shard.steady_state().await;
+    shard.beats.reset(BTreeSet::new());
+    assert_eq!(shard.steady_state().await, (vec![], NEAR));
 }

@@ -1,85 +1,86 @@
-//! A leader whose quorum comes and goes falls silent, as one does whose quorum is gone.
+//! Leader step-down for a flapping quorum: the leader suspends, as it does when its quorum is lost.
 //!
-//! Where links fail again and again, each new connection brings an answer or two before it is dead. The leader is then never unheard for
-//! long, and has a lease only for moments; its followers hear it, and elect nobody (decision 34).
+//! When links fail repeatedly, each new connection delivers a response or two before it dies. The leader never goes long without
+//! a response, but holds a lease only briefly. Its followers still hear it, so they do not hold an election.
 //!
 //! Invariants
-//! - One outage is no reason, however long: nor is its end.
-//! - Nor are slow disks: the quorum is asked a question that waits for none.
-//! - An answer does not end this silence, so it is never longer than the shortest of the others.
+//! - A single outage never triggers this, however long it is, and neither does its end.
+//! - Slow disks never trigger this, because the probe needs no disk I/O.
+//! - A response does not end this suspension, so it is never longer than the shortest of the other suspensions.
 
-use super::{Cause, QuorumWatch, SILENT_ELECTIONS};
+use super::{Cause, QuorumWatch, SUSPENSION_ELECTIONS};
 use crate::runtime;
 
-/// At so many looks the quorum must have been gone.
-const GONE_LOOKS_MIN: u32 = 3;
-/// A lease at so many looks in a row is one that clients have something of: what was before is forgotten.
-const SERVING_LOOKS_MIN: u32 = 2;
+/// Minimum number of samples in which the quorum was unreachable.
+const UNREACHABLE_SAMPLES_MIN: u32 = 3;
+/// A lease in this many consecutive samples is useful to clients, and resets the history.
+const LEASED_SAMPLES_MIN: u32 = 2;
 
-/// What a leader finds at a look.
+/// The leader's state at one sample.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Look {
-    /// It has a lease.
-    Serves,
-    /// It has none, and a quorum has answered since the look before, or does now.
-    Heard,
-    /// It has none, and no quorum answers.
-    Gone,
+enum Sample {
+    /// The leader has a lease.
+    Leased,
+    /// No lease, but a quorum has responded since the last sample or responds to a probe.
+    Reachable,
+    /// No lease, and no quorum responds.
+    Unreachable,
 }
 
-/// The looks since a leader last served for a while.
+/// The samples since the leader last held a stable lease.
 #[derive(Default)]
-struct Looks {
-    gone: u32,
-    serving_in_a_row: u32,
-    has_come_back: bool,
+struct History {
+    unreachable: u32,
+    leased_in_a_row: u32,
+    has_recovered: bool,
 }
 
-impl Looks {
-    /// Whether the quorum is gone once more.
-    fn is_fickle_after(&mut self, look: Look) -> bool {
-        self.serving_in_a_row = if look == Look::Serves { self.serving_in_a_row + 1 } else { 0 };
-        match look {
-            Look::Serves if self.serving_in_a_row >= SERVING_LOOKS_MIN => *self = Self::default(),
-            Look::Serves | Look::Heard => self.has_come_back |= self.gone > 0,
-            Look::Gone => self.gone = self.gone.saturating_add(1),
+impl History {
+    /// Records a sample. Returns whether the quorum is flapping and currently unreachable.
+    fn is_flapping_after(&mut self, sample: Sample) -> bool {
+        self.leased_in_a_row = if sample == Sample::Leased { self.leased_in_a_row + 1 } else { 0 };
+        match sample {
+            Sample::Leased if self.leased_in_a_row >= LEASED_SAMPLES_MIN => *self = Self::default(),
+            Sample::Leased | Sample::Reachable => self.has_recovered |= self.unreachable > 0,
+            Sample::Unreachable => self.unreachable = self.unreachable.saturating_add(1),
         }
-        look == Look::Gone && self.has_come_back && self.gone >= GONE_LOOKS_MIN
+        sample == Sample::Unreachable && self.has_recovered && self.unreachable >= UNREACHABLE_SAMPLES_MIN
     }
 }
 
 impl QuorumWatch {
-    /// Runs until the group ends.
-    pub(super) async fn watch_fickle(&self) {
+    /// Runs until the group stops.
+    pub(super) async fn watch_flapping(&self) {
         let election_max = self.timing.election_max;
         while let Some(term) = self.leading().await {
-            if self.turns_fickle(term).await {
+            if self.detect_flapping(term).await {
                 tracing::warn!(
                     term,
-                    "a quorum answers this leader only now and then: it is silent for a while, so that a steadier one can be elected"
+                    "this leader's quorum is flapping: suspending heartbeats so that a leader with stable links can be \
+                     elected"
                 );
-                self.replicating
-                    .silence
-                    .fall(Cause::FickleQuorum, term, election_max, runtime::sleep(election_max * SILENT_ELECTIONS))
+                self.replication
+                    .suspension
+                    .suspend(Cause::FlappingQuorum, term, election_max, runtime::sleep(election_max * SUSPENSION_ELECTIONS))
                     .await;
             }
         }
     }
 
-    /// Looks until the quorum has shown that it comes and goes, or this node leads in the term no more.
-    async fn turns_fickle(&self, term: u64) -> bool {
-        let (mut looks, mut answered) = (Looks::default(), self.answered());
+    /// Samples until the quorum is found to flap (true), or this node no longer leads in `term` (false).
+    async fn detect_flapping(&self, term: u64) -> bool {
+        let (mut history, mut acked) = (History::default(), self.acked());
         while self.leads_in(term) {
             runtime::sleep(self.timing.election_max).await;
-            let answered_before = std::mem::replace(&mut answered, self.answered());
-            let look = if !self.refuses_writes(term) {
-                Look::Serves
-            } else if answered != answered_before || self.is_quorum_there().await {
-                Look::Heard
+            let acked_before = std::mem::replace(&mut acked, self.acked());
+            let sample = if !self.lacks_lease(term) {
+                Sample::Leased
+            } else if acked != acked_before || self.is_quorum_reachable().await {
+                Sample::Reachable
             } else {
-                Look::Gone
+                Sample::Unreachable
             };
-            if looks.is_fickle_after(look) && self.refuses_writes(term) {
+            if history.is_flapping_after(sample) && self.lacks_lease(term) {
                 return true;
             }
         }
@@ -89,25 +90,28 @@ impl QuorumWatch {
 
 #[cfg(test)]
 mod tests {
-    use super::Look::{Gone, Heard, Serves};
+    use super::Sample::{Leased, Reachable, Unreachable};
     use super::*;
 
-    /// At which look, counted from 0, the leader falls silent.
-    fn silent_at(seen: &[Look]) -> Option<usize> {
-        let mut looks = Looks::default();
-        seen.iter().position(|look| looks.is_fickle_after(*look))
+    /// The index of the sample at which the leader suspends.
+    fn suspends_at(seen: &[Sample]) -> Option<usize> {
+        let mut history = History::default();
+        seen.iter().position(|sample| history.is_flapping_after(*sample))
     }
 
     #[test]
-    fn a_quorum_that_is_gone_again_before_the_leader_has_served_for_a_while_is_fickle() {
-        assert_eq!(silent_at(&[Gone, Gone, Heard, Gone]), Some(3));
-        assert_eq!(silent_at(&[Gone, Serves, Gone, Serves, Gone]), Some(4));
+    fn quorum_lost_again_before_a_stable_lease_is_flapping() {
+        assert_eq!(suspends_at(&[Unreachable, Unreachable, Reachable, Unreachable]), Some(3));
+        assert_eq!(suspends_at(&[Unreachable, Leased, Unreachable, Leased, Unreachable]), Some(4));
     }
 
     #[test]
-    fn one_outage_slow_disks_and_outages_with_service_between_them_are_not() {
-        assert_eq!(silent_at(&[Heard, Gone, Gone, Gone, Gone, Heard, Serves]), None);
-        assert_eq!(silent_at(&[Heard; 20]), None);
-        assert_eq!(silent_at(&[Gone, Gone, Gone, Serves, Serves, Gone, Gone, Gone]), None);
+    fn single_outage_slow_disks_and_separate_outages_are_not_flapping() {
+        assert_eq!(suspends_at(&[Reachable, Unreachable, Unreachable, Unreachable, Unreachable, Reachable, Leased]), None);
+        assert_eq!(suspends_at(&[Reachable; 20]), None);
+        assert_eq!(
+            suspends_at(&[Unreachable, Unreachable, Unreachable, Leased, Leased, Unreachable, Unreachable, Unreachable]),
+            None
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Successor ranking for leadership transfer.
 //!
-//! There are two rankings. A leader that must leave takes any voter. A leader with a full disk still serves reads and deletions, so it
-//! stays unless a successor is an improvement. In both, the last of several equal candidates wins.
+//! There are two rankings. A leader that must leave takes any voter. A leader with a full disk still serves reads and deletions,
+//! so it stays unless a successor is an improvement. In both, the last of several equal candidates wins.
 
 use cairn_machine::NodeId;
 
@@ -39,8 +39,9 @@ pub(super) fn best(candidates: &[Candidate], is_disk_stalled: bool) -> Option<Ca
 
 /// Excludes voters that report not serving clients, and ranks the rest by, in order: is caught up, fitness, matched index.
 ///
-/// Being caught up comes first because a follower that waits for a checkpoint still reports itself as fit. Clients may never find a
-/// successor whose address has changed, so it is chosen only if it could accept writes: that needs responses from a majority of `voters`.
+/// Being caught up comes first because a follower that waits for a checkpoint still reports itself as fit. Clients may never find
+/// a successor whose address has changed, so it is chosen only if it could accept writes: that needs responses from a majority of
+/// `voters`.
 pub(super) fn best_for_full_disk(candidates: &[Candidate], voters: usize) -> Option<Candidate> {
     let serving = || candidates.iter().copied().filter(|candidate| candidate.fitness != Some(Fitness::NotServing));
     let best = serving().max_by_key(|candidate| (candidate.is_caught_up, candidate.fitness, candidate.matched))?;

@@ -1,6 +1,6 @@
-//! Nodes in one process, each on a runtime of its own over disks in memory, joined by a network whose links can be cut.
+//! Test harness: nodes in one process, each with its own runtime and in-memory disks, on a network whose links can be cut.
 //!
-//! A kill drops the node's runtime in the middle of whatever it does, and its disk keeps what was synced.
+//! A kill drops the node's runtime abruptly, and its disk keeps only what was synced.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,10 +22,10 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::held_tables::HeldTables;
 use super::network::{Connector, Network};
+use super::store_stall::StoreGate;
 use crate::replication::network::{PeerNetwork, PeerNetworks};
-use crate::replication::state::Replicating;
+use crate::replication::state::ReplicationState;
 use crate::{
     Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, ProposeError,
     StartError, TimeControl, Timing, form,
@@ -33,23 +33,23 @@ use crate::{
 
 /// The only shard of most tests.
 pub const SHARD: ShardId = ShardId(0);
-/// How long a test waits for what must happen.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for anything that a test expects to happen.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a node keeps when it is not running.
+/// A node's configuration and disks, which survive restarts.
 pub struct Node {
     pub info: NodeInfo,
     pub cluster_id: Uuid,
     pub founders: Founders,
-    /// Whether others may know it from a life that it has forgotten.
+    /// Whether peers may know a previous instance of it.
     pub may_be_known: bool,
     fs: MemoryFs,
     pub disk: MemoryDisk,
-    /// What its tables do on their disk.
-    pub held_tables: HeldTables,
+    /// Stalls the state store's disk work.
+    pub store_gate: StoreGate,
     pub settings: GroupSettings,
     pub memtable_bytes_max: usize,
-    pub rules: Arc<dyn StateMachine>,
+    pub state_machine: Arc<dyn StateMachine>,
     pub log_settings: LogSettings,
     pub pace: Option<Arc<dyn TimeControl>>,
     pub seed: [u8; 32],
@@ -57,7 +57,7 @@ pub struct Node {
 }
 
 struct Running {
-    /// None: the test's own.
+    /// `None` if it runs on the test's runtime.
     runtime: Option<Runtime>,
     groups: Arc<Groups>,
     group: Group,
@@ -66,7 +66,7 @@ struct Running {
 }
 
 impl Timing {
-    /// Everything so many times slower: for machines that are busy with other things.
+    /// Scales all timeouts by `factor`, for busy machines.
     pub(super) fn slower(self, factor: u32) -> Self {
         Self {
             heartbeat: self.heartbeat * factor,
@@ -92,10 +92,10 @@ impl Node {
             may_be_known: false,
             fs: MemoryFs::new(),
             disk: MemoryDisk::new(),
-            held_tables: HeldTables::default(),
+            store_gate: StoreGate::default(),
             settings,
             memtable_bytes_max: StoreSettings::default().memtable_bytes_max,
-            rules: Arc::new(CairnStateMachine),
+            state_machine: Arc::new(CairnStateMachine),
             log_settings: LogSettings { segment_bytes: 1 << 20, ..LogSettings::default() },
             pace: None,
             seed: [u8::try_from(id).unwrap(); 32],
@@ -121,7 +121,8 @@ impl Node {
         }
     }
 
-    /// Starts it on the test's own runtime, whose clock may jump, and gives its only shard. There it cannot be killed.
+    /// Starts the node on the test's own runtime, which may use virtual time, and returns its only shard. It cannot be killed
+    /// there.
     pub async fn start_here(&mut self, network: &Network) -> Group {
         let (groups, group, peers, log) = self.to_start(network).run().await.expect("it starts");
         self.running = Some(Running { runtime: None, groups, group: group.clone(), peers, log });
@@ -136,10 +137,10 @@ impl Node {
             may_be_known: self.may_be_known,
             fs: self.fs.clone(),
             disk: self.disk.clone(),
-            held_tables: self.held_tables.clone(),
+            store_gate: self.store_gate.clone(),
             settings: self.settings.clone(),
             memtable_bytes_max: self.memtable_bytes_max,
-            rules: self.rules.clone(),
+            state_machine: self.state_machine.clone(),
             log_settings: self.log_settings.clone(),
             pace: self.pace.clone(),
             seed: self.seed,
@@ -147,7 +148,7 @@ impl Node {
         }
     }
 
-    /// Ends the node in the middle of whatever it does; what was not synced is gone.
+    /// Stops the node abruptly. Unsynced data is lost.
     pub fn kill(&mut self) {
         let running = self.running.take().expect("it is running");
         let Running { runtime, groups, group, peers, log } = running;
@@ -157,30 +158,30 @@ impl Node {
         self.disk.restart();
     }
 
-    /// Loses the tables, but not the log.
-    pub fn lose_tables(&mut self) {
-        assert!(self.running.is_none(), "tables are lost while a node is down");
+    /// Loses the state store, but not the log.
+    pub fn lose_store(&mut self) {
+        assert!(self.running.is_none(), "the node must be down to lose its store");
         self.disk = MemoryDisk::new();
     }
 
-    /// How many segments the log has on disk, in use or not.
+    /// The number of WAL segment files, in use or not.
     pub fn segment_files(&self) -> usize {
         let names = futures::FutureExt::now_or_never(Fs::list(&self.fs, "/log".as_ref()));
         names.expect("memory does not wait").expect("it lists").iter().filter(|name| name.ends_with(".segment")).count()
     }
 
-    /// The log's files as they are now.
+    /// Copies the log's files.
     pub fn copy_log(&self) -> MemoryFs {
         self.fs.duplicate()
     }
 
-    /// Puts a copy into the place of the log's files.
-    pub fn put_log_back(&mut self, copy: MemoryFs) {
+    /// Replaces the log's files with a copy.
+    pub fn restore_log(&mut self, copy: MemoryFs) {
         assert!(!self.is_running());
         self.fs = copy;
     }
 
-    /// Loses everything, and comes back with another birth.
+    /// Wipes both disks and sets a new instance id.
     pub fn wipe(&mut self, birth_id: Uuid) {
         assert!(self.running.is_none(), "a node is wiped while it is down");
         self.disk = MemoryDisk::new();
@@ -188,17 +189,17 @@ impl Node {
         self.info.birth_id = birth_id;
     }
 
-    /// Its disk fails the next sync.
+    /// Makes the WAL's next fsync fail.
     pub fn fail_next_sync(&self) {
         self.fs.fail_sync_after(0);
     }
 
-    /// Its disk is stuck in reads, or goes on.
+    /// Stalls or resumes WAL reads.
     pub fn hold_reads(&self, held: bool) {
         self.fs.hold_reads(held);
     }
 
-    /// Its disk is stuck in syncs, or goes on.
+    /// Stalls or resumes WAL fsyncs.
     pub fn hold_syncs(&self, held: bool) {
         self.fs.hold_syncs(held);
     }
@@ -219,21 +220,21 @@ impl Node {
         &self.running.as_ref().expect("it is running").peers
     }
 
-    /// As openraft calls another node.
+    /// The client that openraft would use to call `other`.
     pub async fn network_to(&self, other: &NodeInfo) -> PeerNetwork {
         let mut networks = PeerNetworks {
             shards: self.settings.shards,
             peers: self.peers().clone(),
             shard: SHARD,
-            replicating: Arc::new(Replicating::new(
+            replication: Arc::new(ReplicationState::new(
                 &self.settings,
                 self.group().log().clone(),
                 self.group().tables().clone(),
                 Arc::default(),
             )),
-            returned: tokio::sync::mpsc::channel(1).0,
+            reconnected: tokio::sync::mpsc::channel(1).0,
         };
-        networks.replicating.closing.listen_to(self.group().raft().server_metrics());
+        networks.replication.cancellation.listen_to(self.group().raft().server_metrics());
         networks.new_client(other.node_id.0, other).await
     }
 
@@ -242,10 +243,10 @@ impl Node {
     }
 
     pub fn runtime(&self) -> &Runtime {
-        self.running.as_ref().and_then(|running| running.runtime.as_ref()).expect("it is running on one of its own")
+        self.running.as_ref().and_then(|running| running.runtime.as_ref()).expect("it is running on its own runtime")
     }
 
-    /// Every event of a journal on this node, whatever is applied.
+    /// All applied events of a journal on this node.
     pub async fn events(&self, name: &str) -> Vec<StoredEvent> {
         replay(self.group().tables(), name).await
     }
@@ -266,10 +267,10 @@ struct Start {
     may_be_known: bool,
     fs: MemoryFs,
     disk: MemoryDisk,
-    held_tables: HeldTables,
+    store_gate: StoreGate,
     settings: GroupSettings,
     memtable_bytes_max: usize,
-    rules: Arc<dyn StateMachine>,
+    state_machine: Arc<dyn StateMachine>,
     log_settings: LogSettings,
     pace: Option<Arc<dyn TimeControl>>,
     seed: [u8; 32],
@@ -280,19 +281,19 @@ impl Start {
     async fn run(self) -> Result<(Arc<Groups>, Group, Arc<Peers>, Log), StartError> {
         let log_settings = self.log_settings.clone();
         let dir = PathBuf::from("/log");
-        if !self.fs.exists(&dir).await.expect("look") {
-            Log::create(&self.fs, &dir).await.expect("the log is made");
+        if !self.fs.exists(&dir).await.expect("check the log directory") {
+            Log::create(&self.fs, &dir).await.expect("create the log");
         }
         let opened = Log::open(Arc::new(self.fs), dir, log_settings).await;
         let (log, writer, _report) = opened.expect("the log opens");
         tokio::spawn(writer.run());
         let shard_log = log.shard(SHARD);
-        let tables_settings =
-            StoreSettings { memtable_bytes_max: self.memtable_bytes_max, rules: self.rules, ..StoreSettings::default() };
+        let store_settings =
+            StoreSettings { memtable_bytes_max: self.memtable_bytes_max, rules: self.state_machine, ..StoreSettings::default() };
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(self.disk));
         let durable = Some(shard_log.durable());
-        let tables =
-            ShardStore::open(engine, SHARD, Arc::new(self.held_tables), durable, tables_settings).await.expect("tables open");
+        let store =
+            ShardStore::open(engine, SHARD, Arc::new(self.store_gate), durable, store_settings).await.expect("the store opens");
         let card = NodeCard {
             cluster_id: self.identity.cluster_id,
             node: self.info.clone(),
@@ -304,7 +305,7 @@ impl Start {
         let peers = Peers::new(self.identity, Arc::new(connector));
         let incoming = self.network.listen(&self.info.peer_address);
         tokio::spawn(PeerService::new(groups.clone()).serve(incoming, std::future::pending()));
-        let parts = GroupParts { log: shard_log, tables, peers: peers.clone(), pace: self.pace, seed: self.seed };
+        let parts = GroupParts { log: shard_log, tables: store, peers: peers.clone(), pace: self.pace, seed: self.seed };
         let group = Group::start(self.settings, parts).await?;
         groups.insert(group.clone());
         groups.set_serves(true);
@@ -321,64 +322,64 @@ fn drop_runtime(runtime: Runtime) {
     std::thread::spawn(move || drop(runtime)).join().unwrap();
 }
 
-/// A cluster of some nodes.
-pub struct World {
+/// A test cluster.
+pub struct TestCluster {
     pub network: Network,
     pub nodes: Vec<Node>,
 }
 
-impl World {
+impl TestCluster {
     /// Nodes 1 to `count`, not running.
     pub fn new(count: u64) -> Self {
         let cluster_id = Uuid::from_u128(0xca1);
         Self { network: Network::default(), nodes: (1..=count).map(|id| Node::new(id, cluster_id)).collect() }
     }
 
-    /// A cluster that was born with all its nodes and has a leader.
-    pub async fn born(count: u64) -> Self {
-        Self::born_slower(count, 1).await
+    /// A bootstrapped cluster with a leader.
+    pub async fn bootstrapped(count: u64) -> Self {
+        Self::bootstrapped_slower(count, 1).await
     }
 
-    /// As [`Self::born`], with a leader that stays one on a machine that is busy with other things.
-    pub async fn born_calm(count: u64) -> Self {
-        Self::born_slower(count, 4).await
+    /// Like [`Self::bootstrapped`], with timeouts long enough to keep the leader on a busy machine.
+    pub async fn bootstrapped_stable(count: u64) -> Self {
+        Self::bootstrapped_slower(count, 4).await
     }
 
-    /// As [`Self::born`], with timers so many times slower.
-    pub async fn born_slower(count: u64, factor: u32) -> Self {
-        let mut world = Self::founders(count, factor);
-        world.start_all().await;
-        world.birth().await;
-        world
+    /// Like [`Self::bootstrapped`], with timeouts scaled by `factor`.
+    pub async fn bootstrapped_slower(count: u64, factor: u32) -> Self {
+        let mut cluster = Self::founders(count, factor);
+        cluster.start_all().await;
+        cluster.await_bootstrap().await;
+        cluster
     }
 
-    /// As [`Self::born_slower`], on the test's own runtime, whose clock may jump: elections take no time, and no machine is too busy for a
-    /// leader. What no setting makes slower, such as the patience with a stream, is short beside slow timers here too.
-    pub async fn born_here(count: u64, factor: u32) -> Self {
-        let mut world = Self::founders(count, factor);
-        world.start_all_here().await;
-        world.birth().await;
-        world
+    /// Like [`Self::bootstrapped_slower`], on the test's own runtime. In virtual time elections are instant and machine load has
+    /// no effect. Fixed limits, such as stream timeouts, are not scaled here either.
+    pub async fn in_virtual_time(count: u64, factor: u32) -> Self {
+        let mut cluster = Self::founders(count, factor);
+        cluster.start_all_here().await;
+        cluster.await_bootstrap().await;
+        cluster
     }
 
-    /// Founders that do not run yet, with timers so many times slower.
+    /// Unstarted initial members, with timeouts scaled by `factor`.
     pub fn founders(count: u64, factor: u32) -> Self {
-        let mut world = Self::new(count);
-        world.found();
-        for node in &mut world.nodes {
+        let mut cluster = Self::new(count);
+        cluster.set_founders();
+        for node in &mut cluster.nodes {
             node.settings.timing = node.settings.timing.slower(factor);
         }
-        world
+        cluster
     }
 
-    /// Waits until the cluster is born: it has a leader, and its first members are committed, so that others can follow.
-    pub async fn birth(&self) {
+    /// Waits until the cluster has a leader and its first membership is committed, so that it can be changed.
+    pub async fn await_bootstrap(&self) {
         let leader = self.leader().await;
-        until("the birth is committed", || (self.nodes[leader].group().status().committed? > 0).then_some(())).await;
+        until("the first membership is committed", || (self.nodes[leader].group().status().committed? > 0).then_some(())).await;
     }
 
-    /// All nodes become founders.
-    pub fn found(&mut self) {
+    /// Makes all nodes initial members.
+    pub fn set_founders(&mut self) {
         let founders = self.nodes.iter().map(|node| (node.info.node_id, node.info.peer_address.clone())).collect();
         let founders = Founders(founders);
         for node in &mut self.nodes {
@@ -405,7 +406,7 @@ impl World {
         self.nodes[index].start(&self.network).await.expect("it starts");
     }
 
-    /// Which node leads, when one does that a quorum follows.
+    /// Waits for a leader that a quorum follows, and returns its index.
     pub async fn leader(&self) -> usize {
         until("a leader", || {
             let running: Vec<usize> = (0..self.nodes.len()).filter(|index| self.nodes[*index].is_running()).collect();
@@ -431,7 +432,7 @@ impl World {
 
     /// As [`Self::write_bytes`], at whichever of these nodes leads.
     pub async fn write_among(&self, indexes: &[usize], name: &str, number: u64, bytes: Bytes) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             for index in indexes {
                 match self.nodes[*index].group().propose(batch(name, number, bytes.clone())).await {
@@ -440,20 +441,20 @@ impl World {
                     Err(ProposeError::Stopped) => panic!("a running shard is stopped"),
                 }
             }
-            assert!(Instant::now() < end, "nobody took event {number} of {name}");
+            assert!(Instant::now() < end, "no node accepted event {number} of {name}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Waits until every running node has these events, and no others, and states that are equal.
+    /// Waits until every running node has exactly these events and the same state hash.
     pub async fn converge(&self, name: &str, numbers: &[u64]) {
         let running: Vec<usize> = (0..self.nodes.len()).filter(|index| self.nodes[*index].is_running()).collect();
         self.converge_on(&running, name, numbers).await;
     }
 
-    /// As [`Self::converge`], of some nodes.
+    /// Like [`Self::converge`], for the given nodes.
     pub async fn converge_on(&self, indexes: &[usize], name: &str, numbers: &[u64]) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         for node in indexes.iter().map(|index| &self.nodes[*index]) {
             loop {
                 let events = node.events(name).await;
@@ -473,14 +474,14 @@ impl World {
     }
 }
 
-/// Looks again and again until there is something.
-pub async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + PATIENCE;
+/// Polls until `poll` returns a value.
+pub async fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let end = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(Instant::now() < end, "{what} did not come");
+        assert!(Instant::now() < end, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -514,13 +515,13 @@ pub fn assert_stored(replies: &[Reply]) {
     assert!(reply.outcomes.iter().all(|outcome| matches!(outcome, WriteOutcome::Stored { .. })), "{reply:?}");
 }
 
-pub async fn replay(tables: &ShardStore, name: &str) -> Vec<StoredEvent> {
+pub async fn replay(store: &ShardStore, name: &str) -> Vec<StoredEvent> {
     let name = PersistenceId::new(name).unwrap();
     let (mut events, mut from, mut captured) = (Vec::new(), SequenceNumber(1), None);
     loop {
         let replay =
             Replay { from, to: SequenceNumber::MAX, events_max: 1000, bytes_max: 1 << 20, include_deleted: true, captured };
-        let page = tables.read_events(&name, replay).await.unwrap();
+        let page = store.read_events(&name, replay).await.unwrap();
         events.extend(page.events);
         captured = Some(page.watermarks);
         match page.next {
