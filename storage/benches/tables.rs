@@ -1,6 +1,7 @@
-//! The tables: a batch into the memtable, a memtable down to the engine, and replays from either.
+//! State store benchmarks: apply to the memtable, flush to the engine, and replay from either.
 //!
-//! `memory` is the engine over a map, `fjall` the one of production on a real disk, with its syncs. Bytes are those of the payloads.
+//! `memory` is the in-memory engine. `fjall` is the production engine on a real disk, with fsync. Throughput counts payload
+//! bytes.
 
 #[path = "../../raft/machine/benches/sample/mod.rs"]
 mod sample;
@@ -20,29 +21,29 @@ use tokio::time::Instant;
 
 use sample::{BATCH_WRITES, PAYLOAD_BYTES, assert_stored, batch_from_log, each, persistence_id};
 
-/// Writes that are applied between two looks at the clock, or as many batches as that makes.
+/// Writes applied in one timed round.
 const APPLIED_WRITES: u64 = 4_096;
-/// The memtable is flushed, off the clock, when it takes so many bytes.
+/// The memtable is flushed above this size, outside the timed section.
 const MEMTABLE_BYTES_KEPT: usize = 12 << 20;
-/// Writes of one flush: some five of the eight MiB at which a node flushes.
+/// Writes per flush: about 5 MiB. A node flushes at 8 MiB.
 const FLUSHED_WRITES: u64 = 8_192;
-/// Flushes into one engine, before a new one takes its place.
+/// Flushes per engine, after which a new engine is opened.
 const FLUSHES_MAX: u32 = 8;
-/// Events of each replay, over all its journals.
+/// Total events per replay iteration, across all journals.
 const REPLAYED_EVENTS: u64 = 10_000;
-/// The pages of the node's replay service.
+/// The page limits of the node's replay service.
 const PAGE_EVENTS_MAX: usize = 512;
 const PAGE_BYTES_TARGET: usize = 128 * 1024;
-/// Threads for calls of the engine, as a node has them.
+/// Threads for engine calls, as on a node.
 const BLOCKING_THREADS: usize = 2;
 
 #[derive(Clone, Copy)]
-enum Place {
+enum Backend {
     Memory,
     Fjall,
 }
 
-impl Place {
+impl Backend {
     const BOTH: [Self; 2] = [Self::Memory, Self::Fjall];
 
     fn name(self) -> &'static str {
@@ -53,36 +54,36 @@ impl Place {
     }
 }
 
-/// The tables of one shard, which hold nothing yet.
+/// One shard's state store.
 struct Shard {
-    tables: ShardStore,
+    store: ShardStore,
     applied: u64,
-    // Removed last, when nothing is open in it any more.
-    _folder: Option<TempDir>,
+    // Dropped last, after the store has closed its files.
+    _temp_dir: Option<TempDir>,
 }
 
 impl Shard {
-    async fn open(place: Place) -> Self {
-        let (engine, blocking, folder): (Arc<dyn Engine>, Arc<dyn Blocking>, _) = match place {
-            Place::Memory => (Arc::new(MemoryEngine::open(MemoryDisk::new())), Arc::new(InlineBlocking), None),
-            Place::Fjall => {
-                // On the disk that holds what is built: the system's folder for temporary files is often in memory.
-                let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-                let engine = FjallEngine::open(&folder.path().join("tables"), FjallSettings::default()).expect("it opens");
+    async fn open(backend: Backend) -> Self {
+        let (engine, blocking, temp_dir): (Arc<dyn Engine>, Arc<dyn Blocking>, _) = match backend {
+            Backend::Memory => (Arc::new(MemoryEngine::open(MemoryDisk::new())), Arc::new(InlineBlocking), None),
+            Backend::Fjall => {
+                // Under `target`, because the system's temporary directory is often in memory.
+                let temp_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+                let engine = FjallEngine::open(&temp_dir.path().join("tables"), FjallSettings::default()).expect("opens");
                 let blocking = ThreadBlocking::start("tables", BLOCKING_THREADS).expect("threads");
-                (Arc::new(engine), Arc::new(blocking), Some(folder))
+                (Arc::new(engine), Arc::new(blocking), Some(temp_dir))
             }
         };
-        // Flushed when a bench says so, never by itself.
+        // No automatic flushes.
         let settings = StoreSettings { memtable_bytes_max: usize::MAX, ..StoreSettings::default() };
-        let tables = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("they open");
-        Self { tables, applied: 0, _folder: folder }
+        let store = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("opens");
+        Self { store, applied: 0, _temp_dir: temp_dir }
     }
 
     async fn apply(&mut self, batch: &Batch) {
         self.applied += 1;
         let entry = EntryId { term: 1, leader: 1, index: self.applied };
-        assert_stored(&self.tables.apply(entry, Some(batch), None).await.expect("it is applied"));
+        assert_stored(&self.store.apply(entry, Some(batch), None).await.expect("it is applied"));
     }
 
     /// Applies writes in full batches.
@@ -94,11 +95,11 @@ impl Shard {
     }
 
     async fn flush(&self) {
-        let flushed = self.tables.flush().await.expect("it is flushed").expect("something was applied");
+        let flushed = self.store.flush().await.expect("it is flushed").expect("something was applied");
         assert_eq!(flushed.index, self.applied, "everything is flushed");
     }
 
-    /// Replays a whole journal, page by page, and tells how many events it has.
+    /// Replays a journal page by page and returns its event count.
     async fn replay(&self, journal: u64) -> u64 {
         let persistence_id = persistence_id(journal);
         let mut replay = Replay {
@@ -111,7 +112,7 @@ impl Shard {
         };
         let mut found = 0;
         loop {
-            let page = self.tables.read_events_into(&persistence_id, replay, WholeWrites::expecting).await.expect("it is read");
+            let page = self.store.read_events_into(&persistence_id, replay, RawWrites::expecting).await.expect("it is read");
             found += page.events.count;
             let Some(next) = page.next else { return found };
             replay = Replay { from: next, captured: Some(page.watermarks), ..replay };
@@ -119,21 +120,21 @@ impl Shard {
     }
 }
 
-/// A page as a node makes it for a client: writes are copied as they are stored, and not taken apart.
-struct WholeWrites {
+/// A page of raw writes, as a node builds it for a client: stored bytes are copied without decoding.
+struct RawWrites {
     bodies: Vec<u8>,
     count: u64,
 }
 
-impl WholeWrites {
+impl RawWrites {
     fn expecting(events: usize) -> Self {
         Self { bodies: Vec::with_capacity(events * PAYLOAD_BYTES), count: 0 }
     }
 }
 
-impl ReplaySink for WholeWrites {
+impl ReplaySink for RawWrites {
     fn put_event(&mut self, _: &StoredEvent) {
-        unreachable!("no write is cut or deleted");
+        unreachable!("no write is partial or deleted");
     }
 
     fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
@@ -151,23 +152,23 @@ fn throughput(events: u64) -> Throughput {
     sample::throughput(events, PAYLOAD_BYTES * events as usize)
 }
 
-/// A batch, decoded already, into a memtable. Where every journal is known, memory answers everything; where none is, the engine, a
-/// map here, is asked for each head first.
+/// Applies decoded batches to the memtable. Known journals are served from memory. Each new journal needs a head lookup in the
+/// (in-memory) engine first.
 fn applying(criterion: &mut Criterion) {
     let runtime = runtime();
     let mut group = criterion.benchmark_group("apply");
     for writes in [1, BATCH_WRITES] {
         group.throughput(throughput(writes));
         let mut number = 0;
-        // Every journal is written to again and again.
+        // Every batch writes to the same journals.
         apply(&mut group, &runtime, BenchmarkId::new("known_journals", writes), writes, || {
             number += 1;
             batch_from_log(each(0..writes, number))
         });
-        let mut begun = 0;
+        let mut created = 0;
         apply(&mut group, &runtime, BenchmarkId::new("new_journals", writes), writes, || {
-            begun += writes;
-            batch_from_log(each(begun..begun + writes, 1))
+            created += writes;
+            batch_from_log(each(created..created + writes, 1))
         });
     }
     group.finish();
@@ -180,8 +181,8 @@ fn apply(
     writes: u64,
     mut next: impl FnMut() -> Batch,
 ) {
-    let mut shard = runtime.block_on(Shard::open(Place::Memory));
-    // The first batch finds no journal.
+    let mut shard = runtime.block_on(Shard::open(Backend::Memory));
+    // Warm-up: the first batch creates the journals.
     runtime.block_on(shard.apply(&next()));
     group.bench_function(id, |bencher| {
         bencher.iter_custom(|batches| {
@@ -191,14 +192,14 @@ fn apply(
                 let round: Vec<Batch> = (0..left.min(APPLIED_WRITES / writes)).map(|_| next()).collect();
                 left -= round.len() as u64;
                 took += runtime.block_on(async {
-                    let began = Instant::now();
+                    let started = Instant::now();
                     for batch in &round {
                         shard.apply(batch).await;
                     }
-                    began.elapsed()
+                    started.elapsed()
                 });
                 runtime.block_on(async {
-                    if shard.tables.statistics().await.memtable_bytes > MEMTABLE_BYTES_KEPT {
+                    if shard.store.statistics().await.memtable_bytes > MEMTABLE_BYTES_KEPT {
                         shard.flush().await;
                     }
                 });
@@ -206,57 +207,57 @@ fn apply(
             took
         });
     });
-    let unplanned_reads = runtime.block_on(shard.tables.statistics()).unplanned_reads;
-    assert_eq!(unplanned_reads, 0, "nothing is looked up that was not foreseen");
+    let unplanned_reads = runtime.block_on(shard.store.statistics()).unplanned_reads;
+    assert_eq!(unplanned_reads, 0, "every read was prefetched");
 }
 
-/// A memtable of a usual size, over few journals with much each, and over many with one event each.
+/// Flushes a typical memtable: few journals with many events each, and many journals with one event each.
 fn flushing(criterion: &mut Criterion) {
     let runtime = runtime();
     let mut group = criterion.benchmark_group("flush");
     group.sample_size(10).throughput(throughput(FLUSHED_WRITES));
-    for place in Place::BOTH {
+    for backend in Backend::BOTH {
         for journals in [BATCH_WRITES, FLUSHED_WRITES] {
-            group.bench_function(BenchmarkId::new(place.name(), format!("{journals}_journals")), |bencher| {
-                bencher.iter_custom(|flushes| runtime.block_on(measure_flushes(place, journals, flushes)));
+            group.bench_function(BenchmarkId::new(backend.name(), format!("{journals}_journals")), |bencher| {
+                bencher.iter_custom(|flushes| runtime.block_on(measure_flushes(backend, journals, flushes)));
             });
         }
     }
     group.finish();
 }
 
-async fn measure_flushes(place: Place, journals: u64, flushes: u64) -> Duration {
+async fn measure_flushes(backend: Backend, journals: u64, flushes: u64) -> Duration {
     let mut took = Duration::ZERO;
-    let mut shard = Shard::open(place).await;
+    let mut shard = Shard::open(backend).await;
     let (mut done, mut number) = (0, 0);
     for _ in 0..flushes {
         if done == FLUSHES_MAX {
-            shard = Shard::open(place).await;
+            shard = Shard::open(backend).await;
             (done, number) = (0, 0);
         }
         let numbers = number + 1..=number + FLUSHED_WRITES / journals;
         number = *numbers.end();
         shard.fill(numbers.flat_map(|number| each(0..journals, number))).await;
-        let began = Instant::now();
+        let started = Instant::now();
         shard.flush().await;
-        took += began.elapsed();
+        took += started.elapsed();
         done += 1;
     }
     took
 }
 
-/// As many events out of one long journal as out of a thousand short ones, one after the other: from the memtable, and from
-/// fjall, whose cache is warm.
+/// Replays the same number of events from one long journal and from 1,000 short ones in sequence. Reads from the memtable, and
+/// from fjall with a warm cache.
 fn replaying(criterion: &mut Criterion) {
     let runtime = runtime();
     let mut group = criterion.benchmark_group("replay");
     group.throughput(throughput(REPLAYED_EVENTS));
-    for (place, name) in [(Place::Memory, "memtable"), (Place::Fjall, "fjall")] {
+    for (backend, name) in [(Backend::Memory, "memtable"), (Backend::Fjall, "fjall")] {
         for journals in [1, 1_000] {
             let shard = runtime.block_on(async {
-                let mut shard = Shard::open(place).await;
+                let mut shard = Shard::open(backend).await;
                 shard.fill((1..=REPLAYED_EVENTS / journals).flat_map(|number| each(0..journals, number))).await;
-                if matches!(place, Place::Fjall) {
+                if matches!(backend, Backend::Fjall) {
                     shard.flush().await;
                 }
                 shard

@@ -1,12 +1,12 @@
-//! Checkpoints: a shard's whole state as a stream of records, and its installation elsewhere as a new generation.
+//! Checkpoints (Raft snapshots): a shard's full state as a stream of records, installed on another node as a new generation.
 //!
-//! A checkpoint holds records, not keys, so that another layout of the tables is a local matter. It is read from one consistent
-//! view of the engine; frames are read one by one and are bounded, except where one atomic write alone is larger.
+//! A checkpoint carries logical records instead of engine keys, so each node can choose its own key layout. It is read from one
+//! consistent engine view, a frame at a time. Frames are bounded in size unless a single atomic write is larger.
 //!
 //! Invariants
 //! - A checkpoint is the state at exactly its applied entry.
-//! - Each frame's checksum covers the frames before it: one that is missing, repeated, out of order or changed is refused.
-//! - An installed generation becomes current only when every record is durable, in one step.
+//! - Frame checksums are chained, so a missing, repeated, reordered or modified frame is rejected.
+//! - An installed generation becomes current atomically, and only after every record is durable.
 
 mod digest;
 mod frame;
@@ -30,34 +30,35 @@ use crate::store::{Inner, ShardStore, StoreError, read_meta};
 use frame::{FrameKind, Link};
 use record::Record;
 
-/// A frame ends after the row with which it reaches this many bytes. The thread that carries consensus copies each one in a go, on both sides.
+/// A frame ends with the row that brings it to this size. It is small because both sides copy each frame on the Raft thread
+/// without yielding.
 pub const FRAME_BYTES_TARGET: usize = 256 * 1024;
-/// Most rows of one frame.
+/// Maximum rows per scan.
 const FRAME_ROWS_MAX: usize = 16 * 1024;
 
-/// A shard's state at one entry, to be read frame by frame. It holds the engine's files: read it and let it go.
+/// A shard's state at one entry, read frame by frame. It pins the engine's files, so drop it after reading.
 pub struct Checkpoint {
     view: Arc<dyn TableView>,
     disk_bytes: u64,
     meta: Meta,
     shard: ShardId,
-    /// Whose tables these are: what cannot be read there must not be asked for again.
+    /// The source store. Read errors are reported to it, so that the failed read is not retried.
     inner: Arc<Inner>,
 }
 
-/// Where the reading of a checkpoint stands.
+/// A read position in a checkpoint.
 #[derive(Clone, Debug)]
 pub struct CheckpointCursor {
-    /// Rows that were read and are in no frame yet.
+    /// Rows read but not yet encoded into a frame.
     rows: VecDeque<Row>,
-    /// Where the rows behind them begin.
+    /// The start key of the next scan.
     next_key: Bytes,
     link: Link,
     records: u64,
 }
 
 impl Default for CheckpointCursor {
-    /// Before the first frame.
+    /// The position before the first frame.
     fn default() -> Self {
         let next_key = Bytes::copy_from_slice(&Family::Meta.start());
         Self { rows: VecDeque::new(), next_key, link: Link::default(), records: 0 }
@@ -77,7 +78,7 @@ impl CheckpointCursor {
 }
 
 impl ShardStore {
-    /// A checkpoint at everything that is applied now, or later: flushes first.
+    /// Flushes, then returns a checkpoint that includes at least every entry applied so far.
     ///
     /// # Errors
     /// [`StoreError`]
@@ -96,19 +97,19 @@ impl ShardStore {
 }
 
 impl Checkpoint {
-    /// The last entry whose effects it holds; none: it is empty.
+    /// The last applied entry that it includes, or `None` if it is empty.
     #[must_use]
     pub fn applied(&self) -> Option<EntryId> {
         self.meta.applied
     }
 
-    /// What it takes on this disk, as far as the engine knows what was removed.
+    /// The engine's estimate of its live data on this disk, in bytes.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes
     }
 
-    /// The next frame, and where to go on; none after the last one. Begin with the default cursor.
+    /// Returns the next frame and the cursor after it, which is `None` after the last frame. Start with the default cursor.
     ///
     /// # Errors
     /// [`StoreError`]
@@ -119,7 +120,7 @@ impl Checkpoint {
     }
 }
 
-/// Rows from a key on, as many as one frame takes; none behind the last.
+/// Scans up to one frame of rows starting at `from`. Empty at the end.
 fn next_rows(view: &dyn TableView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
     Ok(view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET))?)
 }
@@ -135,7 +136,7 @@ fn next_frame(
         cursor.records += 1;
     }
     let mut has_rows = false;
-    // Records take more than their rows, many times as much where events are small: each names its writer.
+    // Records are larger than their rows, many times so for small events, because each record repeats the writer id.
     while frame.len() < FRAME_BYTES_TARGET
         && let Some((key, value)) = cursor.next_row(view)?
     {

@@ -1,4 +1,4 @@
-//! What every engine must do: one suite, run on each.
+//! Conformance suite that every [`Engine`] implementation must pass.
 
 use std::sync::Arc;
 
@@ -6,28 +6,28 @@ use bytes::Bytes;
 
 use crate::engine::{Compaction, Engine, EngineError, Manner, RunRow, Scan, Table, TableView};
 
-/// A place where an engine can be opened again and again, with what was durable still there.
+/// A location where an engine can be opened repeatedly, with its durable state preserved.
 pub trait Reopen {
-    /// Opens the engine; the one before was dropped.
+    /// Opens the engine. The previous instance has been dropped.
     fn open(&self) -> Arc<dyn Engine>;
 }
 
-/// Runs the whole suite, each part in a new place.
+/// Runs the suite. Each check gets a fresh location from `place`.
 ///
 /// # Panics
 /// If the engine fails.
 pub fn run<R: Reopen>(place: &dyn Fn() -> R) {
-    rows_are_read_in_both_orders_within_limits(&place());
-    a_seek_finds_the_lowest_key_of_all_runs(&place());
-    a_later_run_replaces_and_removes(&place());
-    a_run_that_is_not_ascending_is_refused_whole(&place());
+    scans_respect_order_and_limits(&place());
+    seek_finds_the_lowest_key_across_runs(&place());
+    later_run_overwrites_and_deletes(&place());
+    unsorted_run_is_rejected_atomically(&place());
     views_do_not_see_later_runs(&place());
-    tables_are_apart_and_can_be_dropped(&place());
-    everything_is_there_after_reopening(&place());
-    a_table_that_is_made_again_after_reopening_stays(&place());
+    keyspaces_are_isolated_and_can_be_dropped(&place());
+    data_survives_reopening(&place());
+    keyspace_recreated_after_reopening_survives(&place());
     large_and_empty_values_round_trip(&place());
-    a_gentle_run_is_a_run(&place());
-    compaction_changes_no_answer(&place());
+    gentle_ingestion_is_durable(&place());
+    compaction_does_not_change_reads(&place());
 }
 
 fn row(key: &str, value: &str) -> RunRow {
@@ -46,8 +46,8 @@ fn keys(view: &dyn TableView, scan: Scan<'_>) -> Vec<String> {
     let text = |key: Bytes| String::from_utf8(key.to_vec()).expect("ASCII");
     let rows: Vec<String> = view.scan(scan).expect("scans").into_iter().map(|(key, _)| text(key)).collect();
     if scan.bytes_max == usize::MAX {
-        let alone: Vec<String> = view.scan_keys(scan).expect("scans").into_iter().map(text).collect();
-        assert_eq!(alone, rows, "keys alone are the keys of the rows");
+        let keys_only: Vec<String> = view.scan_keys(scan).expect("scans").into_iter().map(text).collect();
+        assert_eq!(keys_only, rows, "scan_keys agrees with scan");
     }
     rows
 }
@@ -57,7 +57,7 @@ fn get(view: &dyn TableView, key: &str) -> Option<String> {
     Some(String::from_utf8(value.to_vec()).expect("ASCII"))
 }
 
-fn rows_are_read_in_both_orders_within_limits(place: &impl Reopen) {
+fn scans_respect_order_and_limits(place: &impl Reopen) {
     let engine = place.open();
     let table = engine.open("t").expect("opens");
     ingest(&*table, vec![row("a", "1"), row("c", "3"), row("e", "5")]);
@@ -69,13 +69,13 @@ fn rows_are_read_in_both_orders_within_limits(place: &impl Reopen) {
     assert_eq!(keys(&*table, up("a", "z", 2)), ["a", "b"]);
     assert_eq!(keys(&*table, down("a", "z", 9)), ["e", "d", "c", "b", "a"]);
     assert_eq!(keys(&*table, down("b", "d", 1)), ["c"]);
-    assert_eq!(keys(&*table, Scan::ascending(b"a", b"z", 9, 1)), ["a"], "one row at least");
+    assert_eq!(keys(&*table, Scan::ascending(b"a", b"z", 9, 1)), ["a"], "at least one row");
     assert_eq!(keys(&*table, Scan::ascending(b"a", b"z", 9, 3)), ["a", "b"]);
     assert!(keys(&*table, up("z", "a", 9)).is_empty());
     assert!(keys(&*table, up("a", "a", 9)).is_empty());
 }
 
-fn a_seek_finds_the_lowest_key_of_all_runs(place: &impl Reopen) {
+fn seek_finds_the_lowest_key_across_runs(place: &impl Reopen) {
     let engine = place.open();
     let table = engine.open("t").expect("opens");
     ingest(&*table, vec![row("b", "1"), row("g", "3")]);
@@ -89,7 +89,7 @@ fn a_seek_finds_the_lowest_key_of_all_runs(place: &impl Reopen) {
     }
 }
 
-fn a_later_run_replaces_and_removes(place: &impl Reopen) {
+fn later_run_overwrites_and_deletes(place: &impl Reopen) {
     let engine = place.open();
     let table = engine.open("t").expect("opens");
     ingest(&*table, vec![row("a", "1"), row("b", "1"), row("c", "1")]);
@@ -104,7 +104,7 @@ fn a_later_run_replaces_and_removes(place: &impl Reopen) {
     assert_eq!(get(&*table, "b").as_deref(), Some("3"));
 }
 
-fn a_run_that_is_not_ascending_is_refused_whole(place: &impl Reopen) {
+fn unsorted_run_is_rejected_atomically(place: &impl Reopen) {
     let engine = place.open();
     let table = engine.open("t").expect("opens");
     ingest(&*table, vec![row("a", "1")]);
@@ -117,8 +117,8 @@ fn a_run_that_is_not_ascending_is_refused_whole(place: &impl Reopen) {
     assert_eq!(get(&*table, "b").as_deref(), Some("4"));
 }
 
-/// Of many pieces, so that some have left memory when it ends.
-fn a_gentle_run_is_a_run(place: &impl Reopen) {
+/// The run spans many write-back chunks, so that some have left the page cache when it ends.
+fn gentle_ingestion_is_durable(place: &impl Reopen) {
     let rows: Vec<(Bytes, Bytes)> = (0..200).map(|number| (vec![b'k', number].into(), vec![number; 10_000].into())).collect();
     let mut run = rows.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
     place.open().open("t").expect("opens").ingest_in(Manner::Gentle, &mut run).expect("ingests");
@@ -140,7 +140,7 @@ fn views_do_not_see_later_runs(place: &impl Reopen) {
     assert_eq!(keys(&*table, Scan::ascending(b"a", b"z", 9, usize::MAX)), ["b", "c"]);
 }
 
-fn tables_are_apart_and_can_be_dropped(place: &impl Reopen) {
+fn keyspaces_are_isolated_and_can_be_dropped(place: &impl Reopen) {
     let engine = place.open();
     let (one, other) = (engine.open("shard-1").expect("opens"), engine.open("shard-10").expect("opens"));
     ingest(&*one, vec![row("a", "1")]);
@@ -148,16 +148,16 @@ fn tables_are_apart_and_can_be_dropped(place: &impl Reopen) {
     assert_eq!(get(&*one, "a").as_deref(), Some("1"));
     assert_eq!(engine.tables().expect("lists"), ["shard-1", "shard-10"]);
     engine.drop_table("shard-1").expect("drops");
-    engine.drop_table("never").expect("a missing table is no error");
+    engine.drop_table("never").expect("a missing keyspace is not an error");
     assert_eq!(get(&*one, "a").as_deref(), Some("1"), "an open handle keeps working");
     assert_eq!(engine.tables().expect("lists"), ["shard-10"]);
     drop(one);
     let again = engine.open("shard-1").expect("opens");
-    assert_eq!(get(&*again, "a"), None, "a table made again is empty");
+    assert_eq!(get(&*again, "a"), None, "a recreated keyspace is empty");
     assert_eq!(get(&*other, "a").as_deref(), Some("2"));
 }
 
-fn everything_is_there_after_reopening(place: &impl Reopen) {
+fn data_survives_reopening(place: &impl Reopen) {
     for round in 0..4u32 {
         let engine = place.open();
         assert_eq!(engine.tables().expect("lists").len(), usize::from(round > 0));
@@ -170,7 +170,7 @@ fn everything_is_there_after_reopening(place: &impl Reopen) {
     }
 }
 
-fn a_table_that_is_made_again_after_reopening_stays(place: &impl Reopen) {
+fn keyspace_recreated_after_reopening_survives(place: &impl Reopen) {
     {
         let engine = place.open();
         ingest(&*engine.open("kept").expect("opens"), vec![row("a", "1")]);
@@ -183,7 +183,7 @@ fn a_table_that_is_made_again_after_reopening_stays(place: &impl Reopen) {
     {
         let engine = place.open();
         ingest(&*engine.open("again").expect("opens"), vec![row("a", "new")]);
-        // An engine that keeps a list of tables may merge it now.
+        // An engine may compact its keyspace list here.
         engine.open("later").expect("opens");
     }
     let engine = place.open();
@@ -210,7 +210,7 @@ fn large_and_empty_values_round_trip(place: &impl Reopen) {
     assert_eq!(rows.into_iter().map(|(_, value)| value).collect::<Vec<_>>(), values);
 }
 
-fn compaction_changes_no_answer(place: &impl Reopen) {
+fn compaction_does_not_change_reads(place: &impl Reopen) {
     let engine = place.open();
     let table = engine.open("t").expect("opens");
     let key = |number: u32| format!("k{number:04}");

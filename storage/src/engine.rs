@@ -1,12 +1,13 @@
-//! The engine under the tables: sorted rows, read by range, written by atomic and durable ingestion of sorted runs.
+//! The storage engine interface under the state store: sorted keyspaces, with range reads and atomic, durable ingestion of sorted
+//! runs.
 //!
-//! Calls block. They are made through the [`crate::blocking::Blocking`] part, never on the runtime that carries consensus.
+//! Calls block. They go through [`crate::blocking::Blocking`] and never run on the runtime that runs Raft.
 //!
 //! Invariants
-//! - An ingestion is seen and survives as a whole or not at all, and is durable when it returns.
-//! - Ingestions of one table are seen and survive in the order in which they were made.
-//! - Every error is final: the state on disk is not known any more, so the node stops. Only a table that a checkpoint was being installed
-//!   into is dropped instead, where the disk is full; and a size that cannot be told is done without.
+//! - An ingestion is atomic, both for readers and across a crash, and is durable when it returns.
+//! - Ingestions into one keyspace become visible and durable in order.
+//! - Every error is fatal, because the state on disk is then unknown. There are two exceptions: a keyspace that runs out of disk
+//!   space during a checkpoint install is dropped, and a failed [`Table::value_bytes`] is ignored.
 
 use std::sync::Arc;
 
@@ -15,94 +16,94 @@ use bytes::Bytes;
 /// One row: a key and its value.
 pub type Row = (Bytes, Bytes);
 
-/// What a run does to one key: a value is put, none removes the key.
+/// One row of a sorted run: a key with its new value, or with `None` for a tombstone.
 pub type RunRow = (Bytes, Option<Bytes>);
 
-/// Why an engine call failed. The node stops on each of them; they differ in what its operator does next.
+/// Why an engine call failed. All variants stop the node, but they need different operator actions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
-    /// The engine cannot be opened: its files are held by another process or of another version, or the disk refuses.
-    #[error("the engine at {place} cannot be opened: {reason}")]
+    /// The engine cannot be opened: its files are locked by another process, have another format version, or cannot be accessed.
+    #[error("cannot open the engine at {place}: {reason}")]
     Unopenable {
-        /// Where it lives.
+        /// The engine's location.
         place: String,
-        /// What the engine said.
+        /// The underlying error.
         reason: String,
     },
-    /// The engine cannot be opened: its files are not what was written.
-    #[error("the engine at {place} is damaged: {reason}")]
+    /// The engine cannot be opened because its files are corrupt.
+    #[error("the engine at {place} is corrupt: {reason}")]
     Damaged {
-        /// Where it lives.
+        /// The engine's location.
         place: String,
-        /// What the engine said.
+        /// The underlying error.
         reason: String,
     },
-    /// A call failed: what is on disk is not known any more.
+    /// A call failed, so the state on disk is unknown.
     #[error("{operation} failed: {reason}")]
     Failed {
-        /// What was being done.
+        /// The operation that failed.
         operation: &'static str,
-        /// What the engine said.
+        /// The underlying error.
         reason: String,
     },
-    /// A run was not strictly ascending: an error in the program.
+    /// A run was not strictly ascending. This is a bug in the caller.
     #[error("a run is not strictly ascending at row {row}")]
     Unsorted {
-        /// The first row that is not greater than the one before it.
+        /// The index of the first row whose key is not greater than the previous key.
         row: usize,
     },
 }
 
-/// In which order rows are read.
+/// The direction of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// From the smallest key up.
+    /// Smallest key first.
     Ascending,
-    /// From the greatest key down.
+    /// Greatest key first.
     Descending,
 }
 
-/// What a scan reads: keys from `from`, inclusive, to `to`, exclusive, ending early when a limit is reached.
+/// A scan of the key range `from..to`, which ends early when it reaches a limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Scan<'a> {
     /// The lowest key, inclusive.
     pub from: &'a [u8],
     /// The end, exclusive.
     pub to: &'a [u8],
-    /// In which order.
+    /// The direction.
     pub order: Order,
-    /// At most this many rows.
+    /// The maximum number of rows.
     pub rows_max: usize,
-    /// Ends after the row with which keys and values together reach this many bytes; at least one row is read.
+    /// The scan ends with the row that brings keys and values to this many bytes. At least one row is read.
     pub bytes_max: usize,
 }
 
 impl<'a> Scan<'a> {
-    /// A scan upwards within the limits.
+    /// An ascending scan.
     #[must_use]
     pub fn ascending(from: &'a [u8], to: &'a [u8], rows_max: usize, bytes_max: usize) -> Self {
         Self { from, to, order: Order::Ascending, rows_max, bytes_max }
     }
 
-    /// A scan downwards within the limits.
+    /// A descending scan.
     #[must_use]
     pub fn descending(from: &'a [u8], to: &'a [u8], rows_max: usize, bytes_max: usize) -> Self {
         Self { from, to, order: Order::Descending, rows_max, bytes_max }
     }
 
-    /// Whether these rows have reached one of its limits. If not, there are no more.
+    /// Whether `rows` reached a limit of this scan. If not, the range has no more rows.
     #[must_use]
     pub fn is_full(&self, rows: &[Row]) -> bool {
         rows.len() >= self.rows_max || rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= self.bytes_max
     }
 
-    /// Takes what is found, each with its bytes, up to a limit. None is asked for beyond it: that may read a value.
+    /// Collects `(item, size)` pairs up to the limits. It never polls past a limit, because that could read a value from disk.
     pub(crate) fn take<T, E>(&self, found: impl Iterator<Item = Result<(T, usize), E>>) -> Result<Vec<T>, E> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        for one in found.take(self.rows_max) {
-            let (one, its_bytes) = one?;
-            taken.push(one);
-            bytes += its_bytes;
+        for item in found.take(self.rows_max) {
+            let (item, item_bytes) = item?;
+            taken.push(item);
+            bytes += item_bytes;
             if bytes >= self.bytes_max {
                 break;
             }
@@ -111,180 +112,181 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Reads of one table.
+/// Read access to one keyspace.
 pub trait TableView: Send + Sync {
-    /// The value at a key.
+    /// Returns the value of `key`.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// The rows in a range, bounded.
+    /// Returns the rows in a range, up to the scan's limits.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError>;
 
-    /// The keys in a range, bounded; values are not read, and count nothing towards the limit in bytes.
+    /// Like [`TableView::scan`], but returns only keys. Values are not read and do not count toward the byte limit.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError>;
 }
 
-/// What became of a compaction that did not fail.
+/// The outcome of a compaction or blob GC that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Compaction {
-    /// What can be given back is.
+    /// All reclaimable space was reclaimed.
     Done,
-    /// Something is in its way that may go by itself, such as a disk without room. The table holds the same rows.
+    /// Blocked by a condition that may clear, such as low disk space. The rows are unchanged.
     Postponed {
-        /// What is in its way.
+        /// The blocking condition.
         reason: String,
     },
-    /// Another table is being compacted, or a view keeps what would be given back. The table holds the same rows.
+    /// Busy: another keyspace is being compacted, or a view pins the space to reclaim. The rows are unchanged.
     NotItsTurn,
 }
 
-/// How much of disk and memory an ingestion takes. What is stored is the same.
+/// The I/O priority of an ingestion. It does not affect what is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// As much as it can: others wait for it.
+    /// As fast as possible, because other work waits for it.
     Eager,
-    /// For one of many runs that fill a table which nobody reads yet: it leaves both to others, and takes longer.
+    /// Slower, with less use of disk bandwidth and page cache. For bulk loading a keyspace that has no readers yet.
     Gentle,
 }
 
-/// The steps of a [pass](Table::scrub), each of which blocks for a mebibyte at most: how many bytes it has read, or which file is damaged, and how.
+/// The steps of a [scrub](Table::scrub). Each reads at most 1 MiB, and yields the bytes read or a description of a corrupt file.
 pub type Scrub = Box<dyn Iterator<Item = Result<u64, String>> + Send>;
 
-/// One table: a sorted map on disk.
+/// A keyspace: one sorted map on disk.
 pub trait Table: TableView {
-    /// Writes a run, strictly ascending by key: atomic, and durable on return. An empty run does nothing.
+    /// Ingests a run whose keys are strictly ascending. It is atomic, and durable on return. An empty run is a no-op.
     ///
     /// # Errors
-    /// [`EngineError::Unsorted`], and nothing was written; else the node stops.
+    /// [`EngineError::Unsorted`], in which case nothing was written. Any other error is fatal to the node.
     fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError>;
 
-    /// [`Table::ingest_in`], as fast as it can.
+    /// [`Table::ingest_in`] with [`Manner::Eager`].
     ///
     /// # Errors
-    /// As [`Table::ingest_in`].
+    /// See [`Table::ingest_in`].
     fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         self.ingest_in(Manner::Eager, run)
     }
 
-    /// The lowest key of a range that a scan would come by: that of a row, or of a removed one that is not given back yet. Unlike a scan it passes
-    /// by nothing.
+    /// Returns the lowest key in `from..to`, counting deleted rows that are not yet reclaimed. Unlike a scan, it never has to
+    /// skip over tombstones.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// How long the value at a key is, in bytes. An engine that keeps large values apart need not read it.
+    /// Returns the length of the value of `key`, in bytes. An engine with key-value separation need not read the value.
     ///
     /// # Errors
-    /// As [`TableView::get`], but nothing depends on the answer: the node goes on.
+    /// Like [`TableView::get`], but an error is not fatal because nothing depends on the result.
     fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
 
-    /// The table as it is now; later ingestions are not seen. Holding it keeps files: read it and let it go.
+    /// Returns a point-in-time view that does not see later ingestions. It pins files, so drop it after reading.
     fn view(&self) -> Box<dyn TableView>;
 
-    /// Gives back the space of rows that were removed or replaced. May take minutes, and room on the disk of its own: where there is
-    /// none it is postponed. It asks whether it `is_wanted` as a [sweep](Table::sweep) does.
+    /// Major compaction: reclaims the space of deleted and overwritten rows. It may take minutes, and is postponed if there is
+    /// not enough temporary disk space. It polls `is_wanted` like [`Table::sweep`].
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
 
-    /// Gives back what compactions have found and left, as it is a small part of the files that it lies in. For each such byte up to 64
-    /// are written, a bounded amount at a time and as far as there is room: it may take minutes. Before each amount it asks whether it
-    /// `is_wanted` still; else the rest is not its turn.
+    /// Blob GC: reclaims garbage that compactions left behind because it is a small fraction of its files. It writes up to 64
+    /// bytes per reclaimed byte, in bounded steps and as far as disk space allows, so it may take minutes. It polls `is_wanted`
+    /// before each step, and returns [`Compaction::NotItsTurn`] if that is false.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
 
-    /// Bytes on disk that [`Table::compact`] writes anew whatever was removed: keys, and the values that are kept with them. Cheap.
+    /// The bytes that [`Table::compact`] rewrites regardless of deletions: keys and inline values. Cheap.
     fn compacted_bytes(&self) -> u64;
 
-    /// Roughly how many rows were removed whose space [`Table::compact`] would give back, also before the table was opened; less cheap.
+    /// Estimates the deleted rows that [`Table::compact`] would reclaim, including those from before the keyspace was opened. It
+    /// costs more than the size methods.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn rows_removed_estimate(&self) -> Result<u64, EngineError>;
 
-    /// Whether the merges that the engine makes by itself have gone well, and no compaction or sweep has met damage. Cheap.
+    /// Checks that no background compaction has failed, and that no major compaction or blob GC has found corruption. Cheap.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn check(&self) -> Result<(), EngineError>;
 
-    /// A pass over the files that it has now, which compares each with its checksum. It begins at a drawn one: where passes are cut short, all
-    /// get their turn. An engine without files has nothing to compare.
-    fn scrub(&self, _draw: usize) -> Scrub {
+    /// Starts a scrub, which verifies the checksum of every current file. The random argument selects the first file, so that all
+    /// files are covered even if scrubs are interrupted. The default, for an engine without files, is empty.
+    fn scrub(&self, _random: usize) -> Scrub {
         Box::new(std::iter::empty())
     }
 
     /// Bytes on disk.
     fn disk_bytes(&self) -> u64;
 
-    /// How many of them hold rows that are there, as far as the engine knows: a removal counts when it is merged. Cheap.
+    /// Estimates the bytes on disk that hold live rows. A deletion counts once it is compacted. Cheap.
     fn live_bytes(&self) -> u64;
 
-    /// How many runs a read may have to look through, as far as the engine counts them: a writer slows down when it is many.
+    /// Read amplification: the number of runs that a read may have to search. Writers stall when it is high.
     fn runs(&self) -> usize;
 
-    /// Whether it may be that no run is merged for the time being, as a table is compacted: nobody is to wait for that.
+    /// Whether background compaction may currently be blocked by a major compaction. Callers should not wait for it then.
     fn is_merging_held_up(&self) -> bool;
 }
 
-/// A node's engine: named tables.
+/// A node's storage engine: a set of named keyspaces.
 pub trait Engine: Send + Sync {
-    /// The names of all tables, ascending.
+    /// Returns the names of all keyspaces, in ascending order.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn tables(&self) -> Result<Vec<String>, EngineError>;
 
-    /// Opens a table, creating it if it is missing. Names are ASCII letters, digits and dashes.
+    /// Opens a keyspace, creating it if it is missing. Names consist of ASCII letters, digits and dashes.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError>;
 
-    /// Drops a table with all rows; one that is missing is no error. Handles of it that are still open keep working.
+    /// Drops a keyspace with all its rows. A missing keyspace is not an error. Open handles keep working.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn drop_table(&self, name: &str) -> Result<(), EngineError>;
 
-    /// How often damage was found when it was opened: what was damaged is aside, and the tables begin without it.
+    /// How many times corruption was found at open. The corrupt data was quarantined, and the engine started without it.
     fn damages(&self) -> u64 {
         0
     }
 
-    /// How many bytes may still be written; the greatest number where nothing bounds them.
+    /// Returns the free space in bytes, or `u64::MAX` if it is unbounded.
     ///
     /// # Errors
-    /// The node stops.
+    /// Any error is fatal to the node.
     fn room_bytes(&self) -> Result<u64, EngineError>;
 }
 
-/// Checks while a run passes by that it is strictly ascending.
+/// Checks incrementally that a run is strictly ascending.
 #[derive(Default)]
 pub(crate) struct Ascending {
-    /// A copy: to share a key costs an allocation.
+    /// A copy, because sharing a `Bytes` key costs an allocation.
     last: Vec<u8>,
     row: usize,
 }
 
 impl Ascending {
-    /// Takes note of the next key.
+    /// Checks the next key.
     ///
     /// # Errors
-    /// [`EngineError::Unsorted`] if it is not greater than the one before.
+    /// [`EngineError::Unsorted`] if it is not greater than the previous key.
     pub(crate) fn check(&mut self, key: &[u8]) -> Result<(), EngineError> {
         if self.row > 0 && *self.last >= *key {
             return Err(EngineError::Unsorted { row: self.row });

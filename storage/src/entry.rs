@@ -1,15 +1,15 @@
-//! The identity of a log entry: what the log, the tables and consensus agree upon.
+//! The Raft log entry id, shared by the WAL, the state store and the Raft layer.
 
 use std::fmt;
 
-/// Names one entry of a shard's log: the leader of a term put it at an index.
+/// Identifies an entry in a shard's Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
     /// The term in which it was proposed.
     pub term: u64,
-    /// The node that led that term.
+    /// The leader of that term.
     pub leader: u64,
-    /// Its place in the shard's log; dense.
+    /// Its index in the shard's log. Indexes are dense.
     pub index: u64,
 }
 

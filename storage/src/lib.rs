@@ -1,7 +1,7 @@
-//! The Raft log and the tables of a Cairn node.
+//! Storage for a Cairn node: the write-ahead log (WAL) and the state store.
 //!
-//! Table of contents. The log knows bytes and entries; the tables know journals and snapshots and sit on an engine; neither
-//! knows anything of consensus.
+//! The WAL ([`log`]) holds the Raft log entries of all shards as opaque bytes. The state store ([`store`]) holds journals and
+//! snapshots on top of a storage [`engine`]. Neither depends on the Raft implementation.
 
 pub mod blocking;
 pub mod checkpoint;

@@ -1,23 +1,25 @@
-//! The Raft log: one for all shards of a node, in segments of its own.
+//! Write-ahead log (WAL): one segmented log that holds the Raft logs of all shards on a node.
 //!
-//! One loop, [`LogWriter`], takes what waits from all shards, writes it as one frame, syncs once, and completes in order. The
-//! log knows nothing of consensus: entries are bytes with a term, a leader and an index.
+//! A single loop, [`LogWriter`], does group commit: it takes the queued operations of all shards, writes them as one frame, syncs
+//! once, and completes them in order. The WAL does not interpret entries: each is an opaque payload with a term, a leader and an
+//! index.
 //!
-//! Start reading at [`Log::open`]; `frame`, `record` and `opening` are the format, `index` is a shard's log in memory, `writer`
-//! and `preparer` are the two loops, `recovery` reads what a crash left, [`inspect`] looks into a segment without opening the log.
+//! Start reading at [`Log::open`]. `frame`, `record` and `segment_header` define the format, and `index` is a shard's in-memory
+//! index. `writer` and `preallocator` are the two loops, and `recovery` runs at startup. [`inspect`] decodes a segment without
+//! opening the WAL. See also `ops/docs/design/wal.md`.
 //!
-//! Files: `0000000001.segment` and so on, preallocated; the newest may be a spare that was not begun. A segment is an opening
-//! frame, then data frames, and a closing frame wherever the log was idle. `LAST` says how far the log surely came,
-//! up to a second ago.
+//! Segments are preallocated files named `0000000001.segment` and so on. The newest may be an unused spare. A segment holds an
+//! opening frame, then data frames, with a closing frame wherever the WAL went idle. The file `LAST` is a high-water mark that
+//! lags by up to 1 s.
 //!
 //! Invariants
-//! - The frame is the batch is the sync: a batch is written only after the one before it is synced.
-//! - Batches are numbered without gaps over the whole log. A bad frame where batch n belongs is a torn tail if and only if no
-//!   frame of a later batch exists; then it is cut, and the cut is synced, before anybody is answered. Anything else is damage:
-//!   the log does not open.
-//! - A write or sync that failed ends the log for good. It is never tried again.
-//! - Callers hear of durability in the order of their calls, over all shards.
-//! - A segment is given back when no live entry is in it, and that fact is durable; the oldest first.
+//! - One batch is one frame and one sync. A batch is written only after the previous one is synced.
+//! - Batch numbers are dense over the whole WAL. A bad frame in place of batch n is a torn tail if and only if no frame of a
+//!   later batch exists. A torn tail is truncated and synced before the node responds to any request. Anything else is
+//!   corruption, and the WAL does not open.
+//! - A failed write or sync is fatal and is never retried.
+//! - Operations complete in call order, across all shards.
+//! - Segments are freed oldest first, once they durably hold no live entry.
 
 mod copy_forward;
 mod durable;
@@ -59,28 +61,30 @@ use crate::fs::Fs;
 use index::ShardIndex;
 use state::{Handles, ShardState, Shared};
 
-/// The log of a node. Cheap to clone. It ends with [`Self::shutdown`], or once this, its clones and all [`ShardLog`]s are dropped.
+/// A node's WAL. Cheap to clone. It stops on [`Self::shutdown`], or when all clones and all [`ShardLog`]s are dropped.
 #[derive(Clone)]
 pub struct Log {
     shared: Arc<Handles>,
 }
 
 impl Log {
-    /// Makes a new, empty log in `dir`, durably; nothing if an empty one is there. It is a call of its own, so that a log that is
-    /// gone is never taken for a new one: whoever makes it notes behind it, durably, that there must be one from then on.
+    /// Durably creates an empty WAL in `dir`. It is a no-op if an empty one exists.
+    ///
+    /// This is separate from [`Self::open`] so that a lost WAL is never mistaken for a new one. The caller must then durably
+    /// record that the WAL exists.
     ///
     /// # Errors
-    /// [`LogError::Unusable`] if a log that was written to is there; [`LogError::Damaged`]; [`LogError::Io`] from the disk.
+    /// [`LogError::Unusable`] if `dir` holds a WAL that was written to; [`LogError::Damaged`]; [`LogError::Io`].
     pub async fn create(fs: &dyn Fs, dir: &Path) -> Result<(), LogError> {
         recovery::create(fs, dir).await
     }
 
-    /// Opens the log in `dir`. The caller holds the folder for itself, see [`LogSettings::dir_lock`]. Nothing is written before the writer
-    /// runs; except that a torn tail is cut, and that the last batch and `LAST` are written again.
+    /// Opens and recovers the WAL in `dir`. The caller must hold the directory lock: see [`LogSettings::dir_lock`]. Recovery
+    /// truncates a torn tail, and rewrites the last batch and `LAST`. Nothing else is written until the writer runs.
     ///
     /// # Errors
-    /// [`LogError::Unusable`] if the settings cannot work, [`LogError::Damaged`], [`LogError::UnsupportedVersion`]: the files stay as they
-    /// are. [`LogError::Io`] from the disk.
+    /// [`LogError::Unusable`] for invalid settings, [`LogError::Damaged`] and [`LogError::UnsupportedVersion`] leave the files
+    /// unchanged. [`LogError::Io`] if a disk operation fails.
     pub async fn open(
         fs: Arc<dyn Fs>,
         dir: PathBuf,
@@ -92,22 +96,22 @@ impl Log {
         Ok((Self { shared: Arc::new(Handles(shared)) }, writer, recovered.report))
     }
 
-    /// The log of one shard; made if it is new.
+    /// Returns a shard's log, creating it if needed.
     ///
     /// # Panics
-    /// If that would be more shards than [`LogSettings::shards_max`].
+    /// If that would exceed [`LogSettings::shards_max`].
     pub fn shard(&self, shard: ShardId) -> ShardLog {
         let mut state = self.shared.lock();
         let count = state.shards.len();
         state.shards.entry(shard).or_insert_with(|| {
-            assert!(count < usize::from(self.shared.settings.shards_max), "a log serves as many shards as its settings say");
+            assert!(count < usize::from(self.shared.settings.shards_max), "the WAL has at most shards_max shards");
             ShardState::new(ShardIndex::default(), None, None)
         });
         drop(state);
         ShardLog::new(self.shared.clone(), shard)
     }
 
-    /// Resolves when the log broke, with the cause. A log that was shut down never resolves it.
+    /// Resolves with the cause when the WAL fails. It never resolves after a clean shutdown.
     pub fn failed(&self) -> impl Future<Output = LogError> + Send + use<> {
         let mut failed = self.shared.failed.subscribe();
         async move {
@@ -117,14 +121,14 @@ impl Log {
                     Some(error) => return error,
                 }
                 if failed.changed().await.is_err() {
-                    // The last handle is gone: nobody can break it any more.
+                    // The last handle is gone, so the WAL can no longer fail.
                     std::future::pending::<()>().await;
                 }
             }
         }
     }
 
-    /// Which shards keep which old segments on disk, the oldest first.
+    /// The oldest segment that each shard pins, oldest first.
     pub fn pins(&self) -> Vec<Pin> {
         let state = self.shared.lock();
         let mut pins: Vec<_> = state
@@ -139,12 +143,12 @@ impl Log {
         pins
     }
 
-    /// The number of the segment that is written now; it only rises.
+    /// The number of the segment being written. It never decreases.
     pub fn current_segment(&self) -> u32 {
         self.shared.lock().current
     }
 
-    /// How often the log was asked to write since it was opened.
+    /// The number of operations submitted since the WAL was opened.
     pub fn operations(&self) -> u64 {
         self.shared.lock().submitted
     }
@@ -160,30 +164,32 @@ impl Log {
         self.shared.lock().segments.len()
     }
 
-    /// Keeps no freed segment to be used again, until the next segment is begun: for a log that nobody writes to. The spare stays.
+    /// Stops retaining freed segments for recycling until the next segment starts. For an idle WAL. The spare is kept.
     pub fn shrink(&self) {
         let mut state = self.shared.lock();
         let current = state.current;
         if state.shrunk_at.replace(current) != Some(current) {
-            self.shared.housework.notify_one();
+            self.shared.preallocator_work.notify_one();
         }
     }
 
-    /// Writes the live entries of a shard that lie in older segments into the current one, so that the old ones can go. Says
-    /// how many entries it wrote.
-    /// Where the disk has no room for another segment it ends before a step that would take more than half of what is left of the last one.
+    /// Copies a shard's live entries from older segments to the current one, so that the older ones can be freed. Returns the
+    /// number of entries copied.
+    ///
+    /// If the disk has no space for another segment, it stops before a step that would use more than half of the current
+    /// segment's remaining space.
     ///
     /// # Errors
-    /// As the log's.
+    /// If the WAL has failed or stopped.
     pub async fn copy_forward(&self, shard: ShardId) -> Result<u64, LogError> {
         copy_forward::copy_forward(&self.shared, shard).await
     }
 
-    /// Lets the writer finish what waits, close the last batch and end; later calls fail with [`LogError::Stopped`], and so do
-    /// those that wait for room on a full disk. Nothing works in the folder any more when it returns.
+    /// Lets the writer finish the queued operations, write a closing frame and exit. Later calls fail with [`LogError::Stopped`],
+    /// as do operations that are waiting for space on a full disk. No task accesses the directory after this returns.
     ///
     /// # Errors
-    /// What broke the log, if it broke.
+    /// The error that failed the WAL, if any.
     pub async fn shutdown(&self) -> Result<(), LogError> {
         self.shared.stop();
         // The sender lives as long as this handle.

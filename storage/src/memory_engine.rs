@@ -1,8 +1,8 @@
-//! An engine in memory with an explicit durable prefix: for nodes without a disk, and for simulation.
+//! In-memory storage engine with simulated crashes, for diskless nodes and the simulation.
 //!
 //! Invariants
-//! - [`MemoryDisk`] is what survives a node: an engine opened over it sees what was durable, in order.
-//! - A crash keeps a prefix of the ingestions, each whole.
+//! - A [`MemoryDisk`] outlives its node. An engine opened on it sees all durable ingestions, in order.
+//! - A crash keeps a prefix of the ingestions, each of them complete.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -14,28 +14,28 @@ use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, R
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
-/// The disk of a [`MemoryEngine`]: outlives it, so that a node can be started again.
+/// The disk of a [`MemoryEngine`]. It outlives the engine, so that a node can be restarted.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Disk>);
 
 #[derive(Default)]
 struct Disk {
     tables: Mutex<BTreeMap<String, Arc<MemoryTable>>>,
-    /// The ingestion with this number, and every later one, fails as if the node lost its power in it; 0 = none.
+    /// The ingestion with this number and all later ones fail, as in a power loss. 0 disables this.
     crash_at_ingestion: AtomicU64,
     ingestions: AtomicU64,
     reads: AtomicU64,
     compactions: AtomicU64,
     sweeps: AtomicU64,
-    /// What the next compactions come to instead of being done.
-    undone_compactions: Mutex<Vec<Compaction>>,
-    undone_sweeps: Mutex<Vec<Compaction>>,
-    /// How many runs each table says it has, if that is more than its one.
+    /// Injected outcomes for the next major compactions.
+    compaction_outcomes: Mutex<Vec<Compaction>>,
+    sweep_outcomes: Mutex<Vec<Compaction>>,
+    /// The run count that each keyspace reports, if above 1.
     runs: AtomicUsize,
     is_merging_held_up: AtomicBool,
     has_merge_failed: AtomicBool,
-    /// How often it still says that it has room; none: always.
-    looks_with_room: Mutex<Option<u64>>,
+    /// How many more space checks report free space. `None` is unlimited.
+    space_checks_left: Mutex<Option<u64>>,
 }
 
 impl MemoryDisk {
@@ -45,66 +45,66 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// From now on `ingestions` more succeed; the next one, and all after it, are lost and fail.
+    /// Simulates a power loss after `ingestions` more successful ingestions. All later ones fail and are lost.
     pub fn crash_after(&self, ingestions: u64) {
         let done = self.0.ingestions.load(Ordering::SeqCst);
         self.0.crash_at_ingestion.store(done + ingestions + 1, Ordering::SeqCst);
     }
 
-    /// The power is back: ingestions succeed again. To be called before an engine is opened over this disk.
+    /// Restores power, so that ingestions succeed again. Call this before reopening an engine on the disk.
     pub fn restart(&self) {
         self.0.crash_at_ingestion.store(0, Ordering::SeqCst);
     }
 
-    /// From now on `looks` more find room; the next one, and all after it, find none.
-    pub fn fill_up_after(&self, looks: u64) {
-        *lock(&self.0.looks_with_room) = Some(looks);
+    /// Reports free space to the next `checks` space checks, and a full disk to all later ones.
+    pub fn fill_up_after(&self, checks: u64) {
+        *lock(&self.0.space_checks_left) = Some(checks);
     }
 
-    /// The next `count` compactions are not done, and say this.
+    /// Makes the next `count` major compactions return `outcome`.
     pub fn leave_compactions(&self, count: usize, outcome: &Compaction) {
-        *lock(&self.0.undone_compactions) = vec![outcome.clone(); count];
+        *lock(&self.0.compaction_outcomes) = vec![outcome.clone(); count];
     }
 
-    /// The next `count` sweeps are not done, and say this.
+    /// Makes the next `count` blob GC runs return `outcome`.
     pub fn leave_sweeps(&self, count: usize, outcome: &Compaction) {
-        *lock(&self.0.undone_sweeps) = vec![outcome.clone(); count];
+        *lock(&self.0.sweep_outcomes) = vec![outcome.clone(); count];
     }
 
-    /// From now on each table says that it has so many runs, as one that is not merged.
+    /// Makes every keyspace report `runs` runs, as if background compaction were behind.
     pub fn set_runs(&self, runs: usize) {
         self.0.runs.store(runs, Ordering::SeqCst);
     }
 
-    /// From now on merges are held up, or not, as while a table is compacted.
+    /// Sets whether background compaction is reported as blocked, as it is during a major compaction.
     pub fn hold_up_merging(&self, is_held_up: bool) {
         self.0.is_merging_held_up.store(is_held_up, Ordering::SeqCst);
     }
 
-    /// From now on its tables say that a merge has failed, and ingest nothing.
+    /// Makes every keyspace report a failed background compaction and reject ingestions.
     pub fn fail_a_merge(&self) {
         self.0.has_merge_failed.store(true, Ordering::SeqCst);
     }
 
-    /// How many compactions were asked for so far.
+    /// The number of major compactions requested so far.
     #[must_use]
     pub fn compactions(&self) -> u64 {
         self.0.compactions.load(Ordering::SeqCst)
     }
 
-    /// How many sweeps were asked for so far.
+    /// The number of blob GC runs requested so far.
     #[must_use]
     pub fn sweeps(&self) -> u64 {
         self.0.sweeps.load(Ordering::SeqCst)
     }
 
-    /// How often rows or keys were read so far, views aside.
+    /// The number of reads so far, excluding those through views.
     #[must_use]
     pub fn reads(&self) -> u64 {
         self.0.reads.load(Ordering::SeqCst)
     }
 
-    /// How many ingestions were tried so far.
+    /// The number of ingestions attempted so far.
     #[must_use]
     pub fn ingestions(&self) -> u64 {
         self.0.ingestions.load(Ordering::SeqCst)
@@ -118,7 +118,7 @@ pub struct MemoryEngine {
 }
 
 impl MemoryEngine {
-    /// Opens an engine over what is durable on a disk.
+    /// Opens an engine on the durable state of `disk`.
     #[must_use]
     pub fn open(disk: MemoryDisk) -> Self {
         Self { disk }
@@ -144,9 +144,9 @@ impl Engine for MemoryEngine {
     }
 
     fn room_bytes(&self) -> Result<u64, EngineError> {
-        match &mut *lock(&self.disk.0.looks_with_room) {
+        match &mut *lock(&self.disk.0.space_checks_left) {
             Some(0) => return Ok(0),
-            Some(looks) => *looks -= 1,
+            Some(checks) => *checks -= 1,
             None => {}
         }
         Ok(u64::MAX)
@@ -155,7 +155,7 @@ impl Engine for MemoryEngine {
 
 struct MemoryTable {
     disk: std::sync::Weak<Disk>,
-    /// Replaced as a whole when it is written while a view holds it.
+    /// Copied on write while a view holds it.
     rows: Mutex<Arc<Rows>>,
 }
 
@@ -202,13 +202,13 @@ impl Table for MemoryTable {
             return Ok(());
         }
         if self.crashed() {
-            return Err(EngineError::Failed { operation: "ingest", reason: "the power is off".to_owned() });
+            return Err(EngineError::Failed { operation: "ingest", reason: "simulated power loss".to_owned() });
         }
         let mut rows = lock(&self.rows);
         let rows = Arc::make_mut(&mut rows);
         for (key, value) in run {
             match value {
-                // A copy, as a file would hold: a snapshot comes as a slice of its whole log entry.
+                // Copied, as a file would be. A snapshot is a slice that would pin its whole log entry.
                 Some(value) => rows.insert(key, Bytes::copy_from_slice(&value)),
                 None => rows.remove(&key),
             };
@@ -231,13 +231,13 @@ impl Table for MemoryTable {
     fn compact(&self, _is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
         let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
         disk.compactions.fetch_add(1, Ordering::SeqCst);
-        Ok(lock(&disk.undone_compactions).pop().unwrap_or(Compaction::Done))
+        Ok(lock(&disk.compaction_outcomes).pop().unwrap_or(Compaction::Done))
     }
 
     fn sweep(&self, _: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
         let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
         disk.sweeps.fetch_add(1, Ordering::SeqCst);
-        Ok(lock(&disk.undone_sweeps).pop().unwrap_or(Compaction::Done))
+        Ok(lock(&disk.sweep_outcomes).pop().unwrap_or(Compaction::Done))
     }
 
     fn compacted_bytes(&self) -> u64 {
@@ -249,7 +249,7 @@ impl Table for MemoryTable {
     }
 
     fn check(&self) -> Result<(), EngineError> {
-        let failed = EngineError::Failed { operation: "merge in the background", reason: "it was told to fail".to_owned() };
+        let failed = EngineError::Failed { operation: "background compaction", reason: "injected failure".to_owned() };
         if self.disk.upgrade().is_some_and(|disk| disk.has_merge_failed.load(Ordering::SeqCst)) { Err(failed) } else { Ok(()) }
     }
 
@@ -307,7 +307,7 @@ fn scan_row_keys(rows: &Rows, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError>
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nobody panics while holding it")
+    mutex.lock().expect("the lock is not poisoned")
 }
 
 #[cfg(test)]
@@ -322,12 +322,12 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_an_engine() {
+    fn memory_engine_passes_the_conformance_suite() {
         conformance::run(&MemoryDisk::new);
     }
 
     #[test]
-    fn a_value_keeps_nothing_of_what_it_was_a_part_of() {
+    fn stored_value_does_not_pin_its_source_buffer() {
         let (entry, disk) = (Bytes::from(vec![7; 1000]), MemoryDisk::new());
         let table = disk.open().open("t").expect("opens");
         table.ingest(&mut std::iter::once((Bytes::from_static(b"a"), Some(entry.slice(..10))))).expect("ingests");
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_whole_ingestions_only() {
+    fn crash_keeps_only_complete_ingestions() {
         let disk = MemoryDisk::new();
         let row = |key: &'static str| (Bytes::from_static(key.as_bytes()), Some(Bytes::new()));
         disk.crash_after(1);

@@ -1,13 +1,13 @@
-//! The memtable: what entries changed since the last flush, over the entries' own bytes.
+//! Memtable: the changes applied since the last flush.
 //!
-//! Bodies of atomic writes and chunks of snapshots are slices of the entry that brought them: nothing is copied. Apply changes
-//! the active memtable; a frozen one never changes again until it is flushed and let go.
+//! Write bodies and snapshot chunks are zero-copy slices of their log entries. Apply modifies the active memtable. A frozen one
+//! is immutable until it is flushed and dropped.
 //!
 //! Invariants
-//! - A journal that has a write here has its head here, and a head is here only if it changed.
-//! - A journal's writes lie in order, each one's `previous` the `last` of the one before it.
-//! - Positions of write references are dense.
-//! - Maps with hashed order are sorted before anything is written or answered from them.
+//! - A journal with a write here also has its head here. A head is here only if it changed.
+//! - A journal's writes are in order, and each one's `previous` is the `last` of the one before.
+//! - The positions of write references are dense.
+//! - Hash maps are sorted before their content is written or returned.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, Hasher};
@@ -24,21 +24,21 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::keys::position::WriteRef;
 use crate::keys::tag::Tagged;
 
-/// What an atomic write costs besides its part of the entry.
+/// Estimated memory per atomic write, excluding its slice of the entry.
 const WRITE_BYTES: usize = 240;
-/// What a head costs.
+/// Estimated memory per head.
 const HEAD_BYTES: usize = 512;
-/// What a tag costs for each event that carries it, in a vector that may be half empty.
+/// Estimated memory per tag of an event, in a vector that may be half empty.
 const TAGGED_BYTES: usize = 2 * size_of::<Tagged>();
-/// What a small row costs.
+/// Estimated memory per small row.
 const ROW_BYTES: usize = 128;
 
-/// Hashes by a seed that the node hands in, so that nobody outside can aim at one bucket.
+/// A hasher seeded by the node, to resist hash flooding.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seeded(pub(crate) u64);
 
 impl Seeded {
-    /// Under which every map of this seed has these journals.
+    /// The hashes of these journals in any map with this seed.
     pub(crate) fn hashes<'a>(self, persistence_ids: impl Iterator<Item = &'a PersistenceId>) -> Vec<u64> {
         persistence_ids.map(|persistence_id| self.hash_one(persistence_id)).collect()
     }
@@ -65,7 +65,7 @@ impl Hasher for SeededHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // One multiplication spreads a number over the high bits, the rotation brings them down to where buckets are chosen.
+        // The multiplication mixes into the high bits. The rotation moves them to the low bits, which select the bucket.
         self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26);
     }
 
@@ -74,22 +74,22 @@ impl Hasher for SeededHasher {
     }
 }
 
-/// Where a map nearly always has a journal, if it had it when it was [prefetched](prefetch_entries). Only the name that is there tells.
+/// A journal's likely index in a map, from [`prefetch_entries`]. It must be verified by comparing the persistence id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Guess(usize);
 
 impl Default for Guess {
-    /// Nowhere.
+    /// Matches no index.
     fn default() -> Self {
         Self(usize::MAX)
     }
 }
 
-/// Asks for the memory of what a map has for the journals with these [hashes](Seeded::hashes), all at once. Gives a guess for each.
+/// Prefetches the map entries with these [hashes](Seeded::hashes) into the CPU cache, and returns a guess for each.
 ///
-/// Hashed beforehand, the look-ups are so short that the processor waits for several at a time.
+/// With precomputed hashes the lookups are so short that the CPU overlaps their cache misses.
 pub(crate) fn prefetch_entries<V>(map: &IndexMap<PersistenceId, V, Seeded>, hashes: &[u64]) -> Vec<Guess> {
-    // To compare names would be to wait for each.
+    // Comparing the keys would stall on each cache miss.
     let guess = |hash: &u64| map.raw_entry_v1().index_from_hash(*hash, |_| true).map(Guess).unwrap_or_default();
     let guesses: Vec<Guess> = hashes.iter().map(guess).collect();
     for (persistence_id, value) in guesses.iter().filter_map(|guess| map.get_index(guess.0)) {
@@ -99,57 +99,57 @@ pub(crate) fn prefetch_entries<V>(map: &IndexMap<PersistenceId, V, Seeded>, hash
     guesses
 }
 
-/// Those of a journal's writes that hold `from` or later numbers.
+/// The suffix of a journal's writes that holds `from` or later sequence numbers.
 pub(crate) fn writes_from(writes: &[StoredWrite], from: SequenceNumber) -> &[StoredWrite] {
-    // Mostly each has one event, and every step of a search would be a miss of the processor's cache.
+    // Most writes have one event, so try direct indexing first. Each step of a binary search would be a CPU cache miss.
     let guess = writes.first().map_or(0, |first| from.0.saturating_sub(first.first.0) as usize);
     let is_right = writes.get(guess).is_some_and(|write| write.first == from);
     &writes[if is_right { guess } else { writes.partition_point(|write| write.last < from) }..]
 }
 
-/// What one journal got.
+/// One journal's changes.
 #[derive(Debug)]
 pub(crate) struct JournalPart {
     pub(crate) head: Head,
-    /// Whether the journal began here.
+    /// Whether the journal was created in this memtable.
     pub(crate) is_new: bool,
     pub(crate) writes: Vec<StoredWrite>,
 }
 
-/// Numbers of a journal that were removed.
+/// A range of permanently deleted sequence numbers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Removal {
-    /// Those up to here are an earlier one's.
+    /// The start, exclusive. An earlier removal covers the numbers up to it.
     pub(crate) after: SequenceNumber,
-    /// The last, inclusive.
+    /// The end, inclusive.
     pub(crate) to: SequenceNumber,
 }
 
-/// See the module.
+/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Memtable {
-    /// In the order in which they came.
+    /// In insertion order.
     pub(crate) parts: IndexMap<PersistenceId, JournalPart, Seeded>,
-    /// Where each journal's part is.
+    /// Each journal's index in `parts`.
     journals: HashMap<JournalId, usize, Seeded>,
-    /// The part whose head changed last: the next write is nearly always its.
+    /// The part whose head changed last. The next write nearly always belongs to it.
     newest_part: usize,
     /// By position.
     pub(crate) refs: Vec<WriteRef>,
     /// By position.
     beginnings: Vec<Beginning>,
-    /// The events of each tag, by position. Their rows are made by the flush, off the thread that carries consensus.
+    /// The events of each tag, by position. The flush encodes their rows, off the Raft thread.
     pub(crate) tags: IndexMap<Box<str>, Vec<Tagged>, Seeded>,
-    /// None: no longer visible.
+    /// `None` is a deleted snapshot.
     pub(crate) snapshots: BTreeMap<(JournalId, SequenceNumber), Option<SnapshotRecord>>,
     pub(crate) snapshot_chunks: BTreeMap<(JournalId, SaveId, u32), Bytes>,
-    /// Saves whose chunks of before go, with how many there were; chunks that are in `snapshot_chunks` came later.
+    /// Saves whose earlier chunks are deleted, with the chunk count. Any chunks in `snapshot_chunks` were written later.
     pub(crate) dropped_saves: BTreeMap<(JournalId, SaveId), u32>,
-    /// Journals whose events up to a number were removed.
+    /// Permanent deletions, by journal.
     pub(crate) removals: BTreeMap<JournalId, Removal>,
-    /// How many numbers these removals took.
+    /// The total sequence numbers that these removals cover.
     pub(crate) numbers_removed: u64,
-    /// What counts towards its flush: its estimated memory, and commands that were refused.
+    /// The size that triggers a flush: estimated memory, plus rejected commands.
     pub(crate) bytes: usize,
 }
 
@@ -171,7 +171,7 @@ impl Memtable {
         }
     }
 
-    /// An empty one with room for as much as this one has got: to grow is to move all that is there, while entries wait.
+    /// An empty memtable with capacity for this one's content. Growing a map moves all its entries, which would stall apply.
     pub(crate) fn successor(&self) -> Self {
         let mut next = Self::new(*self.parts.hasher());
         next.parts.reserve(self.parts.len());
@@ -180,28 +180,29 @@ impl Memtable {
         next
     }
 
-    /// Counts an entry's commands, stored or refused: a slice of one keeps the whole entry, and the log keeps all of them until the flush.
+    /// Accounts for all commands of an entry, including rejected ones. One slice pins the whole entry, and the WAL keeps every
+    /// entry until the flush.
     pub(crate) fn count(&mut self, batch: &Batch) {
         self.bytes += batch.commands.iter().map(Command::encoded_len).sum::<usize>();
     }
 
-    /// Asks for the memory that commands on the journals with these hashes are about to use, all at once: their heads, and where their next writes go.
-    /// A write that is stored where the cache has nothing holds up the next command. Gives a guess for each.
+    /// Prefetches the heads and next write slots of the journals with these hashes, and returns a guess for each. Storing a write
+    /// to uncached memory would stall the next command.
     pub(crate) fn prefetch(&mut self, hashes: &[u64]) -> Vec<Guess> {
         let guesses = prefetch_entries(&self.parts, hashes);
-        for Guess(place) in &guesses {
-            let Some((_, part)) = self.parts.get_index_mut(*place) else { continue };
+        for Guess(index) in &guesses {
+            let Some((_, part)) = self.parts.get_index_mut(*index) else { continue };
             part.writes.spare_capacity_mut().first().into_iter().for_each(prefetch);
         }
         guesses
     }
 
-    /// The place of a journal's part, if the guess is right: then its name need not be hashed again.
-    pub(crate) fn guessed(&self, persistence_id: &PersistenceId, Guess(place): Guess) -> Option<usize> {
-        self.parts.get_index(place).is_some_and(|(there, _)| there == persistence_id).then_some(place)
+    /// The index of a journal's part if the guess is right, which saves hashing its id again.
+    pub(crate) fn guessed(&self, persistence_id: &PersistenceId, Guess(index): Guess) -> Option<usize> {
+        self.parts.get_index(index).is_some_and(|(found, _)| found == persistence_id).then_some(index)
     }
 
-    /// Takes note that a journal's numbers are removed further than they were, if they are.
+    /// Records that a journal's removal watermark advanced from `after` to `to`, if it did.
     pub(crate) fn remove(&mut self, journal: JournalId, after: SequenceNumber, to: SequenceNumber) {
         if to > after {
             self.removals.entry(journal).or_insert(Removal { after, to }).to = to;
@@ -210,11 +211,11 @@ impl Memtable {
         }
     }
 
-    /// Changes a head; `is_new` tells whether the journal begins with it.
+    /// Sets a head. `is_new` is whether this creates the journal.
     pub(crate) fn put_head(&mut self, persistence_id: &PersistenceId, guess: Guess, head: Head, is_new: bool) {
         let journal = head.journal;
-        if let Some(place) = self.guessed(persistence_id, guess).or_else(|| self.parts.get_index_of(persistence_id)) {
-            (self.newest_part, self.parts[place].head) = (place, head);
+        if let Some(index) = self.guessed(persistence_id, guess).or_else(|| self.parts.get_index_of(persistence_id)) {
+            (self.newest_part, self.parts[index].head) = (index, head);
             return;
         }
         self.bytes += HEAD_BYTES + persistence_id.as_bytes().len();
@@ -223,36 +224,36 @@ impl Memtable {
         self.journals.insert(journal, self.newest_part);
     }
 
-    /// What a journal got.
+    /// A journal's changes, if any.
     pub(crate) fn part(&self, journal: JournalId) -> Option<&JournalPart> {
         Some(&self.parts[*self.journals.get(&journal)?])
     }
 
-    /// Name and head of a journal that got something.
+    /// The persistence id and head of a journal that has changes here.
     pub(crate) fn journal(&self, journal: JournalId) -> Option<(&PersistenceId, &Head)> {
         self.parts.get_index(*self.journals.get(&journal)?).map(|(persistence_id, part)| (persistence_id, &part.head))
     }
 
-    /// Appends a write whose journal's head was changed before.
+    /// Appends a write. Its journal's head must already be set.
     ///
     /// # Errors
-    /// The body is malformed.
+    /// If the body is malformed.
     pub(crate) fn append(&mut self, write: StoredWrite) -> Result<(), DecodeError> {
         self.bytes += WRITE_BYTES;
         write.visit_tags(|name, TaggedEvent { sequence_number, position }| {
             self.put_tag(name, Tagged { position, journal: write.journal, sequence_number });
         })?;
         self.refs.push(WriteRef::from(&write));
-        let place = match self.parts.get_index(self.newest_part) {
+        let index = match self.parts.get_index(self.newest_part) {
             Some((_, part)) if part.head.journal == write.journal => self.newest_part,
             _ => *self.journals.get(&write.journal).expect("a write's head is changed before it is appended"),
         };
-        let (persistence_id, part) = self.parts.get_index_mut(place).expect("parts stay where they are");
+        let (persistence_id, part) = self.parts.get_index_mut(index).expect("parts are never removed");
         if write.begins_journal() {
             self.bytes += ROW_BYTES;
             self.beginnings.push(Beginning { persistence_id: persistence_id.clone(), position: write.position });
         }
-        // Of many journals most get one write, and a vector would begin with room for four.
+        // With many journals, most get only one write, and a vector would start with capacity for four.
         if part.writes.is_empty() {
             part.writes.reserve_exact(1);
         }
@@ -263,7 +264,7 @@ impl Memtable {
     fn put_tag(&mut self, name: &str, event: Tagged) {
         self.bytes += TAGGED_BYTES;
         match self.tags.get_mut(name) {
-            // No node writes a tag twice into an event; a run with one key twice would stop every replica.
+            // No node writes duplicate tags, but a duplicate key in a run would stop every replica.
             Some(events) if events.last() == Some(&event) => {}
             Some(events) => events.push(event),
             None => {
@@ -300,12 +301,12 @@ impl Memtable {
         *dropped = chunks.max(*dropped);
     }
 
-    /// Whether its flush lets rows below it go.
-    pub(crate) fn gives_space_back(&self) -> bool {
+    /// Whether flushing it makes earlier rows reclaimable.
+    pub(crate) fn has_deletions(&self) -> bool {
         !self.removals.is_empty() || !self.dropped_saves.is_empty()
     }
 
-    /// The write that begins at a number.
+    /// The write that starts at sequence number `first`.
     pub(crate) fn write_at(&self, journal: JournalId, first: SequenceNumber) -> Option<&StoredWrite> {
         let writes = &self.part(journal)?.writes;
         let index = writes.binary_search_by_key(&first, |write| write.first).ok()?;
@@ -334,7 +335,7 @@ impl Memtable {
         &events[events.partition_point(|event| event.position < from)..]
     }
 
-    /// Journals that begin at `from` or later.
+    /// The journals that start at `from` or later.
     pub(crate) fn beginnings_from(&self, from: Position) -> &[Beginning] {
         &self.beginnings[self.beginnings.partition_point(|beginning| beginning.position < from)..]
     }
@@ -351,16 +352,16 @@ mod tests {
     use crate::store::tests::world::id;
 
     #[test]
-    fn what_is_prefetched_for_a_journal_is_nearly_always_its_own() {
+    fn prefetch_guess_is_nearly_always_right() {
         let mut map = IndexMap::with_hasher(Seeded(7));
         map.extend((0..1_000).map(|journal| (id(&journal.to_string()), ())));
         let guesses = prefetch_entries(&map, &map.hasher().hashes(map.keys()));
-        let own = guesses.into_iter().enumerate().filter(|(place, guess)| Guess(*place) == *guess).count();
+        let own = guesses.into_iter().enumerate().filter(|(index, guess)| Guess(*index) == *guess).count();
         assert!(own > 900, "{own} of 1000");
     }
 
     #[test]
-    fn a_head_is_changed_whatever_is_guessed_of_its_place() {
+    fn put_head_is_correct_for_any_guess() {
         for guess in [Guess::default(), Guess(0), Guess(1), Guess(2)] {
             let mut memtable = Memtable::new(Seeded(7));
             for (name, journal, highest) in [("a", 1, 1), ("b", 2, 1), ("b", 2, 2)] {

@@ -1,50 +1,50 @@
-//! Counts reads of a disk, for whoever looks on: where some have begun and none ends, the disk hangs.
+//! Read progress counters for disk stall detection: the disk has stalled if reads are in progress and none completes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The count of one kind of reads; clones share it.
+/// Progress counters for one kind of read. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Reads(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    begun: AtomicU64,
+    started: AtomicU64,
     ended: AtomicU64,
 }
 
-/// The count at one moment.
+/// A sample of the counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadsProgress {
-    /// Whether any read is under way.
+    /// Whether any read is in progress.
     pub is_under_way: bool,
-    /// How many have ended, however; or steps of them.
+    /// The number of reads and read steps that have ended, successfully or not.
     pub ended: u64,
 }
 
-/// A read that is under way; it has ended when this is dropped.
+/// A guard for a read in progress. Dropping it ends the read.
 #[derive(Debug)]
 pub struct UnderWay(Reads);
 
 impl Reads {
-    /// One more read begins.
+    /// Records the start of a read.
     #[must_use]
     pub fn begin(&self) -> UnderWay {
-        self.0.begun.fetch_add(1, Ordering::AcqRel);
+        self.0.started.fetch_add(1, Ordering::AcqRel);
         UnderWay(self.clone())
     }
 
-    /// A read that is made of many has got one step further.
+    /// Records one completed step of a long read.
     pub fn note_step(&self) {
-        self.0.begun.fetch_add(1, Ordering::AcqRel);
+        self.0.started.fetch_add(1, Ordering::AcqRel);
         self.0.ended.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// How far they are.
+    /// Samples the counters.
     #[must_use]
     pub fn progress(&self) -> ReadsProgress {
         let ended = self.0.ended.load(Ordering::Acquire);
-        ReadsProgress { is_under_way: self.0.begun.load(Ordering::Acquire) > ended, ended }
+        ReadsProgress { is_under_way: self.0.started.load(Ordering::Acquire) > ended, ended }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Files whose syncs do nothing: what an append costs where the disk answers at once. A crash would lose everything.
+//! A file system whose syncs are no-ops, to measure an append without disk latency. It is not crash-safe.
 
 use std::io;
 use std::path::Path;
@@ -8,12 +8,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_storage::fs::{DirLock, DiskSpace, File, Fs, OpenMode, OsFs};
 
-/// The operating system's files, without their syncs.
+/// [`OsFs`] without fsync.
 #[derive(Debug)]
 pub struct Unsynced(OsFs);
 
 impl Unsynced {
-    /// Takes the syncs away from `files`.
+    /// Wraps `files`.
     pub fn new(files: OsFs) -> Self {
         Self(files)
     }

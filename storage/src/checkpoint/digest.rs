@@ -1,10 +1,11 @@
-//! One number over a shard's whole logical state: replicas that have applied the same entry have the same.
+//! State digest: a hash of a shard's full logical state. It is equal on replicas that have applied the same entry.
 //!
-//! The hash over decisions that the rules keep says that replicas decided alike; this one is made of what they really store.
+//! The state machine's running hash shows that replicas made the same decisions. This one covers the data that they actually
+//! store.
 //!
 //! Invariants
-//! - What replicas do at times of their own leaves no trace: flushes, the grouping of rows, giving back space, installed checkpoints.
-//! - Comparable between nodes of one version of Cairn.
+//! - It does not depend on replica-local activity: flushes, row grouping, tombstone GC or checkpoint installs.
+//! - It is comparable between nodes that run the same version of Cairn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use crate::keys::{self, Family};
 use crate::store::{ShardStore, StoreError};
 
 impl ShardStore {
-    /// The last entry applied, and a hash over everything that the tables hold then. Flushes, and reads everything: as costly as a
-    /// checkpoint.
+    /// Returns the last applied entry and a hash of the state at that entry. It flushes and reads the whole store, so it costs as
+    /// much as a checkpoint.
     ///
     /// # Errors
     /// [`StoreError`]
@@ -33,7 +34,7 @@ impl ShardStore {
 }
 
 impl Checkpoint {
-    /// A hash over the state that this is.
+    /// Returns a hash of the checkpoint's state.
     ///
     /// # Errors
     /// [`StoreError`]
@@ -58,10 +59,11 @@ impl Checkpoint {
 #[derive(Default)]
 struct Digest {
     hash: Xxh3,
-    /// Journals with permanently deleted events, whose rows may still be there or not. Heads come before everything that asks.
+    /// Permanent delete watermarks. GC may or may not have removed the rows below them. Heads are scanned before the rows that
+    /// need this.
     removed_to: BTreeMap<JournalId, SequenceNumber>,
-    /// Writes that begin at or below that and reach beyond it. Chunks come before positions.
-    reaching_beyond: BTreeSet<(JournalId, SequenceNumber)>,
+    /// Writes that straddle the watermark. Chunks are scanned before positions.
+    straddling: BTreeSet<(JournalId, SequenceNumber)>,
     buffer: Vec<u8>,
 }
 
@@ -71,18 +73,18 @@ impl Digest {
             Record::Opening { .. } | Record::Removal(..) => return,
             Record::Write(write) if self.is_removed(write.journal, write.last) => return,
             Record::Tag(row) if self.is_removed(row.journal, row.sequence_number) => return,
-            // Each alone: how many stand in a row is up to the flush. What was removed is joined sooner or later.
+            // Hashed one by one, because their grouping into rows depends on flush timing. GC eventually collapses deleted ones.
             Record::Positions(writes) => {
                 for write in writes {
                     let is_gone = write.is_removed() || self.is_removed(write.journal, write.first);
-                    if !is_gone || self.reaching_beyond.contains(&(write.journal, write.first)) {
+                    if !is_gone || self.straddling.contains(&(write.journal, write.first)) {
                         self.put(&Record::Positions(vec![write]));
                     }
                 }
                 return;
             }
             Record::Write(ref write) if self.is_removed(write.journal, write.first) => {
-                self.reaching_beyond.insert((write.journal, write.first));
+                self.straddling.insert((write.journal, write.first));
             }
             Record::Head(_, ref head) if head.removed_to.0 > 0 => {
                 self.removed_to.insert(head.journal, head.removed_to);

@@ -1,7 +1,7 @@
-//! Frames: the envelope of a checkpoint's records.
+//! Checkpoint framing, with chained checksums.
 //!
-//! magic (4) | version (1) | kind (1) | index (8) | length of the body (4) | body | checksum (8). Numbers are big-endian. The
-//! checksum covers everything before it and, through its seed, all frames before this one.
+//! Layout: magic (4) | version (1) | kind (1) | index (8) | body length (4) | body | checksum (8). Integers are big-endian. The
+//! checksum covers the rest of the frame and is seeded with the previous frame's checksum.
 
 use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -9,30 +9,29 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const MAGIC: [u8; 4] = *b"CKPT";
 const HEADER_BYTES: usize = 18;
 const CHECKSUM_BYTES: usize = 8;
-/// A frame begins so many bytes into its buffer. Whoever sends it copies it behind a short header in another large buffer, which is aligned alike;
-/// and on AMD's Zen 3 glibc 2.36 copies many times slower to an address that is, modulo 4,096, just above the source's.
+/// The offset of a frame in its buffer. The sender copies the frame after a short header into another large buffer with the same
+/// alignment. On AMD Zen 3, glibc 2.36 copies many times slower if the destination is just above the source modulo 4,096.
 const LEAD_BYTES: usize = 64;
 
-/// The version of the format of checkpoints. Persisted nowhere, but spoken between nodes of different versions.
+/// The checkpoint format version. It is never persisted, but nodes of different versions exchange it.
 pub(super) const VERSION: u8 = 1;
 
-/// What a frame holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FrameKind {
-    /// Records.
+    /// A sequence of records.
     Records = 1,
-    /// The number of records before it: nothing follows.
+    /// The final frame. It holds the total record count.
     End = 2,
 }
 
-/// The place of a frame's header, with room behind it for a body of so many bytes.
+/// Allocates a frame buffer with a blank header and capacity for `body_bytes`.
 pub(super) fn begin(body_bytes: usize) -> Vec<u8> {
     let mut buffer = Vec::with_capacity(LEAD_BYTES + HEADER_BYTES + body_bytes + CHECKSUM_BYTES);
     buffer.resize(LEAD_BYTES + HEADER_BYTES, 0);
     buffer
 }
 
-/// How the next frame is linked to the ones before it.
+/// The index and checksum seed of the next frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Link {
     index: u64,
@@ -44,7 +43,7 @@ impl Link {
         self.index == 0
     }
 
-    /// Makes the next frame of what [`begin`] gave, with the body behind it.
+    /// Completes the next frame. `buffer` comes from [`begin`], with the body appended.
     pub(super) fn seal(&mut self, kind: FrameKind, mut buffer: Vec<u8>) -> Bytes {
         let frame = &mut buffer[LEAD_BYTES..];
         let length = u32::try_from(frame.len() - HEADER_BYTES).expect("a frame holds little more than one atomic write");
@@ -60,15 +59,15 @@ impl Link {
         Bytes::from(buffer).slice(LEAD_BYTES..)
     }
 
-    /// Opens the next frame; the error says what is wrong with it.
+    /// Validates the next frame and returns its kind and body. The error text completes "a frame is ...".
     pub(super) fn open(&mut self, frame: &Bytes) -> Result<(FrameKind, Bytes), String> {
         let (content, checksum) = frame.split_last_chunk::<CHECKSUM_BYTES>().ok_or("too short")?;
         let (header, body) = content.split_first_chunk::<HEADER_BYTES>().ok_or("too short")?;
         if header[..4] != MAGIC {
-            return Err("not a frame".to_owned());
+            return Err("missing its magic number".to_owned());
         }
         if header[4] != VERSION {
-            return Err(format!("of version {}, and this build knows up to {VERSION}", header[4]));
+            return Err(format!("of version {}, but this build supports up to {VERSION}", header[4]));
         }
         let kind = match header[5] {
             1 => FrameKind::Records,
@@ -83,7 +82,7 @@ impl Link {
         }
         let expected = xxh3_64_with_seed(content, self.chain);
         if *checksum != expected.to_be_bytes() {
-            return Err("damaged, or of another checkpoint".to_owned());
+            return Err("corrupt or from another checkpoint".to_owned());
         }
         *self = Self { index: self.index + 1, chain: expected };
         Ok((kind, frame.slice(HEADER_BYTES..HEADER_BYTES + body.len())))

@@ -1,7 +1,7 @@
-//! Installing a checkpoint: frame by frame into a new generation, which becomes current in one step when it is complete.
+//! Checkpoint installation: builds a new generation frame by frame, and switches to it atomically when it is complete.
 //!
-//! Positions are held to be dense, and a journal to have no hole between two writes. That it lacks its first or last ones its readers find, here
-//! as at the sender: it would take memory for each journal.
+//! It verifies that positions are dense and that no journal has a gap between two writes. It does not check for missing first or
+//! last writes, which would need memory per journal. Readers detect those, as they do on the sender.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,43 +16,45 @@ use crate::engine::{EngineError, Manner, RunRow, Table};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
-use crate::store::{Generation, Inner, InstallTurn, ShardStore, StoreError, chunk_rows, drop_others, make_current};
+use crate::store::{Generation, Inner, InstallLock, ShardStore, StoreError, chunk_rows, drop_others, make_current};
 
-/// Rows are ingested when they reach this many bytes at least,
+/// Lower bound on the size of one ingested run.
 const RUN_BYTES_MIN: u64 = 16 * 1024 * 1024;
-/// and this many at most: they are in memory until then.
+/// Upper bound on the size of one ingested run, which is buffered in memory.
 const RUN_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// Between the two a checkpoint is cut into so many runs. Each stays a file, however few its keys are, and what fjall does for one more, or
-/// to choose among them for a merge, grows with the square and the cube of their number.
+/// Target number of runs per checkpoint, within those bounds. Each run remains one SST however few keys it has. fjall's cost is
+/// quadratic in the SST count for adding one, and cubic for picking a compaction.
 const RUNS: u64 = 1024;
-/// Or when they are so many: a small one takes several times its bytes of memory.
+/// Row limit of a run. In memory, a small row takes several times its encoded size.
 const RUN_ROWS_MAX: usize = 512 * 1024;
 
-/// Why a checkpoint was not installed. The tables are as they were.
+/// Why a checkpoint was not installed. The state store is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
-    /// What came is not a whole, undamaged checkpoint of this shard: let this installation go and ask for another one.
-    #[error("the checkpoint is refused: {reason}")]
+    /// The stream is not a complete, intact checkpoint of this shard. Drop this installation and request another checkpoint.
+    #[error("checkpoint rejected: {reason}")]
     Refused {
         /// What is wrong with it.
         reason: String,
     },
-    /// It does not fit beside what is there, which is needed until it is whole.
-    #[error("the disk has no room for a checkpoint of {bytes} bytes beside what is there: {free_bytes} are free")]
+    /// Not enough disk space for the checkpoint and the current generation, which is kept until the installation completes.
+    #[error(
+        "not enough disk space for a checkpoint of {bytes} bytes in addition to the current state: {free_bytes} bytes are free"
+    )]
     NoRoom {
-        /// What it takes, or the next part of it.
+        /// The size of the checkpoint, or of its next run.
         bytes: u64,
-        /// What may still be written.
+        /// The bytes available for writing.
         free_bytes: u64,
     },
-    /// The tables themselves failed.
+    /// The state store failed.
     #[error(transparent)]
     Tables(#[from] StoreError),
 }
 
 impl CheckpointError {
-    /// A failure of the engine stops the tables, here as everywhere.
-    fn noted(self, inner: &Inner) -> Self {
+    /// Reports a store error to the store, which stops on an engine failure.
+    fn report_to(self, inner: &Inner) -> Self {
         match self {
             Self::Tables(error) => Self::Tables(inner.note(error)),
             refused => refused,
@@ -70,35 +72,35 @@ fn refused(reason: impl Into<String>) -> CheckpointError {
     CheckpointError::Refused { reason: reason.into() }
 }
 
-/// A checkpoint that is being installed. What there is of it goes when it fails or is dropped.
+/// A checkpoint installation in progress. Its partial data is discarded if it fails or is dropped.
 pub struct CheckpointInstall {
     inner: Arc<Inner>,
-    /// None after an error, or when a call was abandoned half-way.
+    /// `None` after an error or a canceled call.
     builder: Option<Builder>,
 }
 
-/// A checkpoint that was installed as a whole and is durable, but not current yet.
+/// A fully installed, durable checkpoint that is not yet the current generation.
 pub struct CompleteCheckpoint {
     next: NextGeneration,
     table: Arc<dyn Table>,
     meta: Meta,
 }
 
-/// A generation that is being made, and the turn to do so. It is wherever somebody works on it; once nobody does, the flusher drops it unless
-/// it is current.
+/// A generation under construction, with the install lock. It moves with the job that works on it. Once it is dropped, the flush
+/// task deletes the generation unless it has become current.
 struct NextGeneration {
-    turn: InstallTurn,
+    install_lock: InstallLock,
     generation: Generation,
 }
 
 impl CompleteCheckpoint {
-    /// The last entry whose effects it holds.
+    /// The last applied entry that it includes.
     #[must_use]
     pub fn applied(&self) -> Option<EntryId> {
         self.meta.applied
     }
 
-    /// The membership in force at that entry.
+    /// The membership in effect at that entry.
     #[must_use]
     pub fn membership(&self) -> Option<&Membership> {
         self.meta.membership.as_ref()
@@ -106,51 +108,51 @@ impl CompleteCheckpoint {
 }
 
 impl ShardStore {
-    /// Begins to install a checkpoint as a new generation, which takes so many bytes at its sender; 0: it is not known. One at a time.
+    /// Starts installing a checkpoint as a new generation. `bytes` is its size on the sender, or 0 if unknown.
     ///
     /// # Errors
-    /// [`StoreError::TooMany`] while another installation is under way; [`CheckpointError::NoRoom`]; [`StoreError::Broken`].
+    /// [`StoreError::TooMany`] if another installation is in progress; [`CheckpointError::NoRoom`]; [`StoreError::Broken`].
     pub async fn begin_install(&self, bytes: u64) -> Result<CheckpointInstall, CheckpointError> {
         let inner = Arc::clone(&self.inner);
-        let turn = InstallTurn::take(&inner)?;
-        let flush_turn = inner.flush_turn().await;
-        // After a switch that failed the next generation may be the current one.
+        let install_lock = InstallLock::take(&inner)?;
+        let flush_lock = inner.flush_lock().await;
+        // After a failed switch, the next generation may already be the current one.
         inner.check()?;
         let current = Generation { shard: inner.shard, number: inner.state().generation };
         let generation = Generation { number: current.number + 1, ..current };
-        let next = NextGeneration { turn, generation };
-        let begun = inner.blocking.run(move || {
-            let _turn = flush_turn;
-            drop_others(&*next.turn.inner.engine, current)?;
-            check_room(&next.turn.inner, bytes)?;
-            let table = next.turn.inner.engine.open(&generation.table_name()).map_err(StoreError::from)?;
+        let next = NextGeneration { install_lock, generation };
+        let opened = inner.blocking.run(move || {
+            let _flush_lock = flush_lock;
+            drop_others(&*next.install_lock.inner.engine, current)?;
+            check_free_space(&next.install_lock.inner, bytes)?;
+            let table = next.install_lock.inner.engine.open(&generation.table_name()).map_err(StoreError::from)?;
             Ok::<_, CheckpointError>(Builder::new(next, table, CheckpointInstall::run_bytes(bytes)))
         });
-        let builder = Some(begun.await.map_err(|error| error.noted(&inner))?);
+        let builder = Some(opened.await.map_err(|error| error.report_to(&inner))?);
         Ok(CheckpointInstall { inner, builder })
     }
 
-    /// Makes an installed checkpoint the state of the shard, durably and in one step; the generation before it is dropped.
+    /// Atomically and durably makes an installed checkpoint the shard's state, and drops the previous generation.
     ///
     /// # Errors
-    /// [`CheckpointError::Refused`] if it is not newer than what is applied here; else the node stops.
+    /// [`CheckpointError::Refused`] if it is not newer than the applied state. Any other error stops the node.
     pub async fn switch(&self, complete: CompleteCheckpoint) -> Result<Option<EntryId>, CheckpointError> {
         let inner = Arc::clone(&self.inner);
-        let (apply_turn, flush_turn) = inner.both_turns().await;
+        let (apply_lock, flush_lock) = inner.lock_apply_and_flush().await;
         let applied = inner.state().meta.applied;
         if complete.meta.applied.map(|entry| entry.index) <= applied.map(|entry| entry.index) {
-            return Err(refused("it is not newer than what is applied"));
+            return Err(refused("it is not newer than the applied state"));
         }
         let installed = complete.meta.applied;
         let blocking = Arc::clone(&inner.blocking);
-        // One job from the pointer on: what is durable and what is in memory never part, even if the caller stops waiting.
+        // A single job, so that the on-disk and in-memory generations cannot diverge if the caller is canceled.
         let switched = blocking.run(move || {
-            let _turns = (apply_turn, flush_turn);
+            let _locks = (apply_lock, flush_lock);
             let CompleteCheckpoint { next, table, meta } = complete;
             let switched = make_current(&*inner.engine, next.generation)
                 .and_then(|()| inner.replace(table, next.generation.number, meta))
                 .and_then(|()| drop_others(&*inner.engine, next.generation));
-            // Before the generation is let go: which one is current is not known any more, so that none may be dropped.
+            // Fail the store before releasing the install lock. The current generation is now unknown, so none may be deleted.
             switched.map_err(|error| inner.fail(error))
         });
         switched.await?;
@@ -160,7 +162,7 @@ impl ShardStore {
 }
 
 impl CheckpointInstall {
-    /// How many bytes are gathered, and then written behind one frame, of a checkpoint that takes so many.
+    /// The bytes buffered per ingested run for a checkpoint of the given size. One call of `write` may write that much.
     #[must_use]
     pub fn run_bytes(checkpoint_bytes: u64) -> usize {
         (checkpoint_bytes / RUNS).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX) as usize
@@ -169,28 +171,28 @@ impl CheckpointInstall {
     /// Writes the next frame.
     ///
     /// # Errors
-    /// [`CheckpointError::Refused`] if it is not the next frame, or damaged; after an error the installation is over.
+    /// [`CheckpointError::Refused`] if the frame is out of order or corrupt. Any error ends the installation.
     pub async fn write(&mut self, frame: Bytes) -> Result<(), CheckpointError> {
-        let mut builder = self.builder.take().ok_or_else(|| refused("the installation has failed before"))?;
+        let mut builder = self.builder.take().ok_or_else(|| refused("the installation has already failed"))?;
         let written = self.inner.blocking.run_in_background(move || {
             builder.add(&frame)?;
             Ok::<_, CheckpointError>(builder)
         });
-        self.builder = Some(written.await.map_err(|error| error.noted(&self.inner))?);
+        self.builder = Some(written.await.map_err(|error| error.report_to(&self.inner))?);
         Ok(())
     }
 
-    /// Completes the installation: everything is durable when it returns.
+    /// Completes the installation. All data is durable on return.
     ///
     /// # Errors
-    /// [`CheckpointError::Refused`] if the last frame has not come.
+    /// [`CheckpointError::Refused`] if the last frame is missing.
     pub async fn finish(mut self) -> Result<CompleteCheckpoint, CheckpointError> {
-        let builder = self.builder.take().ok_or_else(|| refused("the installation has failed before"))?;
-        self.inner.blocking.run_in_background(move || builder.finish()).await.map_err(|error| error.noted(&self.inner))
+        let builder = self.builder.take().ok_or_else(|| refused("the installation has already failed"))?;
+        self.inner.blocking.run_in_background(move || builder.finish()).await.map_err(|error| error.report_to(&self.inner))
     }
 }
 
-fn check_room(inner: &Inner, bytes: u64) -> Result<(), CheckpointError> {
+fn check_free_space(inner: &Inner, bytes: u64) -> Result<(), CheckpointError> {
     let free_bytes = inner.engine.room_bytes().map_err(StoreError::from)?;
     if free_bytes < bytes.saturating_add(inner.settings.install_free_bytes_min) {
         return Err(CheckpointError::NoRoom { bytes, free_bytes });
@@ -198,7 +200,7 @@ fn check_room(inner: &Inner, bytes: u64) -> Result<(), CheckpointError> {
     Ok(())
 }
 
-/// Turns records into rows of a new table.
+/// Converts records into the rows of a new keyspace.
 struct Builder {
     next: NextGeneration,
     table: Arc<dyn Table>,
@@ -206,11 +208,11 @@ struct Builder {
     records: u64,
     is_ended: bool,
     meta: Option<Meta>,
-    /// Writes of one journal that make no whole chunk yet.
+    /// Writes of one journal that do not fill a chunk yet.
     writes: Vec<StoredWrite>,
-    /// Journals with a hole, and the last number in the last one. A permanent deletion makes holes, where it took writes that were never
-    /// flushed and those before them are still to be given back: then its removal follows.
-    holes: BTreeMap<JournalId, SequenceNumber>,
+    /// Journals with a gap, and the sequence number at which their last gap ends. A permanent deletion leaves a gap if it drops
+    /// unflushed writes while earlier ones still await GC. A removal record must then follow.
+    gaps: BTreeMap<JournalId, SequenceNumber>,
     rows: Vec<RunRow>,
     rows_bytes: usize,
     run_bytes: usize,
@@ -228,7 +230,7 @@ impl Builder {
             is_ended: false,
             meta: None,
             writes: Vec::new(),
-            holes: BTreeMap::new(),
+            gaps: BTreeMap::new(),
             rows: Vec::new(),
             rows_bytes: 0,
             run_bytes,
@@ -239,7 +241,7 @@ impl Builder {
 
     fn add(&mut self, frame: &Bytes) -> Result<(), CheckpointError> {
         if self.is_ended {
-            return Err(refused("a frame came after the last one"));
+            return Err(refused("a frame follows the last frame"));
         }
         let is_first = self.link.is_first();
         let (kind, mut body) = self.link.open(frame).map_err(|reason| refused(format!("a frame is {reason}")))?;
@@ -250,7 +252,7 @@ impl Builder {
             let record = Record::decode(&mut body)?;
             self.records += 1;
             if (self.records == 1) != matches!(record, Record::Opening { .. }) {
-                return Err(refused("it does not begin with its opening"));
+                return Err(refused("it does not start with exactly one opening record"));
             }
             self.add_record(record)?;
         }
@@ -268,7 +270,9 @@ impl Builder {
 
     fn add_record(&mut self, record: Record) -> Result<(), CheckpointError> {
         match record {
-            Record::Opening { shard } if shard != self.next.turn.inner.shard => Err(refused(format!("it is of shard {shard}"))),
+            Record::Opening { shard } if shard != self.next.install_lock.inner.shard => {
+                Err(refused(format!("it belongs to shard {shard}")))
+            }
             Record::Opening { .. } => Ok(()),
             Record::Meta(found) => {
                 self.meta = Some(found);
@@ -279,9 +283,9 @@ impl Builder {
                 self.end_chunks()?;
                 self.check_positions(&other)?;
                 if let Record::Removal(journal, removed_to) = &other
-                    && self.holes.get(journal).is_some_and(|hole_to| hole_to <= removed_to)
+                    && self.gaps.get(journal).is_some_and(|gap_end| gap_end <= removed_to)
                 {
-                    self.holes.remove(journal);
+                    self.gaps.remove(journal);
                 }
                 let (key, value) = other.into_row().expect("all others were handled above");
                 self.add_row(key, Some(value))
@@ -292,7 +296,7 @@ impl Builder {
     fn check_positions(&mut self, record: &Record) -> Result<(), CheckpointError> {
         let Record::Positions(writes) = record else { return Ok(()) };
         if writes.first().is_none_or(|first| first.position != self.next_position) {
-            return Err(refused("its positions have a hole"));
+            return Err(refused("its positions have a gap"));
         }
         self.next_position = writes[writes.len() - 1].end();
         Ok(())
@@ -305,18 +309,18 @@ impl Builder {
                 return Err(refused(format!("a write of journal {} is out of order", write.journal)));
             }
             if is_same && write.previous > before.last {
-                self.holes.insert(write.journal, write.previous);
+                self.gaps.insert(write.journal, write.previous);
             }
-            // A chunk is of one journal, and has no hole.
+            // A chunk holds contiguous writes of one journal.
             if !is_same || write.previous > before.last {
                 self.end_chunks()?;
             }
         }
         self.writes.push(write);
-        // A chunk is whole when a write does not fit it any more: what waits is never more than one, and that write.
-        let whole = chunk::split(&self.writes).next().map_or(0, <[StoredWrite]>::len);
-        if whole < self.writes.len() {
-            let rest = self.writes.split_off(whole);
+        // A chunk is full once the next write does not fit, so at most one chunk and one write are buffered.
+        let full_len = chunk::split(&self.writes).next().map_or(0, <[StoredWrite]>::len);
+        if full_len < self.writes.len() {
+            let rest = self.writes.split_off(full_len);
             let writes = std::mem::replace(&mut self.writes, rest);
             self.add_chunks(&writes)?;
         }
@@ -350,15 +354,16 @@ impl Builder {
     }
 
     fn ingest(&mut self) -> Result<(), CheckpointError> {
-        check_room(&self.next.turn.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
+        check_free_space(&self.next.install_lock.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
         let rows = std::mem::take(&mut self.rows);
-        self.table.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(|error| self.not_ingested(error))
+        self.table.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(|error| self.ingest_error(error))
     }
 
-    /// Several checkpoints may each find room, and fill the disk together. That has harmed no generation but theirs.
-    fn not_ingested(&self, error: EngineError) -> CheckpointError {
-        match check_room(&self.next.turn.inner, 0) {
-            Err(no_room @ CheckpointError::NoRoom { .. }) => no_room,
+    /// Concurrent installations can each pass the space check and fill the disk together. That affects only their own
+    /// generations, so it is not a store failure.
+    fn ingest_error(&self, error: EngineError) -> CheckpointError {
+        match check_free_space(&self.next.install_lock.inner, 0) {
+            Err(no_space @ CheckpointError::NoRoom { .. }) => no_space,
             _ => StoreError::from(error).into(),
         }
     }
@@ -368,64 +373,64 @@ impl Builder {
             return Err(refused("its last frame is missing"));
         }
         self.end_chunks()?;
-        if let Some(journal) = self.holes.keys().next() {
+        if let Some(journal) = self.gaps.keys().next() {
             return Err(refused(format!("a write of journal {journal} is missing")));
         }
         self.ingest()?;
-        let meta = self.meta.take().ok_or_else(|| refused("it says nothing of the shard as a whole"))?;
+        let meta = self.meta.take().ok_or_else(|| refused("it has no shard metadata"))?;
         if self.next_position != meta.shard.next_position {
             return Err(refused("its positions end early"));
         }
-        // Last: a table without this row is an empty one.
+        // Written last: a keyspace without this row counts as empty.
         let mut row = std::iter::once((meta::key(), Some(meta::encode(&meta))));
-        self.table.ingest(&mut row).map_err(|error| self.not_ingested(error))?;
+        self.table.ingest(&mut row).map_err(|error| self.ingest_error(error))?;
         Ok(CompleteCheckpoint { next: self.next, table: self.table, meta })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::checkpoint::tests::{empty_tables, frames};
-    use crate::store::tests::world::{Place, World, check, event, furnished, small};
+    use crate::checkpoint::tests::{empty_store, frames};
+    use crate::store::tests::world::{Place, World, check, event, populated, small};
 
     #[tokio::test]
-    async fn a_large_checkpoint_is_ingested_in_larger_runs() {
-        let (_engine, tables) = empty_tables().await;
+    async fn large_checkpoint_is_ingested_in_larger_runs() {
+        let (_engine, store) = empty_store().await;
         for (announced_gib, run_mib) in [(0, 16), (16, 16), (50, 50), (300, 128)] {
-            let install = tables.begin_install(announced_gib << 30).await.expect("begins");
+            let install = store.begin_install(announced_gib << 30).await.expect("begins");
             assert_eq!(install.builder.as_ref().map(|builder| builder.run_bytes), Some(run_mib << 20));
         }
     }
 
     #[tokio::test]
-    async fn a_checkpoint_of_many_runs_is_whole_and_little_of_it_waits() {
+    async fn checkpoint_of_many_runs_installs_with_bounded_buffering() {
         const RUN_BYTES: usize = 500;
-        let world = furnished(Place::memory(), small(4_000)).await;
-        let (_engine, tables) = empty_tables().await;
-        let mut install = tables.begin_install(0).await.expect("begins");
+        let world = populated(Place::memory(), small(4_000)).await;
+        let (_engine, store) = empty_store().await;
+        let mut install = store.begin_install(0).await.expect("begins");
         install.builder.as_mut().expect("it is idle").run_bytes = RUN_BYTES;
-        for frame in frames(&world.tables().checkpoint().await.expect("is made")).await {
+        for frame in frames(&world.store().checkpoint().await.expect("is created")).await {
             install.write(frame).await.expect("is the next frame");
             assert!(install.builder.as_ref().is_some_and(|builder| builder.rows_bytes < RUN_BYTES));
         }
-        tables.switch(install.finish().await.expect("it is whole")).await.expect("switches");
-        check(&tables, &world.model).await;
+        store.switch(install.finish().await.expect("is complete")).await.expect("switches");
+        check(&store, &world.model).await;
     }
 
     #[tokio::test]
-    async fn of_a_journal_of_large_writes_no_more_than_one_waits() {
+    async fn at_most_one_large_write_is_buffered() {
         let mut world = World::new(Place::memory(), small(usize::MAX)).await;
         for number in 1..=8 {
             let mut large = event(number, &[]);
             large.payload.bytes = vec![7; 600_000].into();
             world.write("a", &[large]).await;
         }
-        let (_engine, tables) = empty_tables().await;
-        let mut install = tables.begin_install(0).await.expect("begins");
-        for frame in frames(&world.tables().checkpoint().await.expect("is made")).await {
+        let (_engine, store) = empty_store().await;
+        let mut install = store.begin_install(0).await.expect("begins");
+        for frame in frames(&world.store().checkpoint().await.expect("is created")).await {
             install.write(frame).await.expect("is the next frame");
-            let waiting = install.builder.as_ref().map_or(0, |builder| builder.writes.len());
-            assert!(waiting <= 1, "{waiting} writes wait");
+            let buffered = install.builder.as_ref().map_or(0, |builder| builder.writes.len());
+            assert!(buffered <= 1, "{buffered} writes are buffered");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Records: what a checkpoint says of a shard, independent of how tables lay it out.
+//! Checkpoint records: a shard's logical state, independent of the state store's key layout.
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{
@@ -14,10 +14,10 @@ use crate::keys::{
     Family, beginning, chunk, head, malformed, meta, name, position, removal, snapshot, snapshot_chunk, tag, varint,
 };
 
-/// One record. Its kind is spoken between nodes: an ordinal is never reused.
+/// One record. The kind numbers are part of the wire format and are never reused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Record {
-    /// 1: opens a checkpoint.
+    /// 1: the first record of a checkpoint.
     Opening { shard: ShardId },
     /// 2
     Meta(Meta),
@@ -27,7 +27,7 @@ pub(super) enum Record {
     Name(JournalId, PersistenceId),
     /// 5
     Write(StoredWrite),
-    /// 6: writes whose positions follow each other.
+    /// 6: writes with consecutive positions.
     Positions(Vec<WriteRef>),
     /// 7
     Tag(TagRow),
@@ -35,14 +35,14 @@ pub(super) enum Record {
     Snapshot(SnapshotRecord),
     /// 9
     SnapshotChunk { journal: JournalId, save_id: SaveId, index: u32, bytes: Bytes },
-    /// 10: events up to this are still to be given back.
+    /// 10: events up to this number await tombstone GC.
     Removal(JournalId, SequenceNumber),
     /// 11
     Beginning(Beginning),
 }
 
 impl Record {
-    /// The records in a row of the tables.
+    /// Decodes a state store row into its records.
     pub(super) fn of_row(key: &Bytes, value: &Bytes) -> Result<Vec<Self>, DecodeError> {
         let family = Family::of(key).ok_or(malformed("key of an unknown family"))?;
         let record = match family {
@@ -63,7 +63,7 @@ impl Record {
         Ok(vec![record])
     }
 
-    /// The row for a record, unless the record is no row of its own: writes are gathered into chunks.
+    /// The row for a record, or `None` for the opening record and for writes, which are grouped into chunks.
     pub(super) fn into_row(self) -> Option<(Bytes, Bytes)> {
         Some(match self {
             Self::Opening { .. } | Self::Write(_) => return None,
@@ -153,9 +153,9 @@ impl Record {
         }
     }
 
-    /// Takes a record from the front.
+    /// Decodes and consumes the next record.
     pub(super) fn decode(bytes: &mut Bytes) -> Result<Self, DecodeError> {
-        const WHAT: &str = "record of a checkpoint";
+        const WHAT: &str = "checkpoint record";
         if !bytes.has_remaining() {
             return Err(malformed(WHAT));
         }
@@ -200,22 +200,22 @@ impl Record {
                 let position = Position(varint::take(&mut content, WHAT)?);
                 return Ok(Self::Beginning(Beginning { persistence_id: persistence_id(content)?, position }));
             }
-            _ => return Err(malformed("record of a checkpoint: unknown kind")),
+            _ => return Err(malformed("checkpoint record: unknown kind")),
         };
         if content.has_remaining() { Err(malformed(WHAT)) } else { Ok(record) }
     }
 }
 
 fn persistence_id(bytes: Bytes) -> Result<PersistenceId, DecodeError> {
-    PersistenceId::new(bytes).map_err(|_| malformed("persistence id of a checkpoint"))
+    PersistenceId::new(bytes).map_err(|_| malformed("persistence id in a checkpoint"))
 }
 
 fn narrow<T: TryFrom<u64>>(number: u64) -> Result<T, DecodeError> {
-    T::try_from(number).map_err(|_| malformed("number of a checkpoint"))
+    T::try_from(number).map_err(|_| malformed("number in a checkpoint"))
 }
 
 fn take_positions(mut content: Bytes) -> Result<Vec<WriteRef>, DecodeError> {
-    const WHAT: &str = "positions of a checkpoint";
+    const WHAT: &str = "positions in a checkpoint";
     let mut position = varint::take(&mut content, WHAT)?;
     let mut writes = Vec::new();
     while content.has_remaining() {
@@ -225,7 +225,7 @@ fn take_positions(mut content: Bytes) -> Result<Vec<WriteRef>, DecodeError> {
         writes.push(WriteRef { position: Position(position), journal, first, count });
         position = position.checked_add(u64::from(count)).ok_or(malformed(WHAT))?;
     }
-    // A key is made of the last position.
+    // The row key is derived from the last position.
     if writes.is_empty() || position == 0 { Err(malformed(WHAT)) } else { Ok(writes) }
 }
 
@@ -236,7 +236,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_record_or_malformed(kind in 0..13u8, content: Vec<u8>) {
+        fn arbitrary_bytes_decode_or_are_rejected(kind in 0..13u8, content: Vec<u8>) {
             let mut bytes = vec![kind];
             varint::put_bytes(&mut bytes, &content);
             if let Ok(record) = Record::decode(&mut Bytes::from(bytes)) {

@@ -1,7 +1,7 @@
-//! Files in memory: for nodes that keep nothing, and for tests that crash, fail and damage a disk.
+//! In-memory file system, for ephemeral nodes and for tests that inject crashes, I/O errors and corruption.
 //!
-//! The handle is shared: a node opened again over it sees what the one before left. [`MemoryFs::crash`] keeps what was synced
-//! and lets a chooser decide sector by sector about the rest, as a power cut does.
+//! Clones share the disk, so a reopened node sees what the previous one wrote. [`MemoryFs::crash`] simulates a power loss: synced
+//! data survives, and a callback decides for each unsynced sector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,14 +15,14 @@ use tokio::sync::watch;
 use super::{DirLock, DiskSpace, File, Fs, OpenMode, in_context};
 
 const PAGE_BYTES: usize = 4096;
-/// What a disk writes whole or not at all.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
-/// What a page holds that takes no memory. Every segment is filled with these, so they are compared at once and not byte by byte.
+/// The content of an unallocated page. Segments are zero-filled, so writes are compared with this in one `memcmp`.
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
 type Page = Option<Box<[u8; PAGE_BYTES]>>;
 
-/// A disk in memory; clones share it.
+/// An in-memory disk. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFs {
     disk: Arc<Mutex<Disk>>,
@@ -31,25 +31,25 @@ pub struct MemoryFs {
 #[derive(Debug, Default)]
 struct Disk {
     names: BTreeMap<PathBuf, Arc<MemoryFile>>,
-    /// The names that a crash leaves.
+    /// The directory entries that survive a crash.
     synced_names: BTreeMap<PathBuf, Arc<MemoryFile>>,
     dirs: BTreeSet<PathBuf>,
-    /// The folders that a crash leaves, if it leaves those above them.
+    /// The directories that survive a crash, provided that their ancestors do.
     synced_dirs: BTreeSet<PathBuf>,
     locks: BTreeSet<PathBuf>,
     faults: Arc<Mutex<Faults>>,
 }
 
-/// How many more calls succeed before one fails; `None` never fails.
+/// Injected faults. A countdown is the number of calls that succeed before one fails. `None` never fails.
 #[derive(Debug, Default)]
 struct Faults {
     syncs_until_failure: Option<u64>,
     writes_until_failure: Option<u64>,
-    /// How many bytes files may still grow; `None`: for ever.
-    room: Option<u64>,
-    /// Syncs of files wait as long as this is set.
+    /// The bytes by which files may still grow. `None` is unlimited.
+    free_space: Option<u64>,
+    /// File syncs block while this is set.
     syncs_held: watch::Sender<bool>,
-    /// Reads of files wait as long as this is set.
+    /// File reads block while this is set.
     reads_held: watch::Sender<bool>,
 }
 
@@ -59,7 +59,7 @@ impl MemoryFs {
         Self::default()
     }
 
-    /// Another disk with the same content, synced and unsynced alike.
+    /// Returns an independent copy of the disk, including its unsynced state.
     pub fn duplicate(&self) -> Self {
         let disk = lock(&self.disk);
         // A file keeps its identity under both its current and its synced name.
@@ -77,8 +77,8 @@ impl MemoryFs {
         Self { disk: Arc::new(Mutex::new(duplicate)) }
     }
 
-    /// Cuts the power. Names and content that were synced stay; of the rest, each sector is kept where `keep` says so; a folder
-    /// whose name was not synced goes with all that is in it. Files opened before the crash no longer reach the disk.
+    /// Simulates a power loss. Synced names and data survive, and `keep` decides for each unsynced sector. A directory whose own
+    /// entry was not synced is lost with its content. Handles opened before the crash no longer affect the disk.
     pub fn crash(&self, mut keep: impl FnMut() -> bool) {
         let mut disk = lock(&self.disk);
         let faults = Arc::new(Mutex::new(Faults::default()));
@@ -102,36 +102,36 @@ impl MemoryFs {
         disk.locks.clear();
     }
 
-    /// Lets `count` more syncs succeed; the next one fails, and those after it succeed again, as disks do: what the failed one had
-    /// to write can still be read, and reaches the disk only if it is written again.
+    /// Fails one sync, after `count` successful ones. Later syncs succeed, as on a real disk: the data of the failed sync stays
+    /// readable, but becomes durable only if it is written again.
     pub fn fail_sync_after(&self, count: u64) {
         lock(&lock(&self.disk).faults).syncs_until_failure = Some(count);
     }
 
-    /// Lets syncs of files wait from now on, or go on: a disk that is slow or stuck.
+    /// Blocks or unblocks file syncs, to simulate a disk stall.
     pub fn hold_syncs(&self, held: bool) {
         lock(&lock(&self.disk).faults).syncs_held.send_replace(held);
     }
 
-    /// Lets reads of files wait from now on, or go on.
+    /// Blocks or unblocks file reads.
     pub fn hold_reads(&self, held: bool) {
         lock(&lock(&self.disk).faults).reads_held.send_replace(held);
     }
 
-    /// Lets files grow by `bytes` together, beyond that the disk is full; `None` makes it endless again. Removing a file gives
-    /// its length back.
+    /// Limits the total growth of all files to `bytes`, after which the disk is full. `None` removes the limit. Removing a file
+    /// frees its length.
     pub fn limit_growth(&self, bytes: Option<u64>) {
-        lock(&lock(&self.disk).faults).room = bytes;
+        lock(&lock(&self.disk).faults).free_space = bytes;
     }
 
-    /// Lets `count` more writes succeed; the next one fails.
+    /// Fails one write, after `count` successful ones.
     pub fn fail_write_after(&self, count: u64) {
         lock(&lock(&self.disk).faults).writes_until_failure = Some(count);
     }
 }
 
 impl Disk {
-    /// Whether a crash leaves a folder.
+    /// Whether a directory survives a crash.
     fn is_synced(&self, dir: &Path) -> bool {
         dir.ancestors().filter(|dir| dir.parent().is_some()).all(|dir| self.synced_dirs.contains(dir))
     }
@@ -181,9 +181,9 @@ impl Fs for MemoryFs {
         let mut disk = lock(&self.disk);
         let removed = disk.names.remove(path);
         let removed = removed.ok_or_else(|| in_context(&io::ErrorKind::NotFound.into(), "remove", path))?;
-        let given_back = lock(&removed.content).len;
-        if let Some(room) = &mut lock(&disk.faults).room {
-            *room += given_back;
+        let freed = lock(&removed.content).len;
+        if let Some(free_space) = &mut lock(&disk.faults).free_space {
+            *free_space += freed;
         }
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Fs for MemoryFs {
 
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut disk = lock(&self.disk);
-        lock(&disk.faults).sync().map_err(|error| in_context(&error, "sync folder", dir))?;
+        lock(&disk.faults).sync().map_err(|error| in_context(&error, "sync directory", dir))?;
         let dir = if dir == Path::new(".") { Path::new("") } else { dir };
         let inside = |path: &Path| path.parent() == Some(dir);
         let dirs: Vec<_> = disk.dirs.iter().filter(|dir| inside(dir)).cloned().collect();
@@ -215,13 +215,13 @@ impl Fs for MemoryFs {
     }
 
     async fn free_bytes(&self, _: &Path) -> io::Result<DiskSpace> {
-        let available = lock(&lock(&self.disk).faults).room.unwrap_or(u64::MAX);
+        let available = lock(&lock(&self.disk).faults).free_space.unwrap_or(u64::MAX);
         Ok(DiskSpace { total: u64::MAX, available })
     }
 
     async fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
         if !lock(&self.disk).locks.insert(dir.to_owned()) {
-            let error = io::Error::new(io::ErrorKind::WouldBlock, "another holder has it");
+            let error = io::Error::new(io::ErrorKind::WouldBlock, "already locked");
             return Err(in_context(&error, "lock", dir));
         }
         Ok(Box::new(MemoryDirLock { disk: self.disk.clone(), dir: dir.to_owned() }))
@@ -263,7 +263,7 @@ impl File for MemoryFile {
             reads_held.borrow().then(|| reads_held.subscribe())
         };
         if let Some(mut held) = held {
-            // A disk that crashed holds nobody any more.
+            // The wait also ends if the sender is dropped.
             let _ = held.wait_for(|held| !held).await;
         }
         Ok(lock(&self.content).read(offset, len))
@@ -281,7 +281,7 @@ impl File for MemoryFile {
     async fn sync_data(&self) -> io::Result<()> {
         let faults = lock(&self.faults).clone();
         let mut held = lock(&faults).syncs_held.subscribe();
-        // A disk that crashed holds nobody any more.
+        // The wait also ends if the sender is dropped.
         let _ = held.wait_for(|held| !held).await;
         let synced = lock(&faults).sync();
         let mut content = lock(&self.content);
@@ -302,14 +302,14 @@ impl File for MemoryFile {
     }
 }
 
-/// Pages, and for each page touched since the last sync what it held then. A page of zeros takes no room.
+/// A file's pages, and the last synced content of each dirty page. Zero pages are not allocated.
 #[derive(Clone, Debug, Default)]
 struct Content {
     pages: Vec<Page>,
     len: u64,
     synced_len: u64,
     unsynced: BTreeMap<usize, Page>,
-    /// Pages that a failed sync did not write, with what is on the disk: until they are touched again no sync writes them.
+    /// Pages that a failed sync dropped, with their on-disk content. No sync writes them until they are modified again.
     unwritten: BTreeMap<usize, Page>,
 }
 
@@ -362,8 +362,8 @@ impl Content {
             {
                 page[inside..].fill(0);
             }
-            for gone in len.div_ceil(PAGE_BYTES as u64) as usize..self.pages.len() {
-                *self.touch(gone) = None;
+            for truncated in len.div_ceil(PAGE_BYTES as u64) as usize..self.pages.len() {
+                *self.touch(truncated) = None;
             }
         }
         self.pages.resize(len.div_ceil(PAGE_BYTES as u64) as usize, None);
@@ -384,7 +384,7 @@ impl Content {
         self.pages.resize(self.len.max(self.synced_len).div_ceil(PAGE_BYTES as u64) as usize, None);
         let unsynced = std::mem::take(&mut self.unsynced).into_iter().chain(std::mem::take(&mut self.unwritten));
         for (number, before) in unsynced {
-            // It came and went between two syncs.
+            // The page was added and truncated away since the last sync.
             let Some(page) = self.pages.get_mut(number) else { continue };
             let before = before.unwrap_or_else(|| Box::new([0; PAGE_BYTES]));
             let page = page.get_or_insert_with(|| Box::new([0; PAGE_BYTES]));
@@ -406,8 +406,8 @@ impl Faults {
 
     fn write(&mut self, growth: u64) -> io::Result<()> {
         count_down(&mut self.writes_until_failure)?;
-        if let Some(room) = &mut self.room {
-            *room = room.checked_sub(growth).ok_or(io::ErrorKind::StorageFull)?;
+        if let Some(free_space) = &mut self.free_space {
+            *free_space = free_space.checked_sub(growth).ok_or(io::ErrorKind::StorageFull)?;
         }
         Ok(())
     }

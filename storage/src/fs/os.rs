@@ -1,4 +1,4 @@
-//! Files of the operating system.
+//! The [`Fs`] implementation for the operating system's files.
 
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
@@ -12,23 +12,23 @@ use bytes::Bytes;
 use super::{DirLock, DiskSpace, File, Fs, OpenMode, in_context};
 use crate::blocking::{Blocking, BlockingExt};
 
-/// Most bytes of one write to the system. Linux keeps a file in pieces as large as the writes that brought it into memory, and ext4 walks all
-/// blocks of a piece for each later write and sync within it: the log's small frames would pay for the megabytes in which segments are filled.
+/// Maximum bytes per write system call. Linux sizes page cache folios by the write that created them, and ext4 walks all blocks
+/// of a folio on each later write and sync. Zero-filling a segment in large writes would slow down every small WAL frame.
 const WRITE_BYTES_MAX: usize = 32 * 1024;
 
-/// Real files. The system calls run where they are awaited, unless a [`Blocking`] part is given to run them.
+/// The real file system. System calls run inline unless a [`Blocking`] executor is given.
 #[derive(Clone, Default)]
 pub struct OsFs {
     blocking: Option<Arc<dyn Blocking>>,
 }
 
 impl OsFs {
-    /// System calls run inline: for a thread that has nothing else to do, such as the log's.
+    /// Runs system calls inline. For a dedicated thread, such as the WAL writer's.
     pub fn inline() -> Self {
         Self::default()
     }
 
-    /// System calls run through `blocking`: for use on a shared runtime.
+    /// Runs system calls on `blocking`. For use on a shared runtime.
     pub fn through(blocking: Arc<dyn Blocking>) -> Self {
         Self { blocking: Some(blocking) }
     }
@@ -54,18 +54,18 @@ impl std::fmt::Debug for OsFs {
     }
 }
 
-/// The disk that holds a path. Blocks.
+/// The capacity and free space of the file system that holds `path`. Blocks.
 pub(crate) fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     let space = rustix::fs::statvfs(path)?;
     if space.f_blocks == 0 {
-        // So says a file system that has no size, as ramfs and many over FUSE: it is not full.
+        // File systems without a size, such as ramfs and many FUSE mounts, report 0 blocks. They are not full.
         return Ok(DiskSpace { total: u64::MAX, available: u64::MAX });
     }
     let block = space.f_frsize;
     Ok(DiskSpace { total: space.f_blocks.saturating_mul(block), available: space.f_bavail.saturating_mul(block) })
 }
 
-/// Makes a folder and those above it, as far as they are not there: what is in a new one is nobody's but its owner's. Blocks.
+/// Creates a directory and its missing ancestors with mode 0700. Blocks.
 pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
@@ -77,7 +77,7 @@ impl Fs for OsFs {
     }
 
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.run("make folder", dir, create_private_dir).await
+        self.run("create directory", dir, create_private_dir).await
     }
 
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
@@ -107,15 +107,15 @@ impl Fs for OsFs {
     }
 
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.run("sync folder", dir, |dir| fs::File::open(dir)?.sync_all()).await
+        self.run("sync directory", dir, |dir| fs::File::open(dir)?.sync_all()).await
     }
 
     async fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.run("look for", path, |path| path.try_exists()).await
+        self.run("check existence of", path, |path| path.try_exists()).await
     }
 
     async fn free_bytes(&self, path: &Path) -> io::Result<DiskSpace> {
-        self.run("ask for free space", path, disk_space).await
+        self.run("get free space of", path, disk_space).await
     }
 
     async fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
@@ -124,8 +124,7 @@ impl Fs for OsFs {
             match file.try_lock() {
                 Ok(()) => Ok(Box::new(OsDirLock { _file: file }) as Box<dyn DirLock>),
                 Err(TryLockError::WouldBlock) => {
-                    let holder =
-                        "another process holds it, or a node of this process that is not dropped yet, or was not shut down";
+                    let holder = "locked by another process, or by a node in this process that has not been dropped or shut down";
                     Err(io::Error::new(io::ErrorKind::WouldBlock, holder))
                 }
                 Err(TryLockError::Error(error)) => Err(error),
@@ -150,7 +149,7 @@ fn options(mode: OpenMode) -> OpenOptions {
     options
 }
 
-/// The operating system drops the lock with the file, also when the process dies.
+/// The operating system releases the lock when the file is closed, including when the process dies.
 #[derive(Debug)]
 struct OsDirLock {
     _file: fs::File,
@@ -184,7 +183,7 @@ impl File for OsFile {
 
     async fn len(&self) -> io::Result<u64> {
         let file = self.file.clone();
-        self.fs.run("measure", &self.path, move |_| Ok(file.metadata()?.len())).await
+        self.fs.run("get length of", &self.path, move |_| Ok(file.metadata()?.len())).await
     }
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
@@ -195,9 +194,9 @@ impl File for OsFile {
 
 fn write_full(file: &fs::File, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
-        // Up to a boundary of the file: a page that is written in two parts would be read from the disk first.
-        let room = WRITE_BYTES_MAX - (offset % WRITE_BYTES_MAX as u64) as usize;
-        let (piece, rest) = bytes.split_at(room.min(bytes.len()));
+        // Split at aligned file offsets: a page written in two parts would first be read from disk.
+        let to_boundary = WRITE_BYTES_MAX - (offset % WRITE_BYTES_MAX as u64) as usize;
+        let (piece, rest) = bytes.split_at(to_boundary.min(bytes.len()));
         file.write_all_at(piece, offset)?;
         offset += piece.len() as u64;
         bytes = rest;

@@ -3,14 +3,14 @@ use std::path::Path;
 use super::*;
 
 async fn disks() -> (tempfile::TempDir, Vec<Arc<dyn Fs>>) {
-    let dir = tempfile::tempdir().expect("a folder for the test");
+    let dir = tempfile::tempdir().expect("a directory");
     let memory = MemoryFs::new();
-    memory.create_dir_all(dir.path()).await.expect("make folder");
+    memory.create_dir_all(dir.path()).await.expect("create directory");
     (dir, vec![Arc::new(OsFs::inline()), Arc::new(memory)])
 }
 
 #[tokio::test]
-async fn files_read_back_what_was_written_and_end_where_they_end() {
+async fn reads_return_written_data_and_stop_at_eof() {
     let (dir, disks) = disks().await;
     for fs in disks {
         let file = fs.open(&dir.path().join("a"), OpenMode::Create).await.expect("open");
@@ -18,14 +18,14 @@ async fn files_read_back_what_was_written_and_end_where_they_end() {
         assert_eq!(file.len().await.expect("len"), 5005);
         assert_eq!(file.read_at(4998, 100).await.expect("read"), &b"\0\0hello"[..]);
         assert_eq!(file.read_at(9000, 10).await.expect("read"), &b""[..]);
-        file.set_len(5002).await.expect("cut");
+        file.set_len(5002).await.expect("truncate");
         file.set_len(5004).await.expect("grow");
         assert_eq!(file.read_at(5000, 9).await.expect("read"), &b"he\0\0"[..]);
     }
 }
 
 #[tokio::test]
-async fn a_long_write_is_whole_wherever_it_begins() {
+async fn long_write_round_trips_at_any_offset() {
     let (dir, disks) = disks().await;
     let bytes: Bytes = (0..251).cycle().take(1 << 17).collect();
     for fs in disks {
@@ -50,7 +50,7 @@ async fn names_are_listed_in_order_renamed_and_removed() {
         fs.sync_dir(dir.path()).await.expect("sync");
         assert_eq!(fs.list(dir.path()).await.expect("list"), ["a", "d"]);
         assert!(!fs.exists(&at("c")).await.expect("exists"));
-        let missing = fs.open(&at("c"), OpenMode::ReadWrite).await.expect_err("it is gone");
+        let missing = fs.open(&at("c"), OpenMode::ReadWrite).await.expect_err("the file is removed");
         assert_eq!(missing.kind(), io::ErrorKind::NotFound);
         assert!(missing.to_string().contains("open") && missing.to_string().contains("c"), "{missing}");
         fs.remove(&at("a")).await.expect("remove");
@@ -59,7 +59,7 @@ async fn names_are_listed_in_order_renamed_and_removed() {
 }
 
 #[tokio::test]
-async fn a_folder_is_held_by_one_and_freed_by_dropping() {
+async fn directory_lock_is_exclusive_and_released_on_drop() {
     let (dir, disks) = disks().await;
     for fs in disks {
         let held = fs.lock_dir(dir.path()).await.expect("lock");
@@ -71,7 +71,7 @@ async fn a_folder_is_held_by_one_and_freed_by_dropping() {
 }
 
 #[tokio::test]
-async fn a_file_is_replaced_whole() {
+async fn atomic_write_replaces_the_whole_file() {
     let (dir, disks) = disks().await;
     for fs in disks {
         let path = dir.path().join("identity");
@@ -85,8 +85,8 @@ async fn a_file_is_replaced_whole() {
 }
 
 #[tokio::test]
-async fn files_work_through_threads() {
-    let dir = tempfile::tempdir().expect("a folder for the test");
+async fn os_fs_works_on_a_thread_pool() {
+    let dir = tempfile::tempdir().expect("a directory");
     let threads = crate::blocking::ThreadBlocking::start("fs-test", 1).expect("threads");
     let fs = OsFs::through(Arc::new(threads));
     let path = dir.path().join("a");
@@ -96,11 +96,11 @@ async fn files_work_through_threads() {
 }
 
 #[tokio::test]
-async fn a_crash_in_memory_keeps_what_was_synced_and_chooses_the_rest() {
+async fn crash_keeps_synced_data_and_lets_the_callback_choose_the_rest() {
     for keep in [false, true] {
         let fs = MemoryFs::new();
         let dir = Path::new("/disk");
-        make_dir(&fs, dir).await.expect("make folder");
+        make_dir(&fs, dir).await.expect("create directory");
         let file = fs.open(&dir.join("a"), OpenMode::Create).await.expect("open");
         file.write_at(0, Bytes::from_static(b"synced")).await.expect("write");
         file.sync_data().await.expect("sync");
@@ -116,14 +116,14 @@ async fn a_crash_in_memory_keeps_what_was_synced_and_chooses_the_rest() {
 }
 
 #[tokio::test]
-async fn a_folder_survives_a_crash_once_those_above_it_are_synced() {
+async fn directory_survives_a_crash_once_its_ancestors_are_synced() {
     let (fs, dir) = (MemoryFs::new(), Path::new("/disk/one/two"));
     let write = async |fs: &MemoryFs| write_file_atomically(fs, &dir.join("a"), Bytes::from_static(b"x")).await.expect("write");
-    fs.create_dir_all(dir).await.expect("make folder");
+    fs.create_dir_all(dir).await.expect("create directory");
     write(&fs).await;
     fs.crash(|| true);
     assert!(!fs.exists(Path::new("/disk")).await.expect("exists") && !fs.exists(&dir.join("a")).await.expect("exists"));
-    make_dir(&fs, dir).await.expect("make folder");
+    make_dir(&fs, dir).await.expect("create directory");
     write(&fs).await;
     fs.crash(|| false);
     assert!(fs.exists(&dir.join("a")).await.expect("exists"));
@@ -131,27 +131,27 @@ async fn a_folder_survives_a_crash_once_those_above_it_are_synced() {
     for fs in disks {
         let inside = _dir.path().join("one/two");
         for _ in 0..2 {
-            make_dir(&*fs, &inside).await.expect("make folder");
+            make_dir(&*fs, &inside).await.expect("create directory");
         }
         assert!(fs.exists(&inside).await.expect("exists"));
     }
 }
 
 #[tokio::test]
-async fn a_folder_whose_making_was_interrupted_survives_a_crash_once_it_is_made_again() {
+async fn retry_of_an_interrupted_make_dir_is_durable() {
     let dir = Path::new("/disk/one/two");
     for syncs in 0..3 {
         let fs = MemoryFs::new();
         fs.fail_sync_after(syncs);
         make_dir(&fs, dir).await.expect_err("is interrupted");
-        make_dir(&fs, dir).await.expect("make folder");
+        make_dir(&fs, dir).await.expect("create directory");
         fs.crash(|| false);
         assert!(fs.exists(dir).await.expect("exists"), "{syncs} syncs");
     }
 }
 
 #[tokio::test]
-async fn what_a_failed_sync_did_not_write_no_later_sync_does() {
+async fn later_sync_does_not_persist_data_of_a_failed_sync() {
     for again in [false, true] {
         let fs = MemoryFs::new();
         let file = fs.open(Path::new("/a"), OpenMode::Create).await.expect("open");
@@ -164,7 +164,7 @@ async fn what_a_failed_sync_did_not_write_no_later_sync_does() {
         if again {
             file.write_at(0, Bytes::from_static(b"new")).await.expect("write");
         }
-        file.sync_data().await.expect("as disks do");
+        file.sync_data().await.expect("later syncs succeed");
         assert_eq!(file.read_at(0, 3).await.expect("read"), &b"new"[..]);
         fs.crash(|| false);
         let after = read_file(&fs, Path::new("/a"), 100).await.expect("read");
@@ -173,19 +173,19 @@ async fn what_a_failed_sync_did_not_write_no_later_sync_does() {
 }
 
 #[tokio::test]
-async fn an_injected_failure_comes_once() {
+async fn injected_failure_fires_once() {
     let fs = MemoryFs::new();
     let file = fs.open(Path::new("/a"), OpenMode::Create).await.expect("open");
     fs.fail_sync_after(1);
     file.sync_data().await.expect("one more succeeds");
     file.sync_data().await.expect_err("this one fails");
-    file.sync_data().await.expect("as disks do");
+    file.sync_data().await.expect("later syncs succeed");
     fs.fail_write_after(0);
     file.write_at(0, Bytes::from_static(b"x")).await.expect_err("fails");
 }
 
 #[tokio::test]
-async fn a_full_disk_takes_what_is_in_place_and_gives_back_what_is_removed() {
+async fn full_disk_allows_overwrites_and_frees_removed_files() {
     let fs = MemoryFs::new();
     let file = fs.open(Path::new("/a"), OpenMode::Create).await.expect("open");
     file.write_at(0, Bytes::from_static(b"12345678")).await.expect("write");
@@ -200,23 +200,23 @@ async fn a_full_disk_takes_what_is_in_place_and_gives_back_what_is_removed() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_folder_that_is_there_is_taken_though_the_one_above_knows_no_sync() {
-    make_dir(&OsFs::inline(), Path::new("/proc/sys")).await.expect("it is there");
+async fn make_dir_accepts_an_existing_directory_whose_parent_cannot_be_synced() {
+    make_dir(&OsFs::inline(), Path::new("/proc/sys")).await.expect("exists");
 }
 
 #[tokio::test]
-async fn a_new_folder_is_its_owners_alone() {
+async fn new_directories_have_mode_0700() {
     use std::os::unix::fs::PermissionsExt;
-    let parent = tempfile::tempdir().expect("a folder for the test");
+    let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("data");
-    make_dir(&OsFs::inline(), &dir).await.expect("it is made");
-    let tables = parent.path().join("tables");
-    crate::fjall_engine::FjallEngine::open(&tables, Default::default()).expect("they are made");
-    assert_eq!([dir, tables].map(|dir| std::fs::metadata(dir).expect("it is there").permissions().mode() & 0o777), [0o700; 2]);
+    make_dir(&OsFs::inline(), &dir).await.expect("is created");
+    let store_dir = parent.path().join("tables");
+    crate::fjall_engine::FjallEngine::open(&store_dir, Default::default()).expect("opens");
+    assert_eq!([dir, store_dir].map(|dir| std::fs::metadata(dir).expect("exists").permissions().mode() & 0o777), [0o700; 2]);
 }
 
 #[tokio::test]
-async fn nothing_of_a_longer_file_that_a_crash_has_left_beside_it_gets_into_one_that_is_written_atomically() {
+async fn atomic_write_ignores_a_longer_leftover_temp_file() {
     let (dir, disks) = disks().await;
     for fs in disks {
         let left = fs.open(&dir.path().join("a.tmp"), OpenMode::Create).await.expect("open");
@@ -227,12 +227,12 @@ async fn nothing_of_a_longer_file_that_a_crash_has_left_beside_it_gets_into_one_
 }
 
 #[tokio::test]
-async fn a_file_that_has_grown_and_was_cut_since_its_last_sync_is_empty_after_a_crash() {
+async fn file_extended_and_truncated_since_its_last_sync_is_empty_after_a_crash() {
     let (fs, path) = (MemoryFs::new(), Path::new("/a"));
     let file = fs.open(path, OpenMode::Create).await.expect("open");
     fs.sync_dir(Path::new("/")).await.expect("sync");
     file.write_at(0, Bytes::from_static(b"unsynced")).await.expect("write");
-    file.set_len(0).await.expect("cut");
+    file.set_len(0).await.expect("truncate");
     fs.crash(|| true);
     assert_eq!(read_file(&fs, path, 100).await.expect("read"), &b""[..]);
 }

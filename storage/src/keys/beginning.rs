@@ -1,27 +1,27 @@
-//! Beginnings: the position of a journal's first event -> persistence id. It outlives that event: whoever lists journals in the order in
-//! which they began resumes from any of them.
+//! First positions: the position of a journal's first event -> persistence id. The row outlives the event, so a listing of
+//! journals in creation order can resume from any journal.
 
 use bytes::Bytes;
 use cairn_machine::{Beginning, DecodeError, Position};
 
 use super::{Family, KeyReader, name};
 
-/// The key of the journal that begins at a position, and where those begin that begin there or later.
+/// The key of the journal that starts at `position`. It is also the scan start for journals that start there or later.
 #[must_use]
 pub fn key(position: Position) -> Bytes {
     super::key(Family::Beginning, &[&position.0.to_be_bytes()])
 }
 
-/// The row of a beginning.
+/// Encodes a row.
 #[must_use]
 pub fn encode(beginning: &Beginning) -> (Bytes, Bytes) {
     (key(beginning.position), name::encode(&beginning.persistence_id))
 }
 
-/// The beginning in a row.
+/// Decodes a row.
 ///
 /// # Errors
-/// Malformed.
+/// If the row is malformed.
 pub fn decode(key: &[u8], value: &Bytes) -> Result<Beginning, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Beginning, "beginning key")?;
     let position = Position(reader.u64()?);
@@ -46,7 +46,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_beginning_or_malformed(mut key: Vec<u8>, value: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(mut key: Vec<u8>, value: Vec<u8>) {
             key.insert(0, Family::Beginning as u8);
             let _ = decode(&key, &Bytes::from(value));
         }

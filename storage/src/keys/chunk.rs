@@ -1,29 +1,29 @@
-//! Chunks: (journal, last sequence number, flags) -> the atomic writes of one stretch of a journal, in order.
+//! Chunks: (journal, last sequence number, flags) -> consecutive atomic writes of one journal.
 //!
-//! A chunk holds at most [`EVENTS_MAX`] events or [`BYTES_MAX`] bytes, unless its only write is larger. Its writes never
-//! change; removed ones may leave its beginning. The flags stand in the key so that removing chunks need not read
-//! those that have nothing else to remove.
+//! A chunk holds at most [`EVENTS_MAX`] events or [`BYTES_MAX`] bytes, unless its only write is larger. Its writes are immutable,
+//! but deleted ones may be trimmed from its start. The flags are in the key so that GC can delete a chunk without tags without
+//! reading it.
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrite, Timestamp, WriterId, prefetch};
 
 use super::{Family, KeyReader, check_version, malformed, varint};
 
-/// Most events of a chunk of more than one write.
+/// Maximum events in a chunk with more than one write.
 pub const EVENTS_MAX: usize = 64;
-/// Most bytes of bodies of a chunk of more than one write.
+/// Maximum body bytes in a chunk with more than one write.
 pub const BYTES_MAX: usize = 64 * 1024;
 
 const VERSION: u8 = 1;
 const WHAT: &str = "chunk";
 const HAS_TAGS: u8 = 1;
-/// So many bodies are asked for before their turn to be copied: each lies in another entry, long out of the processor's cache.
-const BODIES_FETCHED_AHEAD: usize = 8;
+/// Prefetch distance, in write bodies. Each body is in a different entry's buffer, so each is a CPU cache miss.
+const PREFETCH_DISTANCE: usize = 8;
 
-/// What a chunk's key says.
+/// A decoded chunk key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkKey {
-    /// Whose.
+    /// The journal.
     pub journal: JournalId,
     /// The last sequence number in the chunk.
     pub last: SequenceNumber,
@@ -38,28 +38,28 @@ pub fn key(chunk: ChunkKey) -> Bytes {
     super::key(Family::Chunk, &[&chunk.journal.0.to_be_bytes(), &chunk.last.0.to_be_bytes(), &[flags]])
 }
 
-/// Where chunks begin that hold `from` or later numbers.
+/// The scan start for chunks that hold `from` or later sequence numbers.
 #[must_use]
 pub fn from(journal: JournalId, from: SequenceNumber) -> Bytes {
     super::key(Family::Chunk, &[&journal.0.to_be_bytes(), &from.0.to_be_bytes()])
 }
 
-/// The end, exclusive, of all chunks of a journal that lie wholly at or below `to`.
+/// The exclusive end key of the chunks that lie entirely at or below `to`.
 #[must_use]
 pub fn wholly_up_to(journal: JournalId, to: SequenceNumber) -> Bytes {
     super::key(Family::Chunk, &[&journal.0.to_be_bytes(), &to.0.to_be_bytes(), &[u8::MAX]])
 }
 
-/// The end, exclusive, of a journal's chunks.
+/// The exclusive end key of a journal's chunks.
 #[must_use]
 pub fn end(journal: JournalId) -> Bytes {
     super::key(Family::Chunk, &[&journal.0.to_be_bytes(), &[u8::MAX; 9]])
 }
 
-/// What is in a key.
+/// Decodes a key.
 ///
 /// # Errors
-/// Malformed.
+/// If the key is malformed.
 pub fn decode_key(key: &[u8]) -> Result<ChunkKey, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Chunk, "chunk key")?;
     let journal = JournalId(reader.u64()?);
@@ -72,10 +72,10 @@ pub fn decode_key(key: &[u8]) -> Result<ChunkKey, DecodeError> {
     Ok(ChunkKey { journal, last, has_tags: flags & HAS_TAGS != 0 })
 }
 
-/// The value for writes of one journal, in order: each distinct writer once, then what differs from write to write.
+/// Encodes consecutive writes of one journal: each distinct writer id once, then the writes, delta-encoded.
 ///
 /// # Panics
-/// If there is no write, or they are not in order.
+/// If `writes` is empty or out of order.
 #[must_use]
 pub fn encode(writes: &[StoredWrite]) -> Bytes {
     let first = writes.first().expect("a chunk holds a write");
@@ -87,17 +87,17 @@ pub fn encode(writes: &[StoredWrite]) -> Bytes {
     let indexes: Vec<usize> = writes.iter().map(|write| index_of(&mut writers, &write.writer)).collect();
     varint::put(&mut out, writers.len() as u64);
     writers.iter().for_each(|writer| varint::put_bytes(&mut out, writer.as_bytes()));
-    let mut before = Before::default();
-    for (write, writer) in with_bodies_fetched(writes).zip(indexes) {
-        before.put(&mut out, write, writer);
+    let mut base = DeltaBase::default();
+    for (write, writer) in with_bodies_prefetched(writes).zip(indexes) {
+        base.put(&mut out, write, writer);
     }
     out.into()
 }
 
-/// Goes through writes of a memtable whose bodies are about to be copied.
-pub(crate) fn with_bodies_fetched(writes: &[StoredWrite]) -> impl Iterator<Item = &StoredWrite> {
+/// Iterates over memtable writes and prefetches their bodies into the CPU cache.
+pub(crate) fn with_bodies_prefetched(writes: &[StoredWrite]) -> impl Iterator<Item = &StoredWrite> {
     let mut ahead = writes.iter().map(|write| &*write.body);
-    ahead.by_ref().take(BODIES_FETCHED_AHEAD).for_each(prefetch);
+    ahead.by_ref().take(PREFETCH_DISTANCE).for_each(prefetch);
     writes.iter().inspect(move |_| ahead.next().into_iter().for_each(prefetch))
 }
 
@@ -109,18 +109,18 @@ fn index_of<'a>(writers: &mut Vec<&'a WriterId>, writer: &'a WriterId) -> usize 
     })
 }
 
-/// The writes in a value; their bodies are slices of it.
+/// Decodes a value. The bodies of the writes are slices of it.
 ///
 /// # Errors
-/// Malformed, or of a version that this build does not know.
+/// If the value is malformed or has an unknown version.
 pub fn decode(value: &Bytes) -> Result<Vec<StoredWrite>, DecodeError> {
     writes(value)?.collect()
 }
 
-/// The same one by one, for who looks at each once. It ends behind an error.
+/// Like [`decode`], but lazy. The iterator ends after the first error.
 ///
 /// # Errors
-/// As [`decode`].
+/// See [`decode`].
 pub fn writes(value: &Bytes) -> Result<impl Iterator<Item = Result<StoredWrite, DecodeError>> + use<>, DecodeError> {
     let mut rest = value.clone();
     check_version(&mut rest, "chunk", VERSION)?;
@@ -128,23 +128,23 @@ pub fn writes(value: &Bytes) -> Result<impl Iterator<Item = Result<StoredWrite, 
     let mut writers = Vec::new();
     for _ in 0..varint::take(&mut rest, WHAT)? {
         let writer = WriterId::new(varint::take_bytes(&mut rest, WHAT)?);
-        writers.push(writer.map_err(|_| malformed("writer of a chunk"))?);
+        writers.push(writer.map_err(|_| malformed("writer id in a chunk"))?);
     }
-    let mut before = Before::default();
+    let mut base = DeltaBase::default();
     Ok(std::iter::from_fn(move || {
-        rest.has_remaining().then(|| before.take(&mut rest, journal, &writers).inspect_err(|_| rest.clear()))
+        rest.has_remaining().then(|| base.take(&mut rest, journal, &writers).inspect_err(|_| rest.clear()))
     }))
 }
 
-/// The write before, from which the next one differs a little.
+/// The previous write, which is the base for delta encoding.
 #[derive(Default)]
-struct Before {
+struct DeltaBase {
     last: u64,
     position_end: u64,
     timestamp: i64,
 }
 
-impl Before {
+impl DeltaBase {
     fn put(&mut self, out: &mut Vec<u8>, write: &StoredWrite, writer: usize) {
         varint::put(out, writer as u64);
         varint::put(out, write.previous.0 - self.last);
@@ -154,7 +154,7 @@ impl Before {
         varint::put(out, write.position.0 - self.position_end);
         varint::put_signed(out, write.timestamp.0.wrapping_sub(self.timestamp));
         varint::put_bytes(out, &write.body);
-        self.moved_to(write);
+        self.advance_to(write);
     }
 
     fn take(&mut self, rest: &mut Bytes, journal: JournalId, writers: &[WriterId]) -> Result<StoredWrite, DecodeError> {
@@ -170,26 +170,26 @@ impl Before {
         let position = self.position_end.checked_add(varint::take(rest, WHAT)?).ok_or(malformed(WHAT))?;
         let timestamp = Timestamp(self.timestamp.wrapping_add(varint::take_signed(rest, WHAT)?));
         let body = varint::take_bytes(rest, WHAT)?;
-        let holds_together = previous < first
+        let is_consistent = previous < first
             && last <= SequenceNumber::MAX
             && (1..=last.0 - first.0 + 1).contains(&u64::from(count))
             && position.checked_add(u64::from(count)).is_some();
-        if !holds_together {
+        if !is_consistent {
             return Err(malformed(WHAT));
         }
         let write = StoredWrite { journal, previous, first, last, count, position: Position(position), timestamp, writer, body };
-        self.moved_to(&write);
+        self.advance_to(&write);
         Ok(write)
     }
 
-    fn moved_to(&mut self, write: &StoredWrite) {
+    fn advance_to(&mut self, write: &StoredWrite) {
         self.last = write.last.0;
         self.position_end = write.position.0 + u64::from(write.count);
         self.timestamp = write.timestamp.0;
     }
 }
 
-/// Cuts a journal's writes into chunks.
+/// Splits a journal's writes into chunks.
 pub fn split(writes: &[StoredWrite]) -> impl Iterator<Item = &[StoredWrite]> {
     let mut rest = writes;
     std::iter::from_fn(move || {
@@ -220,7 +220,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_write_whose_numbers_do_not_hold_together_is_malformed() {
+    fn write_with_inconsistent_numbers_is_malformed() {
         let decoded = |first, last, count| {
             let (previous, first, last) = (SequenceNumber(0), SequenceNumber(first), SequenceNumber(last));
             let (journal, position, timestamp) = (JournalId(1), Position(1), Timestamp(0));
@@ -241,7 +241,7 @@ mod tests {
         }
 
         #[test]
-        fn the_first_chunk_at_or_above_a_number_holds_it(journal in 0..u64::MAX, last: u64, number: u64, has_tags: bool) {
+        fn first_chunk_at_or_above_a_number_holds_it(journal in 0..u64::MAX, last: u64, number: u64, has_tags: bool) {
             let (journal, last, number) = (JournalId(journal), SequenceNumber(last), SequenceNumber(number));
             let chunk = key(ChunkKey { journal, last, has_tags });
             prop_assert_eq!(from(journal, number) <= chunk, number <= last);
@@ -280,7 +280,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_chunk_or_malformed(mut value: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(mut value: Vec<u8>) {
             value.insert(0, VERSION);
             let _ = decode(&Bytes::from(value));
         }

@@ -1,4 +1,5 @@
-//! Heads: persistence id -> `Head`. Sorted bytewise by persistence id, so that journals are listed by prefix.
+//! Heads (per-journal metadata): persistence id -> `Head`. Sorted bytewise by persistence id, so journals can be listed by
+//! prefix.
 
 use bytes::Bytes;
 use cairn_machine::{DecodeError, Head, PersistenceId};
@@ -11,22 +12,22 @@ pub fn key(persistence_id: &PersistenceId) -> Bytes {
     super::key(Family::Head, &[persistence_id.as_bytes()])
 }
 
-/// The start of all keys whose persistence id begins with `prefix`.
+/// The scan start for persistence ids that start with `prefix`.
 #[must_use]
 pub fn prefix(prefix: &[u8]) -> Bytes {
     super::key(Family::Head, &[prefix])
 }
 
-/// The persistence id in a key.
+/// Decodes the persistence id in a key.
 ///
 /// # Errors
-/// Malformed.
+/// If the key is malformed.
 pub fn decode_key(key: &Bytes) -> Result<PersistenceId, DecodeError> {
     PersistenceId::new(KeyReader::new(key, Family::Head, "head key")?.rest())
         .map_err(|_| malformed("persistence id in a head key"))
 }
 
-/// The value for a head.
+/// Encodes a value.
 #[must_use]
 pub fn encode(head: &Head) -> Bytes {
     let mut out = Vec::with_capacity(128);
@@ -34,10 +35,10 @@ pub fn encode(head: &Head) -> Bytes {
     out.into()
 }
 
-/// The head in a value.
+/// Decodes a value.
 ///
 /// # Errors
-/// Malformed.
+/// If the value is malformed.
 pub fn decode(value: &Bytes) -> Result<Head, DecodeError> {
     Head::decode(value)
 }

@@ -1,4 +1,5 @@
-//! Meta: one row that says up to which entry the table is complete. It is written by every flush, in the same ingestion.
+//! Meta: a single row that records the last entry included in the keyspace. Every flush writes it in the same ingestion as the
+//! data.
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, ShardState};
@@ -6,28 +7,28 @@ use cairn_machine::{DecodeError, ShardState};
 use super::{Family, check_version, malformed, varint};
 use crate::entry::EntryId;
 
-/// The version of the whole table's layout. Persisted.
+/// The on-disk version of the keyspace layout.
 pub const LAYOUT_VERSION: u8 = 1;
 
-/// The membership of a shard as consensus encodes it: opaque here.
+/// A shard's membership, as encoded by the Raft layer. Opaque to this crate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The entry that brought it; none if it came without one.
+    /// The entry that introduced it, if any.
     pub entry: Option<EntryId>,
-    /// Its bytes.
+    /// The encoded membership.
     pub bytes: Bytes,
 }
 
 /// The meta row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
-    /// The last entry whose effects are in the table.
+    /// The last applied entry that the keyspace includes.
     pub applied: Option<EntryId>,
-    /// The membership in force at that entry.
+    /// The membership in effect at that entry.
     pub membership: Option<Membership>,
-    /// The ids of all nodes that were ever members, as consensus encodes them: opaque here.
+    /// The ids of all past and present members, as encoded by the Raft layer. Opaque to this crate.
     pub seen_nodes: Bytes,
-    /// What the rules remember of the shard as a whole.
+    /// The state machine's shard-wide state.
     pub shard: ShardState,
 }
 
@@ -37,7 +38,7 @@ pub fn key() -> Bytes {
     super::key(Family::Meta, &[])
 }
 
-/// The value of the row.
+/// Encodes the row's value.
 #[must_use]
 pub fn encode(meta: &Meta) -> Bytes {
     let mut out = Vec::with_capacity(256);
@@ -58,15 +59,15 @@ pub fn encode(meta: &Meta) -> Bytes {
     out.into()
 }
 
-/// The meta in a value.
+/// Decodes the row's value.
 ///
 /// # Errors
-/// Malformed, or of a layout that this build does not know.
+/// If the value is malformed or has an unknown layout version.
 pub fn decode(value: &Bytes) -> Result<Meta, DecodeError> {
     const WHAT: &str = "meta row";
-    // A copy: the members are kept for long, and must not keep a checkpoint's frame in memory.
+    // Copied, because the membership is long-lived and must not pin a checkpoint frame in memory.
     let mut rest = Bytes::copy_from_slice(value);
-    check_version(&mut rest, "layout of the tables", LAYOUT_VERSION)?;
+    check_version(&mut rest, "state store layout", LAYOUT_VERSION)?;
     let applied = take_entry(&mut rest)?;
     let membership = if take_flag(&mut rest)? {
         let entry = take_entry(&mut rest)?;
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_meta_does_not_hold_what_it_was_read_from() {
+    fn decoded_meta_does_not_pin_its_buffer() {
         let value = Bytes::from(encode(&Meta { seen_nodes: Bytes::from_static(b"nodes"), ..Meta::default() }).to_vec());
         let meta = decode(&value).expect("was encoded");
         assert!(value.is_unique() && meta.seen_nodes == "nodes");
@@ -153,7 +154,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_meta_or_malformed(mut value: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(mut value: Vec<u8>) {
             value.insert(0, LAYOUT_VERSION);
             let _ = decode(&Bytes::from(value));
         }

@@ -1,23 +1,23 @@
-//! The layout of a shard's table at a glance: every key family, one file each.
+//! Key layout of a shard's keyspace, with one module per key family.
 //!
 //! | ordinal | family | key after the ordinal | value | written |
 //! |---|---|---|---|---|
 //! | 1 | [`meta`] | nothing | applied entry, membership, shard state | replaced by each flush |
 //! | 2 | [`head`] | persistence id | `Head` | replaced when it changed |
 //! | 3 | [`name`] | journal | persistence id | once |
-//! | 4 | [`chunk`] | journal, last sequence number, flags | atomic writes | once; removed below `removed_to` |
-//! | 5 | [`position`] | last position | which write has which positions | once; removed neighbours are joined |
-//! | 6 | [`tag`] | tag, position | journal, sequence number | once; removed with its event |
-//! | 7 | [`snapshot`] | journal, sequence number | `SnapshotRecord` | replaced, removed |
-//! | 8 | [`snapshot_chunk`] | journal, save id, index | bytes | once; removed with its snapshot |
-//! | 9 | [`removal`] | journal | number up to which chunks are still to be removed | replaced, removed |
+//! | 4 | [`chunk`] | journal, last sequence number, flags | atomic writes | once; deleted below `removed_to` |
+//! | 5 | [`position`] | last position | the write at each position | once; adjacent deleted writes are collapsed |
+//! | 6 | [`tag`] | tag, position | journal, sequence number | once; deleted with its event |
+//! | 7 | [`snapshot`] | journal, sequence number | `SnapshotRecord` | replaced, deleted |
+//! | 8 | [`snapshot_chunk`] | journal, save id, index | bytes | once; deleted with its snapshot |
+//! | 9 | [`removal`] | journal | sequence number up to which GC is pending | replaced, deleted |
 //! | 10 | [`beginning`] | position of a journal's first event | persistence id | once |
 //!
 //! Invariants
-//! - Numbers are big-endian, so that keys sort as numbers do.
-//! - Text that is not the last part of a key is escaped and ended, so that no key is the start of another one's.
-//! - Chunks and position records are named by their *last* number: the one that holds number n is the first at or above n, so
-//!   that a replay is one seek and a scan upwards.
+//! - Integers are big-endian, so keys sort numerically.
+//! - Text that is not the last part of a key is escaped and terminated, so that no encoded text is a prefix of another.
+//! - Chunks and position records are keyed by their *last* number. The record that holds number n is then the first at or above
+//!   n, so a replay is one seek and a forward scan.
 
 pub mod beginning;
 pub mod chunk;
@@ -34,7 +34,7 @@ pub(crate) mod varint;
 use bytes::{Buf, Bytes};
 use cairn_machine::DecodeError;
 
-/// The family of a key: its first byte. Persisted: an ordinal is never reused.
+/// A key's family, which is its first byte. Ordinals are persisted and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Family {
@@ -75,7 +75,7 @@ impl Family {
         Self::Beginning,
     ];
 
-    /// The family of a key; none if no family has its first byte.
+    /// The family of a key, or `None` if its first byte is unknown.
     #[must_use]
     pub fn of(key: &[u8]) -> Option<Self> {
         let ordinal = *key.first()?;
@@ -88,14 +88,14 @@ impl Family {
         [self as u8]
     }
 
-    /// The end of the family, exclusive.
+    /// The exclusive end key of the family.
     #[must_use]
     pub fn end(self) -> [u8; 1] {
         [self as u8 + 1]
     }
 }
 
-/// Takes the version that opens a value.
+/// Consumes and checks the version byte at the start of a value.
 pub(crate) fn check_version(value: &mut Bytes, what: &'static str, known: u8) -> Result<(), DecodeError> {
     if !value.has_remaining() {
         return Err(malformed(what));
@@ -110,13 +110,13 @@ pub(crate) const fn malformed(what: &'static str) -> DecodeError {
     DecodeError::Malformed { what }
 }
 
-/// The key that comes next: where a scan goes on behind a row.
+/// The immediate successor of `key`, where a scan resumes.
 #[must_use]
 pub(crate) fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// The smallest key that is greater than every key beginning with `prefix`; none if there is no such key.
+/// The smallest key greater than every key that starts with `prefix`, if there is one.
 #[must_use]
 pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let keep = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
@@ -158,7 +158,7 @@ impl<'a> KeyReader<'a> {
     }
 }
 
-/// Puts a key together from its parts.
+/// Builds a key from its parts.
 pub(crate) fn key(family: Family, parts: &[&[u8]]) -> Bytes {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
     key.push(family as u8);
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinals_are_those_on_disk() {
+    fn family_ordinals_are_stable() {
         let ordinals: Vec<u8> = Family::ALL.iter().map(|family| *family as u8).collect();
         assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
         for family in Family::ALL {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_another_version_and_a_key_of_another_shape_are_not_read() {
+    fn unknown_version_and_malformed_key_are_rejected() {
         let version = |value: &'static [u8]| check_version(&mut Bytes::from_static(value), "row", 1);
         assert_eq!([version(&[1]), version(&[])], [Ok(()), Err(malformed("row"))]);
         assert_eq!(version(&[2]), Err(DecodeError::UnknownFormat { what: "row", found: 2, known: 1 }));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_prefix_is_above_everything_that_begins_with_it() {
+    fn after_prefix_bounds_every_key_with_the_prefix() {
         assert_eq!(after_prefix(b"ab"), Some(b"ac".to_vec()));
         assert_eq!(after_prefix(&[1, 255, 255]), Some(vec![2]));
         assert_eq!(after_prefix(&[255]), None);

@@ -1,4 +1,4 @@
-//! Names: journal -> persistence id, for readers that come from a position.
+//! Names: journal id -> persistence id, for reads by position.
 
 use bytes::Bytes;
 use cairn_machine::{DecodeError, JournalId, PersistenceId};
@@ -11,10 +11,10 @@ pub fn key(journal: JournalId) -> Bytes {
     super::key(Family::Name, &[&journal.0.to_be_bytes()])
 }
 
-/// The journal in a key.
+/// Decodes the journal id in a key.
 ///
 /// # Errors
-/// Malformed.
+/// If the key is malformed.
 pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Name, "name key")?;
     let journal = JournalId(reader.u64()?);
@@ -22,16 +22,16 @@ pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
     Ok(journal)
 }
 
-/// The value for a name.
+/// Encodes a value.
 #[must_use]
 pub fn encode(persistence_id: &PersistenceId) -> Bytes {
     Bytes::copy_from_slice(persistence_id.as_bytes())
 }
 
-/// The name in a value.
+/// Decodes a value.
 ///
 /// # Errors
-/// Malformed.
+/// If the value is malformed.
 pub fn decode(value: &Bytes) -> Result<PersistenceId, DecodeError> {
     PersistenceId::new(value).map_err(|_| malformed("persistence id in a name"))
 }

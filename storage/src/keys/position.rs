@@ -1,30 +1,31 @@
-//! Positions: last position -> which atomic writes the positions up to it belong to, in order.
+//! Position index: last position -> the atomic writes that occupy the positions up to it, in order.
 //!
-//! A record covers the writes of one entry or of several, at most [`WRITES_MAX`]; positions are dense, so each write is named by
-//! its journal, first number and count alone. Neighbours that were removed are one stretch after a while, which has no journal.
+//! A record covers at most [`WRITES_MAX`] writes, from one or more entries. Positions are dense, so each write needs only its
+//! journal, first sequence number and event count. GC eventually collapses adjacent deleted writes into one range without a
+//! journal.
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrite};
 
 use super::{Family, KeyReader, check_version, malformed, varint};
 
-/// Most writes in one record.
+/// Maximum writes per record.
 pub const WRITES_MAX: usize = 256;
 
 const VERSION: u8 = 1;
-/// In the place of a journal: they count from 1.
+/// Marks a deleted range. Journal ids start at 1.
 const NO_JOURNAL: JournalId = JournalId(0);
 
-/// Where one atomic write is found, or a stretch of removed ones was.
+/// A reference to one atomic write, or a range of deleted writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteRef {
     /// The position of its first event.
     pub position: Position,
-    /// Whose.
+    /// The journal.
     pub journal: JournalId,
-    /// Its first number.
+    /// Its first sequence number.
     pub first: SequenceNumber,
-    /// How many events: one position each.
+    /// The number of events. Each has one position.
     pub count: u32,
 }
 
@@ -35,13 +36,13 @@ impl WriteRef {
         Position(self.position.0 + u64::from(self.count))
     }
 
-    /// What is left of it when it is removed.
+    /// The placeholder that replaces this write once it is deleted.
     #[must_use]
     pub fn removed(self) -> Self {
         Self { journal: NO_JOURNAL, first: SequenceNumber(0), ..self }
     }
 
-    /// Whether nothing is left but the positions.
+    /// Whether this is a placeholder for deleted writes.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.journal == NO_JOURNAL
@@ -54,16 +55,16 @@ impl From<&StoredWrite> for WriteRef {
     }
 }
 
-/// The key of the record whose last position this is, and where records begin that hold it or later ones.
+/// The key of the record that ends at `last`. It is also the scan start for records that hold `last` or later positions.
 #[must_use]
 pub fn key(last: Position) -> Bytes {
     super::key(Family::Position, &[&last.0.to_be_bytes()])
 }
 
-/// The last position in a key.
+/// Decodes the last position in a key.
 ///
 /// # Errors
-/// Malformed.
+/// If the key is malformed.
 pub fn decode_key(key: &[u8]) -> Result<Position, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Position, "position key")?;
     let last = Position(reader.u64()?);
@@ -71,10 +72,10 @@ pub fn decode_key(key: &[u8]) -> Result<Position, DecodeError> {
     Ok(last)
 }
 
-/// The row for writes whose positions follow each other.
+/// Encodes writes with consecutive positions as a row.
 ///
 /// # Panics
-/// If there is no write, or a hole between two.
+/// If `writes` is empty or has a gap.
 #[must_use]
 pub fn encode(writes: &[WriteRef]) -> (Bytes, Bytes) {
     let (first, last) = (writes.first().expect("not empty"), writes.last().expect("not empty"));
@@ -90,10 +91,10 @@ pub fn encode(writes: &[WriteRef]) -> (Bytes, Bytes) {
     (key(Position(last.end().0 - 1)), out.into())
 }
 
-/// The writes in a row.
+/// Decodes a row.
 ///
 /// # Errors
-/// Malformed.
+/// If the row is malformed.
 pub fn decode(key: &[u8], value: &Bytes) -> Result<Vec<WriteRef>, DecodeError> {
     const WHAT: &str = "position record";
     let last = decode_key(key)?;
@@ -114,24 +115,24 @@ pub fn decode(key: &[u8], value: &Bytes) -> Result<Vec<WriteRef>, DecodeError> {
     Ok(writes)
 }
 
-/// The writes in rows that follow each other.
+/// Decodes consecutive rows.
 ///
 /// # Errors
-/// Malformed, or one is missing between them.
+/// If a row is malformed, or there is a gap between two rows.
 pub fn decode_all(rows: &[(Bytes, Bytes)]) -> Result<Vec<WriteRef>, DecodeError> {
     let mut writes = Vec::new();
     rows.iter().try_for_each(|(key, value)| decode_behind(&mut writes, key, value))?;
     Ok(writes)
 }
 
-/// Appends the writes in a row to those of the rows before it.
+/// Decodes a row and appends its writes to those of the preceding rows.
 ///
 /// # Errors
-/// Malformed, or one is missing between them.
+/// If the row is malformed, or there is a gap before it.
 pub fn decode_behind(writes: &mut Vec<WriteRef>, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
     let more = decode(key, value)?;
     if writes.last().is_some_and(|last| last.end() != more[0].position) {
-        return Err(malformed("position records, of which one is missing"));
+        return Err(malformed("position records: one is missing"));
     }
     writes.extend(more);
     Ok(())
@@ -161,7 +162,7 @@ mod tests {
         }
 
         #[test]
-        fn a_missing_row_between_others_is_noticed(count in 3..40u64, removed in 0..40usize, missing in 0..40usize) {
+        fn missing_row_between_others_is_detected(count in 3..40u64, removed in 0..40usize, missing in 0..40usize) {
             let write = |number| {
                 let (position, first) = (Position(number), SequenceNumber(number));
                 WriteRef { position, journal: JournalId(1), first, count: 1 }
@@ -176,7 +177,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_record_or_malformed(last: u64, mut value: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(last: u64, mut value: Vec<u8>) {
             value.insert(0, VERSION);
             let _ = decode(&key(Position(last)), &Bytes::from(value));
         }

@@ -1,5 +1,5 @@
-//! Removals: journal -> the number up to which its chunks are still to be removed. A removal is done in bounded steps after the
-//! flush that brought it; what is left is found here after a restart.
+//! Pending removals: journal -> the sequence number up to which its chunks await GC. GC runs in bounded steps after the flush
+//! that recorded the deletion, and resumes from these rows after a restart.
 
 use bytes::Bytes;
 use cairn_machine::{DecodeError, JournalId, SequenceNumber};
@@ -12,10 +12,10 @@ pub fn key(journal: JournalId) -> Bytes {
     super::key(Family::Removal, &[&journal.0.to_be_bytes()])
 }
 
-/// The journal in a key.
+/// Decodes the journal id in a key.
 ///
 /// # Errors
-/// Malformed.
+/// If the key is malformed.
 pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Removal, "removal key")?;
     let journal = JournalId(reader.u64()?);
@@ -23,16 +23,16 @@ pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
     Ok(journal)
 }
 
-/// The value for a removal.
+/// Encodes a value.
 #[must_use]
 pub fn encode(to: SequenceNumber) -> Bytes {
     Bytes::copy_from_slice(&to.0.to_be_bytes())
 }
 
-/// The number in a value.
+/// Decodes a value.
 ///
 /// # Errors
-/// Malformed.
+/// If the value is malformed.
 pub fn decode(value: &[u8]) -> Result<SequenceNumber, DecodeError> {
     let bytes = value.try_into().map_err(|_| malformed("removal"))?;
     Ok(SequenceNumber(u64::from_be_bytes(bytes)))

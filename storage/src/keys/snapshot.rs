@@ -11,16 +11,16 @@ pub fn key(journal: JournalId, sequence_number: SequenceNumber) -> Bytes {
     super::key(Family::Snapshot, &[&journal.0.to_be_bytes(), &sequence_number.0.to_be_bytes()])
 }
 
-/// The end, exclusive, of a journal's snapshots up to a number, inclusive.
+/// The exclusive end key of a journal's snapshots up to and including `to`.
 #[must_use]
 pub fn end(journal: JournalId, to: SequenceNumber) -> Bytes {
     super::key(Family::Snapshot, &[&journal.0.to_be_bytes(), &to.0.to_be_bytes(), &[0]])
 }
 
-/// What is in a key.
+/// Decodes a key.
 ///
 /// # Errors
-/// Malformed.
+/// If the key is malformed.
 pub fn decode_key(key: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError> {
     let mut reader = KeyReader::new(key, Family::Snapshot, "snapshot key")?;
     let journal = JournalId(reader.u64()?);
@@ -29,7 +29,7 @@ pub fn decode_key(key: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError
     Ok((journal, sequence_number))
 }
 
-/// The value for a snapshot.
+/// Encodes a value.
 #[must_use]
 pub fn encode(record: &SnapshotRecord) -> Bytes {
     let mut out = Vec::with_capacity(256);
@@ -37,10 +37,10 @@ pub fn encode(record: &SnapshotRecord) -> Bytes {
     out.into()
 }
 
-/// The snapshot in a value.
+/// Decodes a value.
 ///
 /// # Errors
-/// Malformed.
+/// If the value is malformed.
 pub fn decode(value: &Bytes) -> Result<SnapshotRecord, DecodeError> {
     SnapshotRecord::decode(value)
 }

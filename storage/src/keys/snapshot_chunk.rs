@@ -12,22 +12,22 @@ pub fn key(journal: JournalId, save_id: SaveId, index: u32) -> Bytes {
     super::key(Family::SnapshotChunk, &[&journal.0.to_be_bytes(), save_id.0.as_bytes(), &index.to_be_bytes()])
 }
 
-/// Where a save's chunks begin.
+/// The start key of a save's chunks.
 #[must_use]
 pub fn prefix(journal: JournalId, save_id: SaveId) -> Bytes {
     super::key(Family::SnapshotChunk, &[&journal.0.to_be_bytes(), save_id.0.as_bytes()])
 }
 
-/// The end, exclusive, of a save's chunks.
+/// The exclusive end key of a save's chunks.
 #[must_use]
 pub fn end(journal: JournalId, save_id: SaveId) -> Bytes {
     super::key(Family::SnapshotChunk, &[&journal.0.to_be_bytes(), save_id.0.as_bytes(), &[u8::MAX; 5]])
 }
 
-/// What is in a key.
+/// Decodes a key.
 ///
 /// # Errors
-/// Malformed.
+/// If the key is malformed.
 pub fn decode_key(key: &[u8]) -> Result<(JournalId, SaveId, u32), DecodeError> {
     let mut reader = KeyReader::new(key, Family::SnapshotChunk, "snapshot chunk key")?;
     let journal = JournalId(reader.u64()?);

@@ -1,26 +1,27 @@
-//! Tags: (tag, position) -> (journal, sequence number).
+//! Tag index: (tag, position) -> (journal, sequence number).
 //!
-//! A tag is any text: NUL is escaped as 00 FF and the tag ended by 00 01, so that no tag's keys lie among another's.
+//! A tag is arbitrary text. NUL is escaped as 00 FF and the tag is terminated by 00 01, so the keys of different tags never
+//! interleave.
 
 use bytes::Bytes;
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber};
 
 use super::{Family, KeyReader, malformed};
 
-/// One row.
+/// A decoded row of the tag index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TagRow {
     /// The tag.
     pub tag: String,
-    /// The position of the event that has it.
+    /// The position of the tagged event.
     pub position: Position,
     /// The event's journal.
     pub journal: JournalId,
-    /// The event's number.
+    /// The event's sequence number.
     pub sequence_number: SequenceNumber,
 }
 
-/// A row of a tag that is known.
+/// A [`TagRow`] without its tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tagged {
     pub position: Position,
@@ -28,7 +29,7 @@ pub(crate) struct Tagged {
     pub sequence_number: SequenceNumber,
 }
 
-/// The rows of one tag. Keys of different tags are in the order of the tags.
+/// Encodes the rows of one tag. Keys sort by tag first.
 pub(crate) fn rows(tag: &str, events: impl Iterator<Item = Tagged>) -> impl Iterator<Item = (Bytes, Bytes)> {
     let tag = escaped(tag);
     events.map(move |event| (key_of_escaped(&tag, event.position), encode(event.journal, event.sequence_number)))
@@ -65,7 +66,6 @@ pub fn encode(journal: JournalId, sequence_number: SequenceNumber) -> Bytes {
     out.into()
 }
 
-/// The event in a value.
 fn decode_value(value: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError> {
     const WHAT: &str = "tag row";
     let (journal, sequence_number) = value.split_first_chunk::<8>().ok_or(malformed(WHAT))?;
@@ -73,23 +73,23 @@ fn decode_value(value: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError
     Ok((JournalId(u64::from_be_bytes(*journal)), SequenceNumber(u64::from_be_bytes(sequence_number))))
 }
 
-/// The row in a key and a value.
+/// Decodes a row.
 ///
 /// # Errors
-/// Malformed.
+/// If the row is malformed.
 pub fn decode(key: &[u8], value: &[u8]) -> Result<TagRow, DecodeError> {
     let (tag, Tagged { position, journal, sequence_number }) = decode_escaped(key, value)?;
     Ok(TagRow { tag: unescaped(tag)?, position, journal, sequence_number })
 }
 
-/// As [`decode`], for who knows the tag: that stays as it is in the key.
+/// Like [`decode`], but leaves the tag escaped, for callers that already know it.
 pub(crate) fn decode_escaped<'a>(key: &'a [u8], value: &[u8]) -> Result<(&'a [u8], Tagged), DecodeError> {
     let (tag, position) = decode_key(key)?;
     let (journal, sequence_number) = decode_value(value)?;
     Ok((tag, Tagged { position, journal, sequence_number }))
 }
 
-/// The tag as it is in a key, and the position.
+/// Returns the escaped tag and the position.
 pub(crate) fn decode_key(key: &[u8]) -> Result<(&[u8], Position), DecodeError> {
     const WHAT: &str = "tag row";
     let rest = KeyReader::new(key, Family::Tag, WHAT)?.rest();
@@ -137,13 +137,13 @@ mod tests {
         }
 
         #[test]
-        fn keys_are_in_the_order_of_tag_and_position(one in "[a\u{0}\u{1}]{0,4}", other in "[a\u{0}\u{1}]{0,4}", at: [u64; 2]) {
+        fn keys_sort_by_tag_then_position(one in "[a\u{0}\u{1}]{0,4}", other in "[a\u{0}\u{1}]{0,4}", at: [u64; 2]) {
             let order = key(&one, Position(at[0])).cmp(&key(&other, Position(at[1])));
             prop_assert_eq!(order, (one, at[0]).cmp(&(other, at[1])));
         }
 
         #[test]
-        fn any_bytes_are_a_row_or_malformed(mut key: Vec<u8>, value: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(mut key: Vec<u8>, value: Vec<u8>) {
             key.insert(0, Family::Tag as u8);
             let _ = decode(&key, &value);
         }

@@ -1,5 +1,4 @@
-//! Variable-length numbers: seven bits a byte, least significant first, the high bit says that more follow. Each has one form, the
-//! shortest.
+//! Varints (LEB128): 7 bits per byte, least significant first, with a continuation bit. Only the shortest encoding is valid.
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, Sink, decode_varint};
@@ -11,8 +10,8 @@ pub(crate) fn put(out: &mut Vec<u8>, number: u64) {
     out.put_varint(number);
 }
 
-/// Appends what `content` writes with its length before it, as [`put_bytes`] does. Nothing is moved where the length takes as many bytes as
-/// `length_expected` does.
+/// Like [`put_bytes`], but `content` writes in place. No bytes are moved if the actual length has the same varint width as
+/// `length_expected`.
 pub(crate) fn put_written<T>(out: &mut Vec<u8>, length_expected: usize, content: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     let length_at = out.len();
     put(out, length_expected as u64);
@@ -24,25 +23,25 @@ pub(crate) fn put_written<T>(out: &mut Vec<u8>, length_expected: usize, content:
     written
 }
 
-/// Takes a number from the front.
+/// Decodes and consumes a number.
 pub(crate) fn take(bytes: &mut Bytes, what: &'static str) -> Result<u64, DecodeError> {
     let (number, length) = decode_varint(bytes).ok_or_else(|| malformed(what))?;
     bytes.advance(length);
     Ok(number)
 }
 
-/// Appends a number that may be negative; small ones of either sign are short.
+/// Appends a signed number in zigzag encoding.
 pub(crate) fn put_signed(out: &mut Vec<u8>, number: i64) {
     put(out, ((number << 1) ^ (number >> 63)).cast_unsigned());
 }
 
-/// Takes a number that may be negative.
+/// Decodes and consumes a zigzag-encoded number.
 pub(crate) fn take_signed(bytes: &mut Bytes, what: &'static str) -> Result<i64, DecodeError> {
     let number = take(bytes, what)?;
     Ok((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
 }
 
-/// Takes a run of bytes with its length before it.
+/// Decodes and consumes a length-prefixed byte string.
 pub(crate) fn take_bytes(bytes: &mut Bytes, what: &'static str) -> Result<Bytes, DecodeError> {
     let length = take(bytes, what)?;
     match usize::try_from(length) {
@@ -51,7 +50,7 @@ pub(crate) fn take_bytes(bytes: &mut Bytes, what: &'static str) -> Result<Bytes,
     }
 }
 
-/// Appends a run of bytes with its length before it.
+/// Appends a length-prefixed byte string.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -64,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_in_place_is_as_if_it_were_put_whatever_length_was_expected(length in 0..400usize, expected in 0..20_000usize) {
+        fn put_written_equals_put_bytes_for_any_expected_length(length in 0..400usize, expected in 0..20_000usize) {
             let (content, mut in_place, mut whole) = (vec![7; length], vec![1], vec![1]);
             put_written(&mut in_place, expected, |out| out.extend_from_slice(&content));
             put_bytes(&mut whole, &content);
@@ -77,12 +76,12 @@ mod tests {
             put(&mut out, number);
             out.extend_from_slice(&rest);
             let mut bytes = Bytes::from(out);
-            prop_assert_eq!(take(&mut bytes, "number").expect("was put"), number);
+            prop_assert_eq!(take(&mut bytes, "number").expect("was encoded"), number);
             prop_assert_eq!(bytes.as_ref(), rest.as_slice());
         }
 
         #[test]
-        fn a_number_in_a_longer_form_is_malformed(number in 0..1u64 << 56) {
+        fn overlong_encoding_is_malformed(number in 0..1u64 << 56) {
             let mut out = Vec::new();
             put(&mut out, number);
             *out.last_mut().expect("a number takes a byte") |= 0x80;
@@ -94,11 +93,11 @@ mod tests {
         fn signed_numbers_round_trip(number: i64) {
             let mut out = Vec::new();
             put_signed(&mut out, number);
-            prop_assert_eq!(take_signed(&mut Bytes::from(out), "number").expect("was put"), number);
+            prop_assert_eq!(take_signed(&mut Bytes::from(out), "number").expect("was encoded"), number);
         }
 
         #[test]
-        fn any_bytes_are_a_number_or_malformed(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = take(&mut Bytes::from(bytes.clone()), "number");
             let _ = take_bytes(&mut Bytes::from(bytes), "bytes");
         }

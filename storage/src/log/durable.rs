@@ -1,9 +1,9 @@
-//! The last index of a shard that is known to be synced, and who follows it.
+//! A watchable value: the last index of a shard that is known to be synced.
 
 use tokio::sync::watch;
 
 pub(super) struct DurableIndex {
-    /// None once the log has ended.
+    /// `None` once the WAL has stopped.
     sender: Option<watch::Sender<Option<u64>>>,
     receiver: watch::Receiver<Option<u64>>,
 }
@@ -18,7 +18,7 @@ impl DurableIndex {
         *self.receiver.borrow()
     }
 
-    pub fn follow(&self) -> watch::Receiver<Option<u64>> {
+    pub fn subscribe(&self) -> watch::Receiver<Option<u64>> {
         self.receiver.clone()
     }
 
@@ -32,7 +32,7 @@ impl DurableIndex {
         self.set(self.get().min(index));
     }
 
-    /// Tells whoever follows it, now or later, that it changes no more.
+    /// Closes the channel for current and future subscribers.
     pub fn end(&mut self) {
         self.sender = None;
     }

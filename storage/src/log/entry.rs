@@ -1,24 +1,24 @@
-//! What the log keeps for its callers.
+//! The WAL's public data types.
 
 use bytes::Bytes;
 
 use crate::EntryId;
 
-/// One entry of a shard's log; the log does not look into the payload.
+/// One entry of a shard's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// Its term, leader and index.
     pub id: EntryId,
-    /// What consensus put into it.
+    /// The payload, which is opaque to the WAL.
     pub payload: Bytes,
 }
 
-/// What a shard's log has come to.
+/// The Raft state of a shard's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardLogState {
-    /// The last saved vote, as its owner encoded it.
+    /// The last saved vote, as encoded by the Raft layer.
     pub vote: Option<Bytes>,
-    /// The last saved committed entry. After a restart it may be an earlier one.
+    /// The last entry saved as committed. After a restart it may be an earlier one.
     pub committed: Option<EntryId>,
     /// The last entry that was purged.
     pub purged: Option<EntryId>,
@@ -31,8 +31,8 @@ pub struct ShardLogState {
 pub struct Pin {
     /// The shard.
     pub shard: cairn_machine::ShardId,
-    /// The oldest segment that holds a live entry of it.
+    /// The oldest segment that holds one of its live entries.
     pub oldest_segment: u32,
-    /// How many segments were begun since.
+    /// The number of segments started since then.
     pub segments_behind: u32,
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with the log.
+//! WAL errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,91 +6,92 @@ use std::sync::Arc;
 
 use cairn_machine::ShardId;
 
-/// Why the log refused, failed or broke. Cheap to clone: everybody who waits on a broken log hears the cause.
+/// A WAL error. Cheap to clone, so that every waiter on a failed WAL receives the cause.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogError {
-    /// Rejected: an entry is larger than [`super::LogSettings`] admit; nothing was stored.
-    #[error("an entry of {bytes} bytes is larger than the {bytes_max} that the log admits")]
+    /// An entry is larger than [`super::LogSettings`] allow. Nothing was stored.
+    #[error("an entry of {bytes} bytes exceeds the WAL's limit of {bytes_max} bytes")]
     EntryTooLarge {
         /// The payload's length.
         bytes: usize,
-        /// The longest payload admitted.
+        /// The maximum payload length.
         bytes_max: usize,
     },
-    /// Rejected: the call does not fit the log as it is; nothing was stored.
+    /// The call is invalid in the current state of the shard's log. Nothing was stored.
     #[error("shard {shard}: {reason}")]
     Misplaced {
-        /// The shard whose log it is.
+        /// The shard.
         shard: ShardId,
-        /// What does not fit.
+        /// Why the call is invalid.
         reason: String,
     },
-    /// Failed: the settings cannot work, or a log that was written to is where a new one was to be made. Nothing was changed.
-    #[error("the log in {} cannot be used like this: {reason}", dir.display())]
+    /// The settings are invalid, or [`super::Log::create`] found a WAL that was written to. Nothing was changed.
+    #[error("cannot use the WAL in {}: {reason}", dir.display())]
     Unusable {
-        /// The log's folder.
+        /// The WAL's directory.
         dir: PathBuf,
-        /// What does not fit.
+        /// What is wrong.
         reason: String,
     },
-    /// Broken: bytes on disk are not what was written. The node must stop; nothing was changed on disk.
-    #[error("{}: damaged at byte {offset}: {what}{}", file.display(), batches(*expected_batch, *found_batch))]
+    /// Corruption. The node must stop. Nothing was changed on disk.
+    #[error("{} is corrupt at byte {offset}: {what}{}", file.display(), batches(*expected_batch, *found_batch))]
     Damaged {
-        /// The damaged file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Where in it.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// The batch that belongs there, if that is known.
+        /// The batch expected at that offset, if known.
         expected_batch: Option<u64>,
-        /// The batch that was found, there or behind, if any.
+        /// The batch found at or after that offset, if any.
         found_batch: Option<u64>,
         /// What is wrong.
         what: String,
     },
-    /// Failed: the file was written by another version of Cairn, which must open it.
-    #[error("{}: format version {found}; this program reads version {supported}", file.display())]
+    /// The file was written by another version of Cairn, and needs that version to open it.
+    #[error("{}: unsupported format version {found}; this build reads version {supported}", file.display())]
     UnsupportedVersion {
         /// The file.
         file: PathBuf,
-        /// The version it says.
+        /// The file's version.
         found: u8,
-        /// The version that this program reads.
+        /// The version that this build reads.
         supported: u8,
     },
-    /// Broken: the disk refused. A sync that failed is never tried again.
-    #[error("{}", disk_refused(operation, file, cause))]
+    /// A disk operation failed. This is fatal: a failed sync is never retried.
+    #[error("{}", io_message(operation, file, cause))]
     Io {
-        /// What was tried.
+        /// The operation.
         operation: &'static str,
-        /// With which file or folder.
+        /// The file or directory.
         file: PathBuf,
-        /// What the disk answered.
+        /// The underlying error.
         cause: Arc<io::Error>,
     },
-    /// Broken: an earlier failure ended this log for good; the node must stop.
-    #[error("the log broke before: {cause}")]
+    /// An earlier error permanently failed the WAL. The node must stop.
+    #[error("the WAL has already failed: {cause}")]
     Broken {
-        /// The failure that broke it.
+        /// The earlier error.
         cause: Arc<LogError>,
     },
-    /// Broken: one of the log's own loops, or a caller inside it, panicked; the node must stop.
-    #[error("the log panicked")]
+    /// A WAL loop, or a callback that it ran, panicked. The node must stop.
+    #[error("the WAL panicked")]
     Panicked,
-    /// Failed: the log was shut down, or its writer was dropped.
-    #[error("the log has stopped")]
+    /// The WAL was shut down, or its writer was dropped.
+    #[error("the WAL has stopped")]
     Stopped,
 }
 
-/// The disk's own text names the call, and the file as it was opened: a segment that is used again has another name since.
-fn disk_refused(operation: &str, file: &Path, cause: &io::Error) -> String {
+/// Prefixes the operation and path unless the cause already has them. The cause names the path at open time, which differs for a
+/// recycled segment.
+fn io_message(operation: &str, file: &Path, cause: &io::Error) -> String {
     let (call, cause) = (format!("{operation} {}: ", file.display()), cause.to_string());
     if cause.starts_with(&call) { cause } else { call + &cause }
 }
 
-/// The end of a text about damage: the batches, as far as they are known.
+/// The suffix of a corruption message: the batch numbers, if known.
 fn batches(expected: Option<u64>, found: Option<u64>) -> String {
-    let expected = expected.map(|batch| format!("; batch {batch} belongs there")).unwrap_or_default();
-    let found = found.map(|batch| format!("; batch {batch} was found")).unwrap_or_default();
+    let expected = expected.map(|batch| format!("; expected batch {batch}")).unwrap_or_default();
+    let found = found.map(|batch| format!("; found batch {batch}")).unwrap_or_default();
     expected + &found
 }
 
@@ -99,7 +100,7 @@ impl LogError {
         Self::Io { operation, file: file.to_owned(), cause: Arc::new(cause) }
     }
 
-    /// Why a loop of the log is being dropped.
+    /// The error to report when a WAL loop is dropped.
     pub(super) fn of_dropped_loop() -> Self {
         if std::thread::panicking() { Self::Panicked } else { Self::Stopped }
     }
@@ -108,7 +109,7 @@ impl LogError {
         matches!(self, Self::Io { cause, .. } if crate::fs::is_full_disk(cause))
     }
 
-    /// What later callers hear once this error has ended the log.
+    /// The error for calls made after this one failed the WAL.
     pub(super) fn for_later_callers(&self) -> Self {
         match self {
             Self::Stopped | Self::Broken { .. } => self.clone(),

@@ -1,34 +1,35 @@
-//! The frame: one batch, one write, one sync.
+//! WAL frame format. A frame is one batch, written and synced as a unit.
 //!
-//! Checksums are 64-bit xxh3: a restart looks for headers at every eighth byte of what may be somebody's payload, where 32 bits
-//! would meet by chance; and it costs less than the copy of the same bytes.
+//! Checksums are 64-bit XXH3. Recovery searches for headers at every eighth byte, including inside user payloads, where a 32-bit
+//! checksum would match by chance. Hashing also costs less than copying the same bytes.
 //!
-//! A header says where it stands (segment, offset) and for which use of the file it was written (generation), so that neither
-//! what a recycled file held before nor a payload that looks like a frame is ever taken for one.
+//! A header records its own location (segment, offset) and the file's generation. Stale data in a recycled file, or a payload
+//! that resembles a frame, is therefore never accepted as a frame.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// The format's version; each file carries it. Persisted.
+/// The on-disk format version, stored in every file.
 pub(super) const VERSION: u8 = 1;
-/// Frames begin at multiples of this.
+/// Frames start at multiples of this.
 pub(super) const FRAME_ALIGNMENT: usize = 8;
-/// The length of a frame's header. At least as many zeros follow the last frame where there is room.
+/// The length of a frame header. At least this many zeros follow the last frame if they fit.
 pub(super) const HEADER_BYTES: usize = 64;
 
 /// Persisted.
 const MAGIC: [u8; 4] = *b"CRNL";
-/// Where a header has its generation. Persisted: also in another version, if that adds frames to a segment of this one.
+/// The offset of the generation in a header. Any later version that appends frames to a segment of this version must keep it.
 const GENERATION_AT: usize = 16;
 
-/// What a frame is for. Persisted: never reuse a number, and raise the version with a new one, or an older program takes it for a torn tail.
+/// The kind of a frame. Numbers are persisted and never reused. A new kind needs a new format version, or an older build would
+/// treat it as a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameKind {
     /// The first frame of a segment: the state of every shard.
     Opening = 1,
     /// A batch of records.
     Data = 2,
-    /// Written when nothing waits: proves that the batch before it was synced.
+    /// Written when the queue is idle. It proves that the previous batch was synced.
     Closing = 3,
 }
 
@@ -38,11 +39,11 @@ pub(super) struct FrameHeader {
     pub kind: FrameKind,
     /// The segment's number.
     pub segment: u32,
-    /// Where in the segment the header begins.
+    /// The header's offset in the segment.
     pub offset: u32,
     /// The segment's generation: differs for every use of a file.
     pub generation: u64,
-    /// Dense over the whole log, from 1.
+    /// The batch number. Dense over the whole WAL, starting at 1.
     pub batch: u64,
     /// A multiple of the alignment.
     pub body_bytes: u32,
@@ -50,19 +51,19 @@ pub(super) struct FrameHeader {
     pub body_checksum: u64,
 }
 
-/// Why bytes are not a header.
+/// Why bytes are not a valid header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotAHeader {
-    /// All zeros: nothing was ever written here.
+    /// All zeros.
     Blank,
-    /// Something else.
+    /// A wrong magic number, checksum or kind.
     Garbage,
     /// A header of another version.
     Version(u8),
 }
 
 impl FrameHeader {
-    /// Header and body.
+    /// The length of header and body.
     pub fn frame_bytes(&self) -> usize {
         HEADER_BYTES + self.body_bytes as usize
     }
@@ -112,32 +113,32 @@ impl FrameHeader {
         })
     }
 
-    /// Whether this header was written for the place where it was found.
-    pub fn stands_at(&self, segment: u32, offset: usize) -> bool {
+    /// Whether this header was written for the given location.
+    pub fn is_at(&self, segment: u32, offset: usize) -> bool {
         self.segment == segment && self.offset as usize == offset
     }
 }
 
-/// What stands where a frame is looked for.
+/// The result of [`probe`].
 pub(super) enum Found {
     Frame(FrameHeader, Bytes),
-    /// A header that was written for this place, whose body is not whole.
+    /// A valid header for this location, with an incomplete or corrupt body.
     Torn(FrameHeader),
     Nothing(NotAHeader),
-    /// A frame of an earlier use of the file.
+    /// A frame from a previous use of the file.
     Stale,
 }
 
-/// What stands at `offset` of a segment; `generation` if it is known.
-pub(super) fn look(bytes: &Bytes, number: u32, generation: Option<u64>, offset: usize) -> Found {
+/// Decodes the frame at `offset` in segment `number`, checking `generation` if it is known.
+pub(super) fn probe(bytes: &Bytes, number: u32, generation: Option<u64>, offset: usize) -> Found {
     let found = &bytes[offset..(offset + HEADER_BYTES).min(bytes.len())];
     let header = match FrameHeader::decode(found) {
         Ok(header) => header,
-        // Anybody can put such a header into a payload, which an opening never is.
+        // A user payload could contain such a header. At offset 0 it cannot be a payload.
         Err(NotAHeader::Version(_)) if offset > 0 && generation != Some(u64_at(found, GENERATION_AT)) => return Found::Stale,
         Err(not) => return Found::Nothing(not),
     };
-    if !header.stands_at(number, offset) || generation.is_some_and(|generation| generation != header.generation) {
+    if !header.is_at(number, offset) || generation.is_some_and(|generation| generation != header.generation) {
         return Found::Stale;
     }
     let end = offset + header.frame_bytes();
@@ -148,7 +149,7 @@ pub(super) fn look(bytes: &Bytes, number: u32, generation: Option<u64>, offset: 
     if body_checksum(&body) == header.body_checksum { Found::Frame(header, body) } else { Found::Torn(header) }
 }
 
-/// Whether the magic begins `bytes`: a cheap first look.
+/// A cheap precheck: whether `bytes` starts with the magic number.
 pub(super) fn may_be_header(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
@@ -158,8 +159,8 @@ pub(super) fn body_checksum(body: &[u8]) -> u64 {
     xxh3_64(body)
 }
 
-/// The generation of the segment that follows: a chain over what was written, so nobody outside can foresee it and a segment
-/// put back from another time does not fit.
+/// The generation of the next segment. It is chained over the written data, so a client cannot predict it, and a segment restored
+/// from another point in time does not match.
 pub(super) fn next_generation(generation: u64, last_body_checksum: u64, segment: u32) -> u64 {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&last_body_checksum.to_le_bytes());

@@ -1,11 +1,11 @@
-//! One shard's log in memory: where each entry is, and the payloads of the newest.
+//! The in-memory index of one shard's log: the location of each entry, and a payload cache for the newest entries.
 //!
-//! Plain data, changed in the same way by a running log and by recovery.
+//! It is plain data. The running WAL and recovery update it through the same methods.
 //!
 //! Invariants
-//! - Slots are dense: slot `n` is entry `first + n`, and the last slot is `last`, unless there are none.
-//! - Pending slots are a suffix: entries reach the disk in order.
-//! - Cached payloads are a suffix too, and hold at least the pending slots.
+//! - Slots are dense: slot `n` is entry `first + n`, and the last slot, if any, is `last`.
+//! - Pending slots are a suffix, because entries reach the disk in order.
+//! - Cached payloads are also a suffix, which includes all pending slots.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -15,22 +15,22 @@ use bytes::Bytes;
 use super::record::RECORD_HEADER_BYTES;
 use crate::EntryId;
 
-/// Where a record is on disk. Segment 0 does not exist: it marks an entry that is not there.
+/// A record's location on disk. Segment numbers start at 1, and 0 marks an entry that is not on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Location {
     pub segment: u32,
     pub offset: u32,
     /// The record's length, header included.
     pub bytes: u32,
 }
 
-impl Place {
-    /// Not yet written; `serial` says which append it came with.
+impl Location {
+    /// An entry that is not written yet. `serial` identifies its append.
     pub fn pending(serial: u32) -> Self {
         Self { segment: 0, offset: serial, bytes: 1 }
     }
 
-    /// Not found so far; only during recovery.
+    /// An entry that recovery has not found yet.
     pub const MISSING: Self = Self { segment: 0, offset: 0, bytes: 0 };
 
     pub fn is_stored(&self) -> bool {
@@ -42,14 +42,14 @@ impl Place {
 struct Slot {
     term: u64,
     leader: u64,
-    place: Place,
+    location: Location,
 }
 
-/// One entry as the index knows it.
+/// An index lookup result.
 #[derive(Clone, Debug)]
 pub(super) struct Indexed {
     pub id: EntryId,
-    pub place: Place,
+    pub location: Location,
     pub cached: Option<Bytes>,
 }
 
@@ -58,7 +58,7 @@ impl Indexed {
     pub fn payload_bytes(&self) -> usize {
         match &self.cached {
             Some(payload) => payload.len(),
-            None => self.place.bytes as usize - RECORD_HEADER_BYTES,
+            None => self.location.bytes as usize - RECORD_HEADER_BYTES,
         }
     }
 }
@@ -73,13 +73,13 @@ pub(super) struct ShardIndex {
     last: Option<EntryId>,
     /// How many live entries each segment holds.
     live: BTreeMap<u32, u64>,
-    /// What they take in all segments, in bytes.
+    /// The total size of the live entries on disk.
     live_bytes: u64,
 }
 
 impl ShardIndex {
-    /// A log that came to this before the records that follow.
-    pub fn beginning_at(purged: Option<EntryId>, last: Option<EntryId>) -> Self {
+    /// An empty index in the state that a segment's opening frame records.
+    pub fn starting_at(purged: Option<EntryId>, last: Option<EntryId>) -> Self {
         Self { purged, last, ..Self::default() }
     }
 
@@ -91,7 +91,7 @@ impl ShardIndex {
         self.last
     }
 
-    /// The index that the next entry must have; `None`: any.
+    /// The index that the next entry must have. `None` allows any.
     pub fn next(&self) -> Option<u64> {
         self.last.map(|last| last.index + 1)
     }
@@ -101,7 +101,7 @@ impl ShardIndex {
         if self.slots.is_empty() { self.next().unwrap_or(0) } else { self.first }
     }
 
-    /// The first index whose payload is in memory, as are all behind it; the next one if there is none.
+    /// The first index of the cached suffix, or the next index if the cache is empty.
     pub fn cached_from(&self) -> u64 {
         self.next().unwrap_or(0) - self.cached.len() as u64
     }
@@ -123,7 +123,7 @@ impl ShardIndex {
         self.live.keys().next().copied()
     }
 
-    /// What the live entries that are on disk take there, in bytes.
+    /// The total size of the live entries on disk.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
@@ -132,7 +132,7 @@ impl ShardIndex {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         let slot = self.slots.get(at)?;
         let cached = (at + self.cached.len()).checked_sub(self.slots.len()).map(|at| self.cached[at].clone());
-        Some(Indexed { id: EntryId { term: slot.term, leader: slot.leader, index }, place: slot.place, cached })
+        Some(Indexed { id: EntryId { term: slot.term, leader: slot.leader, index }, location: slot.location, cached })
     }
 
     /// The entries of a range that are in the log.
@@ -148,15 +148,15 @@ impl ShardIndex {
         }
     }
 
-    /// Puts an entry at the end.
-    pub fn push(&mut self, id: EntryId, place: Place, payload: Option<Bytes>) {
+    /// Appends an entry.
+    pub fn push(&mut self, id: EntryId, location: Location, payload: Option<Bytes>) {
         assert!(self.next().is_none_or(|next| next == id.index), "entries are dense: {id} after {:?}", self.last);
         if self.slots.is_empty() {
             self.first = id.index;
         }
-        self.slots.push_back(Slot { term: id.term, leader: id.leader, place });
+        self.slots.push_back(Slot { term: id.term, leader: id.leader, location });
         self.last = Some(id);
-        self.enter(place);
+        self.add_live(location);
         match payload {
             Some(payload) => {
                 self.cached_bytes += payload.len();
@@ -166,16 +166,16 @@ impl ShardIndex {
         }
     }
 
-    /// Removes everything behind `last_kept`; `None` leaves nothing.
+    /// Removes all entries after `last_kept`, or all entries if it is `None`.
     pub fn truncate(&mut self, last_kept: Option<EntryId>) {
         while let Some(slot) = self.slots.back() {
             let index = self.first + (self.slots.len() as u64 - 1);
             if last_kept.is_some_and(|kept| index <= kept.index) {
                 break;
             }
-            let place = slot.place;
+            let location = slot.location;
             self.slots.pop_back();
-            self.leave(place);
+            self.remove_live(location);
             if let Some(payload) = self.cached.pop_back() {
                 self.cached_bytes -= payload.len();
             }
@@ -184,22 +184,22 @@ impl ShardIndex {
         self.last = last_kept.filter(|kept| floor.is_none_or(|floor| kept.index > floor)).or(self.purged);
     }
 
-    /// Removes everything up to `up_to`, which may lie behind the end: then the log goes on from there.
+    /// Removes all entries up to `up_to`. If that is past the end, the log continues from there.
     pub fn purge(&mut self, up_to: EntryId) {
         while let Some(slot) = self.slots.front() {
             if self.first > up_to.index {
                 break;
             }
-            let place = slot.place;
+            let location = slot.location;
             if self.cached.len() == self.slots.len() {
                 self.drop_cached(1);
             }
             self.slots.pop_front();
             self.first += 1;
-            self.leave(place);
+            self.remove_live(location);
         }
         if self.slots.capacity() / 4 > self.slots.len() {
-            // It was long while a follower was waited for.
+            // The log may have grown while entries were retained for a lagging follower.
             self.slots.shrink_to(self.slots.len() * 2);
         }
         self.purged = Some(up_to);
@@ -208,26 +208,26 @@ impl ShardIndex {
         }
     }
 
-    /// Notes where a pending entry was written, unless it has left the log since. Says whether it was still there.
-    pub fn place_pending(&mut self, index: u64, serial: u32, place: Place) -> bool {
-        self.replace(index, Place::pending(serial), place)
+    /// Records where a pending entry was written. Returns false if it has been removed since.
+    pub fn locate_pending(&mut self, index: u64, serial: u32, location: Location) -> bool {
+        self.replace(index, Location::pending(serial), location)
     }
 
-    /// Notes where an entry was written a second time, unless it has left the log or moved since.
-    pub fn replace(&mut self, index: u64, before: Place, place: Place) -> bool {
+    /// Moves an entry from `before` to a new location. Returns false if it has been removed or moved since.
+    pub fn replace(&mut self, index: u64, before: Location, location: Location) -> bool {
         let Some(at) = index.checked_sub(self.first) else { return false };
         let Some(slot) = usize::try_from(at).ok().and_then(|at| self.slots.get_mut(at)) else { return false };
-        if slot.place != before {
+        if slot.location != before {
             return false;
         }
-        slot.place = place;
-        self.leave(before);
-        self.enter(place);
+        slot.location = location;
+        self.remove_live(before);
+        self.add_live(location);
         true
     }
 
-    /// Recovery: an entry was found that had been written a second time. Says whether it fits.
-    pub fn restore_copied(&mut self, id: EntryId, place: Place) -> bool {
+    /// Recovery: adds an entry that was copied forward. Returns false if it is inconsistent with the index.
+    pub fn restore_copied(&mut self, id: EntryId, location: Location) -> bool {
         if self.last.is_none_or(|last| id.index > last.index) || self.purged.is_some_and(|purged| id.index <= purged.index) {
             return false;
         }
@@ -235,38 +235,38 @@ impl ShardIndex {
             self.first = self.next().expect("there is a last entry");
         }
         while self.first > id.index {
-            self.slots.push_front(Slot { term: 0, leader: 0, place: Place::MISSING });
+            self.slots.push_front(Slot { term: 0, leader: 0, location: Location::MISSING });
             self.first -= 1;
         }
         let slot = &mut self.slots[(id.index - self.first) as usize];
-        let before = slot.place;
+        let before = slot.location;
         if before.is_stored() && (slot.term, slot.leader) != (id.term, id.leader) {
             return false;
         }
-        *slot = Slot { term: id.term, leader: id.leader, place };
-        self.leave(before);
-        self.enter(place);
+        *slot = Slot { term: id.term, leader: id.leader, location };
+        self.remove_live(before);
+        self.add_live(location);
         true
     }
 
-    /// Recovery's last word: the first index at or above `floor` whose entry was not found.
+    /// Recovery's final check: the first index at or above `floor` whose entry was not found.
     pub fn first_missing(&self, floor: u64) -> Option<u64> {
         let next = self.next().unwrap_or(floor);
-        (floor..next).find(|index| self.get(*index).is_none_or(|indexed| !indexed.place.is_stored()))
+        (floor..next).find(|index| self.get(*index).is_none_or(|indexed| !indexed.location.is_stored()))
     }
 
     /// The last entry that is on disk.
     pub fn last_stored(&self) -> Option<u64> {
-        let pending = self.slots.iter().rev().take_while(|slot| !slot.place.is_stored()).count();
+        let pending = self.slots.iter().rev().take_while(|slot| !slot.location.is_stored()).count();
         let stored = self.slots.len() - pending;
         if stored > 0 { Some(self.first + stored as u64 - 1) } else { self.purged.map(|purged| purged.index) }
     }
 
-    /// Lets go of the oldest cached payloads that are on disk, at least `bytes` of them if there are so many.
+    /// Evicts at least `bytes` of the oldest cached payloads, as far as they are on disk.
     pub fn evict(&mut self, bytes: usize) {
         let before = self.cached_bytes;
         while before - self.cached_bytes < bytes && !self.cached.is_empty() {
-            if !self.slots[self.slots.len() - self.cached.len()].place.is_stored() {
+            if !self.slots[self.slots.len() - self.cached.len()].location.is_stored() {
                 break;
             }
             self.drop_cached(1);
@@ -279,22 +279,22 @@ impl ShardIndex {
         }
     }
 
-    fn enter(&mut self, place: Place) {
-        if place.is_stored() {
-            *self.live.entry(place.segment).or_default() += 1;
-            self.live_bytes += u64::from(place.bytes);
+    fn add_live(&mut self, location: Location) {
+        if location.is_stored() {
+            *self.live.entry(location.segment).or_default() += 1;
+            self.live_bytes += u64::from(location.bytes);
         }
     }
 
-    fn leave(&mut self, place: Place) {
-        if !place.is_stored() {
+    fn remove_live(&mut self, location: Location) {
+        if !location.is_stored() {
             return;
         }
-        self.live_bytes -= u64::from(place.bytes);
-        let entries = self.live.get_mut(&place.segment).expect("a stored entry is counted");
+        self.live_bytes -= u64::from(location.bytes);
+        let entries = self.live.get_mut(&location.segment).expect("a stored entry is counted");
         *entries -= 1;
         if *entries == 0 {
-            self.live.remove(&place.segment);
+            self.live.remove(&location.segment);
         }
     }
 }
@@ -307,23 +307,23 @@ mod tests {
         EntryId { term: 1, leader: 1, index }
     }
 
-    fn place(segment: u32) -> Place {
-        Place { segment, offset: 64, bytes: 37 }
+    fn location(segment: u32) -> Location {
+        Location { segment, offset: 64, bytes: 37 }
     }
 
     fn filled() -> ShardIndex {
         let mut index = ShardIndex::default();
         for number in 5..10 {
-            index.push(id(number), Place::pending(1), Some(Bytes::from_static(b"payload")));
+            index.push(id(number), Location::pending(1), Some(Bytes::from_static(b"payload")));
         }
         for number in 5..8 {
-            assert!(index.place_pending(number, 1, place(3)));
+            assert!(index.locate_pending(number, 1, location(3)));
         }
         index
     }
 
     #[test]
-    fn what_is_pending_is_never_evicted() {
+    fn pending_entries_are_never_evicted() {
         let mut index = filled();
         index.evict(usize::MAX);
         assert_eq!(index.cached_bytes(), 2 * 7);
@@ -337,7 +337,7 @@ mod tests {
         let mut index = filled();
         index.truncate(Some(id(6)));
         assert_eq!((index.last(), index.cached_bytes()), (Some(id(6)), 14));
-        assert!(!index.place_pending(8, 1, place(3)), "it was truncated");
+        assert!(!index.locate_pending(8, 1, location(3)), "it was truncated");
         index.purge(id(5));
         assert_eq!(index.oldest_segment(), Some(3));
         index.purge(id(6));
@@ -347,32 +347,32 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_long_gives_its_memory_back() {
+    fn purge_shrinks_a_long_index() {
         let mut index = ShardIndex::default();
-        (0..10_000).for_each(|number| index.push(id(number), place(1), None));
+        (0..10_000).for_each(|number| index.push(id(number), location(1), None));
         index.purge(id(9_899));
         assert_eq!(index.len(), 100);
         assert!(index.slots.capacity() < 400, "{}", index.slots.capacity());
     }
 
     #[test]
-    fn an_entry_of_a_later_append_is_not_placed_by_an_earlier_one() {
+    fn earlier_append_does_not_locate_an_entry_of_a_later_one() {
         let mut index = filled();
         index.truncate(Some(id(8)));
-        index.push(EntryId { term: 2, ..id(9) }, Place::pending(2), Some(Bytes::new()));
-        assert!(!index.place_pending(9, 1, place(3)));
-        assert!(index.place_pending(9, 2, place(4)));
+        index.push(EntryId { term: 2, ..id(9) }, Location::pending(2), Some(Bytes::new()));
+        assert!(!index.locate_pending(9, 1, location(3)));
+        assert!(index.locate_pending(9, 2, location(4)));
     }
 
     #[test]
-    fn copies_fill_what_the_first_segments_held() {
-        let mut index = ShardIndex::beginning_at(None, Some(id(7)));
+    fn copied_entries_replace_those_of_deleted_segments() {
+        let mut index = ShardIndex::starting_at(None, Some(id(7)));
         assert_eq!(index.first_missing(5), Some(5));
-        index.push(id(8), place(4), None);
+        index.push(id(8), location(4), None);
         for number in 5..8 {
-            assert!(index.restore_copied(id(number), place(4)));
+            assert!(index.restore_copied(id(number), location(4)));
         }
         assert_eq!(index.first_missing(5), None);
-        assert!(!index.restore_copied(id(9), place(4)));
+        assert!(!index.restore_copied(id(9), location(4)));
     }
 }

@@ -1,7 +1,7 @@
-//! Looking into a segment without opening the log: what stands in its bytes, frame by frame.
+//! Decodes a segment frame by frame without opening the WAL.
 //!
-//! For tools, and for disks that want to know which entries and votes they hold. It reads what is there and judges nothing: whether
-//! a log is whole, torn or damaged only [`super::Log::open`] says, which sees all segments.
+//! It is for tools, and for simulated disks that track which entries and votes they hold. It does not validate the WAL: only
+//! [`super::Log::open`], which sees all segments, can tell a torn tail from corruption.
 
 use bytes::Bytes;
 use cairn_machine::ShardId;
@@ -14,20 +14,20 @@ use crate::EntryId;
 
 pub use super::frame::FrameKind;
 
-/// The frames of one segment file, from its first on; ends at the first place where no whole frame of the same use of the file stands.
-/// It never panics, whatever the bytes.
+/// Iterates over the frames of a segment file, up to the first offset without a valid frame of the same generation. It does not
+/// panic on any input.
 pub fn frames(segment: Bytes) -> impl Iterator<Item = Frame> {
     let first = header_of(&segment);
-    let at = move |number, generation, offset| match frame::look(&segment, number, generation, offset) {
-        Found::Frame(header, body) => take(header, &body),
+    let at = move |number, generation, offset| match frame::probe(&segment, number, generation, offset) {
+        Found::Frame(header, body) => decode_frame(header, &body),
         Found::Torn(_) | Found::Stale | Found::Nothing(_) => None,
     };
     let first = first.and_then(|first| at(first.segment, None, 0));
     std::iter::successors(first, move |before| at(before.segment, Some(before.generation), before.offset + before.bytes))
 }
 
-/// The frame that bytes begin with, wherever in its segment it stands: what one write of the log's writer carries. None if they begin
-/// with no whole frame.
+/// Decodes the frame at the start of `bytes`, whatever its offset in the segment. Use it on the buffer of one write by the WAL
+/// writer. Returns `None` if there is no valid frame.
 #[must_use]
 pub fn frame(bytes: &Bytes) -> Option<Frame> {
     let header = header_of(bytes)?;
@@ -35,81 +35,81 @@ pub fn frame(bytes: &Bytes) -> Option<Frame> {
         return None;
     }
     let body = bytes.slice(HEADER_BYTES..header.frame_bytes());
-    if frame::body_checksum(&body) == header.body_checksum { take(header, &body) } else { None }
+    if frame::body_checksum(&body) == header.body_checksum { decode_frame(header, &body) } else { None }
 }
 
-/// The last batch that the bytes of a log's file [`LAST_NAME`](super::LAST_NAME) know of; none if they are not whole.
+/// The last batch recorded in the content of a [`LAST_NAME`](super::LAST_NAME) file, or `None` if it is not valid.
 #[must_use]
 pub fn noted_batch(last: &Bytes) -> Option<u64> {
     match newest_slot(last) {
-        Slot::Whole(_, reached) => Some(reached.batch),
+        Slot::Valid(_, mark) => Some(mark.batch),
         Slot::Nothing | Slot::OtherVersion(_) => None,
     }
 }
 
-/// One frame: a batch that was written and synced as one.
+/// A frame: one batch, written and synced as a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What it is for.
+    /// Its kind.
     pub kind: FrameKind,
     /// The number of its segment.
     pub segment: u32,
-    /// Where in the segment it begins.
+    /// Its offset in the segment.
     pub offset: usize,
     /// Its length, header included.
     pub bytes: usize,
     /// Differs for every use of a file.
     pub generation: u64,
-    /// Dense over the whole log, from 1.
+    /// The batch number. Dense over the whole WAL, starting at 1.
     pub batch: u64,
-    /// None in an opening frame.
+    /// Its records. Empty for an opening frame.
     pub records: Vec<Record>,
 }
 
 /// One record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Whose.
+    /// The shard.
     pub shard: ShardId,
-    /// What it says.
+    /// The content.
     pub content: Content,
 }
 
-/// What a record says.
+/// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
     /// An entry is appended to its shard's log.
     Entry {
-        /// Which.
+        /// The entry's id.
         id: EntryId,
-        /// Its bytes, as consensus encoded them.
+        /// Its payload, as encoded by the Raft layer.
         payload: Bytes,
     },
-    /// An entry that stands in an older segment too, written again so that that one can go.
+    /// An entry copied forward from an older segment, so that the older segment can be freed.
     Copied {
-        /// Which.
+        /// The entry's id.
         id: EntryId,
-        /// Its bytes.
+        /// Its payload.
         payload: Bytes,
     },
-    /// Everything behind an entry leaves the log; none: everything.
+    /// All entries after `last_kept` are removed.
     Truncated {
-        /// The last that stays.
+        /// The last entry kept, or `None` if all are removed.
         last_kept: Option<EntryId>,
     },
-    /// Everything up to an entry leaves the log.
+    /// All entries up to `up_to` are removed.
     Purged {
-        /// The last that leaves.
+        /// The last entry removed.
         up_to: EntryId,
     },
-    /// The shard's vote is now this.
+    /// The shard's new vote.
     Vote {
-        /// As consensus encoded it.
+        /// The vote, as encoded by the Raft layer.
         bytes: Bytes,
     },
     /// Entries up to this one are known to be committed.
     Committed {
-        /// The last.
+        /// The last committed entry.
         id: EntryId,
     },
 }
@@ -118,8 +118,8 @@ fn header_of(bytes: &[u8]) -> Option<FrameHeader> {
     FrameHeader::decode(&bytes[..HEADER_BYTES.min(bytes.len())]).ok()
 }
 
-/// None if the body does not hold what it should.
-fn take(header: FrameHeader, body: &Bytes) -> Option<Frame> {
+/// Returns `None` if the body is malformed.
+fn decode_frame(header: FrameHeader, body: &Bytes) -> Option<Frame> {
     let records = match header.kind {
         FrameKind::Opening => Opening::decode(body.clone()).map(|_| Vec::new()),
         _ => Records::of(body, header.records).map(|record| Record::of(record.ok()?.1)).collect(),

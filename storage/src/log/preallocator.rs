@@ -1,17 +1,18 @@
-//! Segment files: made ready before they are needed, taken away when nothing needs them. And the notes in `LAST`, whose syncs no write
-//! waits for.
+//! Segment preallocation and recycling. This loop prepares the next segment, deletes freed ones, and writes the high-water mark
+//! in `LAST`, so that no append waits for those syncs.
 //!
-//! A sync into zero-filled or recycled space costs half of one that grows a file, and a new file costs tens of milliseconds:
-//! so the next segment is made while the current one is written, from one that was freed if there is one. Purges free them in bursts:
-//! while the log is busy they wait for their turn, else it would remove most of them and write each byte twice, zeros first.
+//! An fsync into zero-filled or recycled space costs half as much as one that extends a file, and creating a file takes tens of
+//! milliseconds. The next segment is therefore prepared while the current one is written, from a freed one if possible. Log
+//! compaction frees segments in bursts, so a busy WAL retains them. Otherwise it would delete most of them and write every byte
+//! twice, first as zeros.
 //!
 //! Invariants
-//! - A file has its segment name only when it is whole and synced.
-//! - A segment follows the current one at most once, and only when the current one has been opened durably.
-//! - A segment that found no room is not tried again before the disk says that it has room for the whole: up to the last byte it would
-//!   take that of whoever else writes.
-//! - Segments go oldest first, each durably before the next: one that a full disk keeps stays the next to go, as a later one that
-//!   went before it would leave a gap.
+//! - A file gets its segment name only when it is complete and synced.
+//! - At most one segment follows the current one, and only after the current one's opening frame is durable.
+//! - After a disk-full error, preallocation is not retried until the disk reports space for a whole segment. A retry would take
+//!   the last free bytes from other writers.
+//! - Segments are deleted oldest first, each durably before the next. One that a full disk prevents from being deleted stays
+//!   first in line, so that there is never a gap.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,85 +22,86 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::LogError;
-use super::high_water_mark::{LastFile, Reached};
+use super::high_water_mark::{HighWaterMark, LastFile};
 use super::settings::LogSettings;
 use super::state::{SegmentFiles, Shared, Spare, State};
 use crate::fs::{Fs, OpenMode};
 
-/// Zeros are written and synced in such steps, so that the writer's syncs never wait behind a whole file.
+/// Zeros are written and synced in steps of this size, so that the writer's syncs never wait behind a whole file.
 const FILL_BYTES: usize = 1 << 20;
-/// How long to wait before a full disk is asked again.
+/// The retry interval on a full disk.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// A log is busy for so long after it has needed a segment.
+/// The WAL counts as busy for this long after it needed a segment.
 pub(super) const BUSY_TIME: Duration = Duration::from_secs(3);
-/// Most freed segments that wait to be used again while it is.
+/// The maximum number of freed segments that a busy WAL retains for recycling.
 pub(super) const FREED_KEPT_MAX: usize = 8;
-/// The same in bytes: half of what lies between a node's two marks of a nearly full disk, so that it does not flap for them.
+/// The same limit in bytes. It is half the gap between the node's two disk space thresholds, so that retained segments do not
+/// make it flap.
 const FREED_KEPT_BYTES_MAX: usize = 128 << 20;
-const SEGMENT_ENDING: &str = ".segment";
-/// The ending of a file that is not whole yet; recovery removes it.
+const SEGMENT_SUFFIX: &str = ".segment";
+/// The suffix of a segment file that is still being preallocated. Recovery deletes such files.
 pub const PREPARING_ENDING: &str = ".preparing";
 
-/// The second loop of a log, see [`super::LogWriter::split`].
-pub(super) struct Preparer {
+/// The WAL's background loop. See [`super::LogWriter::split`].
+pub(super) struct Preallocator {
     shared: Arc<Shared>,
     last: LastFile,
     busy_until: Instant,
 }
 
 enum Task {
-    Note(Reached),
+    WriteMark(HighWaterMark),
     Remove {
         freed: u32,
         files: Arc<SegmentFiles>,
     },
-    Reuse {
+    Recycle {
         freed: u32,
         files: Arc<SegmentFiles>,
         number: u32,
     },
-    Make {
+    Create {
         number: u32,
     },
-    /// For work, or until a freed segment is kept no longer.
+    /// Waits for work, or until retained segments expire.
     Wait {
         until: Option<Instant>,
     },
     Stop,
 }
 
-/// Why a task was not done.
-enum Undone {
-    /// The disk is full, and everything is as it was before.
-    NoRoom,
-    Broken(LogError),
+/// Why a task failed.
+enum TaskError {
+    /// The disk is full, and nothing was changed.
+    DiskFull,
+    Fatal(LogError),
 }
 
-impl Undone {
-    /// Of a call that changed nothing when it failed.
+impl TaskError {
+    /// Classifies the error of a call that changes nothing when it fails.
     fn of(error: LogError) -> Self {
-        if error.is_full_disk() { Self::NoRoom } else { Self::Broken(error) }
+        if error.is_full_disk() { Self::DiskFull } else { Self::Fatal(error) }
     }
 }
 
-impl Preparer {
+impl Preallocator {
     pub fn new(shared: Arc<Shared>, last: LastFile) -> Self {
         Self { shared, last, busy_until: Instant::now() }
     }
 
-    /// Works until the log stops or breaks.
+    /// Runs until the WAL stops or fails.
     pub async fn run(mut self) {
         loop {
             let task = self.next_task();
             let done = match &task {
                 Task::Stop => return,
-                Task::Note(reached) => match self.last.write(reached).await {
-                    // That says nothing of the disk's room.
+                Task::WriteMark(mark) => match self.last.write(mark).await {
+                    // An in-place write does not show that the disk has free space.
                     Ok(()) => continue,
-                    Err(error) => Err(Undone::Broken(error)),
+                    Err(error) => Err(TaskError::Fatal(error)),
                 },
                 Task::Wait { until } => {
-                    let work = self.shared.housework.notified();
+                    let work = self.shared.preallocator_work.notified();
                     match until {
                         Some(until) => timeout_at(*until, work).await.unwrap_or_default(),
                         None => work.await,
@@ -107,25 +109,25 @@ impl Preparer {
                     Ok(())
                 }
                 Task::Remove { files, .. } => self.remove(&files.path).await,
-                Task::Reuse { number, files, .. } => self.reuse(*number, files).await,
-                Task::Make { number } => self.make(*number).await,
+                Task::Recycle { number, files, .. } => self.recycle(*number, files).await,
+                Task::Create { number } => self.create(*number).await,
             };
             match done {
                 Ok(()) => self.shared.lock().disk_full = false,
-                Err(Undone::NoRoom) => {
-                    self.put_back(task);
-                    self.wait_for_room().await;
+                Err(TaskError::DiskFull) => {
+                    self.requeue(task);
+                    self.wait_for_space().await;
                 }
-                // What the writer told last is noted all the same.
-                Err(Undone::Broken(error)) => self.shared.fail(error),
+                // Keep looping, so that the writer's last high-water mark is still written.
+                Err(TaskError::Fatal(error)) => self.shared.fail(error),
             }
         }
     }
 
     fn next_task(&self) -> Task {
         let mut state = self.shared.lock();
-        if let Some(reached) = state.reached.take() {
-            return Task::Note(reached);
+        if let Some(mark) = state.mark.take() {
+            return Task::WriteMark(mark);
         }
         if state.broken.is_some() {
             return Task::Stop;
@@ -142,20 +144,20 @@ impl Preparer {
         match state.freed.pop_front() {
             None => {
                 state.newest = number;
-                Task::Make { number }
+                Task::Create { number }
             }
-            // Readers may still hold the file: then its bytes must stay. Nobody new can get hold of it.
+            // A file that readers still hold must not be overwritten. No new reader can obtain it.
             Some((freed, files)) if Arc::strong_count(&files) > 1 || files.bytes != self.shared.settings.segment_bytes => {
                 Task::Remove { freed, files }
             }
             Some((freed, files)) => {
                 state.newest = number;
-                Task::Reuse { freed, files, number }
+                Task::Recycle { freed, files, number }
             }
         }
     }
 
-    /// One freed segment stays to become the next spare, unless the log has a spare and was told to shrink.
+    /// At least one freed segment is retained as the next spare, unless the WAL has a spare and was asked to shrink.
     fn freed_kept_max(&self, state: &State) -> usize {
         if state.shrunk_at == Some(state.current) && state.spare.is_some() {
             return 0;
@@ -166,54 +168,55 @@ impl Preparer {
         (FREED_KEPT_BYTES_MAX / self.shared.settings.segment_bytes as usize).clamp(1, FREED_KEPT_MAX)
     }
 
-    /// Makes a task that found no room the next one again.
-    fn put_back(&self, task: Task) {
+    /// Requeues a task that failed on a full disk.
+    fn requeue(&self, task: Task) {
         let mut state = self.shared.lock();
         match task {
             Task::Remove { freed, files } => state.freed.push_front((freed, files)),
-            Task::Reuse { freed, files, .. } => {
+            Task::Recycle { freed, files, .. } => {
                 state.freed.push_front((freed, files));
                 state.newest = state.current;
             }
-            Task::Make { .. } => state.newest = state.current,
-            Task::Note(_) | Task::Wait { .. } | Task::Stop => {}
+            Task::Create { .. } => state.newest = state.current,
+            Task::WriteMark(_) | Task::Wait { .. } | Task::Stop => {}
         }
     }
 
-    /// A full disk is no broken one. The current segment has its room; when it is full too, the writer waits for the next one,
-    /// and everybody waits for the writer.
-    async fn wait_for_room(&self) {
+    /// A full disk is not fatal. The current segment is already allocated. Once it is full too, the writer waits for the next
+    /// one, which applies back-pressure to all callers.
+    async fn wait_for_space(&self) {
         let was_full = std::mem::replace(&mut self.shared.lock().disk_full, true);
         self.shared.spare_ready.notify_one();
         if !was_full {
-            tracing::warn!(dir = %self.shared.dir.display(), "the disk is full: no room for the log's next segment");
+            tracing::warn!(dir = %self.shared.dir.display(), "the disk is full: cannot preallocate the next WAL segment");
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }
 
-    async fn remove(&self, path: &Path) -> Result<(), Undone> {
-        self.shared.fs.remove(path).await.map_err(|error| Undone::of(LogError::io("remove", path, error)))?;
+    async fn remove(&self, path: &Path) -> Result<(), TaskError> {
+        self.shared.fs.remove(path).await.map_err(|error| TaskError::of(LogError::io("remove", path, error)))?;
         self.sync_dir().await
     }
 
-    async fn reuse(&mut self, number: u32, files: &SegmentFiles) -> Result<(), Undone> {
+    async fn recycle(&mut self, number: u32, files: &SegmentFiles) -> Result<(), TaskError> {
         let path = segment_path(&self.shared.dir, number);
         let renamed = self.shared.fs.rename(&files.path, &path).await;
-        renamed.map_err(|error| Undone::of(LogError::io("rename", &files.path, error)))?;
+        renamed.map_err(|error| TaskError::of(LogError::io("rename", &files.path, error)))?;
         self.sync_dir().await?;
         let files = SegmentFiles { path, bytes: files.bytes, writing: files.writing.clone(), reading: files.reading.clone() };
-        self.hand_over(Spare { number, files: Arc::new(files), recycled: true });
+        self.publish_spare(Spare { number, files: Arc::new(files), recycled: true });
         Ok(())
     }
 
-    async fn make(&mut self, number: u32) -> Result<(), Undone> {
+    async fn create(&mut self, number: u32) -> Result<(), TaskError> {
         let was_full = self.shared.lock().disk_full;
         if was_full {
-            // What a disk says is believed only once a segment found no room: root may use more, and some say nothing, or zeros.
+            // The reported free space is trusted only after a disk-full error: root may use more, and some file systems report
+            // nothing or zeros.
             let space = self.shared.fs.free_bytes(&self.shared.dir).await;
             let bytes = u64::from(self.shared.settings.segment_bytes);
             if space.is_ok_and(|space| space.total > 0 && space.available < bytes) {
-                return Err(Undone::NoRoom);
+                return Err(TaskError::DiskFull);
             }
         }
         let path = segment_path(&self.shared.dir, number);
@@ -223,14 +226,14 @@ impl Preparer {
             self.shared.fs.rename(&unfinished, &path).await.map_err(|error| LogError::io("rename", &unfinished, error))
         };
         if let Err(error) = named.await {
-            // What did fit would only keep others from having it, and the next try too.
+            // Free the partial file's space for other writers and for the retry.
             drop(self.shared.fs.remove(&unfinished).await);
-            return Err(Undone::of(error));
+            return Err(TaskError::of(error));
         }
         self.sync_dir().await?;
         let opened = open_segment(&self.shared.fs, path, self.shared.settings.segment_bytes, &self.shared.settings).await;
-        let files = opened.map_err(Undone::Broken)?;
-        self.hand_over(Spare { number, files: Arc::new(files), recycled: false });
+        let files = opened.map_err(TaskError::Fatal)?;
+        self.publish_spare(Spare { number, files: Arc::new(files), recycled: false });
         Ok(())
     }
 
@@ -240,7 +243,7 @@ impl Preparer {
         let bytes = self.shared.settings.segment_bytes as usize;
         let zeros = Bytes::from(vec![0; FILL_BYTES.min(bytes)]);
         for start in (0..bytes).step_by(FILL_BYTES) {
-            // Whoever ends the log waits for this loop, and nobody for the segment.
+            // Shutdown waits for this loop, and the segment is no longer needed.
             if let Some(error) = &self.shared.lock().broken {
                 return Err(error.clone());
             }
@@ -250,22 +253,22 @@ impl Preparer {
         Ok(())
     }
 
-    /// A name was changed before: which one the disk has is not known if this fails, whatever the reason.
-    async fn sync_dir(&self) -> Result<(), Undone> {
+    /// Follows a rename or removal. Any failure is fatal, even a full disk, because the durable directory state is then unknown.
+    async fn sync_dir(&self) -> Result<(), TaskError> {
         let dir = &self.shared.dir;
-        self.shared.fs.sync_dir(dir).await.map_err(|error| Undone::Broken(LogError::io("sync folder", dir, error)))
+        self.shared.fs.sync_dir(dir).await.map_err(|error| TaskError::Fatal(LogError::io("sync directory", dir, error)))
     }
 
-    fn hand_over(&mut self, spare: Spare) {
+    fn publish_spare(&mut self, spare: Spare) {
         self.busy_until = Instant::now() + BUSY_TIME;
         self.shared.lock().spare = Some(spare);
         self.shared.spare_ready.notify_one();
     }
 }
 
-impl Drop for Preparer {
+impl Drop for Preallocator {
     fn drop(&mut self) {
-        // Without it the writer would wait for ever. After a regular end this changes nothing.
+        // Otherwise the writer would wait forever. This is a no-op after a normal exit.
         self.shared.fail(LogError::of_dropped_loop());
         self.shared.end_loop();
     }
@@ -290,13 +293,13 @@ pub(super) async fn open_segment(
     Ok(SegmentFiles { path, bytes, writing, reading })
 }
 
-/// Where a segment's file is.
+/// The path of a segment file.
 pub(super) fn segment_path(dir: &Path, number: u32) -> PathBuf {
-    dir.join(format!("{number:010}{SEGMENT_ENDING}"))
+    dir.join(format!("{number:010}{SEGMENT_SUFFIX}"))
 }
 
 /// The number in a segment file's name.
 pub(super) fn segment_number(name: &str) -> Option<u32> {
-    let digits = name.strip_suffix(SEGMENT_ENDING)?;
+    let digits = name.strip_suffix(SEGMENT_SUFFIX)?;
     (digits.len() == 10).then(|| digits.parse().ok())?
 }

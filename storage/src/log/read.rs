@@ -1,7 +1,7 @@
-//! Reading entries back: from memory where they are, else from the file, with their checksums verified.
+//! WAL reads: from the payload cache if possible, otherwise from the segment file with checksum verification.
 //!
-//! Neighbours on disk are read together: after a restart a whole log is read this way, and a call for each entry would cost
-//! more than its bytes.
+//! Entries that are close together on disk are read in one call. After a restart the whole log is read from disk, and one system
+//! call per entry would dominate the cost.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,17 +12,17 @@ use cairn_machine::ShardId;
 
 use super::entry::LogEntry;
 use super::error::LogError;
-use super::index::{Indexed, Place};
+use super::index::{Indexed, Location};
 use super::record::{self, Record, RecordKind};
 use super::state::{Segment, SegmentFiles, Shared, State};
 use crate::EntryId;
 
-/// One read from a file brings at most this much, unless a single entry is longer.
+/// The maximum size of one file read, unless a single entry is larger.
 const SPAN_BYTES_MAX: usize = 1 << 20;
-/// Other shards' bytes between two entries are read along up to this much.
+/// The largest gap between two entries that one read may span.
 const GAP_BYTES_MAX: u32 = 16 << 10;
 
-/// An entry to read and where it is.
+/// An entry to read, and its source.
 pub(super) struct Planned {
     pub id: EntryId,
     pub source: Source,
@@ -30,25 +30,24 @@ pub(super) struct Planned {
 
 pub(super) enum Source {
     Cached(Bytes),
-    /// The open file keeps the segment readable, even if it is given back meanwhile.
-    Stored(Place, Arc<SegmentFiles>),
+    /// The open file keeps the segment readable even if it is freed meanwhile.
+    Stored(Location, Arc<SegmentFiles>),
 }
 
 impl Planned {
-    /// An entry that its shard's index knows.
     pub fn of(indexed: Indexed, segments: &BTreeMap<u32, Segment>) -> Self {
         let source = match indexed.cached {
             Some(payload) => Source::Cached(payload),
             None => {
-                let segment = segments.get(&indexed.place.segment).expect("a segment with live entries is open");
-                Source::Stored(indexed.place, segment.files.clone())
+                let segment = segments.get(&indexed.location.segment).expect("a segment with live entries is open");
+                Source::Stored(indexed.location, segment.files.clone())
             }
         };
         Self { id: indexed.id, source }
     }
 }
 
-/// Decides what to read, under the lock: what the log holds of the range, as far as `bytes_max` goes, and one entry at least.
+/// Plans a read under the lock: the entries of `range` that are in the log, up to `bytes_max` payload bytes but at least one.
 pub(super) fn plan(state: &State, shard: ShardId, range: Range<u64>, bytes_max: usize) -> Vec<Planned> {
     let mut plan = Vec::new();
     let mut bytes = 0;
@@ -62,7 +61,7 @@ pub(super) fn plan(state: &State, shard: ShardId, range: Range<u64>, bytes_max: 
     plan
 }
 
-/// Brings what was planned.
+/// Executes a read plan.
 pub(super) async fn fetch(shared: &Shared, shard: ShardId, plan: Vec<Planned>) -> Result<Vec<LogEntry>, LogError> {
     let mut entries = Vec::with_capacity(plan.len());
     let mut rest = plan.as_slice();
@@ -72,10 +71,10 @@ pub(super) async fn fetch(shared: &Shared, shard: ShardId, plan: Vec<Planned>) -
                 entries.push(LogEntry { id: first.id, payload: payload.clone() });
                 rest = &rest[1..];
             }
-            Source::Stored(place, files) => {
-                let count = neighbours(rest);
-                let read = read_span(shard, *place, files, &rest[..count], &mut entries).await;
-                // A disk that gives back other bytes than it took ends this log.
+            Source::Stored(location, files) => {
+                let count = span_len(rest);
+                let read = read_span(shard, *location, files, &rest[..count], &mut entries).await;
+                // A read error or corruption fails the WAL.
                 read.inspect_err(|error| shared.fail(error.clone()))?;
                 rest = &rest[count..];
             }
@@ -84,20 +83,20 @@ pub(super) async fn fetch(shared: &Shared, shard: ShardId, plan: Vec<Planned>) -
     Ok(entries)
 }
 
-/// How many entries at the start of the plan lie close together in one file.
-fn neighbours(plan: &[Planned]) -> usize {
-    let mut places = plan.iter().map_while(|planned| match &planned.source {
-        Source::Stored(place, _) => Some(place),
+/// The number of entries at the start of the plan that one file read can cover.
+fn span_len(plan: &[Planned]) -> usize {
+    let mut locations = plan.iter().map_while(|planned| match &planned.source {
+        Source::Stored(location, _) => Some(location),
         Source::Cached(_) => None,
     });
-    let Some(first) = places.next() else { return 0 };
+    let Some(first) = locations.next() else { return 0 };
     let mut end = first.offset + first.bytes;
-    let near = places.take_while(|place| {
-        let near = place.segment == first.segment
-            && place.offset >= end
-            && place.offset - end <= GAP_BYTES_MAX
-            && (place.offset + place.bytes - first.offset) as usize <= SPAN_BYTES_MAX;
-        end = place.offset.saturating_add(place.bytes);
+    let near = locations.take_while(|location| {
+        let near = location.segment == first.segment
+            && location.offset >= end
+            && location.offset - end <= GAP_BYTES_MAX
+            && (location.offset + location.bytes - first.offset) as usize <= SPAN_BYTES_MAX;
+        end = location.offset.saturating_add(location.bytes);
         near
     });
     1 + near.count()
@@ -105,13 +104,13 @@ fn neighbours(plan: &[Planned]) -> usize {
 
 async fn read_span(
     shard: ShardId,
-    first: Place,
+    first: Location,
     files: &SegmentFiles,
     plan: &[Planned],
     entries: &mut Vec<LogEntry>,
 ) -> Result<(), LogError> {
     let stored = |planned: &Planned| match &planned.source {
-        Source::Stored(place, _) => *place,
+        Source::Stored(location, _) => *location,
         Source::Cached(_) => unreachable!("a span holds stored entries"),
     };
     let last = stored(plan.last().expect("a span holds an entry"));
@@ -120,19 +119,19 @@ async fn read_span(
     let read = files.reading.read_at(u64::from(first.offset), span_bytes).await;
     let span = read.map_err(|error| LogError::io("read", &files.path, error))?;
     for planned in plan {
-        let place = stored(planned);
-        let start = ((place.offset - first.offset) as usize).min(span.len());
+        let location = stored(planned);
+        let start = ((location.offset - first.offset) as usize).min(span.len());
         let record = record::decode(&span.slice(start..)).filter(|record| is_entry(record, shard, planned.id));
         let Some(record) = record else {
             return Err(LogError::Damaged {
                 file: files.path.clone(),
-                offset: u64::from(place.offset),
+                offset: u64::from(location.offset),
                 expected_batch: None,
                 found_batch: None,
-                what: format!("entry {} of shard {shard} is not what was written", planned.id),
+                what: format!("entry {} of shard {shard} does not match what was written", planned.id),
             });
         };
-        // A payload must not keep much more in memory than itself.
+        // Copy the payload if it would otherwise pin a much larger buffer.
         let payload = if span_bytes > 2 * wanted_bytes { Bytes::copy_from_slice(&record.payload) } else { record.payload };
         entries.push(LogEntry { id: planned.id, payload });
     }

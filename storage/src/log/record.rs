@@ -1,6 +1,6 @@
-//! The records inside a batch.
+//! WAL record format: the records inside a frame's body.
 //!
-//! Each has a checksum of its own beside the frame's, so that reading one entry back does not need the whole batch.
+//! Each record has its own CRC-32 in addition to the frame's checksum, so that one entry can be read without the whole frame.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_machine::ShardId;
@@ -8,32 +8,32 @@ use cairn_machine::ShardId;
 use super::frame::{FRAME_ALIGNMENT, u16_at, u32_at, u64_at};
 use crate::EntryId;
 
-/// What stands before a record's payload.
+/// The length of a record header.
 pub(super) const RECORD_HEADER_BYTES: usize = 36;
 
-/// Persisted: never reuse a number, and raise the frames' version with a new one.
+/// Numbers are persisted and never reused. A new kind needs a new frame format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordKind {
-    /// An entry at the end of its shard's log.
+    /// Appends an entry to its shard's log.
     Entry = 1,
-    /// Everything behind an entry leaves the log.
+    /// Removes all entries after the given one.
     Truncate = 2,
-    /// Everything up to an entry leaves the log.
+    /// Removes all entries up to the given one.
     Purge = 3,
     /// The shard's vote.
     Vote = 4,
     /// The last entry known to be committed.
     Committed = 5,
-    /// An entry written a second time, so that the segment of the first can go.
+    /// An entry copied forward, so that its original segment can be freed.
     Copied = 6,
 }
 
-/// A record as it stands in a batch.
+/// A decoded record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub kind: RecordKind,
     pub shard: ShardId,
-    /// `None` only for a truncation that leaves nothing, and for votes.
+    /// `None` only for votes, and for a truncation that removes every entry.
     pub id: Option<EntryId>,
     pub payload: Bytes,
 }
@@ -62,7 +62,7 @@ pub(super) fn encode(buffer: &mut BytesMut, kind: RecordKind, shard: ShardId, id
     buffer[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The records of a batch's body, each with where in the body it begins. Ends with an error if the body is not what it should be.
+/// Iterates over the records of a frame's body, with their offsets in it. Ends with an error if the body is malformed.
 pub(super) struct Records<'a> {
     body: &'a Bytes,
     count: u32,
@@ -75,7 +75,7 @@ impl<'a> Records<'a> {
         Self { body, count, next: 0, at: 0 }
     }
 
-    /// Behind the last record are zeros up to the alignment.
+    /// Only zero padding may follow the last record.
     fn check_padding(&self) -> Result<(), String> {
         let padding = &self.body[self.at..];
         if padding.len() >= FRAME_ALIGNMENT || padding.iter().any(|byte| *byte != 0) {
@@ -106,7 +106,7 @@ impl Iterator for Records<'_> {
     }
 }
 
-/// Reads the record at the start of `bytes`, which may go on behind it. `None`: there is no whole, undamaged record.
+/// Decodes the record at the start of `bytes`, ignoring what follows. Returns `None` if it is incomplete or corrupt.
 pub(super) fn decode(bytes: &Bytes) -> Option<Record> {
     if bytes.len() < RECORD_HEADER_BYTES {
         return None;

@@ -1,6 +1,6 @@
-//! The opening frame: what every shard's log had come to when a segment began.
+//! Segment header (the opening frame): the state of every shard's log at the start of a segment.
 //!
-//! It is what lets the segments before go: votes, purge points and last ids survive them here.
+//! It carries votes, purge points and last entry ids forward, so that earlier segments can be deleted.
 
 use std::collections::BTreeMap;
 
@@ -15,34 +15,34 @@ const ENTRY_ID_BYTES: usize = 24;
 const FIXED_BYTES: usize = 12;
 const SHARD_BYTES_MAX: usize = 6 + 3 * ENTRY_ID_BYTES + 8 + VOTE_BYTES_MAX;
 
-/// A shard's log as it stands on disk: what has been written, not what merely waits.
+/// A shard's log state as written to disk, excluding queued operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct WrittenShard {
     pub vote: Option<Bytes>,
     pub committed: Option<EntryId>,
     pub purged: Option<EntryId>,
     pub last: Option<EntryId>,
-    /// The first live index, if entries are live.
+    /// The first live index, if there are live entries.
     pub first: Option<u64>,
 }
 
 /// The body of an opening frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Opening {
-    /// The file's length when it was made: a shorter one has been cut.
+    /// The file's length at creation, which reveals a truncated file.
     pub segment_bytes: u32,
-    /// Behind the last frame may stand what an earlier use of the file left.
+    /// Stale data from a previous use of the file may follow the last frame.
     pub recycled: bool,
     pub shards: BTreeMap<ShardId, WrittenShard>,
 }
 
-/// The most that an opening frame takes.
+/// The maximum size of an opening frame.
 pub(super) const fn opening_bytes_max(shards: u16) -> usize {
     HEADER_BYTES + FIXED_BYTES + 8 + shards as usize * SHARD_BYTES_MAX
 }
 
 impl WrittenShard {
-    /// Whether it reaches as far as an entry.
+    /// Whether the log extends to the entry's index.
     pub fn holds(&self, entry: &EntryId) -> bool {
         self.last.is_some_and(|last| last.index >= entry.index)
     }
@@ -69,7 +69,7 @@ impl WrittenShard {
             self.last = Some(up_to);
             self.first = None;
         } else {
-            // A log may begin at any index, and so behind the purge.
+            // A log may start at any index, including one after the purge point.
             self.first = self.first.max(Some(up_to.index + 1));
         }
     }
@@ -80,7 +80,7 @@ impl Opening {
         let start = buffer.len();
         buffer.put_u32_le(self.segment_bytes);
         buffer.put_u32_le(u32::from(self.recycled));
-        buffer.put_u32_le(u32::try_from(self.shards.len()).expect("shards have numbers of 16 bits"));
+        buffer.put_u32_le(u32::try_from(self.shards.len()).expect("shard ids have 16 bits"));
         for (shard, state) in &self.shards {
             let ids = [state.committed, state.purged, state.last];
             let vote = state.vote.as_deref().unwrap_or_default();
@@ -102,7 +102,7 @@ impl Opening {
         buffer.put_bytes(0, aligned(buffer.len() - start) - (buffer.len() - start));
     }
 
-    /// `None`: the bytes are no opening, although their checksum said so.
+    /// Returns `None` if the body is malformed despite a valid checksum.
     pub fn decode(mut body: Bytes) -> Option<Self> {
         let segment_bytes = body.try_get_u32_le().ok()?;
         let recycled = match body.try_get_u32_le().ok()? {
@@ -125,7 +125,7 @@ impl Opening {
                 return None;
             }
             let vote = body.split_to(vote_bytes);
-            // A copy: the vote must not keep the whole segment in memory.
+            // Copied, so that the vote does not pin the whole segment in memory.
             let vote = (present & 1 != 0).then(|| Bytes::copy_from_slice(&vote));
             shards.insert(shard, WrittenShard { vote, committed, purged, last, first });
         }

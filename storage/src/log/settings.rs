@@ -1,4 +1,4 @@
-//! What a user may set of the log, and the bounds that relate.
+//! WAL settings and the limits derived from them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,33 +9,33 @@ use super::record::RECORD_HEADER_BYTES;
 use super::segment_header::opening_bytes_max;
 use crate::fs::{DirLock, Fs};
 
-/// The longest vote.
+/// The maximum size of an encoded vote.
 pub const VOTE_BYTES_MAX: usize = 128;
 
-/// Sizes and times of a log, and who watches it.
+/// The settings of a WAL.
 #[derive(Clone)]
 pub struct LogSettings {
-    /// The size of a segment file. Larger ones are given back later, smaller ones cost more files.
+    /// The size of a segment file. Larger segments are freed later, and smaller ones need more files.
     pub segment_bytes: u32,
-    /// The longest body of one batch: what one write and one sync carry.
+    /// The maximum body size of one batch, which is one write and one sync.
     pub batch_bytes_max: u32,
-    /// The longest payload of one entry.
+    /// The maximum payload size of one entry.
     pub entry_bytes_max: u32,
-    /// How many bytes of synced payloads stay in memory, over all shards. What is not yet synced comes on top.
+    /// The size of the cache of synced payloads, for all shards together. Unsynced payloads are held in addition.
     pub cache_bytes_max: usize,
-    /// How long the queue must stay empty before the last batch is closed by a marker.
+    /// How long the queue must stay empty before a closing frame is written.
     pub idle_close_after: Duration,
-    /// How many shards one log serves.
+    /// The maximum number of shards.
     pub shards_max: u16,
-    /// Mixed into the log's first generation number, so that nobody can write a payload that looks like a frame of this log.
-    /// Used when a log is made, not when it is opened again.
+    /// Mixed into the first segment's generation, so that a client cannot craft a payload that passes as a frame. It has no
+    /// effect once the WAL has a segment.
     pub salt: u64,
-    /// Hears of every sync.
+    /// Notified of every sync.
     pub observer: Arc<dyn LogObserver>,
-    /// Files for readers on other threads than the writer's; `None`: the writer's own.
+    /// The file system for readers, which run on other threads than the writer. `None` uses the writer's.
     pub read_fs: Option<Arc<dyn Fs>>,
-    /// The hold on the folder. The log keeps it until nothing of it works there any more, whoever else has let go by then: two writers of
-    /// one log destroy it. `None`: the folder cannot be opened twice.
+    /// The directory lock. Two writers would corrupt the WAL, so it holds the lock until all its tasks have ended, even if other
+    /// holders drop it first. Use `None` only if the directory cannot be opened twice.
     pub dir_lock: Option<Arc<dyn DirLock>>,
 }
 
@@ -57,21 +57,21 @@ impl Default for LogSettings {
 }
 
 impl LogSettings {
-    /// The longest body of a batch that any fresh segment has room for.
+    /// The maximum batch body that fits in any fresh segment.
     pub(super) fn body_bytes_max(&self) -> usize {
         let opening = opening_bytes_max(self.shards_max);
         let committed = usize::from(self.shards_max) * RECORD_HEADER_BYTES;
-        let room = (self.segment_bytes as usize).saturating_sub(opening + HEADER_BYTES + committed + 2 * FRAME_ALIGNMENT);
-        room.min(self.batch_bytes_max as usize)
+        let available = (self.segment_bytes as usize).saturating_sub(opening + HEADER_BYTES + committed + 2 * FRAME_ALIGNMENT);
+        available.min(self.batch_bytes_max as usize)
     }
 
-    /// The longest payload that fits a batch of its own.
+    /// The maximum payload that fits in a batch by itself.
     pub(super) fn payload_bytes_max(&self) -> usize {
-        let room = self.body_bytes_max().saturating_sub(RECORD_HEADER_BYTES + FRAME_ALIGNMENT);
-        room.min(self.entry_bytes_max as usize)
+        let available = self.body_bytes_max().saturating_sub(RECORD_HEADER_BYTES + FRAME_ALIGNMENT);
+        available.min(self.entry_bytes_max as usize)
     }
 
-    /// The first reason why these settings cannot work.
+    /// The first reason why these settings are invalid, if any.
     pub(super) fn problem(&self) -> Option<String> {
         if self.shards_max == 0 || self.shards_max > LAST_SHARDS_MAX {
             return Some(format!("shards_max must be between 1 and {LAST_SHARDS_MAX}"));
@@ -100,18 +100,18 @@ impl std::fmt::Debug for LogSettings {
     }
 }
 
-/// Segment files are whole pages.
+/// A segment's size is a multiple of this (one page).
 pub const SEGMENT_ALIGNMENT: u32 = 4096;
-/// Recovery holds one segment in memory.
+/// The maximum segment size. Recovery holds a whole segment in memory.
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 
-/// Hears of the log's work, for metrics. Called on the log's thread: it must be quick.
+/// A metrics hook. It is called on the WAL writer's thread, so it must be fast.
 pub trait LogObserver: Send + Sync + 'static {
-    /// One batch of `records` records, `bytes` on disk, was written and synced in `took`.
+    /// Reports that a batch of `records` records and `bytes` bytes on disk was written and synced in `took`.
     fn synced(&self, took: Duration, bytes: usize, records: usize);
 }
 
-/// Hears nothing.
+/// A no-op [`LogObserver`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoObserver;
 

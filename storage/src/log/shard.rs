@@ -1,4 +1,4 @@
-//! One shard's handle to the log.
+//! A shard's handle to the shared WAL.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use tokio::sync::watch;
 
 use super::entry::{LogEntry, ShardLogState};
 use super::error::LogError;
-use super::index::Place;
+use super::index::Location;
 use super::read;
 use super::settings::VOTE_BYTES_MAX;
 use super::state::{Handles, OnDurable, Operation, State};
 use crate::EntryId;
 
-/// The log of one shard. Cheap to clone.
+/// The Raft log of one shard. Cheap to clone.
 ///
-/// Every change takes effect in memory when the call is made and goes to disk in the order of the calls; the futures only wait
-/// for that, so dropping one does not undo the change.
+/// Each change takes effect in memory during the call, and is written to disk in call order. The returned futures only wait for
+/// durability, so dropping one does not undo the change.
 #[derive(Clone)]
 pub struct ShardLog {
     shared: Arc<Handles>,
@@ -35,7 +35,7 @@ impl ShardLog {
         self.shard
     }
 
-    /// What the log has come to, in memory.
+    /// The current in-memory state, including changes that are not yet durable.
     pub fn state(&self) -> ShardLogState {
         let mut state = self.shared.lock();
         let shard = state.shard(self.shard);
@@ -47,36 +47,35 @@ impl ShardLog {
         }
     }
 
-    /// The first index that is in the log, or that would be.
+    /// The first index in the log, or the next index if the log is empty.
     pub fn first_index(&self) -> u64 {
         self.shared.lock().shard(self.shard).index.first()
     }
 
-    /// How many segments the log has, for all shards together: each takes two open files.
+    /// The number of segments in the whole WAL. Each uses two file descriptors.
     pub fn segment_count(&self) -> usize {
         self.shared.lock().segments.len()
     }
 
-    /// How many entries the log has, for all shards together: each takes 32 bytes of memory.
+    /// The number of entries of all shards. Each uses 32 bytes of memory.
     pub fn entry_count(&self) -> usize {
         self.shared.lock().shards.values().map(|shard| shard.index.len()).sum()
     }
 
-    /// Tells the index of each entry in the log, one after the other, and the length of its payload in bytes. It does so under the log's
-    /// lock: `tell` must be quick.
-    pub fn for_each_length(&self, mut tell: impl FnMut(u64, usize)) {
+    /// Calls `visit` with the index and payload length of each entry, in order. It runs under the WAL's lock, so it must be fast.
+    pub fn for_each_length(&self, mut visit: impl FnMut(u64, usize)) {
         let mut state = self.shared.lock();
         let index = &state.shard(self.shard).index;
-        index.iter(0..u64::MAX).for_each(|indexed| tell(indexed.id.index, indexed.payload_bytes()));
+        index.iter(0..u64::MAX).for_each(|indexed| visit(indexed.id.index, indexed.payload_bytes()));
     }
 
-    /// The first index from which on all entries are in memory: older ones are read from the disk.
+    /// The first index from which all payloads are cached. Older entries are read from disk.
     pub fn in_memory_from(&self) -> u64 {
         self.shared.lock().shard(self.shard).index.cached_from()
     }
 
-    /// Puts entries at the end; they can be read at once. `on_durable` is called once they are synced, on the log's thread, in
-    /// the order of all calls of all shards; or at once, with the reason, if they are refused.
+    /// Appends entries, which are readable immediately. `on_durable` runs on the writer's thread once they are synced, in call
+    /// order across all shards. If they are rejected, it runs immediately with the error.
     pub fn append(&self, entries: Vec<LogEntry>, on_durable: OnDurable) {
         let mut state = self.shared.lock();
         match self.check_append(&mut state, &entries) {
@@ -84,7 +83,7 @@ impl ShardLog {
                 let serial = state.next_serial();
                 let index = &mut state.shard(self.shard).index;
                 for entry in &entries {
-                    index.push(entry.id, Place::pending(serial), Some(entry.payload.clone()));
+                    index.push(entry.id, Location::pending(serial), Some(entry.payload.clone()));
                 }
                 state.submit(Operation::Append { shard: self.shard, serial, entries }, on_durable);
                 drop(state);
@@ -107,26 +106,26 @@ impl ShardLog {
                 return Err(LogError::EntryTooLarge { bytes, bytes_max });
             }
             if next.is_some_and(|next| next != entry.id.index) {
-                return Err(self.misplaced(format!("entry {} does not follow: index {next:?} comes next", entry.id)));
+                return Err(self.misplaced(format!("entry {} is out of sequence: the next index is {next:?}", entry.id)));
             }
             next = Some(entry.id.index + 1);
         }
         Ok(())
     }
 
-    /// Resolves when everything that was handed over before is durable.
+    /// Resolves when all earlier operations are durable.
     ///
     /// # Errors
-    /// As the log's.
+    /// If the WAL has failed or stopped.
     pub fn synced(&self) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
-        // Nothing is cut off behind the end.
+        // Truncating past the end is only a barrier.
         self.truncate_after(Some(u64::MAX))
     }
 
-    /// Removes every entry behind index `last_kept`; `None` leaves none. Resolves when that is durable.
+    /// Removes all entries after index `last_kept`, or all entries if it is `None`. Resolves when that is durable.
     ///
     /// # Errors
-    /// [`LogError::Misplaced`] if that would remove purged or committed entries; as the log's otherwise.
+    /// [`LogError::Misplaced`] if it would remove purged or committed entries. Also fails if the WAL has failed or stopped.
     pub fn truncate_after(&self, last_kept: Option<u64>) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
         self.submit(move |this, state| {
             let shard = state.shard(this.shard);
@@ -137,14 +136,14 @@ impl ShardLog {
             if let (Some(purged), Some(kept)) = (shard.index.purged(), last_kept)
                 && kept < purged.index
             {
-                return Err(this.misplaced(format!("truncate after {kept}: already purged up to {purged}")));
+                return Err(this.misplaced(format!("cannot truncate after {kept}: already purged up to {purged}")));
             }
             let last_kept = last_kept.and_then(|kept| shard.index.id(kept));
             let lowest = last_kept.or(shard.index.purged());
             if let Some(committed) = shard.committed.filter(|committed| committed.index <= last.index)
                 && lowest.is_none_or(|lowest| lowest.index < committed.index)
             {
-                let text = format!("truncate after {last_kept:?}: committed up to {committed}");
+                let text = format!("cannot truncate after {last_kept:?}: committed up to {committed}");
                 return Err(this.misplaced(text));
             }
             shard.index.truncate(last_kept);
@@ -153,11 +152,11 @@ impl ShardLog {
         })
     }
 
-    /// Removes every entry up to `up_to`, which may lie behind the end: then the log goes on after it. Resolves when that is
-    /// durable; the segments are given back afterwards.
+    /// Removes all entries up to `up_to`. If that is past the end, the log continues after it. Resolves when the purge is
+    /// durable. Segments are freed afterward.
     ///
     /// # Errors
-    /// As the log's.
+    /// If the WAL has failed or stopped.
     pub fn purge(&self, up_to: EntryId) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
         self.submit(move |this, state| {
             let shard = state.shard(this.shard);
@@ -169,45 +168,45 @@ impl ShardLog {
         })
     }
 
-    /// Saves the vote; resolves when it is synced. At most [`VOTE_BYTES_MAX`] bytes.
+    /// Saves the vote, and resolves when it is synced.
     ///
     /// # Errors
-    /// [`LogError::Misplaced`] if it is longer; as the log's otherwise.
+    /// [`LogError::Misplaced`] if it exceeds [`VOTE_BYTES_MAX`] bytes. Also fails if the WAL has failed or stopped.
     pub fn save_vote(&self, vote: Bytes) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
         self.submit(move |this, state| {
             if vote.len() > VOTE_BYTES_MAX {
-                return Err(this.misplaced(format!("a vote of {} bytes", vote.len())));
+                return Err(this.misplaced(format!("a vote of {} bytes exceeds the limit of {VOTE_BYTES_MAX} bytes", vote.len())));
             }
             state.shard(this.shard).vote = Some(vote.clone());
             Ok(Operation::Vote { shard: this.shard, vote })
         })
     }
 
-    /// Notes the last committed entry. It goes to disk with the next batch, or when the log is idle, once that holds the entry:
-    /// a restart may see an earlier one, never a later one.
+    /// Records the last committed entry without waiting. Once the entry itself is written, this is written with the next batch or
+    /// when the WAL is idle. A restart may see an earlier value, but never a later one.
     pub fn save_committed(&self, committed: Option<EntryId>) {
         let mut state = self.shared.lock();
         let shard = state.shard(self.shard);
         if committed.is_some() && shard.committed != committed {
             shard.committed = committed;
-            shard.committed_waits = true;
+            shard.committed_dirty = true;
             if state.may_sleep {
                 self.shared.work.notify_one();
             }
         }
     }
 
-    /// The index of the first entry of which a restart may not know that it is committed. It follows the disk within a second.
+    /// The first index that a restart may not know to be committed. It lags the disk by at most 1 s.
     pub fn committed_on_disk_end(&self) -> u64 {
         self.shared.lock().shard(self.shard).committed_on_disk.map_or(0, |index| index + 1)
     }
 
-    /// Reads what the log holds of a range, one entry after the other without a gap. Ends early only because of `bytes_max` payload
-    /// bytes, and then after one entry at least.
+    /// Reads the entries of `range` that are in the log, without gaps. It stops early only at `bytes_max` payload bytes, and then
+    /// returns at least one entry.
     ///
     /// # Errors
-    /// [`LogError::Damaged`], which ends the log, if an entry on disk is not what was written. As the log's, once it broke; and once it
-    /// stops, if the range goes beyond its end: what is missing there may have been refused.
+    /// [`LogError::Damaged`] if an entry on disk is corrupt, which fails the WAL. Any read fails once the WAL has failed. While
+    /// it is stopping, a read past the end fails, because the missing entries may have been rejected.
     pub async fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, LogError> {
         let plan = {
             let mut state = self.shared.lock();
@@ -220,7 +219,7 @@ impl ShardLog {
         read::fetch(&self.shared, self.shard, plan).await
     }
 
-    /// The id of the entry at an index: one in the log, or the last purged one.
+    /// The id of the entry at `index`, if it is in the log or is the last purged entry.
     pub fn entry_id(&self, index: u64) -> Option<EntryId> {
         self.shared.lock().shard(self.shard).index.id(index)
     }
@@ -230,12 +229,13 @@ impl ShardLog {
         self.shared.lock().shard(self.shard).durable.get()
     }
 
-    /// Follows [`Self::durable_index`]. It goes back when unsynced or synced entries are truncated. It is closed once the log has ended.
+    /// Subscribes to [`Self::durable_index`]. The value can decrease when entries are truncated. The channel closes when the WAL
+    /// has stopped.
     pub fn durable(&self) -> watch::Receiver<Option<u64>> {
-        self.shared.lock().shard(self.shard).durable.follow()
+        self.shared.lock().shard(self.shard).durable.subscribe()
     }
 
-    /// Makes a change in memory now, and gives what waits until it is durable.
+    /// Applies a change in memory now, and returns a future that resolves when it is durable.
     fn submit<Prepare>(&self, prepare: Prepare) -> impl Future<Output = Result<(), LogError>> + Send + use<Prepare>
     where
         Prepare: FnOnce(&Self, &mut State) -> Result<Operation, LogError>,

@@ -1,4 +1,4 @@
-//! The state that callers, the writer and the preparer share, under one lock that is never held across an await.
+//! State shared by callers, the writer and the preallocator. One mutex protects it, and is never held across an await.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
@@ -12,13 +12,13 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::durable::DurableIndex;
 use super::entry::LogEntry;
 use super::error::LogError;
-use super::high_water_mark::Reached;
-use super::index::{Place, ShardIndex};
+use super::high_water_mark::HighWaterMark;
+use super::index::{Location, ShardIndex};
 use super::settings::LogSettings;
 use crate::EntryId;
 use crate::fs::{DirLock, File, Fs};
 
-/// Called by the writer, in submission order over the whole log.
+/// A completion callback. The writer calls these in submission order, across all shards.
 pub type OnDurable = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
 pub(super) struct Shared {
@@ -28,23 +28,23 @@ pub(super) struct Shared {
     state: Mutex<State>,
     /// Wakes the writer.
     pub work: Notify,
-    /// Wakes the preparer.
-    pub housework: Notify,
-    /// Wakes the writer when a spare segment is there.
+    /// Wakes the preallocator.
+    pub preallocator_work: Notify,
+    /// Wakes the writer when a spare segment is ready.
     pub spare_ready: Notify,
     pub failed: watch::Sender<Option<LogError>>,
     pub loops: watch::Sender<Loops>,
 }
 
-/// The two loops, as long as they may work in the folder.
+/// Tracks the writer and the preallocator, which may access the directory until they exit.
 pub(super) struct Loops {
-    /// How many have not ended.
+    /// The number of loops that have not exited.
     pub running: u8,
-    /// Given back with the last of them.
+    /// Released when the last loop exits.
     dir_lock: Option<Arc<dyn DirLock>>,
 }
 
-/// What all handles of a log share. Once the last of them is gone nobody could use the log or end it, so it ends.
+/// Shared by all handles of a WAL. Dropping the last handle stops the WAL.
 pub(super) struct Handles(pub Arc<Shared>);
 
 impl Deref for Handles {
@@ -62,36 +62,36 @@ impl Drop for Handles {
 }
 
 pub(super) struct State {
-    /// What waits for the writer, in submission order. Bounded by what its submitters admit.
+    /// Operations waiting for the writer, in submission order. Bounded by the callers' admission control.
     pub queue: Vec<(Operation, OnDurable)>,
-    /// How many operations were ever queued, and how many of them are durable.
+    /// The total number of operations queued, and of those that are durable.
     pub submitted: u64,
     pub completed: u64,
-    /// How many had been queued with the newest truncation or purge.
+    /// The value of `submitted` at the latest truncation or purge.
     removal_submitted: u64,
     pub shards: BTreeMap<ShardId, ShardState>,
     /// Every segment that may hold live entries, the current one included.
     pub segments: BTreeMap<u32, Segment>,
-    /// The segment that is written now.
+    /// The segment being written.
     pub current: u32,
-    /// What was left of it behind the last batch, in bytes.
+    /// The free bytes in the current segment after the last batch.
     pub bytes_left: usize,
-    /// The newest segment that was begun to be made ready; the current one or the one after it.
+    /// The newest segment whose preallocation has started: the current one or the next.
     pub newest: u32,
     /// The segment that comes next, ready to be written.
     pub spare: Option<Spare>,
-    /// How far the log has surely come, for the preparer to write into `LAST`.
-    pub reached: Option<Reached>,
-    /// Segments that nothing needs, oldest first; some are kept to be used again.
+    /// The high-water mark that the preallocator has yet to write to `LAST`.
+    pub mark: Option<HighWaterMark>,
+    /// Freed segments, oldest first. Some are retained for recycling.
     pub freed: VecDeque<(u32, Arc<SegmentFiles>)>,
-    /// What ended this log.
+    /// The error that ended the WAL.
     pub broken: Option<LogError>,
     pub stopping: bool,
-    /// The writer has no batch to close, and does not look again unless it is woken.
+    /// The writer has no batch to close, so it sleeps until it is notified.
     pub may_sleep: bool,
-    /// The last task of the preparer found no room.
+    /// The preallocator's last task failed on a full disk.
     pub disk_full: bool,
-    /// No freed segment is kept as long as this one is the current one: see [`super::Log::shrink`].
+    /// No freed segment is retained while this segment is current. See [`super::Log::shrink`].
     pub shrunk_at: Option<u32>,
     next_serial: u32,
 }
@@ -100,16 +100,17 @@ pub(super) struct ShardState {
     pub index: ShardIndex,
     pub vote: Option<Bytes>,
     pub committed: Option<EntryId>,
-    /// The committed entry changed since the writer last looked.
-    pub committed_waits: bool,
-    /// The index of a committed entry that was noted in a frame which is synced.
+    /// The committed entry has changed and has yet to be written.
+    pub committed_dirty: bool,
+    /// A commit index that is recorded in a synced frame.
     pub committed_on_disk: Option<u64>,
     pub durable: DurableIndex,
 }
 
 pub(super) struct Segment {
     pub files: Arc<SegmentFiles>,
-    /// Nothing in it is live; it can go when this many operations are durable, as these made it so.
+    /// Set once the segment has no live entry. It can be freed when this many operations are durable, including those that
+    /// emptied it.
     pub free_at: Option<u64>,
 }
 
@@ -147,9 +148,9 @@ pub(super) enum Operation {
     },
     Copy {
         shard: ShardId,
-        entries: Vec<(LogEntry, Place)>,
+        entries: Vec<(LogEntry, Location)>,
     },
-    /// Changes nothing, and is answered when everything before it is durable.
+    /// A no-op that completes when all earlier operations are durable.
     Barrier,
 }
 
@@ -162,7 +163,7 @@ impl Shared {
             settings,
             state: Mutex::new(state),
             work: Notify::new(),
-            housework: Notify::new(),
+            preallocator_work: Notify::new(),
             spare_ready: Notify::new(),
             failed: watch::Sender::new(None),
             loops: watch::Sender::new(loops),
@@ -171,21 +172,22 @@ impl Shared {
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(|poisoned| {
-            // The state may be half changed: nothing more is written, and everybody hears why.
+            // The state may be inconsistent, so fail the WAL.
             let mut state = poisoned.into_inner();
             state.broken.get_or_insert(LogError::Panicked);
             state
         })
     }
 
-    /// Lets the loops finish what waits, and end.
+    /// Asks the loops to finish the queued work and exit.
     pub fn stop(&self) {
         self.lock().stopping = true;
         self.work.notify_one();
         self.spare_ready.notify_one();
     }
 
-    /// Ends the log. The first cause stays: whoever comes later hears it at once, and whoever waits hears it from the writer, in his turn.
+    /// Fails the WAL, keeping the first cause. New callers get it immediately, and the writer reports it to queued callers in
+    /// order.
     pub fn fail(&self, error: LogError) {
         let cause = self.lock().broken.get_or_insert(error).clone();
         self.failed.send_if_modified(|failed| {
@@ -194,11 +196,11 @@ impl Shared {
             first
         });
         self.work.notify_one();
-        self.housework.notify_one();
+        self.preallocator_work.notify_one();
         self.spare_ready.notify_one();
     }
 
-    /// One of the two loops is dropped, and does nothing in the folder any more.
+    /// Records that one of the two loops was dropped and no longer accesses the directory.
     pub fn end_loop(&self) {
         self.loops.send_modify(|loops| {
             loops.running -= 1;
@@ -221,7 +223,7 @@ impl State {
             current,
             newest: current,
             spare: None,
-            reached: None,
+            mark: None,
             freed: VecDeque::new(),
             broken: None,
             stopping: false,
@@ -233,7 +235,7 @@ impl State {
         }
     }
 
-    /// Fails once the log broke or stops.
+    /// Returns an error if the WAL has failed or is stopping.
     pub fn check(&self) -> Result<(), LogError> {
         match &self.broken {
             Some(error) => Err(error.for_later_callers()),
@@ -256,11 +258,11 @@ impl State {
         self.queue.push((operation, done));
     }
 
-    /// The same for who waits until it is durable. A writer that is gone gives no answer.
+    /// Like [`Self::submit`], but returns a future for the result. It yields [`LogError::Stopped`] if the writer is gone.
     pub fn submit_awaited(&mut self, operation: Operation) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.submit(operation, Box::new(move |result| drop(sender.send(result))));
-        async { answer.await.unwrap_or(Err(LogError::Stopped)) }
+        async { receiver.await.unwrap_or(Err(LogError::Stopped)) }
     }
 
     pub fn next_serial(&mut self) -> u32 {
@@ -268,7 +270,7 @@ impl State {
         self.next_serial
     }
 
-    /// Finds the segments that nothing needs any more, oldest first, and hands them to the preparer. Says whether there are any.
+    /// Moves unneeded segments to `freed`, oldest first, for the preallocator. Returns whether there were any.
     pub fn free_segments(&mut self) -> bool {
         self.mark_empty_segments();
         let mut any = false;
@@ -281,9 +283,12 @@ impl State {
         any
     }
 
-    /// A truncation or purge takes effect in memory before it is on disk, so a segment that it empties goes only when it is durable: a crash
-    /// in between still finds the entries. It waits for nothing that was queued later, which may be waiting for its room. One that a copy
-    /// empties, or that was the current one, waits for the newest removal: nobody knows which have taken of its entries.
+    /// Sets `free_at` on segments without live entries.
+    ///
+    /// A truncation or purge takes effect in memory before it is on disk. A segment that it empties is freed only once it is
+    /// durable, so that a crash in between still finds the entries. The segment does not wait for later operations, which may
+    /// themselves be waiting for its space. A segment that copy-forward emptied, or that was the current one, waits for the
+    /// latest removal, because it is unknown which removals affected it.
     fn mark_empty_segments(&mut self) {
         let oldest_live = self.shards.values().filter_map(|shard| shard.index.oldest_segment()).min().unwrap_or(u32::MAX);
         for (_, empty) in self.segments.range_mut(..oldest_live.min(self.current)) {
@@ -291,8 +296,8 @@ impl State {
         }
     }
 
-    /// Brings the cached payloads under `bytes_max`, where they are on disk. Each shard keeps an equal share, and what others
-    /// leave of theirs.
+    /// Evicts synced payloads until the cache is under `bytes_max`. Each shard keeps an equal share, plus what other shards leave
+    /// unused.
     pub fn evict(&mut self, bytes_max: usize) {
         let total: usize = self.shards.values().map(|shard| shard.index.cached_bytes()).sum();
         if total <= bytes_max {
@@ -300,13 +305,13 @@ impl State {
         }
         let mut holders: Vec<_> = self.shards.values_mut().map(|shard| &mut shard.index).collect();
         holders.sort_by_key(|index| index.cached_bytes());
-        // Somewhat below the bound, so that not every batch has to look again.
-        let mut room = bytes_max - bytes_max / 16;
+        // Evict 1/16 below the limit, so that not every batch has to evict.
+        let mut budget = bytes_max - bytes_max / 16;
         let count = holders.len();
         for (at, index) in holders.into_iter().enumerate() {
-            let share = room / (count - at);
+            let share = budget / (count - at);
             index.evict(index.cached_bytes().saturating_sub(share));
-            room = room.saturating_sub(index.cached_bytes());
+            budget = budget.saturating_sub(index.cached_bytes());
         }
     }
 }
@@ -314,6 +319,6 @@ impl State {
 impl ShardState {
     pub fn new(index: ShardIndex, vote: Option<Bytes>, committed: Option<EntryId>) -> Self {
         let durable = DurableIndex::new(index.last_stored());
-        Self { index, vote, committed, committed_waits: false, committed_on_disk: committed.map(|id| id.index), durable }
+        Self { index, vote, committed, committed_dirty: false, committed_on_disk: committed.map(|id| id.index), durable }
     }
 }

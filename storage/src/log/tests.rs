@@ -1,4 +1,4 @@
-//! The log's tests. What they share: a log over a disk in memory, whose writer runs beside the test.
+//! WAL tests and their shared fixture: a WAL on an in-memory disk, with its writer running as a task.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -11,9 +11,9 @@ use super::*;
 use crate::EntryId;
 use crate::fs::{MemoryFs, OpenMode};
 
-mod cramped;
+mod corruption;
 mod crash;
-mod damage;
+mod disk_full;
 mod forged;
 mod format;
 mod inspect;
@@ -25,10 +25,10 @@ mod threads;
 const DIR: &str = "/log";
 const A: ShardId = ShardId(0);
 const B: ShardId = ShardId(7);
-/// Every wait of a test ends by then.
+/// The timeout for every wait.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Segments so small that a few entries fill one; batches stay open until a test wants them closed.
+/// Segments that a few entries fill, and no idle closing frames.
 fn small() -> LogSettings {
     LogSettings {
         segment_bytes: 4096,
@@ -39,7 +39,7 @@ fn small() -> LogSettings {
     }
 }
 
-/// A log whose writer runs.
+/// A WAL with a running writer.
 struct Running {
     log: Log,
     writer: JoinHandle<()>,
@@ -51,14 +51,14 @@ async fn start(fs: &MemoryFs, settings: LogSettings) -> Running {
 }
 
 async fn open(fs: &MemoryFs, settings: LogSettings) -> Result<(Log, LogWriter, RecoveryReport), LogError> {
-    if !fs.exists(Path::new(DIR)).await.expect("look") {
+    if !fs.exists(Path::new(DIR)).await.expect("exists") {
         Log::create(fs, Path::new(DIR)).await?;
     }
     Log::open(Arc::new(fs.clone()), PathBuf::from(DIR), settings).await
 }
 
 impl Running {
-    /// The process is gone; what it wrote is in the page cache.
+    /// Simulates a process kill. Unsynced writes stay in the page cache.
     async fn kill(self) {
         self.writer.abort();
         drop(self.writer.await);
@@ -78,7 +78,7 @@ fn entry(term: u64, index: u64, payload: impl Into<Bytes>) -> LogEntry {
     LogEntry { id: id(term, index), payload: payload.into() }
 }
 
-/// Entries of one term, whose payloads tell their ids.
+/// Entries of one term, whose payloads start with their ids.
 fn entries(term: u64, indexes: std::ops::Range<u64>, bytes: usize) -> Vec<LogEntry> {
     indexes
         .map(|index| {
@@ -93,10 +93,10 @@ fn entries(term: u64, indexes: std::ops::Range<u64>, bytes: usize) -> Vec<LogEnt
 async fn append(shard: &ShardLog, entries: Vec<LogEntry>) -> Result<(), LogError> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     shard.append(entries, Box::new(|result| drop(sender.send(result))));
-    tokio::time::timeout(DEADLINE, receiver).await.expect("in time").expect("answered")
+    tokio::time::timeout(DEADLINE, receiver).await.expect("in time").expect("the callback runs")
 }
 
-/// All that a shard's log says of itself.
+/// The full observable state of a shard's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Content {
     state: ShardLogState,
@@ -114,7 +114,7 @@ async fn content(log: &Log, shard: ShardId) -> Result<Content, LogError> {
 async fn until(what: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "never came: {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -128,8 +128,8 @@ async fn overwrite(fs: &MemoryFs, name: &str, offset: usize, bytes: &[u8]) {
     file.write_at(offset as u64, Bytes::copy_from_slice(bytes)).await.expect("write");
 }
 
-/// A runtime for tests that open very many logs one after the other. Its clock stands still: where a second passes, `LAST` is written once
-/// more, and damage to the last batch is no torn tail then.
+/// A runtime for tests that open many WALs in sequence. Its clock is paused: after 1 s `LAST` would be updated, and corruption of
+/// the last batch would no longer count as a torn tail.
 fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(work)

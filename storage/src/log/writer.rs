@@ -1,4 +1,6 @@
-//! The single loop that writes: it takes what waits, writes one frame, syncs once, and completes in order.
+//! Group commit: the WAL writer takes all queued operations, writes them as one frame, syncs once, and completes them in order.
+//!
+//! Operations that arrive during a sync share the next frame, so all shards share the cost of each fsync.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,35 +12,35 @@ use tokio::time::{Instant, timeout};
 
 use super::error::LogError;
 use super::frame::{FRAME_ALIGNMENT, FrameHeader, FrameKind, HEADER_BYTES, aligned, body_checksum, next_generation};
-use super::high_water_mark::{LastFile, Reached};
-use super::index::Place;
-use super::preallocator::Preparer;
+use super::high_water_mark::{HighWaterMark, LastFile};
+use super::index::Location;
+use super::preallocator::Preallocator;
 use super::record::{self, RECORD_HEADER_BYTES, RecordKind};
 use super::segment_header::{Opening, WrittenShard};
 use super::settings::SEGMENT_ALIGNMENT;
 use super::state::{OnDurable, Operation, Segment, SegmentFiles, Shared, Spare};
 use crate::EntryId;
 
-/// `LAST` says how far a log that is written to all the time has come this often.
-const REACHED_INTERVAL: Duration = Duration::from_secs(1);
+/// How often `LAST` is updated under continuous writes.
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The loops of a log. Nothing reaches the disk, and nobody is answered, before they run.
+/// The WAL's two loops: the writer and the preallocator. No operation is written or completed until they run.
 pub struct LogWriter {
     writing: WritingLoop,
-    preparing: Preparer,
+    preallocator: Preallocator,
 }
 
 /// Where the next frame goes.
 pub(super) struct Position {
-    /// `None` in a new log: the first batch begins the first segment.
+    /// `None` in a new WAL. The first batch starts the first segment.
     pub segment: Option<CurrentSegment>,
     pub next_batch: u64,
-    /// The last frame proves that everything before it was synced.
+    /// The last frame is a closing or opening frame, which proves that everything before it was synced.
     pub closed: bool,
 }
 
 impl Position {
-    /// Of the current segment, if there is one.
+    /// The free bytes in the current segment, if there is one.
     fn bytes_left(&self) -> Option<usize> {
         self.segment.as_ref().map(|segment| (segment.files.bytes - segment.offset) as usize)
     }
@@ -49,37 +51,37 @@ pub(super) struct CurrentSegment {
     pub files: Arc<SegmentFiles>,
     pub offset: u32,
     pub generation: u64,
-    /// Of the last frame: the next segment's generation follows from it.
+    /// The body checksum of the last frame, an input to the next segment's generation.
     pub last_checksum: u64,
 }
 
 impl LogWriter {
     pub(super) fn new(shared: Arc<Shared>, position: Position, written: BTreeMap<ShardId, WrittenShard>, last: LastFile) -> Self {
         shared.lock().bytes_left = position.bytes_left().unwrap_or(0);
-        let preparing = Preparer::new(shared.clone(), last);
+        let preallocator = Preallocator::new(shared.clone(), last);
         let writing = WritingLoop {
             shared,
             position,
             written,
             has_spare: false,
-            reached_at: Instant::now(),
+            mark_published_at: Instant::now(),
             backlog: VecDeque::new(),
             front_entries_taken: 0,
-            committed_waiting: BTreeMap::new(),
+            pending_commits: BTreeMap::new(),
             in_flight: Vec::new(),
             buffer: BytesMut::new(),
         };
-        Self { writing, preparing }
+        Self { writing, preallocator }
     }
 
-    /// Writes and prepares segments, both here, until the log stops or breaks.
+    /// Runs both loops on the current task until the WAL stops or fails.
     pub async fn run(self) {
-        let (writing, preparing) = self.split();
-        tokio::join!(biased; writing.run(), preparing.run());
+        let (writing, preallocator) = self.split();
+        tokio::join!(biased; writing.run(), preallocator.run());
     }
 
-    pub(super) fn split(self) -> (WritingLoop, Preparer) {
-        (self.writing, self.preparing)
+    pub(super) fn split(self) -> (WritingLoop, Preallocator) {
+        (self.writing, self.preallocator)
     }
 }
 
@@ -92,34 +94,34 @@ impl std::fmt::Debug for LogWriter {
 pub(super) struct WritingLoop {
     shared: Arc<Shared>,
     position: Position,
-    /// Every shard as it stands on disk, or in the batch that is being written.
+    /// Each shard's state on disk, including the batch being written.
     written: BTreeMap<ShardId, WrittenShard>,
-    /// Whether the next segment was ready at the last look; only this loop takes it.
+    /// Whether a spare was ready at the last poll. Only this loop takes the spare.
     has_spare: bool,
-    /// When it was told last how far the log has come.
-    reached_at: Instant,
+    /// When the high-water mark was last published.
+    mark_published_at: Instant,
     /// Taken from the queue, not yet written.
     backlog: VecDeque<(Operation, OnDurable)>,
-    /// How many entries of the first in the backlog are written already.
+    /// How many entries of the first backlog operation are already written.
     front_entries_taken: usize,
-    /// Committed entries that were saved and are not yet on disk.
-    committed_waiting: BTreeMap<ShardId, EntryId>,
-    /// Who waits for the batch that is being written.
+    /// Commit indexes that are saved but not yet written.
+    pending_commits: BTreeMap<ShardId, EntryId>,
+    /// The callbacks of the batch being written.
     in_flight: Vec<OnDurable>,
-    /// One batch, header first. Kept from batch to batch.
+    /// The frame being built, header first. Reused across batches.
     buffer: BytesMut,
 }
 
 /// What a batch changes once it is durable.
 enum Effect {
     Entries { shard: ShardId, serial: u32, last: EntryId, spans: Vec<Span> },
-    Copied { shard: ShardId, copies: Vec<(u64, Place, Span)> },
+    Copied { shard: ShardId, copies: Vec<(u64, Location, Span)> },
     Truncated { shard: ShardId, last_kept: Option<EntryId> },
     Purged { shard: ShardId, up_to: EntryId },
     Voted { shard: ShardId, vote: Bytes },
 }
 
-/// Where a record stands in its frame.
+/// A record's location within its frame.
 #[derive(Clone, Copy)]
 struct Span {
     offset: u32,
@@ -133,7 +135,7 @@ struct Batch {
 }
 
 impl WritingLoop {
-    /// Works until the log stops or breaks.
+    /// Runs until the WAL stops or fails.
     pub async fn run(mut self) {
         let error = self.work().await.err().unwrap_or(LogError::Stopped);
         self.end(error);
@@ -141,7 +143,7 @@ impl WritingLoop {
 
     async fn work(&mut self) -> Result<(), LogError> {
         loop {
-            let stopping = self.take_waiting()?;
+            let stopping = self.drain_queue()?;
             if !self.backlog.is_empty() {
                 self.write_batch().await?;
             } else if stopping {
@@ -149,8 +151,8 @@ impl WritingLoop {
             } else if self.is_closed() {
                 self.shared.work.notified().await;
             } else if timeout(self.shared.settings.idle_close_after, self.shared.work.notified()).await.is_err() {
-                // The last batch was committed meanwhile, which wakes nobody.
-                self.take_waiting()?;
+                // The commit index may have advanced meanwhile, which does not wake this loop.
+                self.drain_queue()?;
                 if self.backlog.is_empty() {
                     self.close().await?;
                 }
@@ -158,22 +160,22 @@ impl WritingLoop {
         }
     }
 
-    /// Whether the last batch is proved, and no commit waits that could be written.
+    /// Whether the last batch is closed and no pending commit index can be written.
     fn is_closed(&self) -> bool {
         let is_held = |(shard, committed)| self.written.get(shard).is_some_and(|written| written.holds(committed));
-        self.position.closed && !self.committed_waiting.iter().any(is_held)
+        self.position.closed && !self.pending_commits.iter().any(is_held)
     }
 
-    /// Takes over what waits. Says whether the log is to stop.
-    fn take_waiting(&mut self) -> Result<bool, LogError> {
+    /// Moves queued operations to the backlog. Returns whether the WAL is stopping.
+    fn drain_queue(&mut self) -> Result<bool, LogError> {
         let mut state = self.shared.lock();
         if let Some(error) = &state.broken {
             return Err(error.clone());
         }
         let waiting = std::mem::take(&mut state.queue);
-        for (id, shard) in state.shards.iter_mut().filter(|(_, shard)| shard.committed_waits) {
-            shard.committed_waits = false;
-            self.committed_waiting.extend(shard.committed.map(|committed| (*id, committed)));
+        for (id, shard) in state.shards.iter_mut().filter(|(_, shard)| shard.committed_dirty) {
+            shard.committed_dirty = false;
+            self.pending_commits.extend(shard.committed.map(|committed| (*id, committed)));
         }
         state.may_sleep = self.position.closed;
         self.has_spare = state.spare.is_some();
@@ -188,48 +190,48 @@ impl WritingLoop {
     }
 
     async fn write_batch(&mut self) -> Result<(), LogError> {
-        let mut batch = self.gather();
+        let mut batch = self.encode_batch();
         if batch.records == 0 {
-            // Only answers were waited for, and everything before them is synced.
-            self.answer(&batch, Place::MISSING);
+            // The batch has nothing to write, and everything before it is synced.
+            self.acknowledge(&batch, Location::MISSING);
             return Ok(());
         }
-        let body_bytes = self.buffer.len() - HEADER_BYTES + self.committed_waiting.len() * RECORD_HEADER_BYTES;
-        if !self.has_room(body_bytes) {
-            let gathered = std::mem::take(&mut self.buffer);
+        let body_bytes = self.buffer.len() - HEADER_BYTES + self.pending_commits.len() * RECORD_HEADER_BYTES;
+        if !self.has_space(body_bytes) {
+            let encoded = std::mem::take(&mut self.buffer);
             self.roll().await?;
-            self.buffer = gathered;
+            self.buffer = encoded;
         }
-        self.note_written(&batch.effects);
+        self.update_written(&batch.effects);
         batch.records += self.add_committed();
-        let began = Instant::now();
+        let started = Instant::now();
         let frame = self.write_frame(FrameKind::Data, batch.records).await?;
-        self.shared.settings.observer.synced(began.elapsed(), frame.bytes as usize, batch.records as usize);
-        self.answer(&batch, frame);
-        if self.reached_at.elapsed() >= REACHED_INTERVAL {
-            self.tell_reached();
+        self.shared.settings.observer.synced(started.elapsed(), frame.bytes as usize, batch.records as usize);
+        self.acknowledge(&batch, frame);
+        if self.mark_published_at.elapsed() >= MARK_INTERVAL {
+            self.publish_mark();
         }
         Ok(())
     }
 
-    /// Everything gathered is durable: says so, in order.
-    fn answer(&mut self, batch: &Batch, frame: Place) {
+    /// Completes the operations of a durable batch, in order.
+    fn acknowledge(&mut self, batch: &Batch, frame: Location) {
         self.complete(batch, frame);
         for done in self.in_flight.drain(..) {
             done(Ok(()));
         }
     }
 
-    /// Encodes as much of the backlog as one batch takes, at least one record.
-    fn gather(&mut self) -> Batch {
+    /// Encodes as much of the backlog as fits in one batch. The first record is always taken.
+    fn encode_batch(&mut self) -> Batch {
         let frame_bytes_max = self.frame_bytes_max();
         let mut batch = Batch::default();
         self.buffer.clear();
         self.buffer.resize(HEADER_BYTES, 0);
         while let Some((operation, done)) = self.backlog.pop_front() {
             let taken = std::mem::take(&mut self.front_entries_taken);
-            let room = frame_bytes_max.saturating_sub(self.buffer.len());
-            let more = encode_operation(&mut self.buffer, &mut batch, &operation, taken, room);
+            let budget = frame_bytes_max.saturating_sub(self.buffer.len());
+            let more = encode_operation(&mut self.buffer, &mut batch, &operation, taken, budget);
             if let Some(taken) = more {
                 self.front_entries_taken = taken;
                 self.backlog.push_front((operation, done));
@@ -240,16 +242,16 @@ impl WritingLoop {
         batch
     }
 
-    /// How long the next batch may be, with its header. Without a next segment no longer than what is left of this one: a purge in it may be
-    /// all that can bring one, and must not wait with what is behind it.
+    /// The maximum size of the next frame. Without a spare it is limited to the rest of the current segment. A purge in the batch
+    /// may be the only way to free a segment, so it must not wait with the operations after it.
     fn frame_bytes_max(&self) -> usize {
         let longest = HEADER_BYTES + self.shared.settings.body_bytes_max();
         let Some(left) = self.position.bytes_left().filter(|_| !self.has_spare) else { return longest };
-        longest.min(left.saturating_sub(self.committed_waiting.len() * RECORD_HEADER_BYTES))
+        longest.min(left.saturating_sub(self.pending_commits.len() * RECORD_HEADER_BYTES))
     }
 
-    /// Carries a batch over into the state that the next opening frame tells.
-    fn note_written(&mut self, effects: &[Effect]) {
+    /// Applies a batch to the state that the next opening frame will record.
+    fn update_written(&mut self, effects: &[Effect]) {
         for effect in effects {
             match effect {
                 Effect::Entries { shard, last, spans, .. } => {
@@ -266,16 +268,16 @@ impl WritingLoop {
         }
     }
 
-    /// Adds the committed entries that the log holds, this batch included. Says how many.
+    /// Adds a record for each pending commit index that the written log reaches, including this batch. Returns the number added.
     fn add_committed(&mut self) -> u32 {
         let mut added = 0;
         let (written, buffer, backlog) = (&mut self.written, &mut self.buffer, &self.backlog);
-        // Before a truncation that is left for a later batch the disk may have another entry at that index.
-        let is_to_be_cut = |id: &ShardId| {
+        // While a truncation is still in the backlog, the disk may hold a different entry at that index.
+        let has_pending_truncation = |id: &ShardId| {
             backlog.iter().any(|(operation, _)| matches!(operation, Operation::Truncate { shard, .. } if shard == id))
         };
-        self.committed_waiting.retain(|shard, committed| {
-            let held = written.get_mut(shard).filter(|state| state.holds(committed) && !is_to_be_cut(shard));
+        self.pending_commits.retain(|shard, committed| {
+            let held = written.get_mut(shard).filter(|state| state.holds(committed) && !has_pending_truncation(shard));
             let Some(state) = held else { return true };
             record::encode(buffer, RecordKind::Committed, *shard, Some(*committed), &[]);
             state.committed = Some(*committed);
@@ -285,10 +287,10 @@ impl WritingLoop {
         added
     }
 
-    /// Tells the shared state what is durable now, and gives segments free.
-    fn complete(&mut self, batch: &Batch, frame: Place) {
+    /// Publishes a durable batch to the shared state, and frees segments.
+    fn complete(&mut self, batch: &Batch, frame: Location) {
         let mut state = self.shared.lock();
-        let place = |span: Span| Place { offset: frame.offset + span.offset, bytes: span.bytes, ..frame };
+        let location = |span: Span| Location { offset: frame.offset + span.offset, bytes: span.bytes, ..frame };
         for effect in &batch.effects {
             match effect {
                 Effect::Entries { shard, serial, last, spans } => {
@@ -296,7 +298,7 @@ impl WritingLoop {
                     let first = last.index + 1 - spans.len() as u64;
                     let mut durable = None;
                     for (index, span) in (first..).zip(spans) {
-                        if shard.index.place_pending(index, *serial, place(*span)) {
+                        if shard.index.locate_pending(index, *serial, location(*span)) {
                             durable = Some(index);
                         }
                     }
@@ -305,7 +307,7 @@ impl WritingLoop {
                 Effect::Copied { shard, copies } => {
                     let index = &mut state.shard(*shard).index;
                     for (at, before, span) in copies {
-                        index.replace(*at, *before, place(*span));
+                        index.replace(*at, *before, location(*span));
                     }
                 }
                 Effect::Purged { shard, up_to } => state.shard(*shard).durable.raise(Some(up_to.index)),
@@ -316,16 +318,16 @@ impl WritingLoop {
         state.completed += self.in_flight.len() as u64;
         state.evict(self.shared.settings.cache_bytes_max);
         if state.free_segments() {
-            self.shared.housework.notify_one();
+            self.shared.preallocator_work.notify_one();
         }
     }
 
-    fn has_room(&self, body_bytes: usize) -> bool {
+    fn has_space(&self, body_bytes: usize) -> bool {
         self.position.bytes_left().is_some_and(|left| HEADER_BYTES + aligned(body_bytes) <= left)
     }
 
-    /// Writes what is in the buffer as one frame, with zeros behind it, and syncs. Says where it stands.
-    async fn write_frame(&mut self, kind: FrameKind, records: u32) -> Result<Place, LogError> {
+    /// Writes the buffer as one frame followed by zeros, and syncs. Returns the frame's location.
+    async fn write_frame(&mut self, kind: FrameKind, records: u32) -> Result<Location, LogError> {
         let segment = self.position.segment.as_mut().expect("a frame is written into a segment");
         self.buffer.resize(aligned(self.buffer.len()), 0);
         let body = &self.buffer[HEADER_BYTES..];
@@ -341,8 +343,8 @@ impl WritingLoop {
         };
         let frame_bytes = self.buffer.len();
         self.buffer[..HEADER_BYTES].copy_from_slice(&header.encode());
-        // The zeros tell recovery that nothing was written behind, also where the file was used before.
-        // They go on to the end of a page: one that is written in part is first read from the disk, if it has left the page cache.
+        // The zeros mark the end of the WAL for recovery, even in a recycled file. They extend to a page boundary, because a
+        // partial write of an uncached page would first read it from disk.
         let begin = segment.offset as usize;
         assert!(begin + frame_bytes <= segment.files.bytes as usize, "a frame fits its segment");
         let end = (begin + frame_bytes + HEADER_BYTES).next_multiple_of(SEGMENT_ALIGNMENT as usize);
@@ -352,7 +354,7 @@ impl WritingLoop {
         let synced = segment.files.writing.sync_data().await;
         synced.map_err(|error| LogError::io("sync", &segment.files.path, error))?;
         let bytes = u32::try_from(frame_bytes).expect("frames fit their segment");
-        let frame = Place { segment: header.segment, offset: segment.offset, bytes };
+        let frame = Location { segment: header.segment, offset: segment.offset, bytes };
         segment.offset += bytes;
         segment.last_checksum = header.body_checksum;
         self.position.next_batch += 1;
@@ -360,7 +362,7 @@ impl WritingLoop {
         Ok(frame)
     }
 
-    /// Begins the next segment: its opening frame is synced before anything else uses it.
+    /// Starts the next segment. Its opening frame is synced before anything else is written to it.
     async fn roll(&mut self) -> Result<(), LogError> {
         let spare = self.wait_for_spare().await?;
         let (generation, last_checksum) = match &self.position.segment {
@@ -384,12 +386,12 @@ impl WritingLoop {
             state.segments.insert(spare.number, Segment { files: spare.files, free_at: None });
             state.current = spare.number;
         }
-        self.tell_reached();
+        self.publish_mark();
         Ok(())
     }
 
     async fn wait_for_spare(&mut self) -> Result<Spare, LogError> {
-        let mut has_told = self.position.segment.is_none();
+        let mut has_published_mark = self.position.segment.is_none();
         loop {
             let (is_disk_full, is_stopping) = {
                 let mut state = self.shared.lock();
@@ -401,22 +403,22 @@ impl WritingLoop {
                 }
                 (state.disk_full, state.stopping)
             };
-            // It may wait for hours, in which no later frame proves the last ones.
-            if is_disk_full && !std::mem::replace(&mut has_told, true) {
-                self.tell_reached();
+            // The wait may last hours, and no later frame proves meanwhile that the last ones were synced.
+            if is_disk_full && !std::mem::replace(&mut has_published_mark, true) {
+                self.publish_mark();
             }
             if is_disk_full && is_stopping {
                 return Err(LogError::Stopped);
             }
-            self.shared.housework.notify_one();
+            self.shared.preallocator_work.notify_one();
             self.shared.spare_ready.notified().await;
         }
     }
 
-    /// Proves that the last batch was synced, and notes what is committed.
+    /// Writes a closing frame, which proves that the last batch was synced and records pending commit indexes.
     async fn close(&mut self) -> Result<(), LogError> {
-        if !self.is_closed() && !self.has_room(self.committed_waiting.len() * RECORD_HEADER_BYTES) {
-            // An opening frame proves the same, but notes no new commit.
+        if !self.is_closed() && !self.has_space(self.pending_commits.len() * RECORD_HEADER_BYTES) {
+            // An opening frame proves the same, but records no new commit index.
             self.roll().await?;
         }
         if self.is_closed() {
@@ -426,25 +428,25 @@ impl WritingLoop {
         self.buffer.resize(HEADER_BYTES, 0);
         let records = self.add_committed();
         self.write_frame(FrameKind::Closing, records).await?;
-        self.tell_reached();
+        self.publish_mark();
         Ok(())
     }
 
-    /// Has the preparer note how far the log has come: nobody waits for that.
-    fn tell_reached(&mut self) {
+    /// Passes the high-water mark to the preallocator, which writes it in the background.
+    fn publish_mark(&mut self) {
         let committed = self.written.iter().filter_map(|(shard, written)| Some((*shard, written.committed?.index))).collect();
-        let reached = Reached { batch: self.position.next_batch - 1, committed };
+        let mark = HighWaterMark { batch: self.position.next_batch - 1, committed };
         let mut state = self.shared.lock();
-        for (shard, index) in &reached.committed {
+        for (shard, index) in &mark.committed {
             state.shard(*shard).committed_on_disk = Some(*index);
         }
-        state.reached = Some(reached);
+        state.mark = Some(mark);
         drop(state);
-        self.shared.housework.notify_one();
-        self.reached_at = Instant::now();
+        self.shared.preallocator_work.notify_one();
+        self.mark_published_at = Instant::now();
     }
 
-    /// Answers everybody who waits, then everybody who follows the log's state.
+    /// Fails all pending operations, and then notifies the subscribers of the WAL's state.
     fn end(&mut self, error: LogError) {
         let (cause, queue) = {
             let mut state = self.shared.lock();
@@ -456,25 +458,31 @@ impl WritingLoop {
             done(Err(later.clone()));
         }
         self.shared.fail(cause);
-        // Last: who fails for this is not to be taken for the cause.
+        // Last, so that a subscriber's resulting failure is not mistaken for the root cause.
         self.shared.lock().shards.values_mut().for_each(|shard| shard.durable.end());
     }
 }
 
 impl Drop for WritingLoop {
     fn drop(&mut self) {
-        // Also when the loop never ran, or was cancelled: nobody may wait for ever. After a regular end this changes nothing.
+        // Releases the waiters if the loop never ran or was canceled. This is a no-op after a normal exit.
         self.end(LogError::of_dropped_loop());
         self.shared.end_loop();
     }
 }
 
-/// Encodes one operation into at most `room` bytes, or one record if the batch is empty. `Some(n)`: it goes on with its entry
-/// `n` in the next batch.
-fn encode_operation(buffer: &mut BytesMut, batch: &mut Batch, operation: &Operation, taken: usize, room: usize) -> Option<usize> {
+/// Encodes one operation into at most `budget` bytes. An empty batch always accepts one record. Returns `Some(n)` if the
+/// operation continues at its entry `n` in the next batch.
+fn encode_operation(
+    buffer: &mut BytesMut,
+    batch: &mut Batch,
+    operation: &Operation,
+    taken: usize,
+    budget: usize,
+) -> Option<usize> {
     let start = buffer.len();
     let full = |buffer: &BytesMut, records: u32, payload: usize| {
-        records > 0 && buffer.len() - start + RECORD_HEADER_BYTES + payload + FRAME_ALIGNMENT > room
+        records > 0 && buffer.len() - start + RECORD_HEADER_BYTES + payload + FRAME_ALIGNMENT > budget
     };
     let span = |offset: usize, end: usize| Span {
         offset: u32::try_from(offset).expect("bodies are bounded"),

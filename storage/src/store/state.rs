@@ -143,7 +143,7 @@ impl State {
 
     /// Updates the deletion timer after an entry. Returns true if the active memtable has just received its first deletion.
     pub(crate) fn track_removals(&mut self) -> bool {
-        if !self.active.gives_space_back() {
+        if !self.active.has_deletions() {
             return false;
         }
         let now = Instant::now();

@@ -1,56 +1,55 @@
-//! Power cuts at every call of the disk: what was acknowledged is there.
+//! Power loss at every disk call: acknowledged operations must survive.
 
 use futures::FutureExt;
 
 use super::*;
 use crate::log::high_water_mark::LastFile;
 
-/// Performs the first `acts` acts of a history of appends, votes, truncations and purges, in which segments are used again.
-/// Says how many were acknowledged, one after the other,
-/// before the log broke.
-async fn perform(log: &Log, acts: usize) -> usize {
+/// Runs the first `steps` steps of a history of appends, votes, truncations and purges that recycles segments. Returns how many
+/// were acknowledged before the WAL failed.
+async fn perform(log: &Log, steps: usize) -> usize {
     let (a, b) = (log.shard(A), log.shard(B));
-    for act in 0..acts {
-        let done = match act % 6 {
+    for step in 0..steps {
+        let done = match step % 6 {
             0 => append(&a, next_entries(&a, 3)).await,
-            1 => b.save_vote(Bytes::from(format!("vote {act}"))).await,
+            1 => b.save_vote(Bytes::from(format!("vote {step}"))).await,
             2 => append(&b, next_entries(&b, 2)).await,
             3 => a.truncate_after(Some(a.state().last.expect("not empty").index - 1)).await,
             4 => a.purge(a.entry_id(a.state().last.expect("not empty").index - 1).expect("is there")).await,
             _ => b.purge(b.state().last.expect("not empty")).await,
         };
         if done.is_err() {
-            return act;
+            return step;
         }
     }
-    acts
+    steps
 }
 
-const ACTS: usize = 60;
+const STEPS: usize = 60;
 
 fn next_entries(shard: &ShardLog, count: u64) -> Vec<LogEntry> {
     let next = shard.state().last.map_or(0, |last| last.index + 1);
     entries(1, next..next + count, 250)
 }
 
-/// What the history comes to after each act, from a log that nothing happens to.
-async fn undisturbed() -> Vec<[Content; 2]> {
+/// The expected state after each step, from a run without faults.
+async fn reference_states() -> Vec<[Content; 2]> {
     let (mut after, mut is_recycled) = (Vec::new(), false);
-    for acts in 0..=ACTS {
+    for steps in 0..=STEPS {
         let running = start(&MemoryFs::new(), small()).await;
-        assert_eq!(perform(&running.log, acts).await, acts);
+        assert_eq!(perform(&running.log, steps).await, steps);
         after.push([content(&running.log, A).await.expect("read"), content(&running.log, B).await.expect("read")]);
         is_recycled |= running.log.shared.lock().spare.as_ref().is_some_and(|spare| spare.recycled);
         running.kill().await;
     }
-    assert!(is_recycled, "no segment is used again");
+    assert!(is_recycled, "no segment was recycled");
     after
 }
 
 #[tokio::test]
-async fn acknowledged_calls_survive_a_power_cut_at_every_call_of_the_disk() {
-    let states = undisturbed().await;
-    let (mut torn, mut cuts) = (0, 0);
+async fn acknowledged_operations_survive_power_loss_at_every_disk_call() {
+    let states = reference_states().await;
+    let (mut torn, mut crashes) = (0, 0);
     for (sync, survivors) in [(true, 0), (true, 1), (true, 2), (true, 3), (false, 0), (false, 1)] {
         for call in 0.. {
             let fs = MemoryFs::new();
@@ -60,31 +59,31 @@ async fn acknowledged_calls_survive_a_power_cut_at_every_call_of_the_disk() {
             } else {
                 fs.fail_write_after(call)
             }
-            let acknowledged = perform(&running.log, ACTS).await;
+            let acknowledged = perform(&running.log, STEPS).await;
             running.kill().await;
             let mut sector = 0;
             fs.crash(|| {
                 sector += 1;
-                // Nothing, everything, every second sector, the others.
+                // Keep no sectors, all, the even ones or the odd ones.
                 [false, true, sector % 2 == 0, sector % 2 == 1][survivors]
             });
             let what = format!("sync {sync}, call {call}, survivors {survivors}: {acknowledged} acknowledged");
             let (log, _writer, report) = open(&fs, small()).await.unwrap_or_else(|error| panic!("{what}: {error}"));
             torn += usize::from(report.torn_tail.is_some());
-            cuts += 1;
+            crashes += 1;
             let found = [content(&log, A).await.expect("read"), content(&log, B).await.expect("read")];
-            let allowed = &states[acknowledged..=(acknowledged + 1).min(ACTS)];
+            let allowed = &states[acknowledged..=(acknowledged + 1).min(STEPS)];
             assert!(allowed.contains(&found), "{what}: {found:?}");
-            if acknowledged == ACTS {
+            if acknowledged == STEPS {
                 break;
             }
         }
     }
-    assert!(cuts > 200 && torn > 20, "{cuts} power cuts tore {torn} batches");
+    assert!(crashes > 200 && torn > 20, "{crashes} crashes tore {torn} batches");
 }
 
 #[tokio::test]
-async fn a_torn_batch_is_cut_and_stays_cut() {
+async fn torn_tail_is_truncated_durably() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -101,7 +100,7 @@ async fn a_torn_batch_is_cut_and_stays_cut() {
     let torn = report.torn_tail.expect("it is reported");
     assert!(torn.bytes_cut > 500 && torn.batch == 3, "{torn:?}");
     assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..3, 100));
-    // The cut was synced: another power cut brings nothing back.
+    // The truncation was synced, so another power loss does not undo it.
     fs.crash(|| false);
     let (log, _writer, report) = open(&fs, small()).await.expect("open");
     assert_eq!(report.torn_tail, None);
@@ -109,7 +108,7 @@ async fn a_torn_batch_is_cut_and_stays_cut() {
 }
 
 #[tokio::test]
-async fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_opening() {
+async fn recovery_makes_the_data_of_a_failed_sync_durable() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -125,12 +124,12 @@ async fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_opening() 
 }
 
 #[tokio::test]
-async fn a_spare_that_a_killed_process_has_just_named_keeps_its_name_once_the_log_is_open() {
+async fn recovery_syncs_the_name_of_a_just_renamed_spare() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..1, 100)).await.expect("append");
     let (dir, named) = (Path::new(DIR), Path::new(DIR).join("0000000002.segment"));
-    until("the spare is there", || fs.exists(&named).now_or_never().is_some_and(|is_there| is_there.expect("look"))).await;
+    until("the spare is there", || fs.exists(&named).now_or_never().is_some_and(|is_there| is_there.expect("exists"))).await;
     running.kill().await;
     let preparing = named.with_extension("preparing");
     fs.rename(&named, &preparing).await.expect("rename");
@@ -138,12 +137,12 @@ async fn a_spare_that_a_killed_process_has_just_named_keeps_its_name_once_the_lo
     fs.rename(&preparing, &named).await.expect("rename");
     let opened = open(&fs, small()).await.expect("open");
     fs.crash(|| false);
-    assert!(fs.exists(&named).await.expect("look"), "what is acknowledged in it would be lost");
+    assert!(fs.exists(&named).await.expect("exists"), "entries acknowledged in it would be lost");
     drop(opened);
 }
 
 #[tokio::test]
-async fn a_power_cut_behind_a_kill_leaves_one_slot_of_last() {
+async fn power_loss_after_a_kill_leaves_one_valid_slot_in_last() {
     const SHARDS: u16 = 64;
     let settings = || LogSettings { segment_bytes: 32 << 10, shards_max: SHARDS, ..small() };
     let fs = MemoryFs::new();
@@ -157,9 +156,9 @@ async fn a_power_cut_behind_a_kill_leaves_one_slot_of_last() {
         running.shut_down().await;
     }
     let die_in_sync_of_last = async || {
-        let (mut last, reached) = LastFile::open(&fs, Path::new(DIR)).await.expect("one slot is whole");
+        let (mut last, mark) = LastFile::open(&fs, Path::new(DIR)).await.expect("one slot is valid");
         fs.hold_syncs(true);
-        assert!(last.write(&reached).now_or_never().is_none());
+        assert!(last.write(&mark).now_or_never().is_none());
         fs.hold_syncs(false);
     };
     die_in_sync_of_last().await;
@@ -170,6 +169,6 @@ async fn a_power_cut_behind_a_kill_leaves_one_slot_of_last() {
         sector += 1;
         sector % 2 == 0
     });
-    let (log, _writer, _) = open(&fs, settings()).await.expect("one slot is whole");
+    let (log, _writer, _) = open(&fs, settings()).await.expect("one slot is valid");
     assert_eq!(log.shard(ShardId(SHARDS - 1)).state().committed, Some(id(1, 1)));
 }

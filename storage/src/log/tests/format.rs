@@ -1,8 +1,8 @@
-//! The format: a log that version 1 wrote stays readable, and version 1 goes on writing it byte by byte.
+//! Format stability: a version 1 WAL stays readable, and is still written byte for byte.
 
 use super::*;
 
-/// Made by [`write_sample`]. A version that changes the format gets a fixture of its own and keeps this one.
+/// Written by [`write_sample`]. A new format version adds its own fixture and keeps this one.
 fn fixture_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/log-v1")
 }
@@ -30,7 +30,7 @@ async fn write_sample() -> MemoryFs {
 #[tokio::test]
 async fn version_1_reads_its_fixture() {
     let fs = MemoryFs::new();
-    Fs::create_dir_all(&fs, Path::new(DIR)).await.expect("make folder");
+    Fs::create_dir_all(&fs, Path::new(DIR)).await.expect("create directory");
     for name in FILES {
         let bytes = std::fs::read(fixture_dir().join(name)).expect("the fixture is checked in");
         let file = fs.open(&Path::new(DIR).join(name), OpenMode::Create).await.expect("open");
@@ -49,7 +49,7 @@ async fn version_1_reads_its_fixture() {
     assert_eq!(content(&log, B).await.expect("read").entries, expected);
 }
 
-/// The clock stands still: `LAST` is written once more where a second passes.
+/// The clock is paused, because `LAST` is rewritten every second.
 #[tokio::test(start_paused = true)]
 async fn version_1_writes_its_fixture_byte_by_byte() {
     let fs = write_sample().await;
@@ -57,7 +57,7 @@ async fn version_1_writes_its_fixture_byte_by_byte() {
         let bytes = file_bytes(&fs, name).await;
         let path = fixture_dir().join(name);
         if std::env::var_os("CAIRN_WRITE_FIXTURES").is_some() {
-            std::fs::create_dir_all(fixture_dir()).expect("make folder");
+            std::fs::create_dir_all(fixture_dir()).expect("create directory");
             std::fs::write(&path, &bytes).expect("write the fixture");
         }
         assert!(std::fs::read(&path).expect("the fixture is checked in") == bytes, "{name} is written differently");

@@ -1,4 +1,4 @@
-//! Looking into segments.
+//! Tests of segment inspection.
 
 use super::*;
 use crate::log::frame::{FrameHeader, HEADER_BYTES};
@@ -13,14 +13,14 @@ fn inspect(segment: Bytes) -> Vec<Frame> {
     frames(segment).collect()
 }
 
-/// What a shard's log holds after these frames: the vote, and the entries with their payloads.
+/// Replays frames into a shard's vote and entries.
 fn replay(frames: &[Frame], shard: ShardId) -> (Option<Bytes>, Vec<LogEntry>) {
     let (mut vote, mut entries) = (None, Vec::<LogEntry>::new());
     for record in frames.iter().flat_map(|frame| &frame.records).filter(|record| record.shard == shard) {
         match record.content.clone() {
             Content::Entry { id, payload } => entries.push(LogEntry { id, payload }),
             Content::Copied { id, payload } => {
-                assert!(entries.contains(&LogEntry { id, payload }), "a copy of an entry that is there");
+                assert!(entries.contains(&LogEntry { id, payload }), "the copied entry exists");
             }
             Content::Truncated { last_kept } => entries.retain(|entry| Some(entry.id.index) <= last_kept.map(|id| id.index)),
             Content::Purged { up_to } => entries.retain(|entry| entry.id.index > up_to.index),
@@ -32,13 +32,13 @@ fn replay(frames: &[Frame], shard: ShardId) -> (Option<Bytes>, Vec<LogEntry>) {
 }
 
 #[test]
-fn it_finds_in_the_fixture_what_the_log_finds() {
+fn inspection_of_the_fixture_matches_recovery() {
     let (mut all, second) = (inspect(segment(1)), inspect(segment(2)));
     assert_ne!(all[0].generation, second[0].generation);
     for (number, found) in [(1, &all), (2, &second)] {
         assert!(found.iter().all(|frame| frame.segment == number && frame.generation == found[0].generation));
         let openings = found.iter().map(|frame| frame.kind == FrameKind::Opening);
-        assert!(openings.enumerate().all(|(at, is_opening)| is_opening == (at == 0)), "one opening, at first");
+        assert!(openings.enumerate().all(|(at, is_opening)| is_opening == (at == 0)), "only the first frame is an opening");
     }
     all.extend(second);
     let batches: Vec<u64> = all.iter().map(|frame| frame.batch).collect();
@@ -53,7 +53,7 @@ fn it_finds_in_the_fixture_what_the_log_finds() {
 }
 
 #[test]
-fn a_flipped_bit_ends_the_frames_where_it_is() {
+fn iteration_stops_at_a_flipped_bit() {
     let whole = segment(1);
     let expected = inspect(whole.clone());
     for at in 0..whole.len() {
@@ -66,7 +66,7 @@ fn a_flipped_bit_ends_the_frames_where_it_is() {
 }
 
 #[test]
-fn a_cut_segment_ends_with_its_last_whole_frame() {
+fn truncated_segment_ends_at_its_last_complete_frame() {
     let whole = segment(1);
     let expected = inspect(whole.clone());
     for length in 0..whole.len() {
@@ -77,18 +77,18 @@ fn a_cut_segment_ends_with_its_last_whole_frame() {
 }
 
 #[test]
-fn what_an_earlier_use_of_the_file_left_is_not_taken_for_frames() {
+fn stale_frames_of_a_recycled_file_are_ignored() {
     let earlier = segment(1);
     let opening = FrameHeader::decode(&earlier).expect("an opening");
     assert!(inspect(earlier.clone()).len() > 1);
     for later in [FrameHeader { generation: opening.generation ^ 1, ..opening }, FrameHeader { segment: 2, ..opening }] {
-        let begun_anew = [&later.encode(), &earlier[HEADER_BYTES..]].concat();
-        assert_eq!(inspect(begun_anew.into()).len(), 1, "{later:?}");
+        let recycled = [&later.encode(), &earlier[HEADER_BYTES..]].concat();
+        assert_eq!(inspect(recycled.into()).len(), 1, "{later:?}");
     }
 }
 
 #[test]
-fn one_frame_is_found_wherever_in_its_segment_it_stands_and_only_whole() {
+fn single_frame_decodes_at_any_offset_only_if_intact() {
     let bytes = segment(1);
     let all = inspect(bytes.clone());
     for found in &all {
@@ -97,7 +97,7 @@ fn one_frame_is_found_wherever_in_its_segment_it_stands_and_only_whole() {
         assert_eq!(frame(&written.slice(..found.bytes - 1)), None, "its end is missing");
         let mut flipped = written[..found.bytes].to_vec();
         *flipped.last_mut().expect("it has bytes") ^= 1;
-        assert_eq!(frame(&Bytes::from(flipped)), None, "its body is damaged");
+        assert_eq!(frame(&Bytes::from(flipped)), None, "its body is corrupt");
     }
     assert_eq!(frame(&Bytes::from_static(&[0; 4096])), None);
     assert_eq!(frame(&Bytes::new()), None);

@@ -1,5 +1,5 @@
-//! A log against a plain map: random calls, restarts, power cuts and failing disks. What was acknowledged is there, what was
-//! not is there up to some call, and nothing else is.
+//! Model-based test: the WAL against a plain map, under random operations, restarts, power loss and disk errors. Every
+//! acknowledged operation must survive, along with a prefix of the unacknowledged ones, and nothing else.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use tokio::sync::oneshot::Receiver;
 
 use super::*;
 
-/// What one shard's log should hold.
+/// The expected content of one shard's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ShardModel {
     vote: Option<Bytes>,
@@ -17,7 +17,7 @@ struct ShardModel {
     entries: BTreeMap<u64, LogEntry>,
 }
 
-/// One random act. `shard` picks one of two.
+/// One random step. `shard` selects one of two shards.
 #[derive(Clone, Debug)]
 enum Step {
     Append {
@@ -44,38 +44,38 @@ enum Step {
     CopyForward {
         shard: bool,
     },
-    /// Calls come while a copy waits for its read, or the writer for its sync.
-    Beside {
+    /// Operations that arrive while a copy waits for its read, or the writer for its sync.
+    DuringCopy {
         shard: bool,
         sync: bool,
         back: u8,
         forward: Option<u8>,
     },
-    /// For so long that the last batch is closed.
+    /// Idles until the last batch is closed.
     Idle,
     Settle,
     ShutDown,
     Kill,
-    /// Lets some calls of the disk succeed and one fail.
+    /// Fails one disk call, after `after` successful ones.
     Fault {
         sync: bool,
         after: u8,
     },
-    /// Cuts the power; the disk fails once more while the log is opened again, and the power is cut again.
+    /// A power loss. With `again_after`, a sync fails during recovery and the power is lost again.
     Crash {
         seed: u64,
         again_after: Option<u8>,
     },
 }
 
-/// The state after each call, or each entry of a call, and the calls that are not answered yet.
+/// Tracks the model state after each operation (each entry, for appends), and the operations still in flight.
 struct Driver {
     fs: MemoryFs,
     running: Option<Running>,
     states: Vec<[ShardModel; 2]>,
     /// The last state that is known to be durable.
     acknowledged: usize,
-    /// Which state a call leads to, and its answer.
+    /// In-flight operations: the index of the resulting state, and the completion.
     waiting: Vec<(usize, Receiver<Result<(), LogError>>)>,
     committed: [Vec<EntryId>; 2],
     term: u64,
@@ -111,19 +111,19 @@ impl Driver {
             Step::Purge { shard, forward } => self.purge(shard, forward),
             Step::Vote { shard, vote } => {
                 let vote = Bytes::from(vec![vote; 9]);
-                let answer = self.log().shard(shard_id(shard)).save_vote(vote.clone());
+                let completion = self.log().shard(shard_id(shard)).save_vote(vote.clone());
                 self.change(shard, |model| model.vote = Some(vote));
-                self.expect(answer);
+                self.expect(completion);
             }
             Step::Committed { shard, back } => self.save_committed(shard, back),
-            // A log that broke is found out when it settles.
+            // A WAL failure is detected by the next `settle`.
             Step::CopyForward { shard } => drop(self.log().copy_forward(shard_id(shard)).await),
-            Step::Beside { shard, sync, back, forward } => self.call_beside_a_copy(shard, sync, back, forward).await,
+            Step::DuringCopy { shard, sync, back, forward } => self.call_during_copy(shard, sync, back, forward).await,
             Step::Idle => tokio::time::sleep(2 * settings().idle_close_after).await,
             Step::Settle => self.settle().await,
             Step::ShutDown => {
                 self.settle().await;
-                let running = self.running.take().expect("it runs");
+                let running = self.running.take().expect("the WAL is running");
                 if running.log.shutdown().await.is_ok() {
                     running.writer.await.expect("the writer ends");
                     self.repair();
@@ -134,22 +134,22 @@ impl Driver {
                 }
             }
             Step::Kill => {
-                self.running.take().expect("it runs").kill().await;
+                self.running.take().expect("the WAL is running").kill().await;
                 self.repair();
-                self.hear_answers().await;
+                self.await_completions().await;
                 self.reopen().await;
             }
             Step::Fault { sync: true, after } => self.fs.fail_sync_after(u64::from(after)),
             Step::Fault { sync: false, after } => self.fs.fail_write_after(u64::from(after)),
             Step::Crash { seed, again_after } => {
-                // Some calls are on their way, some are not: as far as one turn of the writer goes.
+                // Let the writer run once, so that only some operations are in progress.
                 tokio::task::yield_now().await;
                 self.crash(seed, again_after).await;
             }
         }
     }
 
-    async fn call_beside_a_copy(&mut self, shard: bool, sync: bool, back: u8, forward: Option<u8>) {
+    async fn call_during_copy(&mut self, shard: bool, sync: bool, back: u8, forward: Option<u8>) {
         let (log, fs) = (self.log(), self.fs.clone());
         let hold = |held: bool| if sync { fs.hold_syncs(held) } else { fs.hold_reads(held) };
         hold(true);
@@ -167,29 +167,29 @@ impl Driver {
         drop(tokio::join!(biased; log.copy_forward(shard_id(shard)), meanwhile));
     }
 
-    /// The disk works again.
+    /// Clears the injected faults.
     fn repair(&self) {
         self.fs.fail_sync_after(u64::MAX);
         self.fs.fail_write_after(u64::MAX);
     }
 
     fn log(&self) -> Log {
-        self.running.as_ref().expect("it runs").log.clone()
+        self.running.as_ref().expect("the WAL is running").log.clone()
     }
 
     fn now(&self, shard: bool) -> &ShardModel {
-        &self.states.last().expect("there is a first")[usize::from(shard)]
+        &self.states.last().expect("states is never empty")[usize::from(shard)]
     }
 
     fn change(&mut self, shard: bool, change: impl FnOnce(&mut ShardModel)) {
-        let mut next = self.states.last().expect("there is a first").clone();
+        let mut next = self.states.last().expect("states is never empty").clone();
         change(&mut next[usize::from(shard)]);
         self.states.push(next);
     }
 
-    fn expect(&mut self, answer: impl Future<Output = Result<(), LogError>> + Send + 'static) {
+    fn expect(&mut self, completion: impl Future<Output = Result<(), LogError>> + Send + 'static) {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        tokio::spawn(async move { sender.send(answer.await) });
+        tokio::spawn(async move { sender.send(completion.await) });
         self.waiting.push((self.states.len() - 1, receiver));
     }
 
@@ -219,12 +219,12 @@ impl Driver {
             return;
         }
         self.term += 1;
-        let answer = self.log().shard(shard_id(shard)).truncate_after(kept);
+        let completion = self.log().shard(shard_id(shard)).truncate_after(kept);
         self.change(shard, |model| {
             model.entries.retain(|index, _| Some(*index) <= kept);
             model.last = model.entries.values().last().map(|entry| entry.id).or(model.purged);
         });
-        self.expect(answer);
+        self.expect(completion);
     }
 
     fn purge(&mut self, shard: bool, forward: u8) {
@@ -232,7 +232,7 @@ impl Driver {
         let first = model.entries.keys().next().copied().unwrap_or(model.last.map_or(0, |last| last.index + 1));
         let index = first + u64::from(forward);
         let up_to = model.entries.get(&index).map_or(id(self.term, index), |entry| entry.id);
-        let answer = self.log().shard(shard_id(shard)).purge(up_to);
+        let completion = self.log().shard(shard_id(shard)).purge(up_to);
         self.change(shard, |model| {
             model.entries.retain(|index, _| *index > up_to.index);
             model.purged = Some(up_to);
@@ -240,7 +240,7 @@ impl Driver {
                 model.last = Some(up_to);
             }
         });
-        self.expect(answer);
+        self.expect(completion);
     }
 
     fn save_committed(&mut self, shard: bool, back: u8) {
@@ -254,29 +254,29 @@ impl Driver {
         }
     }
 
-    /// Hears every answer: those that say yes come before those that say no. Says whether some said no.
-    async fn hear_answers(&mut self) -> bool {
+    /// Awaits all completions, and checks that no success follows a failure. Returns whether any failed.
+    async fn await_completions(&mut self) -> bool {
         let mut failed = false;
-        for (state, answer) in std::mem::take(&mut self.waiting) {
-            match tokio::time::timeout(DEADLINE, answer).await.expect("answered in time") {
+        for (state, completion) in std::mem::take(&mut self.waiting) {
+            match tokio::time::timeout(DEADLINE, completion).await.expect("completes in time") {
                 Ok(Ok(())) => {
-                    assert!(!failed, "answered in order");
+                    assert!(!failed, "operations complete in order");
                     self.acknowledged = state;
                 }
                 Ok(Err(LogError::Broken { .. } | LogError::Stopped)) | Err(_) => failed = true,
-                Ok(Err(other)) => panic!("refused: {other}"),
+                Ok(Err(other)) => panic!("rejected: {other}"),
             }
         }
         failed
     }
 
-    /// Waits until everything is durable, and compares; a log that broke meanwhile loses its power.
+    /// Waits until everything is durable and compares with the model. If the WAL has failed, simulates a power loss.
     async fn settle(&mut self) {
-        // What breaks the log need not concern any call: it may be the next segment.
-        if self.hear_answers().await || self.log().shared.failed.borrow().is_some() {
+        // The WAL can fail without failing an operation, for example during preallocation.
+        if self.await_completions().await || self.log().shared.failed.borrow().is_some() {
             return self.crash(7, None).await;
         }
-        let now = self.states.pop().expect("there is a first");
+        let now = self.states.pop().expect("states is never empty");
         self.states = vec![now];
         self.acknowledged = 0;
         self.compare("settled").await;
@@ -291,18 +291,18 @@ impl Driver {
             random.is_multiple_of(3)
         };
         self.fs.crash(&mut keep);
-        self.running.take().expect("it runs").kill().await;
-        self.hear_answers().await;
+        self.running.take().expect("the WAL is running").kill().await;
+        self.await_completions().await;
         if let Some(after) = again_after {
             self.fs.fail_sync_after(u64::from(after));
-            // Recovery gets as far as it gets.
+            // Recovery may fail.
             drop(open(&self.fs, settings()).await);
             self.fs.crash(&mut keep);
         }
         self.reopen().await;
     }
 
-    /// Opens the log again: it must be in one of the states since the last acknowledged one.
+    /// Reopens the WAL, which must match the last acknowledged state or a later one.
     async fn reopen(&mut self) {
         self.running = Some(start(&self.fs, settings()).await);
         let found = self.found().await;
@@ -334,7 +334,7 @@ impl Driver {
     }
 
     async fn compare(&self, when: &str) {
-        let expected = self.states.last().expect("there is a first");
+        let expected = self.states.last().expect("states is never empty");
         assert_eq!(self.found().await, *expected, "{when}");
         let log = self.log();
         for shard in [false, true] {
@@ -354,7 +354,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => (shard, 0..6_u8).prop_map(|(shard, back)| Step::Committed { shard, back }),
         2 => shard.prop_map(|shard| Step::CopyForward { shard }),
         3 => (shard, any::<bool>(), 0..9_u8, proptest::option::of(0..12_u8))
-            .prop_map(|(shard, sync, back, forward)| Step::Beside { shard, sync, back, forward }),
+            .prop_map(|(shard, sync, back, forward)| Step::DuringCopy { shard, sync, back, forward }),
         2 => Just(Step::Idle),
         4 => Just(Step::Settle),
         1 => Just(Step::ShutDown),
@@ -365,7 +365,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..80)
 }
 
-fn take(steps: &[Step]) {
+fn run_steps(steps: &[Step]) {
     block_on(async {
         let mut driver = Driver::new().await;
         for step in steps {
@@ -375,11 +375,11 @@ fn take(steps: &[Step]) {
     });
 }
 
-/// As the test below has found it: the appends fill a batch, and the disk fails between the truncation and the entry behind it.
+/// A case found by the property test: the appends fill a batch, and the disk fails between the truncation and the next entry.
 #[test]
-fn a_commit_does_not_overtake_the_truncation_before_it() {
+fn commit_record_does_not_overtake_an_earlier_truncation() {
     let append = |shard, count, bytes| Step::Append { shard, count, bytes };
-    take(&[
+    run_steps(&[
         append(false, 1, 0),
         append(false, 1, 0),
         append(false, 1, 0),
@@ -395,7 +395,7 @@ fn a_commit_does_not_overtake_the_truncation_before_it() {
 }
 
 #[test]
-fn a_log_opens_after_a_purge_below_its_first_entry() {
+fn log_opens_after_a_purge_below_its_first_entry() {
     block_on(async {
         let fs = MemoryFs::new();
         let running = start(&fs, settings()).await;
@@ -411,7 +411,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_calls_restarts_faults_and_power_cuts_agree_with_the_model(steps in steps()) {
-        take(&steps);
+    fn random_operations_restarts_and_faults_match_the_model(steps in steps()) {
+        run_steps(&steps);
     }
 }

@@ -1,23 +1,23 @@
-//! What callers may rely on: order, durability, bounds, and errors that end the log.
+//! The WAL's guarantees: ordering, durability, limits and fatal errors.
 
 use super::*;
 
 #[tokio::test]
-async fn callbacks_come_in_submission_order_over_all_shards() {
+async fn callbacks_run_in_submission_order_across_shards() {
     let running = start(&MemoryFs::new(), small()).await;
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     for number in 0..60_u64 {
         let shard = running.log.shard(if number % 3 == 0 { A } else { B });
         let next = shard.state().last.map_or(0, |last| last.index + 1);
-        let heard = heard.clone();
+        let results = results.clone();
         let on_durable: OnDurable = Box::new(move |result| {
             result.expect("durable");
-            heard.lock().expect("unpoisoned").push(number);
+            results.lock().expect("unpoisoned").push(number);
         });
         shard.append(entries(1, next..next + 1 + number % 4, 100), on_durable);
     }
-    until("all are durable", || heard.lock().expect("unpoisoned").len() == 60).await;
-    assert!(heard.lock().expect("unpoisoned").is_sorted());
+    until("all are durable", || results.lock().expect("unpoisoned").len() == 60).await;
+    assert!(results.lock().expect("unpoisoned").is_sorted());
 }
 
 #[tokio::test]
@@ -30,29 +30,29 @@ async fn entries_are_readable_before_they_are_durable() {
     assert_eq!(a.durable_index(), None);
     let mut durable = a.durable();
     let writer = tokio::spawn(writer.run());
-    receiver.await.expect("answered").expect("durable");
-    durable.wait_for(|durable| *durable == Some(4)).await.expect("it follows");
+    receiver.await.expect("the callback runs").expect("durable");
+    durable.wait_for(|durable| *durable == Some(4)).await.expect("the durable index advances");
     assert_eq!(a.durable_index(), Some(4));
     log.shutdown().await.expect("shut down");
     writer.await.expect("ended");
 }
 
 #[tokio::test]
-async fn who_waits_for_an_entry_to_be_durable_hears_that_the_log_has_ended_without_it() {
+async fn durable_index_waiters_are_notified_when_the_log_fails() {
     let fs = MemoryFs::new();
     let a = start(&fs, small()).await.log.shard(A);
     append(&a, entries(1, 0..1, 30)).await.expect("append");
     let mut durable = a.durable();
     fs.fail_sync_after(0);
     append(&a, entries(1, 1..2, 30)).await.expect_err("its sync fails");
-    let heard = tokio::time::timeout(DEADLINE, durable.wait_for(|durable| *durable == Some(1))).await;
-    assert!(heard.expect("it is told").is_err());
-    assert!(a.durable().has_changed().is_err(), "so is who comes later");
+    let results = tokio::time::timeout(DEADLINE, durable.wait_for(|durable| *durable == Some(1))).await;
+    assert!(results.expect("the waiter is notified").is_err());
+    assert!(a.durable().has_changed().is_err(), "a later subscriber sees a closed channel");
     assert_eq!(a.durable_index(), Some(0));
 }
 
 #[tokio::test]
-async fn durable_goes_back_when_entries_are_truncated_and_replaced() {
+async fn durable_index_decreases_when_entries_are_replaced() {
     let (log, writer, _) = open(&MemoryFs::new(), small()).await.expect("open");
     let a = log.shard(A);
     let writer = tokio::spawn(writer.run());
@@ -67,7 +67,7 @@ async fn durable_goes_back_when_entries_are_truncated_and_replaced() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_is_refused_and_changes_nothing() {
+async fn invalid_operations_are_rejected_and_change_nothing() {
     let running = start(&MemoryFs::new(), small()).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..3, 30)).await.expect("append");
@@ -86,7 +86,7 @@ async fn what_does_not_fit_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn reads_give_what_the_log_holds_of_a_range_and_end_early_only_by_bytes() {
+async fn reads_return_the_stored_part_of_a_range_up_to_the_byte_limit() {
     for cache_bytes_max in [0, 1 << 20] {
         let running = start(&MemoryFs::new(), LogSettings { cache_bytes_max, ..small() }).await;
         let a = running.log.shard(A);
@@ -104,7 +104,7 @@ async fn reads_give_what_the_log_holds_of_a_range_and_end_early_only_by_bytes() 
 }
 
 #[tokio::test]
-async fn synced_payloads_leave_the_memory_beyond_the_bound() {
+async fn synced_payloads_are_evicted_above_the_cache_limit() {
     let running = start(&MemoryFs::new(), LogSettings { cache_bytes_max: 2000, ..small() }).await;
     for shard in [A, B] {
         append(&running.log.shard(shard), entries(1, 0..10, 300)).await.expect("append");
@@ -115,7 +115,7 @@ async fn synced_payloads_leave_the_memory_beyond_the_bound() {
 }
 
 #[tokio::test]
-async fn one_append_may_take_many_batches() {
+async fn one_append_can_span_many_batches() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..100, 400)).await.expect("append");
@@ -126,7 +126,7 @@ async fn one_append_may_take_many_batches() {
 }
 
 #[tokio::test]
-async fn a_failed_sync_or_write_ends_the_log_for_good() {
+async fn failed_sync_or_write_is_fatal() {
     for sync in [true, false] {
         let fs = MemoryFs::new();
         let running = start(&fs, small()).await;
@@ -138,7 +138,7 @@ async fn a_failed_sync_or_write_ends_the_log_for_good() {
         } else {
             fs.fail_write_after(0)
         }
-        // Both wait for the same batch; a third comes later, when the disk would work again.
+        // Two operations share the failing batch. The rest come later, when the disk would work again.
         let vote = b.save_vote(Bytes::from_static(b"vote"));
         assert!(matches!(append(&a, entries(1, 2..3, 30)).await, Err(LogError::Broken { .. })));
         assert!(matches!(vote.await, Err(LogError::Broken { .. })));
@@ -152,18 +152,18 @@ async fn a_failed_sync_or_write_ends_the_log_for_good() {
 }
 
 #[tokio::test]
-async fn whoever_waits_on_a_log_that_is_broken_beside_its_writer_hears_it_in_his_turn() {
+async fn failure_outside_the_writer_is_reported_to_waiters_in_order() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..1, 30)).await.expect("append");
     until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     let append_one = |index: u64| {
-        let heard = heard.clone();
+        let results = results.clone();
         a.append(
             entries(1, index..index + 1, 30),
-            Box::new(move |result| heard.lock().expect("unpoisoned").push(result.is_ok())),
+            Box::new(move |result| results.lock().expect("unpoisoned").push(result.is_ok())),
         );
     };
     fs.hold_syncs(true);
@@ -171,14 +171,14 @@ async fn whoever_waits_on_a_log_that_is_broken_beside_its_writer_hears_it_in_his
     until("the writer has taken it", || running.log.shared.lock().queue.is_empty()).await;
     append_one(2);
     running.log.shared.fail(LogError::Panicked);
-    assert!(heard.lock().expect("unpoisoned").is_empty(), "the first is still being synced");
+    assert!(results.lock().expect("unpoisoned").is_empty(), "the first is still being synced");
     fs.hold_syncs(false);
-    until("both are answered", || heard.lock().expect("unpoisoned").len() == 2).await;
-    assert_eq!(*heard.lock().expect("unpoisoned"), [true, false]);
+    until("both complete", || results.lock().expect("unpoisoned").len() == 2).await;
+    assert_eq!(*results.lock().expect("unpoisoned"), [true, false]);
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_writer_that_is_gone() {
+async fn operations_fail_when_the_writer_is_dropped() {
     let (log, writer, _) = open(&MemoryFs::new(), small()).await.expect("open");
     let vote = log.shard(A).save_vote(Bytes::from_static(b"vote"));
     drop(writer);
@@ -188,7 +188,7 @@ async fn nobody_waits_for_a_writer_that_is_gone() {
 }
 
 #[tokio::test]
-async fn a_shutdown_writes_what_waits_and_closes_the_log() {
+async fn shutdown_drains_the_queue_and_closes_the_log() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -202,15 +202,15 @@ async fn a_shutdown_writes_what_waits_and_closes_the_log() {
     assert_eq!((state.last, state.committed), (Some(id(1, 2)), Some(id(1, 2))));
 }
 
-/// What is synced of files that stay in use.
-fn after_a_power_cut(fs: &MemoryFs) -> MemoryFs {
-    let cut = fs.duplicate();
-    cut.crash(|| false);
-    cut
+/// A copy of the disk with only its synced state.
+fn after_power_loss(fs: &MemoryFs) -> MemoryFs {
+    let crashed = fs.duplicate();
+    crashed.crash(|| false);
+    crashed
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_is_not_said_to_be_on_disk_before_it_is_synced() {
+async fn commit_index_is_not_reported_on_disk_before_it_is_synced() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -220,13 +220,13 @@ async fn a_commit_is_not_said_to_be_on_disk_before_it_is_synced() {
         fs.hold_syncs(is_held);
         a.append(entries(1, next..next + 1, 30), Box::new(|_| {}));
         tokio::time::sleep(2 * small().idle_close_after).await;
-        let (restarted, _writer, _) = open(&after_a_power_cut(&fs), small()).await.expect("it opens");
+        let (restarted, _writer, _) = open(&after_power_loss(&fs), small()).await.expect("opens");
         assert_eq!([a.committed_on_disk_end(), restarted.shard(A).committed_on_disk_end()], [expected; 2]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_no_batch_follows_reaches_the_disk_whether_the_last_one_was_closed_or_not() {
+async fn commit_index_is_written_when_idle_even_if_the_last_batch_was_closed() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -235,13 +235,13 @@ async fn a_commit_that_no_batch_follows_reaches_the_disk_whether_the_last_one_wa
         tokio::time::sleep(small().idle_close_after / 2).await;
         a.save_committed(Some(id(1, committed)));
         tokio::time::sleep(2 * small().idle_close_after).await;
-        let (restarted, _writer, report) = open(&after_a_power_cut(&fs), small()).await.expect("it opens");
+        let (restarted, _writer, report) = open(&after_power_loss(&fs), small()).await.expect("opens");
         assert_eq!((restarted.shard(A).state().committed, report.closed), (Some(id(1, committed)), true));
     }
 }
 
 #[tokio::test]
-async fn an_idle_log_closes_its_last_batch_once() {
+async fn idle_log_writes_one_closing_frame() {
     let fs = MemoryFs::new();
     let running = start(&fs, LogSettings { idle_close_after: Duration::from_millis(2), ..small() }).await;
     append(&running.log.shard(A), entries(1, 0..3, 30)).await.expect("append");
@@ -249,7 +249,7 @@ async fn an_idle_log_closes_its_last_batch_once() {
     loop {
         let (_, _writer, report) = open(&fs.duplicate(), small()).await.expect("open");
         if report.closed {
-            assert_eq!(report.last_batch, 3, "an opening, the entries, a marker");
+            assert_eq!(report.last_batch, 3, "an opening, a data and a closing frame");
             break;
         }
         assert!(tokio::time::Instant::now() < deadline, "it was never closed");
@@ -257,13 +257,13 @@ async fn an_idle_log_closes_its_last_batch_once() {
     }
     tokio::time::sleep(Duration::from_millis(20)).await;
     let (_, _writer, report) = open(&fs.duplicate(), small()).await.expect("open");
-    assert_eq!(report.last_batch, 3, "one marker is enough");
+    assert_eq!(report.last_batch, 3, "one closing frame is enough");
     running.kill().await;
 }
 
 #[tokio::test]
-async fn a_committed_entry_beyond_the_log_waits_for_it() {
-    // As when a checkpoint is installed: committed is known before the log has been moved there.
+async fn commit_index_beyond_the_log_is_written_once_the_log_reaches_it() {
+    // As during a checkpoint install: the commit index is known before the log is purged up to it.
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -271,30 +271,30 @@ async fn a_committed_entry_beyond_the_log_waits_for_it() {
     a.save_committed(Some(id(2, 100)));
     append(&a, entries(1, 3..4, 30)).await.expect("append");
     a.truncate_after(Some(1)).await.expect("truncate");
-    let (log, _writer, _) = open(&fs.duplicate(), small()).await.expect("it opens");
+    let (log, _writer, _) = open(&fs.duplicate(), small()).await.expect("opens");
     assert_eq!(log.shard(A).state().committed, None);
     a.purge(id(2, 100)).await.expect("purge");
     append(&a, entries(2, 101..102, 30)).await.expect("append");
-    let (log, _writer, _) = open(&fs.duplicate(), small()).await.expect("it opens");
+    let (log, _writer, _) = open(&fs.duplicate(), small()).await.expect("opens");
     let state = log.shard(A).state();
     assert_eq!((state.committed, state.purged, state.last), (Some(id(2, 100)), Some(id(2, 100)), Some(id(2, 101))));
     running.kill().await;
 }
 
 #[tokio::test]
-async fn a_committed_entry_of_a_shard_that_never_wrote_leaves_no_trace() {
-    // It once put the shard into the next opening frame, although no record named it: the log did not open again.
+async fn commit_index_of_a_shard_without_records_is_not_persisted() {
+    // If the shard appeared in the next opening frame without any record naming it, the WAL would not reopen.
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     running.log.shard(B).save_committed(Some(id(1, 5)));
     append(&running.log.shard(A), entries(1, 0..30, 300)).await.expect("append");
     running.shut_down().await;
-    let (log, _writer, _) = open(&fs, small()).await.expect("it opens");
+    let (log, _writer, _) = open(&fs, small()).await.expect("opens");
     assert!(log.shared.lock().shards.keys().eq(&[A]));
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_are_refused() {
+async fn invalid_settings_are_rejected() {
     for settings in [
         LogSettings { segment_bytes: 4000, ..small() },
         LogSettings { segment_bytes: 4096, shards_max: 64, ..small() },
@@ -306,7 +306,7 @@ async fn settings_that_cannot_work_are_refused() {
 }
 
 #[tokio::test]
-async fn a_full_disk_halts_the_log_and_room_lets_it_go_on() {
+async fn full_disk_stalls_the_log_until_space_is_freed() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -315,17 +315,17 @@ async fn a_full_disk_halts_the_log_and_room_lets_it_go_on() {
     fs.limit_growth(Some(1000));
     let log = a.clone();
     let waiting = tokio::spawn(async move { append(&log, entries(1, 3..40, 300)).await });
-    until("the room that was there is used", || a.durable_index() > Some(2)).await;
+    until("the preallocated space is used", || a.durable_index() > Some(2)).await;
     tokio::time::sleep(Duration::from_millis(5)).await;
     assert!(!waiting.is_finished() && a.durable_index() < Some(39));
     fs.limit_growth(None);
-    waiting.await.expect("no panic").expect("it goes on");
+    waiting.await.expect("no panic").expect("the append resumes");
     running.shut_down().await;
     let (log, _writer, _) = open(&fs, small()).await.expect("open");
     assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..40, 300));
 }
 
-/// A log of four segments with an entry each, on a disk that has no room for a fifth.
+/// A WAL of four segments with one entry each, on a disk without space for a fifth.
 async fn on_a_full_disk(fs: &MemoryFs) -> Running {
     let running = start(fs, small()).await;
     let a = running.log.shard(A);
@@ -338,14 +338,15 @@ async fn on_a_full_disk(fs: &MemoryFs) -> Running {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purge_on_a_full_disk_does_not_wait_with_an_append_that_came_with_it() {
+async fn purge_on_a_full_disk_does_not_wait_for_an_append_queued_with_it() {
     let running = on_a_full_disk(&MemoryFs::new()).await;
     let a = running.log.shard(A);
     let both = async { tokio::try_join!(biased; a.purge(id(1, 2)), append(&a, entries(1, 4..5, 3000))) };
-    tokio::time::timeout(DEADLINE, both).await.expect("the purge makes room").expect("both go on");
+    tokio::time::timeout(DEADLINE, both).await.expect("the purge frees space").expect("both succeed");
 }
 
-/// Copies shard A forward on a full disk, where it has so many entries of 100 kB, and B has filled the last segment with so many. Says how many were copied.
+/// Copies shard A forward on a full disk. A has `of_a` entries of 100 kB, and B has `of_b` such entries in the last segment.
+/// Returns the number copied.
 async fn copy_on_a_full_disk(of_a: u64, of_b: u64, is_oldest_shared: bool) -> (Running, u64) {
     let fs = MemoryFs::new();
     let running = start(&fs, LogSettings { segment_bytes: 4 << 20, ..small() }).await;
@@ -369,31 +370,31 @@ async fn copy_on_a_full_disk(of_a: u64, of_b: u64, is_oldest_shared: bool) -> (R
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_frees_nothing_leaves_room_in_the_last_segment_of_a_full_disk() {
+async fn copy_that_frees_nothing_leaves_space_in_the_last_segment_of_a_full_disk() {
     for (of_a, of_b) in [(120, 1), (9, 38)] {
         let (running, copied) = copy_on_a_full_disk(of_a, of_b, true).await;
         assert!(copied < of_a, "{copied} of {of_a}");
         let a = running.log.shard(A);
-        tokio::time::timeout(DEADLINE, a.purge(id(1, of_a - 1))).await.expect("nothing is in its way").expect("purge");
+        tokio::time::timeout(DEADLINE, a.purge(id(1, of_a - 1))).await.expect("the purge is not blocked").expect("purge");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_fits_makes_room_on_a_full_disk() {
+async fn copy_that_fits_frees_space_on_a_full_disk() {
     let (running, copied) = copy_on_a_full_disk(15, 1, false).await;
     assert_eq!(copied, 15);
     until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_waits_for_room_has_noted_its_last_batch() {
+async fn high_water_mark_is_written_while_waiting_for_space() {
     let fs = MemoryFs::new();
     let running = on_a_full_disk(&fs).await;
     let a = running.log.shard(A);
     let name = "0000000004.segment";
     let early = file_bytes(&fs, name).await;
     append(&a, entries(1, 4..5, 30)).await.expect("it fits");
-    assert!(tokio::time::timeout(DEADLINE / 2, append(&a, entries(1, 5..6, 3000))).await.is_err(), "it waits for room");
+    assert!(tokio::time::timeout(DEADLINE / 2, append(&a, entries(1, 5..6, 3000))).await.is_err(), "the append waits for space");
     running.kill().await;
     fs.limit_growth(None);
     overwrite(&fs, name, 0, &early).await;
@@ -401,29 +402,29 @@ async fn a_log_that_waits_for_room_has_noted_its_last_batch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_purge_frees_on_a_full_disk_takes_the_append_that_was_queued_behind_it() {
+async fn purge_on_a_full_disk_frees_space_for_the_append_queued_after_it() {
     let fs = MemoryFs::new();
     let running = on_a_full_disk(&fs).await;
     let a = running.log.shard(A);
     fs.hold_syncs(true);
     let first = a.purge(id(1, 2));
     tokio::time::sleep(Duration::from_millis(1)).await;
-    let behind = async {
+    let second_purge = async {
         let second = a.purge(id(1, 3));
         fs.hold_syncs(false);
         second.await
     };
-    tokio::try_join!(biased; append(&a, entries(1, 4..5, 3000)), behind, first).expect("all go on");
+    tokio::try_join!(biased; append(&a, entries(1, 4..5, 3000)), second_purge, first).expect("all succeed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_had_no_room_for_a_whole_segment_is_left_as_it_is() {
+async fn preallocation_is_not_retried_without_space_for_a_whole_segment() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     fs.limit_growth(Some(u64::from(small().segment_bytes) * 3 / 2));
-    append(&running.log.shard(A), entries(1, 0..1, 30)).await.expect("the first segment has room");
+    append(&running.log.shard(A), entries(1, 0..1, 30)).await.expect("the first segment fits");
     until("the disk is full", || running.log.shared.lock().disk_full).await;
-    // Nothing waits for the writer: whatever is written now would be of the next segment, and break the log.
+    // The writer is idle, so any write now would be a preallocation, and would fail the WAL.
     fs.fail_write_after(0);
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(running.log.shared.failed.borrow().is_none());
@@ -433,7 +434,7 @@ async fn a_disk_that_had_no_room_for_a_whole_segment_is_left_as_it_is() {
 }
 
 #[tokio::test]
-async fn a_log_of_more_shards_than_the_settings_admit_is_refused() {
+async fn log_with_more_than_shards_max_shards_is_rejected() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     for shard in [A, B] {
@@ -445,7 +446,7 @@ async fn a_log_of_more_shards_than_the_settings_admit_is_refused() {
 }
 
 #[tokio::test]
-async fn a_log_on_a_full_disk_can_be_shut_down() {
+async fn log_on_a_full_disk_can_be_shut_down() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -455,30 +456,30 @@ async fn a_log_on_a_full_disk_can_be_shut_down() {
     a.append(entries(1, 3..60, 300), Box::new(|result| drop(sender.send(result))));
     until("the disk is full", || running.log.shared.lock().disk_full).await;
     tokio::time::timeout(DEADLINE, running.shut_down()).await.expect("in time");
-    assert!(matches!(waiting.await.expect("answered"), Err(LogError::Stopped)));
+    assert!(matches!(waiting.await.expect("the callback runs"), Err(LogError::Stopped)));
     let (log, _writer, _) = open(&fs, small()).await.expect("open");
     assert!(log.shard(A).state().last >= Some(id(1, 2)));
 }
 
 #[tokio::test]
-async fn a_log_holds_its_folder_until_it_has_ended_which_it_does_behind_its_last_handle() {
+async fn directory_lock_is_held_until_the_log_stops_after_its_last_handle_is_dropped() {
     let fs = MemoryFs::new();
     let held = fs.lock_dir(Path::new(DIR)).await.expect("it is free");
     let Running { log, writer } = start(&fs, LogSettings { dir_lock: Some(held.into()), ..small() }).await;
     let a = log.shard(A);
     drop(log);
     append(&a, entries(1, 0..3, 300)).await.expect("a handle is left");
-    fs.lock_dir(Path::new(DIR)).await.expect_err("somebody may still write there");
+    fs.lock_dir(Path::new(DIR)).await.expect_err("the WAL still holds the lock");
     a.append(entries(1, 3..60, 300), Box::new(drop));
     drop(a);
     tokio::time::timeout(DEADLINE, writer).await.expect("in time").expect("no panic");
     fs.lock_dir(Path::new(DIR)).await.expect("it is free again");
     let (log, _writer, _) = open(&fs, small()).await.expect("open");
-    assert_eq!(log.shard(A).state().last, Some(id(1, 59)), "what waited was written");
+    assert_eq!(log.shard(A).state().last, Some(id(1, 59)), "the queued entries were written");
 }
 
 #[tokio::test]
-async fn a_panic_in_the_log_ends_it() {
+async fn panic_in_a_callback_fails_the_log() {
     let running = start(&MemoryFs::new(), small()).await;
     let a = running.log.shard(A);
     a.append(entries(1, 0..1, 10), Box::new(|_| panic!("on purpose")));
@@ -486,7 +487,7 @@ async fn a_panic_in_the_log_ends_it() {
     assert!(matches!(append(&a, entries(1, 1..2, 10)).await, Err(LogError::Broken { .. })));
 }
 
-/// Counts what the observer hears.
+/// Sums the observed bytes and records.
 #[derive(Default)]
 struct Counter(Mutex<(usize, usize)>);
 
@@ -498,13 +499,13 @@ impl LogObserver for Counter {
 }
 
 #[tokio::test]
-async fn the_observer_hears_of_every_sync() {
+async fn observer_is_notified_of_every_sync() {
     let counter = Arc::new(Counter::default());
     let running = start(&MemoryFs::new(), LogSettings { observer: counter.clone(), ..small() }).await;
     for shard in [A, B] {
         append(&running.log.shard(shard), entries(1, 0..5, 100)).await.expect("append");
     }
-    // The answer comes after the observation, so both batches have been told.
+    // The observer runs before the callback, so it has seen both batches.
     let (bytes, records) = *counter.0.lock().expect("unpoisoned");
     assert_eq!(records, 10);
     assert!(bytes > 1000);

@@ -1,4 +1,4 @@
-//! Segments: given back, used again, and held by none longer than needed.
+//! Segment lifecycle: freeing, recycling and copy-forward.
 
 use futures::future::try_join_all;
 
@@ -11,11 +11,11 @@ async fn segment_names(fs: &MemoryFs) -> Vec<String> {
     names
 }
 
-/// One is written, one is ready, one was freed and waits to be used again.
+/// The current segment, the spare, and one freed segment retained for recycling.
 const SEGMENTS_AT_REST: usize = 3;
 
 #[tokio::test]
-async fn segments_are_given_back_although_shards_move_at_different_speeds() {
+async fn segments_are_freed_when_shards_advance_at_different_rates() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let (fast, slow) = (running.log.shard(A), running.log.shard(B));
@@ -38,7 +38,7 @@ async fn segments_are_given_back_although_shards_move_at_different_speeds() {
     assert_eq!(expected[1].entries, entries(1, 38..40, 20));
 }
 
-/// Fills more segments than are kept, and frees all at once. Each entry has a segment of its own; gives the index of the next one.
+/// Fills more segments than are retained, one entry each, and frees them all together. Returns the next index.
 async fn free_in_a_burst(shard: &ShardLog) -> u64 {
     let end = 2 * FREED_KEPT_MAX as u64;
     append(shard, entries(1, 0..end, 3_000)).await.expect("append");
@@ -48,7 +48,7 @@ async fn free_in_a_burst(shard: &ShardLog) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_log_uses_what_was_freed_in_a_burst_again_and_gives_the_rest_back_at_rest() {
+async fn busy_log_recycles_freed_segments_and_deletes_the_rest_when_idle() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let (a, freed) = (running.log.shard(A), || running.log.shared.lock().freed.len());
@@ -58,8 +58,8 @@ async fn a_busy_log_uses_what_was_freed_in_a_burst_again_and_gives_the_rest_back
     for index in next..next + 5 {
         append(&a, entries(1, index..index + 1, 3_000)).await.expect("append");
         tokio::time::sleep(BUSY_TIME / 2).await;
-        assert!(running.log.shared.lock().spare.as_ref().is_some_and(|spare| spare.recycled), "behind {index}");
-        assert!(segment_names(&fs).await.len() <= files, "none is made");
+        assert!(running.log.shared.lock().spare.as_ref().is_some_and(|spare| spare.recycled), "after entry {index}");
+        assert!(segment_names(&fs).await.len() <= files, "no segment is created");
     }
     assert!(freed() > 1);
     tokio::time::sleep(BUSY_TIME).await;
@@ -67,7 +67,7 @@ async fn a_busy_log_uses_what_was_freed_in_a_burst_again_and_gives_the_rest_back
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_was_told_to_shrink_keeps_no_freed_segment_until_it_begins_another() {
+async fn shrink_retains_no_freed_segment_until_the_next_segment_starts() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -82,7 +82,7 @@ async fn a_log_that_was_told_to_shrink_keeps_no_freed_segment_until_it_begins_an
 }
 
 #[tokio::test(start_paused = true)]
-async fn freed_segments_that_wait_bring_nothing_back_after_a_power_cut() {
+async fn retained_segments_do_not_resurrect_entries_after_power_loss() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let next = free_in_a_burst(&running.log.shard(A)).await;
@@ -97,7 +97,7 @@ async fn freed_segments_that_wait_bring_nothing_back_after_a_power_cut() {
 }
 
 #[tokio::test]
-async fn copying_forward_lets_go_what_a_slow_shard_pins() {
+async fn copy_forward_frees_the_segments_that_a_slow_shard_pins() {
     let fs = MemoryFs::new();
     let settings = || LogSettings { cache_bytes_max: 500, ..small() };
     let running = start(&fs, settings()).await;
@@ -113,8 +113,8 @@ async fn copying_forward_lets_go_what_a_slow_shard_pins() {
     assert!(pins[0].segments_behind >= 5 && running.log.segment_count() > 5, "{pins:?}");
 
     assert_eq!(running.log.copy_forward(B).await.expect("copy"), 4, "entries 5 to 8; 9 is in the current segment");
-    until("the old ones are gone", || running.log.segment_count() <= 2).await;
-    until("their files too", || running.log.shared.lock().freed.len() <= 1).await;
+    until("the old segments are freed", || running.log.segment_count() <= 2).await;
+    until("their files are deleted", || running.log.shared.lock().freed.len() <= 1).await;
     assert!(segment_names(&fs).await.len() <= SEGMENTS_AT_REST + 1);
     append(&slow, entries(1, 10..12, 100)).await.expect("append");
     let expected = content(&running.log, B).await.expect("read");
@@ -124,7 +124,7 @@ async fn copying_forward_lets_go_what_a_slow_shard_pins() {
     fs.crash(|| false);
     let running = start(&fs, settings()).await;
     assert_eq!(content(&running.log, B).await.expect("read"), expected);
-    // What was copied can be truncated and purged as any entry.
+    // Copied entries can be truncated and purged like any other.
     let slow = running.log.shard(B);
     slow.truncate_after(Some(6)).await.expect("truncate");
     append(&slow, entries(2, 7..8, 10)).await.expect("append");
@@ -137,7 +137,7 @@ async fn copying_forward_lets_go_what_a_slow_shard_pins() {
 }
 
 #[tokio::test]
-async fn copying_again_and_again_survives_each_restart() {
+async fn repeated_copy_forward_survives_each_restart() {
     let fs = MemoryFs::new();
     let mut running = start(&fs, small()).await;
     append(&running.log.shard(B), entries(1, 0..4, 300)).await.expect("append");
@@ -146,7 +146,7 @@ async fn copying_again_and_again_survives_each_restart() {
         append(&fast, entries(1, round * 20..round * 20 + 20, 300)).await.expect("append");
         fast.purge(id(1, round * 20 + 19)).await.expect("purge");
         running.log.copy_forward(B).await.expect("copy");
-        until("old segments go", || running.log.segment_count() <= 2).await;
+        until("the old segments are freed", || running.log.segment_count() <= 2).await;
         running.kill().await;
         fs.crash(|| false);
         running = start(&fs, small()).await;
@@ -155,7 +155,7 @@ async fn copying_again_and_again_survives_each_restart() {
 }
 
 #[tokio::test]
-async fn what_a_recycled_segment_held_before_is_never_read() {
+async fn stale_data_in_a_recycled_segment_is_never_read() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -182,16 +182,16 @@ async fn what_a_recycled_segment_held_before_is_never_read() {
     assert_eq!(report.torn_tail, None);
     assert_eq!(content(&log, A).await.expect("read"), expected);
 
-    // Even without the zeros behind the end, and exactly where the next one is looked for, an old frame is not taken for a new one.
+    // An old frame is ignored even at the exact offset of the next frame, without zeros before it.
     let old = &old[frame::FrameHeader::decode(&old).expect("an opening").frame_bytes()..];
     let old = &old[..frame::FrameHeader::decode(old).expect("a frame").frame_bytes()];
-    overwrite(&fs, &name, running_end(&bytes), old).await;
+    overwrite(&fs, &name, frames_end(&bytes), old).await;
     let (log, _writer, _) = open(&fs, small()).await.expect("open");
     assert_eq!(content(&log, A).await.expect("read"), expected);
 }
 
-/// Where the frames of a segment end.
-fn running_end(bytes: &[u8]) -> usize {
+/// The offset after a segment's last frame.
+fn frames_end(bytes: &[u8]) -> usize {
     let mut end = 0;
     while let Ok(header) = frame::FrameHeader::decode(&bytes[end..]) {
         end += header.frame_bytes();
@@ -200,7 +200,7 @@ fn running_end(bytes: &[u8]) -> usize {
 }
 
 #[tokio::test]
-async fn a_reader_keeps_the_bytes_of_a_segment_that_goes() {
+async fn reader_can_still_read_a_freed_segment() {
     let fs = MemoryFs::new();
     let running = start(&fs, LogSettings { cache_bytes_max: 0, ..small() }).await;
     let a = running.log.shard(A);
@@ -208,9 +208,9 @@ async fn a_reader_keeps_the_bytes_of_a_segment_that_goes() {
         append(&a, entries(1, index..index + 1, 300)).await.expect("append");
     }
     let plan = read_plan(&running.log, 0..5);
-    let first_of_second = (0..25).find(|index| place(&running.log, *index).segment == 2).expect("it has rolled");
+    let first_of_second = (0..25).find(|index| location(&running.log, *index).segment == 2).expect("it has rolled");
     a.purge(id(1, first_of_second - 1)).await.expect("purge");
-    // Now it waits to be used again, and soon is wanted.
+    // The segment is now retained, and the appends below would recycle it.
     until("the segment is free", || {
         let state = running.log.shared.lock();
         state.freed.len() == 1 && state.spare.is_some()
@@ -224,8 +224,8 @@ async fn a_reader_keeps_the_bytes_of_a_segment_that_goes() {
     assert_eq!(read.expect("read"), entries(1, 0..5, 300));
 }
 
-fn place(log: &Log, index: u64) -> index::Place {
-    log.shared.lock().shards[&A].index.get(index).expect("in the log").place
+fn location(log: &Log, index: u64) -> index::Location {
+    log.shared.lock().shards[&A].index.get(index).expect("in the log").location
 }
 
 fn read_plan(log: &Log, range: std::ops::Range<u64>) -> Vec<read::Planned> {
@@ -233,7 +233,7 @@ fn read_plan(log: &Log, range: std::ops::Range<u64>) -> Vec<read::Planned> {
 }
 
 #[tokio::test]
-async fn a_shard_without_entries_keeps_its_vote_and_purge_point_when_all_segments_before_go() {
+async fn shard_without_entries_keeps_its_vote_and_purge_point_when_old_segments_are_freed() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let (fast, quiet) = (running.log.shard(A), running.log.shard(B));
@@ -252,7 +252,7 @@ async fn a_shard_without_entries_keeps_its_vote_and_purge_point_when_all_segment
 }
 
 #[tokio::test]
-async fn another_segment_size_takes_effect_with_the_next_segment() {
+async fn new_segment_size_takes_effect_with_the_next_segment() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..30, 300)).await.expect("append");
@@ -268,7 +268,7 @@ async fn another_segment_size_takes_effect_with_the_next_segment() {
 }
 
 #[tokio::test]
-async fn an_entry_that_fits_no_segment_of_today_is_not_copied_forward() {
+async fn entry_too_large_for_the_current_segment_size_is_not_copied_forward() {
     let fs = MemoryFs::new();
     let running = start(&fs, LogSettings { segment_bytes: 16384, ..small() }).await;
     for shard in [B, A] {
@@ -283,7 +283,7 @@ async fn an_entry_that_fits_no_segment_of_today_is_not_copied_forward() {
 }
 
 #[tokio::test]
-async fn a_frame_is_written_to_the_end_of_its_page_and_no_further() {
+async fn frame_is_padded_to_the_end_of_its_page_and_no_further() {
     let (fs, name) = (MemoryFs::new(), "0000000001.segment");
     let running = start(&fs, LogSettings { segment_bytes: 16384, ..small() }).await;
     let shard = running.log.shard(A);
@@ -294,7 +294,7 @@ async fn a_frame_is_written_to_the_end_of_its_page_and_no_further() {
 }
 
 #[tokio::test]
-async fn what_is_truncated_or_purged_while_it_is_read_for_a_copy_is_not_copied() {
+async fn entries_truncated_or_purged_during_a_copy_are_not_copied() {
     let fs = MemoryFs::new();
     let settings = || LogSettings { cache_bytes_max: 0, ..small() };
     let running = start(&fs, settings()).await;
@@ -315,7 +315,7 @@ async fn what_is_truncated_or_purged_while_it_is_read_for_a_copy_is_not_copied()
 }
 
 #[tokio::test]
-async fn more_votes_truncations_purges_or_copies_than_a_segment_holds_may_wait_at_once() {
+async fn queued_votes_truncations_purges_or_copies_can_exceed_a_segment() {
     const MANY: u64 = 200;
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
@@ -332,7 +332,7 @@ async fn more_votes_truncations_purges_or_copies_than_a_segment_holds_may_wait_a
 }
 
 #[tokio::test]
-async fn a_log_notes_its_commit_at_the_end_however_little_room_its_segment_has() {
+async fn shutdown_writes_the_commit_index_even_if_the_segment_is_nearly_full() {
     for bytes in (1_600..2_000).step_by(8) {
         let fs = MemoryFs::new();
         let running = start(&fs, small()).await;
@@ -347,11 +347,11 @@ async fn a_log_notes_its_commit_at_the_end_however_little_room_its_segment_has()
 }
 
 #[tokio::test]
-async fn a_segment_that_was_in_the_making_goes_at_the_next_start() {
+async fn partly_preallocated_segment_is_deleted_at_the_next_start() {
     let fs = MemoryFs::new();
     start(&fs, small()).await.shut_down().await;
     let left = Path::new(DIR).join("0000000007.preparing");
-    fs.open(&left, OpenMode::Create).await.expect("is made");
+    fs.open(&left, OpenMode::Create).await.expect("is created");
     open(&fs, small()).await.expect("open");
-    assert!(!fs.exists(&left).await.expect("look"));
+    assert!(!fs.exists(&left).await.expect("exists"));
 }

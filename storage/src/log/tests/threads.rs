@@ -1,4 +1,4 @@
-//! The log as production runs it: real files, threads of its own.
+//! The WAL as it runs in production: on real files and dedicated threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -20,12 +20,12 @@ fn settings(reading_threads: usize) -> LogSettings {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shards_share_one_log_on_real_files_and_find_it_again() {
-    let dir = tempfile::tempdir().expect("a folder for the test");
+async fn shards_share_one_log_on_real_files_across_restarts() {
+    let dir = tempfile::tempdir().expect("a directory");
     let settings = settings(1);
     for generation in 0..3_u64 {
         if !dir.path().join("LAST").exists() {
-            Log::create(&OsFs::inline(), dir.path()).await.expect("make");
+            Log::create(&OsFs::inline(), dir.path()).await.expect("create");
         }
         let opened = Log::open(Arc::new(OsFs::inline()), dir.path().to_owned(), settings.clone()).await;
         let (log, writer, report) = opened.expect("open");
@@ -55,32 +55,32 @@ async fn shards_share_one_log_on_real_files_and_find_it_again() {
             task.await.expect("a shard's task");
         }
         log.shutdown().await.expect("shut down");
-        tokio::task::block_in_place(|| thread.join()).expect("the log's thread");
+        tokio::task::block_in_place(|| thread.join()).expect("the writer thread");
     }
 }
 
 #[tokio::test]
-async fn what_the_disk_refuses_is_said_once() {
-    let dir = tempfile::tempdir().expect("a folder for the test");
-    std::fs::create_dir(dir.path().join("LAST")).expect("a folder in the place of a file");
-    let refused = Log::open(Arc::new(OsFs::inline()), dir.path().to_owned(), settings(1)).await.expect_err("it is no file");
+async fn io_error_names_the_path_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::create_dir(dir.path().join("LAST")).expect("a directory instead of a file");
+    let refused = Log::open(Arc::new(OsFs::inline()), dir.path().to_owned(), settings(1)).await.expect_err("LAST is not a file");
     assert_eq!(refused.to_string().matches("LAST").count(), 1, "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_was_shut_down_works_in_its_folder_no_more() {
-    // So large that the next one is still being filled when the log is shut down.
+async fn log_does_not_touch_its_directory_after_shutdown() {
+    // Large enough that the next segment is still being filled at shutdown.
     let settings = LogSettings { segment_bytes: 32 << 20, ..LogSettings::default() };
     for _ in 0..5 {
-        let dir = tempfile::tempdir().expect("a folder for the test");
-        Log::create(&OsFs::inline(), dir.path()).await.expect("make");
-        for life in 0..2 {
+        let dir = tempfile::tempdir().expect("a directory");
+        Log::create(&OsFs::inline(), dir.path()).await.expect("create");
+        for run in 0..2 {
             let opened = Log::open(Arc::new(OsFs::inline()), dir.path().to_owned(), settings.clone()).await;
-            let (log, writer, _) = opened.expect("nobody else changes the folder");
-            // As a node has it, nobody joins the threads.
+            let (log, writer, _) = opened.expect("nothing else modifies the directory");
+            // As on a node, the threads are not joined.
             drop(spawn_log_thread(writer).expect("threads"));
-            append(&log.shard(A), entries(1, life..life + 1, 10)).await.expect("append");
-            if life > 0 {
+            append(&log.shard(A), entries(1, run..run + 1, 10)).await.expect("append");
+            if run > 0 {
                 until("the next segment is ready", || log.shared.lock().spare.is_some()).await;
             }
             log.shutdown().await.expect("shut down");
@@ -88,26 +88,26 @@ async fn a_log_that_was_shut_down_works_in_its_folder_no_more() {
     }
 }
 
-/// What one shard does: appends that nobody waits for, and in between it cuts its unsynced end off, votes and purges.
+/// One shard's workload: appends that are not awaited, mixed with truncations, votes and purges.
 async fn churn(shard: ShardLog, seed: u64, synced: Arc<Mutex<Vec<u64>>>) -> u64 {
     const ROUNDS: u64 = 400;
-    let (mut term, mut calls, mut dice) = (1, 0, seed);
+    let (mut term, mut calls, mut rng) = (1, 0, seed);
     for round in 0..ROUNDS {
-        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let draw = dice >> 33;
+        rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let random = rng >> 33;
         let next = shard.state().last.or(shard.state().purged).map_or(0, |last| last.index + 1);
         let (call, synced) = (calls, synced.clone());
         calls += 1;
         let done = move |result: Result<(), LogError>| {
             result.expect("nothing fails here");
-            synced.lock().expect("no one panics").push(call);
+            synced.lock().expect("unpoisoned").push(call);
         };
-        shard.append(entries(term, next..next + 1 + draw % 7, 64 + (draw % 3000) as usize), Box::new(done));
-        match draw % 16 {
+        shard.append(entries(term, next..next + 1 + random % 7, 64 + (random % 3000) as usize), Box::new(done));
+        match random % 16 {
             0 => {
-                let keep = next.saturating_sub(draw % 5).max(shard.first_index());
+                let keep = next.saturating_sub(random % 5).max(shard.first_index());
                 term += 1;
-                shard.truncate_after(Some(keep).filter(|keep| *keep > 0)).await.expect("is cut");
+                shard.truncate_after(Some(keep).filter(|keep| *keep > 0)).await.expect("truncate");
             }
             1 => shard.save_vote(Bytes::from(round.to_le_bytes().to_vec())).await.expect("is saved"),
             2 => {
@@ -121,15 +121,15 @@ async fn churn(shard: ShardLog, seed: u64, synced: Arc<Mutex<Vec<u64>>>) -> u64 
     calls
 }
 
-/// Reads whatever is there while it changes, until `over`: what is given is whole and in order.
-async fn look(shard: ShardLog, over: Arc<AtomicBool>) -> u64 {
+/// Reads concurrently until `stop` is set, and checks that entries are intact and in order.
+async fn read_continuously(shard: ShardLog, stop: Arc<AtomicBool>) -> u64 {
     let mut entries_seen = 0;
-    while !over.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let (first, next) = (shard.first_index(), shard.state().last.map_or(0, |last| last.index + 1));
         if first < next {
             let read = shard.read(first..next, 1 << 16).await.expect("nothing fails here");
             entries_seen += read.len() as u64;
-            // Some may have left the log meanwhile.
+            // Some entries may have been purged meanwhile.
             let first = read.first().map_or(next, |entry| entry.id.index.max(first));
             for (index, found) in (first..next).zip(read) {
                 let id = found.id;
@@ -143,17 +143,18 @@ async fn look(shard: ShardLog, over: Arc<AtomicBool>) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn shards_append_cut_and_purge_at_once_while_others_read_and_every_answer_comes_in_order() {
+async fn concurrent_appends_truncations_purges_and_reads_complete_in_order() {
     const SHARDS: u16 = 6;
-    /// Hundreds of real syncs in a row, however slow the disk is: whoever takes longer hangs.
+    /// Enough for hundreds of real syncs in sequence on a slow disk. Exceeding it means a hang.
     const CHURN_TIME_MAX: Duration = Duration::from_secs(120);
-    let dir = tempfile::tempdir().expect("a folder for the test");
+    let dir = tempfile::tempdir().expect("a directory");
     let settings = settings(2);
-    Log::create(&OsFs::inline(), dir.path()).await.expect("make");
+    Log::create(&OsFs::inline(), dir.path()).await.expect("create");
     let (log, writer, _) = Log::open(Arc::new(OsFs::inline()), dir.path().to_owned(), settings.clone()).await.expect("open");
     let thread = spawn_log_thread(writer).expect("threads");
-    let over = Arc::new(AtomicBool::new(false));
-    let looking: Vec<_> = (0..SHARDS).map(|shard| tokio::spawn(look(log.shard(ShardId(shard)), over.clone()))).collect();
+    let stop = Arc::new(AtomicBool::new(false));
+    let readers: Vec<_> =
+        (0..SHARDS).map(|shard| tokio::spawn(read_continuously(log.shard(ShardId(shard)), stop.clone()))).collect();
     let churning: Vec<_> = (0..SHARDS)
         .map(|shard| {
             let synced = Arc::new(Mutex::new(Vec::new()));
@@ -162,12 +163,12 @@ async fn shards_append_cut_and_purge_at_once_while_others_read_and_every_answer_
         .collect();
     for (synced, task) in churning {
         let calls = tokio::time::timeout(CHURN_TIME_MAX, task).await.expect("in time").expect("no panic");
-        until("every append is answered", || synced.lock().expect("no one panics").len() as u64 >= calls).await;
-        let synced = synced.lock().expect("no one panics");
+        until("every append completes", || synced.lock().expect("unpoisoned").len() as u64 >= calls).await;
+        let synced = synced.lock().expect("unpoisoned");
         assert!(synced.iter().copied().eq(0..calls), "each once, in the order of the calls: {synced:?}");
     }
-    over.store(true, Ordering::Relaxed);
-    for task in looking {
+    stop.store(true, Ordering::Relaxed);
+    for task in readers {
         assert!(task.await.expect("no reader panics") > 0, "it has read something");
     }
     let mut before = Vec::new();
@@ -175,7 +176,7 @@ async fn shards_append_cut_and_purge_at_once_while_others_read_and_every_answer_
         before.push(content(&log, ShardId(shard)).await.expect("is read"));
     }
     log.shutdown().await.expect("shut down");
-    tokio::task::block_in_place(|| thread.join()).expect("the log's thread");
+    tokio::task::block_in_place(|| thread.join()).expect("the writer thread");
 
     let (log, _writer, report) =
         Log::open(Arc::new(OsFs::inline()), dir.path().to_owned(), settings.clone()).await.expect("open");

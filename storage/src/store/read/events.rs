@@ -177,7 +177,7 @@ impl Inner {
                 })
                 .await?;
         }
-        for write in chunk::with_bodies_fetched(&memory.writes) {
+        for write in chunk::with_bodies_prefetched(&memory.writes) {
             if page.push(write)?.is_break() {
                 break;
             }

@@ -1,13 +1,13 @@
-//! Damage of every kind: found and named, or harmless; never a wrong answer.
+//! Corruption of every kind is either reported or harmless. It never yields wrong data.
 
 use super::*;
 use crate::log::frame::{FrameHeader, FrameKind, HEADER_BYTES, aligned, body_checksum};
-use crate::log::high_water_mark::{LastFile, Reached};
+use crate::log::high_water_mark::{HighWaterMark, LastFile};
 
-/// A small log of two shards over several segments, with every kind of record; and what it holds after each frame.
+/// A small WAL of two shards over several segments, with its expected content.
 struct Sample {
     fs: MemoryFs,
-    /// What the log held before its last frame, and after it.
+    /// The content before and after the last frame.
     before_last: [Content; 2],
     whole: [Content; 2],
     files: Vec<String>,
@@ -53,24 +53,24 @@ async fn sample(closed: bool) -> Sample {
 
 #[derive(Debug, Default)]
 struct Outcomes {
-    named: usize,
+    reported: usize,
     torn: usize,
-    unharmed: usize,
+    harmless: usize,
 }
 
 impl Sample {
-    /// Opens a damaged disk; whatever comes must be right.
-    async fn check(&self, fs: MemoryFs, damage: &str, outcomes: &mut Outcomes) {
+    /// Opens a corrupted disk, and checks that the result is an error or correct data.
+    async fn check(&self, fs: MemoryFs, corruption: &str, outcomes: &mut Outcomes) {
         match open(&fs, small()).await {
-            Err(LogError::Damaged { .. } | LogError::UnsupportedVersion { .. }) => outcomes.named += 1,
-            Err(other) => panic!("{damage}: not named: {other}"),
+            Err(LogError::Damaged { .. } | LogError::UnsupportedVersion { .. }) => outcomes.reported += 1,
+            Err(other) => panic!("{corruption}: not reported as corruption: {other}"),
             Ok((log, _writer, report)) => {
-                let found = contents(&log).await.unwrap_or_else(|error| panic!("{damage}: {error}"));
+                let found = contents(&log).await.unwrap_or_else(|error| panic!("{corruption}: {error}"));
                 if found == self.whole {
-                    outcomes.unharmed += 1;
+                    outcomes.harmless += 1;
                 } else {
-                    assert!(report.torn_tail.is_some(), "{damage}: lost without a word: {found:?}");
-                    assert_eq!(found, self.before_last, "{damage}: more than the unclosed batch is lost");
+                    assert!(report.torn_tail.is_some(), "{corruption}: silent data loss: {found:?}");
+                    assert_eq!(found, self.before_last, "{corruption}: more than the unclosed batch is lost");
                     outcomes.torn += 1;
                 }
             }
@@ -78,19 +78,19 @@ impl Sample {
     }
 }
 
-/// The second slot of LAST begins here; each slot uses less than this many bytes in these tests.
+/// The offsets of the two slots of `LAST`. In these tests each uses fewer than `LAST_USED_BYTES`.
 const LAST_SLOTS: [usize; 2] = [0, 16 << 10];
 const LAST_USED_BYTES: usize = 96;
 
-/// Where a file of so many bytes is damaged: everywhere, but for the zeros behind what a slot of LAST uses, which are all alike.
-fn places(name: &str, len: usize) -> impl Iterator<Item = usize> {
+/// The offsets to corrupt: all, except the unused zeros in `LAST`, which are equivalent.
+fn offsets(name: &str, len: usize) -> impl Iterator<Item = usize> {
     let is_last = name == "LAST";
-    (0..len).filter(move |place| !is_last || LAST_SLOTS.iter().any(|slot| (*slot..slot + LAST_USED_BYTES).contains(place)))
+    (0..len).filter(move |location| !is_last || LAST_SLOTS.iter().any(|slot| (*slot..slot + LAST_USED_BYTES).contains(location)))
 }
 
-/// Damages every file of a sample in every way that `damage` does, a thread for each file.
-fn damage_each_file(sample: &Sample, damage: impl AsyncFn(&Sample, &str, &mut Outcomes) + Sync) -> Outcomes {
-    let damage = &damage;
+/// Runs `corrupt` on every file of the sample, one thread per file.
+fn corrupt_each_file(sample: &Sample, corrupt: impl AsyncFn(&Sample, &str, &mut Outcomes) + Sync) -> Outcomes {
+    let corrupt = &corrupt;
     let outcomes = std::thread::scope(|scope| {
         let threads: Vec<_> = sample
             .files
@@ -98,23 +98,23 @@ fn damage_each_file(sample: &Sample, damage: impl AsyncFn(&Sample, &str, &mut Ou
             .map(|name| {
                 scope.spawn(move || {
                     let mut outcomes = Outcomes::default();
-                    block_on(damage(sample, name, &mut outcomes));
+                    block_on(corrupt(sample, name, &mut outcomes));
                     outcomes
                 })
             })
             .collect();
-        threads.into_iter().map(|thread| thread.join().expect("no wrong answer")).collect::<Vec<_>>()
+        threads.into_iter().map(|thread| thread.join().expect("no wrong data")).collect::<Vec<_>>()
     });
     outcomes.into_iter().fold(Outcomes::default(), |sum, file| Outcomes {
-        named: sum.named + file.named,
+        reported: sum.reported + file.reported,
         torn: sum.torn + file.torn,
-        unharmed: sum.unharmed + file.unharmed,
+        harmless: sum.harmless + file.harmless,
     })
 }
 
 async fn flip_every_bit(sample: &Sample, name: &str, outcomes: &mut Outcomes) {
     let bytes = file_bytes(&sample.fs, name).await;
-    for offset in places(name, bytes.len()) {
+    for offset in offsets(name, bytes.len()) {
         for bit in 0..8 {
             let fs = sample.fs.duplicate();
             overwrite(&fs, name, offset, &[bytes[offset] ^ (1 << bit)]).await;
@@ -123,42 +123,42 @@ async fn flip_every_bit(sample: &Sample, name: &str, outcomes: &mut Outcomes) {
     }
 }
 
-async fn cut_at_every_byte(sample: &Sample, name: &str, outcomes: &mut Outcomes) {
+async fn truncate_at_every_byte(sample: &Sample, name: &str, outcomes: &mut Outcomes) {
     let len = file_bytes(&sample.fs, name).await.len();
-    for cut in places(name, len) {
+    for length in offsets(name, len) {
         let fs = sample.fs.duplicate();
         let file = fs.open(&Path::new(DIR).join(name), OpenMode::ReadWrite).await.expect("open");
-        file.set_len(cut as u64).await.expect("cut");
-        sample.check(fs, &format!("{name} cut to {cut} bytes"), outcomes).await;
+        file.set_len(length as u64).await.expect("truncate");
+        sample.check(fs, &format!("{name} truncated to {length} bytes"), outcomes).await;
     }
 }
 
 #[test]
-fn every_flipped_bit_of_a_closed_log_is_named_or_harmless() {
-    let outcomes = damage_each_file(&block_on(sample(true)), flip_every_bit);
-    assert!(outcomes.named > 10_000 && outcomes.unharmed > 10_000 && outcomes.torn == 0, "{outcomes:?}");
+fn every_bit_flip_in_a_closed_log_is_reported_or_harmless() {
+    let outcomes = corrupt_each_file(&block_on(sample(true)), flip_every_bit);
+    assert!(outcomes.reported > 10_000 && outcomes.harmless > 10_000 && outcomes.torn == 0, "{outcomes:?}");
 }
 
 #[test]
-fn every_flipped_bit_of_an_open_log_is_named_or_harmless_or_cut_with_the_last_batch() {
+fn every_bit_flip_in_an_unclosed_log_is_reported_harmless_or_a_torn_tail() {
     let mut sample = block_on(sample(false));
     // The other files are as in a closed log.
     sample.files.retain(|name| ["0000000002.segment", "LAST"].contains(&name.as_str()));
-    let outcomes = damage_each_file(&sample, flip_every_bit);
-    assert!(outcomes.named > 10_000 && outcomes.unharmed > 10_000 && outcomes.torn > 1_000, "{outcomes:?}");
+    let outcomes = corrupt_each_file(&sample, flip_every_bit);
+    assert!(outcomes.reported > 10_000 && outcomes.harmless > 10_000 && outcomes.torn > 1_000, "{outcomes:?}");
 }
 
 #[test]
-fn every_cut_is_named_or_harmless() {
+fn every_file_truncation_is_reported_or_harmless() {
     for closed in [true, false] {
-        let outcomes = damage_each_file(&block_on(sample(closed)), cut_at_every_byte);
-        assert!(outcomes.named > 10_000, "{outcomes:?}");
+        let outcomes = corrupt_each_file(&block_on(sample(closed)), truncate_at_every_byte);
+        assert!(outcomes.reported > 10_000, "{outcomes:?}");
         assert_eq!(outcomes.torn, 0, "a shorter file is never a torn write: {outcomes:?}");
     }
 }
 
 #[tokio::test]
-async fn every_zeroed_sector_of_a_closed_log_is_named_or_harmless() {
+async fn every_zeroed_sector_in_a_closed_log_is_reported_or_harmless() {
     let sample = sample(true).await;
     let mut outcomes = Outcomes::default();
     for name in sample.files.iter().filter(|name| *name != "LAST") {
@@ -168,11 +168,11 @@ async fn every_zeroed_sector_of_a_closed_log_is_named_or_harmless() {
             sample.check(fs, &format!("{name}, zeros from {offset}"), &mut outcomes).await;
         }
     }
-    assert!(outcomes.named > 5 && outcomes.unharmed > 5 && outcomes.torn == 0, "{outcomes:?}");
+    assert!(outcomes.reported > 5 && outcomes.harmless > 5 && outcomes.torn == 0, "{outcomes:?}");
 }
 
 #[tokio::test]
-async fn every_misdirected_sector_in_a_closed_log_is_named_or_harmless() {
+async fn every_misdirected_sector_in_a_closed_log_is_reported_or_harmless() {
     let sample = sample(true).await;
     let mut outcomes = Outcomes::default();
     let segments: Vec<_> = sample.files.iter().filter(|name| *name != "LAST").collect();
@@ -181,15 +181,15 @@ async fn every_misdirected_sector_in_a_closed_log_is_named_or_harmless() {
         for (from, to) in (0..64).map(|pair| (pair / 8 * 512, pair % 8 * 512)) {
             let fs = sample.fs.duplicate();
             overwrite(&fs, target, to, &bytes[from..from + 512]).await;
-            let damage = format!("{source} from {from} written to {target} at {to}");
-            sample.check(fs, &damage, &mut outcomes).await;
+            let corruption = format!("{source} from {from} written to {target} at {to}");
+            sample.check(fs, &corruption, &mut outcomes).await;
         }
     }
-    assert!(outcomes.named > 100 && outcomes.unharmed > 50 && outcomes.torn == 0, "{outcomes:?}");
+    assert!(outcomes.reported > 100 && outcomes.harmless > 50 && outcomes.torn == 0, "{outcomes:?}");
 }
 
 #[tokio::test]
-async fn a_missing_file_is_named() {
+async fn missing_file_is_reported() {
     let sample = sample(true).await;
     for name in &sample.files {
         let fs = sample.fs.duplicate();
@@ -208,28 +208,28 @@ async fn a_missing_file_is_named() {
     fs.remove(&Path::new(DIR).join("LAST")).await.expect("remove");
     assert!(matches!(open(&fs, small()).await, Err(LogError::Damaged { .. })), "nothing is left");
     let gone = Log::open(Arc::new(MemoryFs::new()), PathBuf::from(DIR), small()).await;
-    assert!(matches!(gone, Err(LogError::Damaged { .. })), "not even the folder is left");
+    assert!(matches!(gone, Err(LogError::Damaged { .. })), "the directory is missing");
 }
 
 #[tokio::test]
-async fn a_log_that_is_made_at_the_second_try_survives_a_power_cut() {
+async fn log_created_on_the_second_attempt_survives_power_loss() {
     for syncs in 0.. {
         let fs = MemoryFs::new();
         fs.fail_sync_after(syncs);
         if Log::create(&fs, Path::new(DIR)).await.is_ok() {
-            return assert!(syncs >= 2, "its file and its folder are synced");
+            return assert!(syncs >= 2, "its file and its directory are synced");
         }
-        Log::create(&fs, Path::new(DIR)).await.expect("make");
+        Log::create(&fs, Path::new(DIR)).await.expect("create");
         fs.crash(|| false);
         assert!(Log::open(Arc::new(fs), PathBuf::from(DIR), small()).await.is_ok(), "sync {syncs} has failed");
     }
 }
 
 #[tokio::test]
-async fn a_log_is_made_where_none_was_written_to() {
+async fn create_succeeds_only_if_nothing_was_written() {
     let fs = MemoryFs::new();
     for _ in 0..2 {
-        Log::create(&fs, Path::new(DIR)).await.expect("make");
+        Log::create(&fs, Path::new(DIR)).await.expect("create");
         fs.crash(|| false);
     }
     let running = start(&fs, small()).await;
@@ -241,7 +241,7 @@ async fn a_log_is_made_where_none_was_written_to() {
 }
 
 #[tokio::test]
-async fn an_older_copy_of_a_segment_is_named() {
+async fn stale_copy_of_a_segment_is_reported() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -256,7 +256,7 @@ async fn an_older_copy_of_a_segment_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whole_batches_lost_from_the_end_of_a_log_that_is_never_idle_are_named() {
+async fn lost_tail_of_a_log_that_is_never_idle_is_reported() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -273,17 +273,20 @@ async fn whole_batches_lost_from_the_end_of_a_log_that_is_never_idle_are_named()
 }
 
 #[tokio::test]
-async fn a_log_below_its_committed_index_is_named() {
+async fn log_that_ends_below_its_commit_index_is_reported() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..3, 50)).await.expect("append");
     running.shut_down().await;
-    let (mut last, reached) = LastFile::open(&fs, Path::new(DIR)).await.expect("LAST");
+    let (mut last, mark) = LastFile::open(&fs, Path::new(DIR)).await.expect("LAST");
     let committed = [(A, 3)].into_iter().collect();
-    last.write(&Reached { batch: reached.batch, committed }).await.expect("write");
+    last.write(&HighWaterMark { batch: mark.batch, committed }).await.expect("write");
     let error = open(&fs, small()).await.expect_err("entry 3 is not there");
     let text = error.to_string();
-    assert!(text.contains("below the committed") && !text.contains("; batch"), "{text}");
+    assert!(
+        text.contains("below the commit index") && !text.contains("; expected batch") && !text.contains("; found batch"),
+        "{text}"
+    );
 }
 
 fn in_version_2(header: FrameHeader) -> [u8; HEADER_BYTES] {
@@ -295,7 +298,7 @@ fn in_version_2(header: FrameHeader) -> [u8; HEADER_BYTES] {
 }
 
 #[tokio::test]
-async fn another_version_is_named_as_such() {
+async fn other_format_version_is_reported_as_unsupported() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..3, 50)).await.expect("append");
@@ -310,7 +313,7 @@ async fn another_version_is_named_as_such() {
 }
 
 #[tokio::test]
-async fn damage_met_while_reading_ends_the_log() {
+async fn corruption_found_by_a_read_fails_the_log() {
     let fs = MemoryFs::new();
     let running = start(&fs, LogSettings { cache_bytes_max: 0, ..small() }).await;
     let a = running.log.shard(A);
@@ -324,18 +327,19 @@ async fn damage_met_while_reading_ends_the_log() {
     assert!(matches!(append(&a, entries(1, 3..4, 50)).await, Err(LogError::Broken { .. })));
 }
 
-/// The clock stands still, so that `LAST` does not name the batch that is torn.
+/// The clock is paused, so that `LAST` does not cover the torn batch.
 #[tokio::test(start_paused = true)]
-async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one() {
-    let (log, _writer, report) = open(&torn_behind_a_header_of(|own| own ^ 1).await, small()).await.expect("open");
+async fn payload_that_resembles_a_frame_is_ignored() {
+    let (log, _writer, report) = open(&with_header_in_torn_payload(|own| own ^ 1).await, small()).await.expect("open");
     assert!(report.torn_tail.is_some());
     assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..1, 10));
-    let but_for_the_generation = open(&torn_behind_a_header_of(|own| own).await, small()).await;
-    assert!(matches!(but_for_the_generation, Err(LogError::Damaged { .. })), "it would be one");
+    let same_generation = open(&with_header_in_torn_payload(|own| own).await, small()).await;
+    assert!(matches!(same_generation, Err(LogError::Damaged { .. })), "with the right generation it counts as a frame");
 }
 
-/// A log whose second entry is torn, and holds what would be a frame of a later batch in the generation that `generation` makes of the segment's.
-async fn torn_behind_a_header_of(generation: fn(u64) -> u64) -> MemoryFs {
+/// A WAL whose second entry is torn and contains the header of a later batch. `generation` derives that header's generation from
+/// the segment's.
+async fn with_header_in_torn_payload(generation: fn(u64) -> u64) -> MemoryFs {
     let (fs, name) = (MemoryFs::new(), "0000000001.segment");
     let running = start(&fs, small()).await;
     let a = running.log.shard(A);
@@ -351,8 +355,9 @@ async fn torn_behind_a_header_of(generation: fn(u64) -> u64) -> MemoryFs {
     fs
 }
 
-/// A log of one entry, whose spare begins with what `first` makes of the log's opening, and holds a payload that looks like a frame.
-async fn with_a_spare_that_was_used(first: fn(FrameHeader) -> FrameHeader) -> MemoryFs {
+/// A WAL with one entry and a recycled spare that contains a frame-like payload. `first` derives the spare's first header from
+/// the opening frame.
+async fn with_recycled_spare(first: fn(FrameHeader) -> FrameHeader) -> MemoryFs {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..1, 10)).await.expect("append");
@@ -372,17 +377,17 @@ fn torn_opening(earlier: FrameHeader) -> FrameHeader {
 }
 
 #[tokio::test]
-async fn a_payload_that_looks_like_a_frame_is_not_taken_for_one_in_a_spare_that_was_used_before() {
+async fn payload_that_resembles_a_frame_is_ignored_in_a_recycled_spare() {
     for first in [std::convert::identity, torn_opening] {
-        assert_eq!(reopened(&with_a_spare_that_was_used(first).await).await[0].entries, entries(1, 0..1, 10));
+        assert_eq!(reopened(&with_recycled_spare(first).await).await[0].entries, entries(1, 0..1, 10));
     }
 }
 
 #[tokio::test]
-async fn a_torn_opening_whose_cut_met_a_failed_sync_is_cut_by_the_next_start() {
-    // That of `LAST` comes first, then those of the body and of the header.
+async fn torn_opening_is_truncated_by_the_next_start_after_a_failed_sync() {
+    // The syncs are, in order: `LAST`, the body, the header.
     for syncs in 1..3 {
-        let fs = with_a_spare_that_was_used(torn_opening).await;
+        let fs = with_recycled_spare(torn_opening).await;
         overwrite(&fs, "0000000002.segment", 1024, &[0; HEADER_BYTES]).await;
         fs.crash(|| true);
         fs.fail_sync_after(syncs);
@@ -396,19 +401,19 @@ async fn a_torn_opening_whose_cut_met_a_failed_sync_is_cut_by_the_next_start() {
 }
 
 #[tokio::test]
-async fn a_power_cut_while_a_torn_opening_is_cut_leaves_no_payload_that_is_taken_for_a_frame() {
+async fn power_loss_while_truncating_a_torn_opening_exposes_no_frame_like_payload() {
     for (syncs, kept) in (1..3).flat_map(|syncs| (0..16).map(move |kept| (syncs, kept))) {
-        let fs = with_a_spare_that_was_used(torn_opening).await;
+        let fs = with_recycled_spare(torn_opening).await;
         fs.fail_sync_after(syncs);
         assert!(open(&fs, small()).await.is_err());
-        let mut asked = 0..;
-        fs.crash(|| asked.next() == Some(kept));
+        let mut sectors = 0..;
+        fs.crash(|| sectors.next() == Some(kept));
         assert_eq!(reopened(&fs).await[0].entries, entries(1, 0..1, 10));
     }
 }
 
 #[tokio::test]
-async fn a_frame_of_another_generation_is_not_the_next_batch_whatever_its_version() {
+async fn frame_of_another_generation_is_ignored_in_any_version() {
     let fs = MemoryFs::new();
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..1, 10)).await.expect("append");
@@ -433,7 +438,7 @@ async fn a_frame_of_another_generation_is_not_the_next_batch_whatever_its_versio
         let (_, _writer, report) = open(&fs.duplicate(), small()).await.expect("open");
         assert_eq!((report.last_batch, report.torn_tail.is_some()), (data.batch, true));
     }
-    // With the right generation it is.
+    // With the right generation it is the next batch.
     let own = FrameHeader { generation: data.generation, ..next };
     overwrite(&fs, name, end, &in_version_2(own)).await;
     assert!(matches!(open(&fs.duplicate(), small()).await, Err(LogError::UnsupportedVersion { found: 2, .. })));
@@ -443,7 +448,7 @@ async fn a_frame_of_another_generation_is_not_the_next_batch_whatever_its_versio
 }
 
 #[tokio::test]
-async fn a_segment_cut_to_whole_pages_is_named() {
+async fn segment_truncated_at_a_page_boundary_is_reported() {
     let fs = MemoryFs::new();
     let large = || LogSettings { segment_bytes: 16384, ..small() };
     let running = start(&fs, large()).await;
@@ -452,21 +457,21 @@ async fn a_segment_cut_to_whole_pages_is_named() {
     for pages in 1..4 {
         let fs = fs.duplicate();
         let file = fs.open(&Path::new(DIR).join("0000000001.segment"), OpenMode::ReadWrite).await.expect("open");
-        file.set_len(pages * 4096).await.expect("cut");
-        assert!(matches!(open(&fs, large()).await, Err(LogError::Damaged { .. })), "cut to {pages} pages");
+        file.set_len(pages * 4096).await.expect("truncate");
+        assert!(matches!(open(&fs, large()).await, Err(LogError::Damaged { .. })), "truncated to {pages} pages");
     }
 }
 
 #[tokio::test]
-async fn another_entry_in_the_place_of_one_is_named_when_it_is_read() {
+async fn entry_overwritten_by_another_is_reported_on_read() {
     let fs = MemoryFs::new();
     let running = start(&fs, LogSettings { cache_bytes_max: 0, ..small() }).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..3, 50)).await.expect("append");
     let name = "0000000001.segment";
     let bytes = file_bytes(&fs, name).await;
-    let place = |index| running.log.shared.lock().shards[&A].index.get(index).expect("in the log").place;
-    let (source, target) = (place(0), place(1));
+    let location = |index| running.log.shared.lock().shards[&A].index.get(index).expect("in the log").location;
+    let (source, target) = (location(0), location(1));
     assert_eq!(source.bytes, target.bytes);
     let whole = source.offset as usize..(source.offset + source.bytes) as usize;
     overwrite(&fs, name, target.offset as usize, &bytes[whole]).await;

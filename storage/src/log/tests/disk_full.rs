@@ -1,4 +1,5 @@
-//! Disks that refuse to change a name for want of room, as those do that never write in place, and some that do not know their room.
+//! Disks on which directory operations fail with ENOSPC, as on copy-on-write file systems, and disks that misreport their free
+//! space.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,28 +9,28 @@ use async_trait::async_trait;
 use super::*;
 use crate::fs::{DirLock, DiskSpace, File};
 
-/// A disk that is full for names while it is told so.
+/// A disk on which selected directory operations fail with ENOSPC.
 #[derive(Clone, Debug, Default)]
-struct Cramped {
+struct FullDisk {
     real: MemoryFs,
-    refuses: Arc<Refuses>,
-    /// What it says of its space, if that is not so.
-    claims: Option<DiskSpace>,
+    failing: Arc<Failing>,
+    /// Overrides the reported space.
+    reported_space: Option<DiskSpace>,
 }
 
 #[derive(Debug, Default)]
-struct Refuses {
+struct Failing {
     removals: AtomicBool,
     renames: AtomicBool,
     syncs: AtomicBool,
 }
 
-fn full_if(refuses: &AtomicBool) -> io::Result<()> {
-    if refuses.load(Ordering::SeqCst) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+fn full_if(failing: &AtomicBool) -> io::Result<()> {
+    if failing.load(Ordering::SeqCst) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
 }
 
 #[async_trait]
-impl Fs for Cramped {
+impl Fs for FullDisk {
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.real.create_dir_all(dir).await
     }
@@ -43,17 +44,17 @@ impl Fs for Cramped {
     }
 
     async fn remove(&self, path: &Path) -> io::Result<()> {
-        full_if(&self.refuses.removals)?;
+        full_if(&self.failing.removals)?;
         self.real.remove(path).await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        full_if(&self.refuses.renames)?;
+        full_if(&self.failing.renames)?;
         self.real.rename(from, to).await
     }
 
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        full_if(&self.refuses.syncs)?;
+        full_if(&self.failing.syncs)?;
         self.real.sync_dir(dir).await
     }
 
@@ -62,7 +63,7 @@ impl Fs for Cramped {
     }
 
     async fn free_bytes(&self, path: &Path) -> io::Result<DiskSpace> {
-        match self.claims {
+        match self.reported_space {
             Some(space) => Ok(space),
             None => self.real.free_bytes(path).await,
         }
@@ -73,22 +74,22 @@ impl Fs for Cramped {
     }
 }
 
-async fn start_cramped(fs: &Cramped) -> Running {
+async fn start_on(fs: &FullDisk) -> Running {
     Log::create(fs, Path::new(DIR)).await.expect("create");
     let (log, writer, _) = Log::open(Arc::new(fs.clone()), PathBuf::from(DIR), small()).await.expect("open");
     Running { log, writer: tokio::spawn(writer.run()) }
 }
 
-/// The disk is full until the preparer has met that.
-async fn be_cramped(running: &Running, refuses: &AtomicBool, meet: impl Future<Output = ()>) {
-    refuses.store(true, Ordering::SeqCst);
-    meet.await;
+/// Keeps the disk full until the preallocator has hit the error.
+async fn while_disk_full(running: &Running, failing: &AtomicBool, trigger: impl Future<Output = ()>) {
+    failing.store(true, Ordering::SeqCst);
+    trigger.await;
     until("the disk is full", || running.log.shared.lock().disk_full).await;
-    refuses.store(false, Ordering::SeqCst);
+    failing.store(false, Ordering::SeqCst);
 }
 
-/// The log goes on in segments that it makes of old ones, and opens again.
-async fn goes_on(fs: &Cramped, running: Running, from: u64) {
+/// Checks that the WAL keeps working on recycled segments, and reopens.
+async fn assert_continues(fs: &FullDisk, running: Running, from: u64) {
     let a = running.log.shard(A);
     for index in from..from + 60 {
         append(&a, entries(1, index..index + 1, 300)).await.expect("append");
@@ -101,22 +102,22 @@ async fn goes_on(fs: &Cramped, running: Running, from: u64) {
 }
 
 #[tokio::test]
-async fn a_segment_that_cannot_be_removed_from_a_full_disk_stays_the_next_to_go() {
-    let fs = Cramped::default();
-    let running = start_cramped(&fs).await;
+async fn segment_that_a_full_disk_cannot_remove_stays_first_in_line() {
+    let fs = FullDisk::default();
+    let running = start_on(&fs).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..60, 300)).await.expect("append");
     until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
     let purge = async { a.purge(id(1, 59)).await.expect("purge") };
-    be_cramped(&running, &fs.refuses.removals, purge).await;
-    until("the disk has room again", || !running.log.shared.lock().disk_full).await;
-    goes_on(&fs, running, 60).await;
+    while_disk_full(&running, &fs.failing.removals, purge).await;
+    until("the disk has space again", || !running.log.shared.lock().disk_full).await;
+    assert_continues(&fs, running, 60).await;
 }
 
 #[tokio::test]
-async fn a_segment_that_cannot_be_renamed_on_a_full_disk_stays_the_next_to_go() {
-    let fs = Cramped::default();
-    let running = start_cramped(&fs).await;
+async fn segment_that_a_full_disk_cannot_rename_stays_first_in_line() {
+    let fs = FullDisk::default();
+    let running = start_on(&fs).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..1, 300)).await.expect("append");
     let mut end = 1;
@@ -126,33 +127,33 @@ async fn a_segment_that_cannot_be_renamed_on_a_full_disk_stays_the_next_to_go() 
     }
     until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
     a.purge(id(1, end - 1)).await.expect("purge");
-    until("one is free", || running.log.shared.lock().freed.len() == 1).await;
+    until("one segment is freed", || running.log.shared.lock().freed.len() == 1).await;
     let fill = async {
         while running.log.shared.lock().spare.is_some() {
             append(&a, entries(1, end..end + 1, 300)).await.expect("append");
             end += 1;
         }
     };
-    be_cramped(&running, &fs.refuses.renames, fill).await;
-    goes_on(&fs, running, end).await;
+    while_disk_full(&running, &fs.failing.renames, fill).await;
+    assert_continues(&fs, running, end).await;
 }
 
 #[tokio::test]
-async fn a_new_segment_that_gets_no_name_on_a_full_disk_gives_its_room_back() {
-    let fs = Cramped::default();
-    let running = start_cramped(&fs).await;
-    fs.refuses.renames.store(true, Ordering::SeqCst);
+async fn failed_rename_on_a_full_disk_deletes_the_partial_segment() {
+    let fs = FullDisk::default();
+    let running = start_on(&fs).await;
+    fs.failing.renames.store(true, Ordering::SeqCst);
     until("the disk is full", || running.log.shared.lock().disk_full).await;
     let names = fs.list(Path::new(DIR)).await.expect("list");
     assert!(!names.iter().any(|name| name.ends_with(".preparing")), "{names:?}");
 }
 
 #[tokio::test]
-async fn a_folder_that_does_not_sync_for_want_of_room_breaks_the_log() {
-    let fs = Cramped::default();
-    let running = start_cramped(&fs).await;
+async fn directory_sync_failure_on_a_full_disk_is_fatal() {
+    let fs = FullDisk::default();
+    let running = start_on(&fs).await;
     until("the next segment is ready", || running.log.shared.lock().spare.is_some()).await;
-    fs.refuses.syncs.store(true, Ordering::SeqCst);
+    fs.failing.syncs.store(true, Ordering::SeqCst);
     let failed = running.log.clone();
     let (_, failed) = tokio::join!(
         async {
@@ -161,28 +162,28 @@ async fn a_folder_that_does_not_sync_for_want_of_room_breaks_the_log() {
         },
         tokio::time::timeout(DEADLINE, failed.failed())
     );
-    assert!(matches!(failed, Ok(LogError::Io { operation: "sync folder", .. })), "{failed:?}");
+    assert!(matches!(failed, Ok(LogError::Io { operation: "sync directory", .. })), "{failed:?}");
 }
 
 #[tokio::test]
-async fn a_disk_that_has_more_room_than_it_says_takes_segments() {
-    // As one does that keeps its last room for root, where root writes.
-    let fs = Cramped { claims: Some(DiskSpace { total: 1 << 30, available: 0 }), ..Cramped::default() };
-    let running = start_cramped(&fs).await;
+async fn preallocation_ignores_reported_space_until_the_disk_is_full() {
+    // Like a file system with blocks reserved for root, when root is writing.
+    let fs = FullDisk { reported_space: Some(DiskSpace { total: 1 << 30, available: 0 }), ..FullDisk::default() };
+    let running = start_on(&fs).await;
     append(&running.log.shard(A), entries(1, 0..60, 300)).await.expect("append");
 }
 
 #[tokio::test]
-async fn a_disk_that_was_full_and_does_not_know_its_size_is_tried_again() {
-    let fs = Cramped { claims: Some(DiskSpace { total: 0, available: 0 }), ..Cramped::default() };
-    let running = start_cramped(&fs).await;
+async fn full_disk_of_unknown_size_is_retried() {
+    let fs = FullDisk { reported_space: Some(DiskSpace { total: 0, available: 0 }), ..FullDisk::default() };
+    let running = start_on(&fs).await;
     let a = running.log.shard(A);
     append(&a, entries(1, 0..1, 300)).await.expect("append");
     fs.real.limit_growth(Some(0));
-    let make_room = async {
+    let free_space = async {
         until("the disk is full", || running.log.shared.lock().disk_full).await;
         fs.real.limit_growth(None);
     };
-    let (appended, ()) = tokio::join!(append(&a, entries(1, 1..60, 300)), make_room);
-    appended.expect("it goes on");
+    let (appended, ()) = tokio::join!(append(&a, entries(1, 1..60, 300)), free_space);
+    appended.expect("the append resumes");
 }
