@@ -1,4 +1,4 @@
-//! A first persistent journal. Start a cluster with `cairn dev`, then `cargo run -p cairn-client --example hello`.
+//! Writes and replays a journal. Start a cluster with `cairn dev`, then run `cargo run -p cairn-client --example hello`.
 
 use cairn_client::{Cairn, Error};
 

@@ -1,12 +1,12 @@
-//! Bounds the bytes of the writes that a client has in flight.
+//! Back-pressure: limits the bytes of writes that a client has in flight.
 //!
-//! Room goes to who has waited longest. Where more is written than gets through, for longer than a deadline, that would be a write which is about
-//! to be given up, each time: it would take the link, and end as unknown.
+//! Capacity is granted in FIFO order. Under overload that outlasts the deadline, a plain FIFO queue would only ever admit writes
+//! that are about to time out. They would occupy the link and still end with an unknown outcome, so such writes are shed.
 //!
-//! Invariants
-//! - Nobody is overtaken.
-//! - A write leaves its room to those behind it, and fails, if much has come to wait since half of its own time was over. So a burst, and what
-//!   has waited through an outage, has all of its time unless much comes after it.
+//! Invariants:
+//! - No write overtakes another.
+//! - A write is shed if a quarter of the capacity or more joins the queue during the second half of its time. A burst, or a
+//!   backlog from an outage, therefore keeps its full deadline unless heavy traffic follows it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,32 +18,32 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::error::Error;
 use crate::limits::IN_FLIGHT_REQUEST_BYTES_MIN;
 
-/// Much is this part of the room.
-const MUCH_PART: usize = 4;
+/// A write is shed once `bytes_max / SHED_THRESHOLD_DIVISOR` bytes have queued behind it in the second half of its time.
+const SHED_THRESHOLD_DIVISOR: usize = 4;
 
-/// See the module.
+/// A FIFO byte budget for writes, with load shedding.
 pub(crate) struct Admission {
-    /// In bytes.
-    room: Arc<Semaphore>,
+    /// One permit per byte.
+    budget: Arc<Semaphore>,
     bytes_max: usize,
-    /// Of all that ever had to wait.
+    /// Total bytes of all writes that ever had to queue.
     waited_bytes: AtomicU64,
 }
 
 impl Admission {
-    /// Of so many bytes, or as many as can be counted.
+    /// Creates a budget of `bytes_max`, capped at what the semaphore can count.
     pub(crate) fn new(bytes_max: usize) -> Self {
         let bytes_max = bytes_max.min(usize::try_from(u32::MAX).unwrap_or(usize::MAX)).min(Semaphore::MAX_PERMITS);
-        Self { room: Arc::new(Semaphore::new(bytes_max)), bytes_max, waited_bytes: AtomicU64::new(0) }
+        Self { budget: Arc::new(Semaphore::new(bytes_max)), bytes_max, waited_bytes: AtomicU64::new(0) }
     }
 
-    /// Waits until so many bytes more may be in flight.
+    /// Waits until `bytes` more may be in flight.
     pub(crate) async fn admit(&self, bytes: usize, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
         let permits = u32::try_from((bytes + IN_FLIGHT_REQUEST_BYTES_MIN).min(self.bytes_max)).expect("the bound fits");
-        // Whoever submits in a loop lets others run from time to time, also while there is room.
+        // Make a caller that submits in a loop yield periodically, even while capacity is free.
         tokio::task::coop::consume_budget().await;
-        // While somebody waits none is free.
-        match self.room.clone().try_acquire_many_owned(permits) {
+        // This cannot jump the queue: no permits are free while another write waits.
+        match self.budget.clone().try_acquire_many_owned(permits) {
             Ok(permit) => Ok(permit),
             Err(_) => Box::pin(self.wait(permits, deadline)).await,
         }
@@ -51,19 +51,22 @@ impl Admission {
 
     async fn wait(&self, permits: u32, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
         self.waited_bytes.fetch_add(permits.into(), Ordering::Relaxed);
-        let mut turn = pin!(self.room.clone().acquire_many_owned(permits));
-        if let Ok(permit) = timeout(deadline.saturating_duration_since(Instant::now()) / 2, &mut turn).await {
+        let mut acquire = pin!(self.budget.clone().acquire_many_owned(permits));
+        if let Ok(permit) = timeout(deadline.saturating_duration_since(Instant::now()) / 2, &mut acquire).await {
             return Ok(permit.expect("never closed"));
         }
-        let pressed_from = self.waited_bytes.load(Ordering::Relaxed) + (self.bytes_max / MUCH_PART) as u64;
-        match timeout_at(deadline, turn).await {
-            Ok(permit) if self.waited_bytes.load(Ordering::Relaxed) < pressed_from => Ok(permit.expect("never closed")),
-            _ => Err(Error::Unavailable { message: "as much is in flight as may be, and stays so".to_owned() }),
+        let shed_threshold = self.waited_bytes.load(Ordering::Relaxed) + (self.bytes_max / SHED_THRESHOLD_DIVISOR) as u64;
+        match timeout_at(deadline, acquire).await {
+            Ok(permit) if self.waited_bytes.load(Ordering::Relaxed) < shed_threshold => Ok(permit.expect("never closed")),
+            _ => Err(Error::Unavailable {
+                message: "the client's limit on bytes in flight is exhausted; write more slowly or raise in_flight_bytes_max"
+                    .to_owned(),
+            }),
         }
     }
 
     #[cfg(test)]
     pub(crate) fn free_bytes(&self) -> usize {
-        self.room.available_permits()
+        self.budget.available_permits()
     }
 }

@@ -1,4 +1,4 @@
-//! The client: one for the whole process, cheap to clone.
+//! The client handle and its builder.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,28 +24,33 @@ use crate::listing::Journals;
 use crate::routing::attempt::Failed;
 use crate::routing::request::Request;
 use crate::routing::router::{Effect, Router, Target};
-use crate::snapshot::save_queue::SaveOrder;
+use crate::snapshot::save_queue::SaveQueues;
 use crate::timer::deadline_in;
 use crate::transport::connector::Connector;
 use crate::transport::pipeline::RequestKind;
 use crate::write::{ReturnedWrite, Write, parse_persistence_id, reply_to_write};
 
-/// How long a call may take by default, all its tries together.
+/// Default time limit of a call, including all retries.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
-/// How long one try may take by default.
+/// Default time limit of one attempt.
 const ATTEMPT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The longest that a try may take: gRPC cannot express just any time.
+/// Upper bound of the attempt timeout. gRPC cannot encode arbitrarily long timeouts.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
-/// Bytes of writes in flight by default.
+/// Default limit on the bytes of writes in flight.
 const IN_FLIGHT_BYTES_MAX_DEFAULT: usize = 64 * 1024 * 1024;
-/// The least that may be set: the largest write must fit.
-const IN_FLIGHT_BYTES_MAX_LEAST: usize = 8 * 1024 * 1024;
+/// Lower bound of that limit. The largest write must fit.
+const IN_FLIGHT_BYTES_MAX_FLOOR: usize = 8 * 1024 * 1024;
 
-/// A client of a Cairn cluster.
+/// A client for a Cairn cluster.
 ///
-/// One for the whole process: all journals share its connections and its bound on what is in flight. Connections run on the runtime that
-/// first needs them, which must be driven for as long as it lives, and are made anew when that has ended. A replay, follow or
-/// listing that is just being opened on a runtime when that ends fails with [`Error::Unavailable`].
+/// Create one per process and clone it as needed. Clones are cheap, and all journals share the client's connections and its
+/// [limit on bytes in flight](Builder::in_flight_bytes_max).
+///
+/// # Runtimes
+///
+/// Each connection runs on the Tokio runtime that first needs it, so that runtime must be driven for as long as it exists. After
+/// it shuts down, the client reconnects on the next runtime that uses it. A replay, subscription or listing that is being opened
+/// on a runtime at the moment of its shutdown fails with [`Error::Unavailable`].
 #[derive(Clone, derive_more::Debug)]
 #[debug("Cairn {{ deadline: {deadline:?}, .. }}")]
 pub struct Cairn {
@@ -56,153 +61,174 @@ pub struct Cairn {
 struct Inner {
     router: Arc<Router>,
     admission: Admission,
-    /// For each shard to which a snapshot has travelled.
-    lanes: Mutex<BTreeMap<ShardId, Lanes>>,
-    save_order: SaveOrder,
+    /// Created for a shard when the first snapshot is saved to it.
+    save_limits: Mutex<BTreeMap<ShardId, SaveLimits>>,
+    save_queues: SaveQueues,
 }
 
-/// Bounds the snapshots that are on their way to one shard: they share the link, and each try has its time.
+/// Limits concurrent snapshot saves to one shard. They share the link, and each attempt must finish within its timeout.
 #[derive(Clone)]
-struct Lanes {
-    /// The turns of those that travel in chunks.
+struct SaveLimits {
+    /// One permit per chunked upload.
     uploads: Arc<Semaphore>,
-    /// In bytes: those that are one request. Apart, as an upload keeps its turn for long.
+    /// One permit per byte of single-request saves. Separate from `uploads`, whose permits are held for a long time.
     small_saves: Arc<Semaphore>,
 }
 
-impl Lanes {
-    fn of_one_among(shards: u16) -> Self {
+impl SaveLimits {
+    fn for_one_shard_of(shards: u16) -> Self {
         let small_bytes_max = (SMALL_SAVES_BYTES_MAX / usize::from(shards)).max(SNAPSHOT_CHUNK_BYTES_MAX);
         Self { uploads: Arc::new(Semaphore::new(UPLOADS_MAX)), small_saves: Arc::new(Semaphore::new(small_bytes_max)) }
     }
 }
 
-async fn within_half_of_the_time(
-    turn: impl Future<Output = Result<OwnedSemaphorePermit, AcquireError>>,
+async fn acquire_within_half_deadline(
+    permit: impl Future<Output = Result<OwnedSemaphorePermit, AcquireError>>,
     deadline: Instant,
 ) -> Result<OwnedSemaphorePermit, Error> {
-    match tokio::time::timeout(deadline.saturating_duration_since(Instant::now()) / 2, turn).await {
-        Ok(turn) => Ok(turn.expect("never closed")),
-        Err(_) => Err(Error::Unavailable { message: "other snapshots were on their way all the time".to_owned() }),
+    match tokio::time::timeout(deadline.saturating_duration_since(Instant::now()) / 2, permit).await {
+        Ok(permit) => Ok(permit.expect("never closed")),
+        Err(_) => Err(Error::Unavailable { message: "timed out waiting for other snapshot saves to the same shard".to_owned() }),
     }
 }
 
 impl Cairn {
-    /// Connects to a cluster through any of its nodes: one member that answers is enough, the others are learnt from it.
+    /// Connects to a cluster with the default settings.
+    ///
+    /// Each endpoint is the `host:port` client address of a node. One responding member is enough: the client discovers the
+    /// others from it. Use [`Cairn::builder`] to change settings.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no member answers before the deadline, [`Error::Invalid`] for an address that is none.
+    ///
+    /// - [`Error::Unavailable`] if no member responds before the deadline.
+    /// - [`Error::Invalid`] if there is no endpoint, or an endpoint is not `host:port`.
     pub async fn connect<A: Into<String>>(endpoints: impl IntoIterator<Item = A>) -> Result<Self, Error> {
         Self::builder().endpoints(endpoints).connect().await
     }
 
-    /// A client with settings and parts of its own.
+    /// Returns a [`Builder`] for a client with custom settings or a custom connector.
     #[must_use]
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// The same client with another deadline for the calls made through it.
+    /// Returns a clone of this client whose calls use `deadline`.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { inner: self.inner.clone(), deadline }
     }
 
-    /// A journal, which need not exist yet.
+    /// Returns a handle to a journal, which need not exist yet.
     ///
     /// # Errors
+    ///
     /// [`Error::Invalid`] if the persistence id is blank or longer than 1024 bytes.
     pub fn journal(&self, persistence_id: impl Into<String>) -> Result<Journal, Error> {
         Ok(Journal::new(self.clone(), parse_persistence_id(persistence_id)?))
     }
 
-    /// A journal whose name is parsed already.
+    /// Like [`Cairn::journal`], for a persistence id that is already validated.
     #[must_use]
     pub fn journal_of(&self, persistence_id: PersistenceId) -> Journal {
         Journal::new(self.clone(), persistence_id)
     }
 
-    /// The journals whose persistence id begins with `prefix`, in bytewise order.
+    /// Lists the journals whose persistence id starts with `prefix`, in bytewise order.
     #[must_use]
     pub fn journals(&self, prefix: impl Into<String>) -> Journals {
         Journals::new(self.clone(), prefix.into())
     }
 
-    /// The events of a whole shard after a position, in commit order, and then those to come.
+    /// Subscribes to all events of a shard after a position, in commit order: first the stored events, then new ones.
     ///
-    /// From a position that the shard has not given out, as after the cluster went back to a copy, the stream brings [`Error::Invalid`].
+    /// The stream yields [`Error::Invalid`] if the shard has not assigned `after` yet. That can happen after the cluster was
+    /// restored from a backup.
     pub fn follow_shard(&self, shard: ShardId, after: Position) -> FollowShardRequest {
         FollowShardRequest::new(self.clone(), shard, after)
     }
 
-    /// The journals that begin in a shard after a position, in that order, and then those to come: each once, also one whose events are
-    /// deleted.
+    /// Subscribes to the journals that are created in a shard after a position, in creation order: first the existing journals,
+    /// then new ones.
+    ///
+    /// Each journal is reported once, even if its events have been deleted.
     pub fn follow_beginnings(&self, shard: ShardId, after: Position) -> FollowShardRequest<Beginning> {
         FollowShardRequest::new(self.clone(), shard, after)
     }
 
-    /// How many shards the cluster has.
+    /// Returns the number of shards in the cluster.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no member answers before the deadline.
+    ///
+    /// [`Error::Unavailable`] if no member responds before the deadline.
     pub async fn shards(&self) -> Result<u16, Error> {
         let router = self.router();
         if let Some(shards) = router.shards() {
             return Ok(shards);
         }
         let learn = |_| async {
-            // It ends when the round has ended, also where that failed.
+            // Resolves when the discovery round ends, whether or not it succeeded.
             drop(router.refresh().await);
-            router.shards().ok_or_else(|| Failed::NotSent(router.obstacle("the cluster does not answer")))
+            router.shards().ok_or_else(|| Failed::NotSent(router.obstacle("no response from the cluster")))
         };
         router.call(&Target::Any, Effect::Read, self.deadline(), learn).await
     }
 
-    /// Who is in the cluster, and changing that.
+    /// Returns a handle for cluster status, membership changes and leadership transfer.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         Cluster::new(self.clone())
     }
 
-    /// Writes with everything chosen by the caller, and again until the outcome is known: for importing, and for writers that
-    /// keep their own numbers. Calls that are under way together keep no order: a later one may be stored first, and
-    /// the earlier one refused for ever, unless it expects that one's last number with `after`. [`Journal::claim`] gives a writer that
-    /// keeps many in flight, in order.
+    /// Sends a write with caller-assigned sequence numbers, writer and epoch, and retries until the outcome is known or the
+    /// deadline expires.
+    ///
+    /// This is the low-level API for imports and for writers that track their own sequence numbers. Most applications should use
+    /// [`Journal::claim`], whose writer keeps many writes in flight and preserves their order.
+    ///
+    /// Concurrent calls are not ordered. A later write may be stored first, after which the earlier one is permanently rejected.
+    /// To prevent this, set [`Write::after`] to the last sequence number of the earlier write.
     ///
     /// # Errors
-    /// See [`Error`]. **The refusal of an atomic write is no error here**, not even that of the only one: it stands in the reply, and
-    /// [`WriteReply::all_stored`] makes one of it. So does that of one which is over a limit, if no
-    /// number is expected with `after`: else nothing may be stored behind it, and the whole call is [`Error::Invalid`]. It is
-    /// that, too, if all of them are over a limit, as nothing is left to send.
+    ///
+    /// See [`Error`]. **A rejected atomic write is not returned as an error**, even if it is the only one. The rejection is
+    /// reported in the reply, and [`WriteReply::all_stored`] converts it into an error.
+    ///
+    /// An atomic write that exceeds a limit is also reported in the reply, except in two cases where the whole call fails with
+    /// [`Error::Invalid`]:
+    /// - `after` is set, so nothing may be stored after the rejected atomic write.
+    /// - All atomic writes exceed a limit, so there is nothing to send.
     pub async fn write(&self, write: &Write) -> Result<WriteReply, Error> {
         let (body, left_out) = write.encode()?;
         let mut request = self.write_request(write, body);
         self.admit_request(&mut request).await?;
         let mut reply = reply_to_write(request.call(self.router()).await?, write.atomic_writes.len() - left_out.len())?;
-        for (place, invalid) in left_out {
-            reply.outcomes.insert(place, WriteOutcome::Refused(Refusal::Invalid(invalid)));
+        for (index, invalid) in left_out {
+            reply.outcomes.insert(index, WriteOutcome::Refused(Refusal::Invalid(invalid)));
         }
         Ok(reply)
     }
 
-    /// As [`Cairn::write`], for who has many writes under way and needs one again only after an error: while it waits, its bytes are all that
-    /// is kept of it. Its deadline counts from this call.
+    /// Like [`Cairn::write`], but takes ownership of the write and returns it on failure.
+    ///
+    /// Only the encoded bytes are kept while the write is pending, which saves memory when many are in flight. The deadline
+    /// starts when this method is called.
     ///
     /// # Errors
-    /// As [`Cairn::write`], with the write.
+    ///
+    /// The errors of [`Cairn::write`], wrapped in a [`ReturnedWrite`] together with the write.
     pub fn write_owned(&self, write: Write) -> BoxFuture<'static, Result<WriteReply, Box<ReturnedWrite>>> {
         let client = self.clone();
         let mut request = match write.encode() {
             Ok((body, left_out)) if left_out.is_empty() => self.write_request(&write, body),
-            // It has no bytes that say all of it.
+            // The write could not be reconstructed from the encoded bytes, so keep it.
             _ => return Box::pin(async move { client.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) }),
         };
         let count = write.atomic_writes.len();
         Box::pin(async move {
             let returned = |body: &Bytes, error| ReturnedWrite::boxed(Write::decode(body.clone()), error);
             client.admit_request(&mut request).await.map_err(|error| returned(&request.body, error))?;
-            let answer = request.call(client.router()).await;
-            answer.and_then(|answer| reply_to_write(answer, count)).map_err(|error| returned(&request.body, error))
+            let result = request.call(client.router()).await;
+            result.and_then(|result| reply_to_write(result, count)).map_err(|error| returned(&request.body, error))
         })
     }
 
@@ -211,7 +237,7 @@ impl Cairn {
         Request { target, kind: RequestKind::Write, body: body.into(), deadline: self.deadline() }
     }
 
-    /// Waits until a request may be in flight; its bytes hold their room from then on.
+    /// Waits until the request may be in flight, and attaches the permit to its body.
     async fn admit_request(&self, request: &mut Request) -> Result<(), Error> {
         let permit = self.admission().admit(request.body.len(), request.deadline).await?;
         request.body.admit(permit);
@@ -222,73 +248,79 @@ impl Cairn {
         &self.inner.admission
     }
 
-    /// Waits for the turn of a snapshot that travels in chunks, behind others to its shard alone: that may have no leader.
+    /// Waits for a permit to upload a chunked snapshot. Permits are per shard, so a leaderless shard does not block the others.
     ///
-    /// Half of its time is kept for the upload, some of which is left also behind a circuit breaker that gives it 20 s of the 30.
-    /// Under overload each turn would else go to a save that is about to be given up, and
-    /// their first chunks would keep all of the shard's places for minutes, from other clients too.
-    pub(crate) async fn upload_turn(
+    /// The wait takes at most half of the remaining time. The rest is reserved for the upload, which leaves it some time even
+    /// behind a circuit breaker that allows 20 s of the default 30 s. Otherwise, under overload, every permit would go to a save
+    /// that is about to time out, and their first chunks would occupy all of the shard's upload slots for minutes, blocking other
+    /// clients too.
+    pub(crate) async fn upload_permit(
         &self,
         persistence_id: &PersistenceId,
         deadline: Instant,
     ) -> Result<OwnedSemaphorePermit, Error> {
-        let turn = self.lanes_of(persistence_id, deadline).await?.uploads.acquire_owned();
-        within_half_of_the_time(turn, deadline).await
+        let permit = self.save_limits_of(persistence_id, deadline).await?.uploads.acquire_owned();
+        acquire_within_half_deadline(permit, deadline).await
     }
 
-    /// The same for a snapshot that is one request of so many bytes: of many at once some would be given up half sent, and begin again, and
-    /// in the pipeline writes would wait behind them all.
-    pub(crate) async fn small_save_turn(
+    /// Like [`Self::upload_permit`], for a single-request save of `bytes`. Without this limit, some saves in a burst would time
+    /// out half sent and start over, and writes would queue behind all of them in the pipeline.
+    pub(crate) async fn small_save_permit(
         &self,
         persistence_id: &PersistenceId,
         bytes: usize,
         deadline: Instant,
     ) -> Result<OwnedSemaphorePermit, Error> {
         let bytes = u32::try_from(bytes.min(SNAPSHOT_CHUNK_BYTES_MAX)).expect("the bound is small");
-        let turn = self.lanes_of(persistence_id, deadline).await?.small_saves.acquire_many_owned(bytes);
-        within_half_of_the_time(turn, deadline).await
+        let permit = self.save_limits_of(persistence_id, deadline).await?.small_saves.acquire_many_owned(bytes);
+        acquire_within_half_deadline(permit, deadline).await
     }
 
-    async fn lanes_of(&self, persistence_id: &PersistenceId, deadline: Instant) -> Result<Lanes, Error> {
+    async fn save_limits_of(&self, persistence_id: &PersistenceId, deadline: Instant) -> Result<SaveLimits, Error> {
         let shards = self.until(deadline).shards().await?;
-        let mut lanes = self.inner.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(lanes.entry(Slice::of(persistence_id).shard(shards)).or_insert_with(|| Lanes::of_one_among(shards)).clone())
+        let mut save_limits = self.inner.save_limits.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(save_limits
+            .entry(Slice::of(persistence_id).shard(shards))
+            .or_insert_with(|| SaveLimits::for_one_shard_of(shards))
+            .clone())
     }
 
-    /// Waits until the uploads of large snapshots that have begun are over, and the chunks of those that were dropped are withdrawn, which is tried
-    /// for five seconds. For a program that has dropped its saves and is about to end: else they keep their places in the shard for two minutes.
+    /// Waits until all started uploads of large snapshots have finished or been aborted.
+    ///
+    /// Dropping a large save aborts its upload in the background, which is retried for up to 5 s. Call this before the process
+    /// exits. Otherwise each abandoned upload occupies one of its shard's upload slots for two minutes.
     pub async fn uploads_ended(&self) {
-        let shards: Vec<_> = self.inner.lanes.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
-        for lanes in shards {
-            drop(lanes.uploads.acquire_many(u32::try_from(UPLOADS_MAX).expect("they are few")).await);
+        let shards: Vec<_> = self.inner.save_limits.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        for save_limits in shards {
+            drop(save_limits.uploads.acquire_many(u32::try_from(UPLOADS_MAX).expect("the limit fits in u32")).await);
         }
     }
 
-    pub(crate) fn save_order(&self) -> &SaveOrder {
-        &self.inner.save_order
+    pub(crate) fn save_queues(&self) -> &SaveQueues {
+        &self.inner.save_queues
     }
 
     pub(crate) fn router(&self) -> &Arc<Router> {
         &self.inner.router
     }
 
-    /// How long a call may take, all its tries together.
+    /// Time limit of a call, including all retries.
     pub(crate) fn call_deadline(&self) -> Duration {
         self.deadline
     }
 
-    /// The same client for a step of a call that ends at this moment.
+    /// Returns a client for one step of a call that must end by `deadline`.
     pub(crate) fn until(&self, deadline: Instant) -> Self {
         self.with_deadline(deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// When a call that begins now must have ended.
+    /// The deadline of a call that starts now.
     pub(crate) fn deadline(&self) -> Instant {
         deadline_in(self.deadline)
     }
 }
 
-/// An error unless the text is `host:port`.
+/// Fails unless `address` is `host:port`.
 pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
     if cairn_api::is_address(address) {
         return Ok(());
@@ -296,7 +328,7 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
     Err(Error::Invalid { message: format!("{what} {address:?} is not host:port") })
 }
 
-/// Settings and parts of a client.
+/// Configures and creates a [`Cairn`] client. Returned by [`Cairn::builder`].
 #[derive(derive_more::Debug)]
 #[debug("Builder {{ endpoints: {endpoints:?}, deadline: {deadline:?}, attempt_timeout: {attempt_timeout:?}, .. }}")]
 pub struct Builder {
@@ -324,89 +356,108 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// For a cluster whose members never change: nothing is asked while nothing is done, so that a paused clock may leap over years.
+    /// Disables the periodic membership refresh, so that an idle client sends nothing and a paused test clock can skip years.
     pub(crate) fn fixed_members(self) -> Self {
         Self { may_members_change: false, ..self }
     }
 
-    /// Where nodes of the cluster may be reached: `host:port`.
+    /// Sets the `host:port` client addresses through which the cluster is discovered.
     #[must_use]
     pub fn endpoints<A: Into<String>>(mut self, endpoints: impl IntoIterator<Item = A>) -> Self {
         self.endpoints = endpoints.into_iter().map(Into::into).collect();
         self
     }
 
-    /// How to reach an address; TCP by default.
+    /// Sets how connections are opened. The default is TCP.
     #[must_use]
     pub fn connector(mut self, connector: impl Connector) -> Self {
         self.connector = Arc::new(connector);
         self
     }
 
-    /// How long a call may take, all its tries together; 30 s by default.
+    /// Sets the time limit of a call, including all retries. The default is 30 s.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// How long one try may take before the call is tried again, perhaps elsewhere; 5 s by default,
-    /// an hour at most. That includes the time to send it, beside what else this client has on the way: on a slow link, large writes or
-    /// snapshots for many shards at once need more, or each try is in vain. A read leaves a node that says nothing for 15 s, or for this time if it is longer,
-    /// and after half of its deadline at the latest. A connection on which nothing comes is given up after 6 s; where this is longer,
-    /// after 3 s more than this, and 63 s at the latest.
+    /// Sets how long one attempt may take before the call is retried, possibly on another node. The default is 5 s, and values
+    /// above one hour are capped.
+    ///
+    /// The timeout includes the time to send the request over a link that it shares with this client's other traffic. Raise it
+    /// for large writes, or concurrent snapshots to many shards, on a slow link. Otherwise every attempt times out.
+    ///
+    /// Two other timeouts are derived from it:
+    /// - A read abandons a node that sends nothing for 15 s or for this timeout, whichever is longer, but after half of the
+    ///   read's deadline at most.
+    /// - An unresponsive connection is closed after 6 s. If this timeout is longer than that, the connection is closed after this
+    ///   timeout plus 3 s, up to 63 s.
     #[must_use]
     pub fn attempt_timeout(mut self, attempt_timeout: Duration) -> Self {
         self.attempt_timeout = attempt_timeout.min(ATTEMPT_TIMEOUT_MAX);
         self
     }
 
-    /// How many bytes of writes may be in flight, each counting for 1 KiB at least; 64 MiB by default, 8 MiB at least. The link must carry so much
-    /// within the [deadline](Self::deadline), by default 18 Mbit/s: a write that still waits for it then is [`Error::Unknown`].
+    /// Limits the bytes of writes in flight. The default is 64 MiB, and values below 8 MiB are raised to 8 MiB. Each write counts
+    /// as at least 1 KiB.
     ///
-    /// A write that finds no room waits. If a quarter as many bytes come to wait in the second half of its time, it leaves the room to those, and is
-    /// [`Error::Unavailable`]. So where more is written than the link carries, what it carries is still acknowledged in time, if it is 2.5 times as fast as that.
+    /// The link must be able to carry this many bytes within the [deadline](Self::deadline), which is 18 Mbit/s with the
+    /// defaults. An admitted write that is still waiting for the link at its deadline fails with [`Error::Unknown`].
+    ///
+    /// # Back-pressure
+    ///
+    /// When the limit is reached, further writes wait in FIFO order. If a quarter of the limit or more joins the queue during the
+    /// second half of a write's time, that write is shed and fails with [`Error::Unavailable`]. As a result, the writes that are
+    /// sent under sustained overload are still acknowledged in time, provided that the link has 2.5 times the bandwidth given
+    /// above.
     #[must_use]
     pub fn in_flight_bytes_max(mut self, bytes: usize) -> Self {
         self.in_flight_bytes_max = bytes;
         self
     }
 
-    /// Makes the client's random choices (names of writers and saves, jitter) those of this seed. Each client of a cluster needs another
-    /// one, also after a restart: two with the same seed draw the same names.
+    /// Seeds the client's random choices: writer ids, save ids and retry jitter. By default the operating system supplies the
+    /// seed.
+    ///
+    /// Every client of a cluster needs a different seed, including across restarts. Two clients with the same seed generate the
+    /// same ids.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
     }
 
-    /// A client that connects when it is first used.
+    /// Creates a client that connects on first use.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there is no endpoint, one is not an address, or a try has [no time](Self::attempt_timeout).
+    ///
+    /// [`Error::Invalid`] if there is no endpoint, an endpoint is not `host:port`, or the [attempt
+    /// timeout](Self::attempt_timeout) is zero.
     pub fn build(self) -> Result<Cairn, Error> {
         if self.endpoints.is_empty() {
-            return Err(Error::Invalid { message: "no endpoint is given".to_owned() });
+            return Err(Error::Invalid { message: "no endpoint is configured; at least one host:port is required".to_owned() });
         }
         self.endpoints.iter().try_for_each(|endpoint| check_address("endpoint", endpoint))?;
         if self.attempt_timeout.is_zero() {
             return Err(Error::Invalid { message: "attempt_timeout: must be above zero".to_owned() });
         }
-        // The default of the part, for production: anything that needs the same choices again hands in a seed.
+        // OS entropy is the production default. Callers that need reproducible runs pass a seed.
         let seed = self.seed.unwrap_or_else(|| StdRng::from_os_rng().next_u64());
         let inner = Inner {
             router: Arc::new(Router::new(self.endpoints, self.connector, self.attempt_timeout, seed, self.may_members_change)),
-            admission: Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_LEAST)),
-            lanes: Mutex::default(),
-            save_order: SaveOrder::default(),
+            admission: Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR)),
+            save_limits: Mutex::default(),
+            save_queues: SaveQueues::default(),
         };
         Ok(Cairn { inner: Arc::new(inner), deadline: self.deadline })
     }
 
-    /// A client of a cluster that has answered.
+    /// Creates a client and waits until a member of the cluster responds.
     ///
     /// # Errors
-    /// As [`Builder::build`]; [`Error::Unavailable`] if no member answers before the deadline.
+    ///
+    /// The errors of [`Builder::build`], or [`Error::Unavailable`] if no member responds before the deadline.
     pub async fn connect(self) -> Result<Cairn, Error> {
         let cairn = self.build()?;
         cairn.shards().await?;
@@ -424,25 +475,25 @@ mod tests {
     use crate::write::NewEvent;
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_writer_sends_is_in_flight_with_all_that_belongs_to_it() {
+    async fn in_flight_bytes_include_manifests_and_tags() {
         let client = MemoryCairn::new().client();
-        let mut writer = client.journal("journal").expect("a good id").claim().await.expect("nobody else is there");
-        let room = || client.admission().free_bytes();
-        let before = room();
+        let mut writer = client.journal("journal").expect("valid id").claim().await.expect("no competing writer");
+        let free = || client.admission().free_bytes();
+        let before = free();
         let (manifest, tags) = ("m".repeat(4096), vec!["t".repeat(256); 64]);
         let payload = Payload { manifest: manifest.clone(), ..Payload::default() };
         let event = NewEvent { payload, adapter_manifest: manifest, metadata: None, tags };
         let submitted = writer.submit(event).await.expect("it is within the limits");
-        assert!(before - room() >= 2 * 4096 + 64 * 256);
-        submitted.await.expect("nothing fails here");
+        assert!(before - free() >= 2 * 4096 + 64 * 256);
+        submitted.await.expect("no fault is injected");
     }
 
-    /// Of one event for each payload, each an atomic write of its own.
+    /// Builds a write with one single-event atomic write per payload.
     fn write_of(payloads: impl IntoIterator<Item = Vec<u8>>) -> Write {
         let atomic_write = |(payload, number)| vec![NewEvent::from(payload).tagged("tag").numbered(SequenceNumber(number))];
         Write {
             persistence_id: PersistenceId::new("journal").expect("not blank"),
-            writer: WriterId::new("writer").expect("is text"),
+            writer: WriterId::new("writer").expect("valid writer id"),
             epoch: None,
             after: None,
             atomic_writes: payloads.into_iter().zip(1..).map(atomic_write).collect(),
@@ -450,52 +501,52 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_owned_write_without_an_outcome_comes_back_as_it_was_and_holds_no_room() {
+    async fn failed_owned_write_is_returned_unchanged_and_releases_its_permit() {
         let cluster = MemoryCairn::new();
-        let client = cluster.builder().connect().await.expect("it is up");
-        let (write, room) = (write_of([vec![1; 300], vec![2]]), client.admission().free_bytes());
+        let client = cluster.builder().connect().await.expect("the cluster is up");
+        let (write, free) = (write_of([vec![1; 300], vec![2]]), client.admission().free_bytes());
         cluster.inject(|_| Fault::LoseAnswer);
-        let returned = client.write_owned(write.clone()).await.expect_err("no answer comes");
+        let returned = client.write_owned(write.clone()).await.expect_err("the response is lost");
         assert!(matches!(returned.error, Error::Unknown { .. }), "{}", returned.error);
         assert_eq!(returned.write, write);
-        assert_eq!(client.admission().free_bytes(), room);
+        assert_eq!(client.admission().free_bytes(), free);
         cluster.inject(|_| Fault::None);
-        let reply = client.write_owned(returned.write).await.expect("it is answered now");
+        let reply = client.write_owned(returned.write).await.expect("the fault is cleared");
         assert_eq!(reply.highest, SequenceNumber(2));
         assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { position: Position(1), .. }, WriteOutcome::Stored { .. }]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reply_is_all_stored_unless_an_atomic_write_was_refused() {
+    async fn all_stored_fails_if_an_atomic_write_was_rejected() {
         let client = MemoryCairn::new().client();
-        let stored = async |write: Write| client.write(&write).await.expect("it is answered").all_stored();
+        let stored = async |write: Write| client.write(&write).await.expect("the cluster responds").all_stored();
         assert_eq!(stored(write_of([vec![1]])).await, Ok(SequenceNumber(1)));
         assert!(matches!(stored(write_of([vec![2]])).await, Err(Refusal::Conflict { .. })));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_owned_write_that_is_over_a_limit_fares_as_a_borrowed_one() {
+    async fn oversized_owned_write_behaves_like_a_borrowed_one() {
         let client = MemoryCairn::new().client();
         let partly = write_of([vec![1], vec![2; ATOMIC_WRITE_BYTES_MAX + 1]]);
         let reply = client.write_owned(partly.clone()).await.expect("one of them can be stored");
         assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { .. }, WriteOutcome::Refused(Refusal::Invalid(_))]));
         let expecting = Write { after: Some(SequenceNumber(0)), ..partly };
-        let returned = client.write_owned(expecting.clone()).await.expect_err("nothing is stored behind a refused one");
+        let returned = client.write_owned(expecting.clone()).await.expect_err("nothing is stored after a rejected atomic write");
         assert!(matches!(returned.error, Error::Invalid { .. }) && returned.write == expecting, "{}", returned.error);
     }
 
-    /// Some 300, and 540 where tokio traces its timers, as a framework in this workspace asks it to. It was 1,160 at best while all that a
-    /// second try needs lay within it (decision 38).
+    /// The future takes about 300 bytes, or 540 with tokio's timer tracing, which a framework in this workspace enables. Keeping
+    /// the retry state inline would take at least 1,160.
     #[tokio::test]
-    async fn an_owned_write_waits_in_few_bytes() {
+    async fn owned_write_future_is_small() {
         let bytes = size_of_val(&*MemoryCairn::new().client().write_owned(write_of([vec![1]])));
         assert!(bytes <= 640, "{bytes} bytes");
     }
 
     #[test]
-    fn bytes_are_in_flight_until_the_last_copy_of_them_is_gone() {
+    fn permit_is_held_until_the_last_body_clone_is_dropped() {
         let admission = Arc::new(Semaphore::new(10));
-        let permit = admission.clone().try_acquire_many_owned(7).expect("there is room");
+        let permit = admission.clone().try_acquire_many_owned(7).expect("permits are available");
         let mut body = crate::transport::pipeline::Body::from("x");
         body.admit(permit);
         let queued = body.clone();

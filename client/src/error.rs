@@ -1,140 +1,151 @@
-//! Errors, by what the caller does next.
+//! The client's error type. Variants are distinguished by what the caller should do next.
 //!
-//! Invariant: [`Error::Unknown`] is never turned into anything more certain. Where [`Error::is_definite`] says so, the command took no
-//! effect and never will: that is a promise.
+//! Invariant: [`Error::Unknown`] is never converted into a more certain error. If [`Error::is_definite`] returns `true`, the
+//! command had no effect and never will.
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{Invalid, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch, WriterId};
 
-/// Why a call gave no result.
+/// An error returned by a client call.
+///
+/// After a failed command, use [`Error::is_definite`] to find out whether it may have been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The numbers are taken, or the journal's highest number is not the one that the write expected. Read the journal and decide
-    /// anew.
-    #[error("conflict: the journal's highest number is {highest}, its writer {writer:?} at epoch {epoch}")]
+    /// The sequence numbers are already in use, or the journal's highest sequence number is not the one that the write expected.
+    ///
+    /// Read the journal before writing again.
+    #[error("conflict: the journal's highest sequence number is {highest} (writer {writer:?}, epoch {epoch})")]
     Conflict {
-        /// The journal's highest number.
+        /// The journal's highest sequence number.
         highest: SequenceNumber,
-        /// The journal's writer.
+        /// The journal's current writer.
         writer: WriterId,
         /// The journal's writer epoch.
         epoch: WriterEpoch,
     },
-    /// A newer writer has taken the journal: stop writing to it.
-    #[error("fenced: writer {writer:?} has taken the journal at epoch {epoch}")]
+    /// A newer writer has taken over the journal. Stop writing to it.
+    #[error("fenced: writer {writer:?} has taken over the journal at epoch {epoch}")]
     Fenced {
         /// The journal's writer epoch.
         epoch: WriterEpoch,
-        /// The journal's writer.
+        /// The journal's current writer.
         writer: WriterId,
-        /// The journal's highest number.
+        /// The journal's highest sequence number.
         highest: SequenceNumber,
     },
-    /// Others claimed the journal again and again while this claim was tried.
-    #[error("the journal was claimed by {writer:?} at epoch {epoch} meanwhile")]
+    /// The claim repeatedly lost the race against concurrent claims by other writers.
+    #[error("the journal was claimed concurrently by {writer:?} at epoch {epoch}")]
     EpochMoved {
         /// The journal's writer epoch.
         epoch: WriterEpoch,
-        /// The journal's writer.
+        /// The journal's current writer.
         writer: WriterId,
     },
-    /// The command may have been executed by an earlier try; what became of it can no longer be known. Read to find out. A writer hears
-    /// this in place of [`Self::Fenced`] where its successor has used its numbers and removed those events for good.
-    #[error("what became of an earlier try can no longer be known; nothing was executed now")]
+    /// An earlier attempt may have been applied, but its outcome can no longer be determined. Read the journal to check.
+    ///
+    /// A writer gets this instead of [`Self::Fenced`] if its successor has used the same sequence numbers and permanently deleted
+    /// those events.
+    #[error("the outcome of an earlier attempt is unknown, and this attempt was not applied; read the journal to check")]
     Forgotten,
-    /// Others saved a snapshot at this number before each of many tries of this save.
-    #[error("others saved a snapshot at this number again and again meanwhile")]
+    /// The save repeatedly lost the race against concurrent saves at the same sequence number.
+    #[error("the save was repeatedly overtaken by concurrent saves at the same sequence number")]
     Overtaken {
-        /// How many saves the journal has.
+        /// The journal's count of snapshot saves.
         saves: SaveNumber,
     },
-    /// Chunks of a snapshot are missing on the server, even after they were sent again.
-    #[error("the upload of the snapshot is incomplete: {chunks} chunks are there")]
+    /// The server is still missing chunks of a snapshot after they were resent.
+    #[error("the snapshot upload is incomplete: the server has {chunks} chunks")]
     UploadIncomplete {
-        /// How many chunks are there.
+        /// The number of chunks that the server has.
         chunks: u32,
     },
-    /// The persistence id has too many snapshots, or a snapshot too many bytes.
+    /// The persistence id has too many snapshots, or a snapshot is too large.
     #[error("{}", Failure::from(Refusal::TooMany { what: *what }).message)]
     TooMany {
-        /// What there is too much of.
+        /// The limit that was exceeded.
         what: TooMany,
     },
-    /// Input that was not taken: malformed, or too new for the node. The message names the field, and the limit if there is one. Nothing was applied.
+    /// The input is malformed, or too new for the node. Nothing was applied.
     #[error("invalid: {message}")]
     Invalid {
-        /// What is wrong.
+        /// Names the invalid field, and the limit if there is one.
         message: String,
     },
-    /// Nobody could serve the call before its deadline. It was not applied: try again later.
+    /// No node could serve the call before its deadline. It was not applied, and can be retried later.
     #[error("unavailable, not applied: {message}")]
     Unavailable {
-        /// The last obstacle.
+        /// The cause of the last failed attempt.
         message: String,
     },
-    /// The deadline ended without an answer: the command may have been applied, or may still be.
+    /// The deadline expired without a response. The command may have been applied, or may still be applied later.
     #[error("outcome unknown: {message}")]
     Unknown {
-        /// The last obstacle.
+        /// The cause of the last failed attempt.
         message: String,
     },
-    /// The disks are nearly full; deletions and reads still work. Not applied.
+    /// The cluster is read-only because its disks are nearly full. The command was not applied. Reads and deletions still work.
     #[error("read-only: {message}")]
     ReadOnly {
-        /// For people.
+        /// A human-readable description.
         message: String,
     },
-    /// What was asked for was permanently removed while it was read.
+    /// The requested data was permanently deleted while it was being read.
     #[error("gone: {message}")]
     Gone {
-        /// For people.
+        /// A human-readable description.
         message: String,
     },
-    /// Stored data is damaged on the node that was asked, or less than what a stream had found there or elsewhere before it broke.
+    /// Data corruption: the node's stored data is corrupt, or a resumed stream found a shorter history than it had seen before it
+    /// was interrupted.
     #[error("damaged: {message}")]
     Damaged {
-        /// For people.
+        /// A human-readable description.
         message: String,
     },
-    /// There is no such thing.
+    /// The requested resource does not exist.
     #[error("not found: {message}")]
     NotFound {
-        /// For people.
+        /// A human-readable description.
         message: String,
     },
-    /// A change of the cluster was refused, as it is not safe now.
+    /// A cluster change was rejected because it is currently unsafe.
     #[error("refused as unsafe: {message}")]
     Unsafe {
-        /// Why.
+        /// Why the change is unsafe.
         message: String,
     },
-    /// The server answered something that this version does not understand. For a command the outcome is unknown.
+    /// The server sent a response that this client version does not understand. The outcome of a command is unknown.
     #[error("protocol: {message}")]
     Protocol {
-        /// What was not understood.
+        /// Describes the unexpected response.
         message: String,
     },
 }
 
 impl Error {
-    /// Whether the command certainly took no effect and never will. Only a claim that ends as [`Self::Fenced`] may have held the journal
-    /// for a moment, and so have fenced its owner, before another claim came.
+    /// Returns `true` if the command definitely had no effect and never will.
+    ///
+    /// There is one exception. A claim that fails with [`Self::Fenced`] may have held the journal briefly before another claim
+    /// superseded it, and so may have fenced the previous writer.
     #[must_use]
     pub fn is_definite(&self) -> bool {
         !matches!(self, Self::Unknown { .. } | Self::Forgotten | Self::Damaged { .. } | Self::Protocol { .. })
     }
 
-    /// Whether a node has turned one try away, which says nothing of an earlier one; a refusal by the rules is about the command. A try
-    /// is also invalid where it was cut off on its way, or has met an older node; and unavailable where a newer one refuses it for an unknown reason.
-    pub(crate) fn is_of_one_try(&self) -> bool {
+    /// Whether this error rejects only one attempt, and so says nothing about earlier attempts. A rejection by the state machine,
+    /// in contrast, applies to the command as a whole.
+    ///
+    /// An attempt can be `Invalid` because it was truncated in transit or reached an older node, and `Unavailable` because a
+    /// newer node rejected it for a reason that this version does not know.
+    pub(crate) fn is_per_attempt(&self) -> bool {
         matches!(
             self,
             Self::ReadOnly { .. } | Self::Unsafe { .. } | Self::TooMany { .. } | Self::Invalid { .. } | Self::Unavailable { .. }
         )
     }
 
-    /// The error for a failure that is not worth another try.
+    /// Converts a non-retryable failure.
     pub(crate) fn from_failure(failure: Failure) -> Self {
         if let Some(refusal) = failure.refusal() {
             return refusal.into();
@@ -152,7 +163,7 @@ impl Error {
             | Reason::Overloaded
             | Reason::Unavailable
             | Reason::Behind
-            // A refusal whose facts this version cannot read: not executed either way.
+            // This version cannot decode the details of the rejection, but the command was not applied.
             | Reason::TooMany => Self::Unavailable { message },
             Reason::Unknown => Self::Unknown { message },
             reason => Self::Protocol { message: format!("{}: {message}", reason.as_str_name()) },
@@ -163,12 +174,12 @@ impl Error {
         Self::Protocol { message: message.into() }
     }
 
-    /// The answer is not one to the request.
-    pub(crate) fn of_another_kind() -> Self {
-        Self::protocol("an answer of another kind")
+    /// The response type does not match the request.
+    pub(crate) fn unexpected_response() -> Self {
+        Self::protocol("the response type does not match the request")
     }
 
-    /// A server's answer cannot be read. What is wrong with a caller's input is [`Error::Invalid`].
+    /// The server's response cannot be decoded. Bad input from the caller is [`Error::Invalid`] instead.
     pub(crate) fn unreadable(invalid: Invalid) -> Self {
         Self::protocol(invalid.to_string())
     }
@@ -201,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_error_is_definite_behind_which_the_command_may_have_been_applied() {
+    fn error_is_not_definite_if_the_command_may_have_been_applied() {
         let message = String::new;
         let (unknown, damaged) = (Error::Unknown { message: message() }, Error::Damaged { message: message() });
         for error in [unknown, damaged, Error::Forgotten, Error::Protocol { message: message() }] {

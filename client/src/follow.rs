@@ -1,4 +1,4 @@
-//! Following: the events that are there, and then those to come.
+//! Subscriptions: streams that tail a journal or a shard, yielding stored events first and then new ones.
 
 mod write_buffer;
 
@@ -14,25 +14,32 @@ use futures::future::BoxFuture;
 use crate::cairn::Cairn;
 use crate::error::Error;
 use crate::journal::Journal;
-use crate::limits::FOLLOW_SILENCE_MAX;
+use crate::limits::FOLLOW_IDLE_TIMEOUT;
 use crate::replay::number;
 use crate::routing::attempt::Failed;
 use crate::routing::router::Target;
-use crate::stream::resumable::{Cursor, Flow, Messages, shorter_history, stream_of};
+use crate::stream::resumable::{Cursor, Messages, ResumableStream, shorter_history, stream_of};
 use crate::transport::node_channels::Node;
-use write_buffer::HeldBack;
+use write_buffer::WriteBuffer;
 
-/// The events of a journal from a number on, and then those to come; goes on by itself after a broken connection, and elsewhere if its node
-/// hears no more of what is written. An outage that is longer than the client's deadline ends it with an error. So does a quorum that is
-/// lost for so long, also where nothing is written: the nodes that are left cannot know what comes, and say so within ten seconds.
+/// A subscription that tails one journal. Returned by [`Journal::follow`].
 ///
-/// What is deleted before it is read is passed over. The beginning of an atomic write is handed out only when its end is here, too.
+/// The stream yields the stored events from a sequence number onward, then new events as they are written. Events that are
+/// deleted before they are read are skipped. The first events of an atomic write are held back until its last event has arrived.
 ///
-/// While its stream is open it keeps the memory that its largest message took: a page of events, or one event that is larger.
+/// # Failures
+///
+/// The stream resumes automatically after a connection failure, and moves to another node if its node stops receiving new writes.
+/// It ends with an error if an outage lasts longer than the client's deadline. Loss of quorum counts as an outage even if nothing
+/// is being written: the remaining nodes cannot know about new events, and report this within 10 s.
+///
+/// # Memory
+///
+/// An open stream retains a buffer the size of its largest message, which is one page of events or one larger event.
 #[derive(derive_more::Debug)]
 #[debug("Follow {{ .. }}")]
 pub struct Follow {
-    flow: Flow<JournalCursor>,
+    inner: ResumableStream<JournalCursor>,
 }
 
 stream_of!(Follow, StoredEvent);
@@ -40,14 +47,14 @@ stream_of!(Follow, StoredEvent);
 impl Follow {
     pub(crate) fn new(journal: Journal, from: u64) -> Self {
         let from = SequenceNumber(from.clamp(1, SequenceNumber::MAX.0 + 1));
-        let held_back = HeldBack::<StoredEvent>::new(|event| event.position, |one, other| one.write_first == other.write_first);
-        Self { flow: Flow::new(JournalCursor { target: journal.read_target(), journal, from, held_back }) }
+        let buffer = WriteBuffer::<StoredEvent>::new(|event| event.position, |one, other| one.write_first == other.write_first);
+        Self { inner: ResumableStream::new(JournalCursor { target: journal.read_target(), journal, from, buffer }) }
     }
 
-    /// How far it has come with what it has handed out, also where there was nothing to show.
+    /// Returns the sequence number up to which the journal has been consumed. It also advances past skipped events.
     #[must_use]
     pub fn followed_to(&self) -> SequenceNumber {
-        *self.flow.mark()
+        *self.inner.mark()
     }
 }
 
@@ -55,7 +62,7 @@ struct JournalCursor {
     journal: Journal,
     target: Target,
     from: SequenceNumber,
-    held_back: HeldBack<StoredEvent>,
+    buffer: WriteBuffer<StoredEvent>,
 }
 
 impl Cursor for JournalCursor {
@@ -81,13 +88,13 @@ impl Cursor for JournalCursor {
     }
 
     fn take(&mut self, message: v1::FollowResponse) -> Result<Vec<StoredEvent>, Error> {
-        // What lies behind the last number cannot be asked for: the node begins with that one.
+        // A number above the maximum cannot be requested, so the node starts at the maximum, which was already delivered.
         if self.from > SequenceNumber::MAX {
             return Ok(Vec::new());
         }
         let events = message.events.into_iter().map(stored_event).collect::<Result<Vec<_>, _>>()?;
         if events.first().is_some_and(|first| first.event.sequence_number < self.from) {
-            return Err(Error::protocol("events that were not asked for"));
+            return Err(Error::protocol("received events outside the requested range"));
         }
         let last = events.last().map_or(SequenceNumber(0), |last| last.event.sequence_number);
         let followed_to = number("followed_to", message.followed_to)?.max(last);
@@ -95,7 +102,7 @@ impl Cursor for JournalCursor {
             return Ok(Vec::new());
         }
         self.from = SequenceNumber(followed_to.0 + 1);
-        Ok(self.held_back.pass(events, message.write_goes_on_at.map(position).transpose()?))
+        Ok(self.buffer.pass(events, message.write_goes_on_at.map(position).transpose()?))
     }
 
     fn is_done(&self) -> bool {
@@ -103,42 +110,43 @@ impl Cursor for JournalCursor {
     }
 
     fn mark(&self) -> SequenceNumber {
-        SequenceNumber(self.held_back.first().map_or(self.from, |held| held.event.sequence_number).0 - 1)
+        SequenceNumber(self.buffer.first().map_or(self.from, |held| held.event.sequence_number).0 - 1)
     }
 
-    fn mark_behind(event: &StoredEvent) -> Option<SequenceNumber> {
+    fn mark_after(event: &StoredEvent) -> Option<SequenceNumber> {
         Some(event.event.sequence_number)
     }
 
-    fn silence_max(&self) -> Duration {
-        FOLLOW_SILENCE_MAX
+    fn idle_timeout(&self) -> Duration {
+        FOLLOW_IDLE_TIMEOUT
     }
 }
 
-/// An event with its journal.
+/// An event together with the journal that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardEvent {
-    /// The journal.
+    /// The persistence id of the journal.
     pub persistence_id: PersistenceId,
     /// The event.
     pub stored: StoredEvent,
 }
 
-/// What a follower of a shard is shown, each at its position: events, or the beginnings of journals.
+/// An item of a shard subscription: a [`ShardEvent`], or the [`Beginning`] (first position) of a journal.
 pub trait InShard: Sized + Send + Sync + 'static {
-    /// Whether beginnings are asked for.
+    /// Whether the subscription requests journal beginnings instead of events.
     const IS_BEGINNING: bool;
 
-    /// What a message shows.
+    /// Decodes the items in a response message.
     ///
     /// # Errors
-    /// [`Error::Protocol`] for what no server sends.
+    ///
+    /// [`Error::Protocol`] if the message is malformed.
     fn read(message: v1::FollowShardResponse) -> Result<Vec<Self>, Error>;
 
-    /// Where it stands.
+    /// Returns the item's position in the shard.
     fn position(&self) -> Position;
 
-    /// Whether both are events of the same atomic write.
+    /// Returns `true` if both items are events of the same atomic write.
     fn is_of_one_write(&self, other: &Self) -> bool;
 }
 
@@ -180,39 +188,45 @@ impl InShard for Beginning {
     }
 }
 
-/// The events of a shard, or the journals that begin there, in commit order, each once; events that are deleted before they are read are passed
-/// over without an error. It goes on by itself as [`Follow`] does, and as that hands out no beginning of an atomic write without its end.
+/// A subscription that tails a shard. Returned by [`FollowShardRequest::start`].
+///
+/// The stream yields the shard's events, or its newly created journals, exactly once and in commit order. Events that are deleted
+/// before they are read are skipped without an error. Like [`Follow`], it resumes automatically, and holds back an atomic write
+/// until its last event has arrived.
 #[derive(derive_more::Debug)]
 #[debug("FollowShard {{ .. }}")]
 pub struct FollowShard<T: InShard = ShardEvent> {
-    flow: Flow<ShardCursor<T>>,
+    inner: ResumableStream<ShardCursor<T>>,
 }
 
 stream_of!(FollowShard<T: InShard>, T);
 
 impl<T: InShard> FollowShard<T> {
-    /// How far it has come with what it has handed out, also where there was nothing to show: what to resume after.
+    /// Returns the position up to which the shard has been consumed, including skipped events. Pass it as `after` to resume the
+    /// subscription.
     #[must_use]
     pub fn followed_to(&self) -> Position {
-        *self.flow.mark()
+        *self.inner.mark()
     }
 }
 
-/// What of a shard to follow.
+/// A builder for a shard subscription. Returned by [`Cairn::follow_shard`] and [`Cairn::follow_beginnings`].
 #[derive(Clone, Debug)]
-#[must_use = "nothing is read before it is started"]
+#[must_use = "nothing is read until `start` is called"]
 pub struct FollowShardRequest<T = ShardEvent> {
     cursor: ShardCursor<T>,
 }
 
 impl FollowShardRequest {
-    /// Only events with this tag, in the place of one that was named before: two tags take two streams. None has an empty one: asking for that is [`Error::Invalid`].
+    /// Selects only the events with this tag, replacing any tag set earlier. Use one stream per tag.
+    ///
+    /// An empty tag makes the stream fail with [`Error::Invalid`].
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         self.cursor.request.tag = Some(tag.into());
         self
     }
 
-    /// Only events of journals in these slices, both inclusive.
+    /// Selects only the events of journals in the slices `first..=last`.
     pub fn slices(mut self, first: u16, last: u16) -> Self {
         self.cursor.request.slices = Some((first, last));
         self
@@ -223,26 +237,27 @@ impl<T: InShard> FollowShardRequest<T> {
     pub(crate) fn new(client: Cairn, shard: ShardId, after: Position) -> Self {
         let (target, beginnings) = (Target::Shard(shard), T::IS_BEGINNING);
         let request = cairn_api::FollowShard { shard, after, tag: None, slices: None, current: false, beginnings };
-        let held_back = HeldBack::new(T::position, T::is_of_one_write);
-        Self { cursor: ShardCursor { client, target, request, state_to: None, is_done: false, held_back } }
+        let buffer = WriteBuffer::new(T::position, T::is_of_one_write);
+        Self { cursor: ShardCursor { client, target, request, state_to: None, is_done: false, buffer } }
     }
 
-    /// Ends at the state of the shard when the stream is opened, instead of waiting for more, however often its connection breaks.
+    /// Ends the stream at the position that the shard had when the stream was first opened, instead of waiting for new events.
+    /// Reconnecting does not move that position.
     pub fn current(mut self) -> Self {
         self.cursor.request.current = true;
         self
     }
 
-    /// Reads from this node alone: `host:port`.
+    /// Reads only from the node at `address` (`host:port`).
     pub fn at(mut self, address: impl Into<String>) -> Self {
         self.cursor.target = Target::Address(address.into());
         self
     }
 
-    /// Gives the follow. It begins when it is first polled.
+    /// Creates the stream. It connects when it is first polled.
     #[must_use]
     pub fn start(self) -> FollowShard<T> {
-        FollowShard { flow: Flow::new(self.cursor) }
+        FollowShard { inner: ResumableStream::new(self.cursor) }
     }
 }
 
@@ -251,10 +266,10 @@ struct ShardCursor<T> {
     client: Cairn,
     target: Target,
     request: cairn_api::FollowShard,
-    /// The newest position of the state that is asked for, as the first stream says: one that is opened anew is of a later state.
+    /// The end position of a `current` query, as reported by the first stream. A reopened stream would report a later one.
     state_to: Option<Position>,
     is_done: bool,
-    held_back: HeldBack<T>,
+    buffer: WriteBuffer<T>,
 }
 
 impl<T: InShard> Cursor for ShardCursor<T> {
@@ -272,19 +287,19 @@ impl<T: InShard> Cursor for ShardCursor<T> {
 
     fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::FollowShardResponse>, Failed>> {
         if self.request.tag.as_deref() == Some("") {
-            // In a request this means all events.
-            let empty = Invalid::Field { field: "tag", reason: "empty: no event has it" };
-            return Box::pin(ready(Err(Failed::Answered(Box::new(empty.into())))));
+            // On the wire, an empty tag means all events.
+            let empty = Invalid::Field { field: "tag", reason: "must not be empty" };
+            return Box::pin(ready(Err(Failed::Responded(Box::new(empty.into())))));
         }
         let request = v1::FollowShardRequest::from(self.request.clone());
         Box::pin(async move {
-            let (wide, place) = if T::IS_BEGINNING { None } else { node.wide_follows() }.unzip();
+            let (wide, permit) = if T::IS_BEGINNING { None } else { node.wide_follows() }.unzip();
             let followed = wide.unwrap_or_else(|| node.follows()).follow_shard(node.request(request)).await?;
-            let keeping_its_place = move |message| {
-                let _place = &place;
+            let hold_permit = move |message| {
+                let _permit = &permit;
                 message
             };
-            Ok(followed.into_inner().map(keeping_its_place).boxed())
+            Ok(followed.into_inner().map(hold_permit).boxed())
         })
     }
 
@@ -292,19 +307,19 @@ impl<T: InShard> Cursor for ShardCursor<T> {
         if let Some(now) = message.state_to.map(position).transpose()? {
             let first = *self.state_to.get_or_insert(now);
             if now < first {
-                return Err(shorter_history(format_args!("the shard ends at position {now}, and had {first}")));
+                return Err(shorter_history(format_args!("the shard ends at position {now}, but had reached {first}")));
             }
         }
         let mut followed_to = position(message.followed_to)?;
         self.is_done = message.end && self.request.current;
-        let goes_on_at = message.write_goes_on_at.map(position).transpose()?;
-        let mut shown = T::read(message)?;
-        if shown.first().is_some_and(|first| first.position() <= self.request.after) {
-            return Err(Error::protocol("events that were not asked for"));
+        let continues_at = message.write_goes_on_at.map(position).transpose()?;
+        let mut items = T::read(message)?;
+        if items.first().is_some_and(|first| first.position() <= self.request.after) {
+            return Err(Error::protocol("received events outside the requested range"));
         }
-        followed_to = shown.last().map_or(followed_to, |last| followed_to.max(last.position()));
+        followed_to = items.last().map_or(followed_to, |last| followed_to.max(last.position()));
         if let Some(state_to) = self.state_to {
-            shown.retain(|item| item.position() <= state_to);
+            items.retain(|item| item.position() <= state_to);
             self.is_done |= followed_to >= state_to;
             followed_to = followed_to.min(state_to);
         }
@@ -312,8 +327,8 @@ impl<T: InShard> Cursor for ShardCursor<T> {
             return Ok(Vec::new());
         }
         self.request.after = followed_to;
-        // A state ends with a write: one that is cut behind it is not shown.
-        Ok(self.held_back.pass(shown, goes_on_at.filter(|_| !self.is_done)))
+        // The end position is a write boundary. A write that is split beyond it was filtered out above.
+        Ok(self.buffer.pass(items, continues_at.filter(|_| !self.is_done)))
     }
 
     fn is_done(&self) -> bool {
@@ -321,20 +336,20 @@ impl<T: InShard> Cursor for ShardCursor<T> {
     }
 
     fn mark(&self) -> Position {
-        self.held_back.first().map_or(self.request.after, |held| Position(held.position().0 - 1))
+        self.buffer.first().map_or(self.request.after, |held| Position(held.position().0 - 1))
     }
 
-    fn mark_behind(item: &T) -> Option<Position> {
+    fn mark_after(item: &T) -> Option<Position> {
         Some(item.position())
     }
 
-    fn silence_max(&self) -> Duration {
-        FOLLOW_SILENCE_MAX
+    fn idle_timeout(&self) -> Duration {
+        FOLLOW_IDLE_TIMEOUT
     }
 }
 
 fn position(position: i64) -> Result<Position, Error> {
-    u64::try_from(position).map(Position).map_err(|_| Error::protocol("a negative position"))
+    u64::try_from(position).map(Position).map_err(|_| Error::protocol("received a negative position"))
 }
 
 fn stored_event(event: v1::StoredEvent) -> Result<StoredEvent, Error> {

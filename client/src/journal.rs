@@ -1,4 +1,4 @@
-//! One journal.
+//! The journal handle: reads of the highest sequence number, claims and deletions.
 
 use std::ops::RangeBounds;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::cairn::Cairn;
 use crate::error::Error;
 use crate::follow::Follow;
-use crate::limits::CLAIM_TRIES_MAX;
+use crate::limits::CLAIM_RETRIES_MAX;
 use crate::recover::RecoverRequest;
 use crate::replay::ReplayRequest;
 use crate::routing::request::Request;
@@ -25,11 +25,13 @@ use crate::transport::pipeline::RequestKind;
 use crate::write::Write;
 use crate::writer::{JournalWriter, Knowledge};
 
-/// A handle on one journal, which need not exist yet; cheap to clone.
+/// A handle to one journal, which need not exist yet. Clones are cheap.
 ///
-/// Reads are linearizable unless [`Journal::with_freshness`] says otherwise. Deletions and saves of snapshots carry the writer
-/// whose handle it is ([`JournalWriter::journal`], [`Journal::in_the_name_of`]), so that they are fenced like its writes; a handle from
-/// [`Cairn::journal`](crate::Cairn::journal) carries none.
+/// Reads are linearizable unless [`Journal::with_freshness`] selects a weaker level.
+///
+/// A handle from [`JournalWriter::journal`] or [`Journal::in_the_name_of`] carries a writer's identity, so its deletions and
+/// snapshot saves are fenced like that writer's writes. A handle from [`Cairn::journal`](crate::Cairn::journal) carries no
+/// identity.
 #[derive(Clone, Debug)]
 pub struct Journal {
     client: Cairn,
@@ -42,12 +44,12 @@ pub struct Journal {
     transfers: Option<watch::Sender<Transfer>>,
 }
 
-/// Which deletion.
+/// How [`Journal::delete_to`] deletes events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletion {
-    /// Hidden from replay, kept on disk, readable by those who ask for deleted events.
+    /// The events are hidden from replay but stay on disk. [`ReplayRequest::include_deleted`] can still read them.
     Logical,
-    /// Hidden at once, and the space is given back: no longer readable in any way.
+    /// The events become unreadable immediately, and their disk space is reclaimed.
     Permanent,
 }
 
@@ -65,50 +67,51 @@ impl Journal {
         }
     }
 
-    /// The journal's name.
+    /// Returns the journal's persistence id.
     #[must_use]
     pub fn persistence_id(&self) -> &PersistenceId {
         &self.persistence_id
     }
 
-    /// The slice in which it lives.
+    /// Returns the slice that the journal belongs to.
     #[must_use]
     pub fn slice(&self) -> Slice {
         self.slice
     }
 
-    /// The same journal with another deadline for its calls.
+    /// Sets the deadline for calls made through this handle.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.client = self.client.with_deadline(deadline);
         self
     }
 
-    /// The same journal with another freshness of its reads. A follow and a recovery are linearizable whatever it is.
+    /// Sets the consistency level of reads made through this handle. Subscriptions and recoveries are always linearizable.
     #[must_use]
     pub fn with_freshness(mut self, freshness: Freshness) -> Self {
         self.freshness = freshness;
         self
     }
 
-    /// The same journal, read from this node alone: `host:port`. A recovery goes to the leader all the same.
+    /// Sends reads only to the node at `address` (`host:port`). Recoveries still go to the leader.
     ///
-    /// A strong read waits until that replica has caught up, and holds one of the node's places for reads meanwhile. Hundreds a second at a replica
-    /// that is far behind in one shard take all of them, and hold up what this client asks of that node's other shards.
+    /// A linearizable read waits until that replica has caught up, and holds one of the node's read permits while it waits. If
+    /// the replica lags far behind in one shard, hundreds of reads per second exhaust those permits and delay this client's reads
+    /// of the node's other shards.
     #[must_use]
     pub fn read_at(mut self, address: impl Into<String>) -> Self {
         self.read_at = Some(address.into());
         self
     }
 
-    /// The same journal, which tells how far a large snapshot has come on its way: for those who show it to people.
+    /// Reports the progress of large snapshot uploads and downloads to `transfers`, for example to show a progress bar.
     #[must_use]
     pub fn with_transfers_told(mut self, transfers: watch::Sender<Transfer>) -> Self {
         self.transfers = Some(transfers);
         self
     }
 
-    pub(crate) fn tell_transfer(&self, bytes: usize, bytes_total: u64) {
+    pub(crate) fn report_progress(&self, bytes: usize, bytes_total: u64) {
         ServerActivity::note();
         if let Some(transfers) = &self.transfers
             && bytes_total > SNAPSHOT_CHUNK_BYTES_MAX as u64
@@ -117,69 +120,82 @@ impl Journal {
         }
     }
 
-    /// The same journal, read as the leader has it.
+    /// Returns a handle that makes linearizable reads at the leader.
     pub(crate) fn at_the_leader(self) -> Self {
         Self { freshness: Freshness::Strong, read_at: None, ..self }
     }
 
-    /// What is known of the journal: highest number, delete watermark, writer. All zero if it was never written.
+    /// Returns the journal's highest sequence number, delete watermarks and writer. All are zero if it was never written.
     ///
-    /// A linearizable read shows a write that the leader had taken in before it, or that write is never stored. One whose outcome is
-    /// [unknown](Error::Unknown) may not have come so far yet. The same write again settles it, unless that meets a [conflict](Error::Conflict)
-    /// below the number that it expects. So does a [claim](Journal::claim), but for the first write of a writer that has not claimed: that one
-    /// may still come, and take the journal over.
-    /// Nor has a write come so far that a [`JournalWriter`] still holds back for another try: wait for its answer first.
+    /// # Pending writes
+    ///
+    /// A linearizable read reflects every write that the leader accepted before it, unless that write is never stored. Two kinds
+    /// of write may not have reached the leader yet:
+    ///
+    /// - A write that a [`JournalWriter`] is holding for a retry. Wait for its result first.
+    /// - A write whose outcome is [unknown](Error::Unknown). Resending the same write resolves it, unless the retry gets a
+    ///   [conflict](Error::Conflict) below the sequence number that it expects. A [claim](Journal::claim) also resolves it,
+    ///   except for the first write of a writer that never claimed: that write can still arrive and take over the journal.
     ///
     /// # Errors
-    /// [`Error::Unavailable`].
+    ///
+    /// [`Error::Unavailable`] if no node can serve the read before the deadline.
     pub async fn highest(&self) -> Result<HighestReply, Error> {
         self.read_highest(self.read_target(), self.highest_request(self.freshness), self.deadline()).await
     }
 
-    /// As [`Journal::highest`], without waiting for writes that are not committed yet: for a reader, who does not go on from that number.
+    /// Like [`Journal::highest`], but does not wait for uncommitted writes.
+    ///
+    /// This suits readers. Do not use the result to number new events.
     ///
     /// # Errors
-    /// [`Error::Unavailable`].
+    ///
+    /// [`Error::Unavailable`] if no node can serve the read before the deadline.
     pub async fn highest_acknowledged(&self) -> Result<HighestReply, Error> {
         let request = v1::HighestRequest { acknowledged_only: true, ..self.highest_request(self.freshness) };
         self.read_highest(self.read_target(), request, self.deadline()).await
     }
 
-    /// Makes the caller the journal's writer, under a new random name: everybody who has claimed before is fenced for ever. One
-    /// [without an epoch](Self::writer) can still take it over.
+    /// Claims the journal under a new random writer id, and returns its writer.
     ///
-    /// It goes on behind the highest number, and looks at no snapshot: where one may stand above that, [recover](Self::recover), or recoveries
-    /// from it leave the new events out.
+    /// All writers that claimed the journal earlier are permanently fenced. A writer [without an epoch](Self::writer) can still
+    /// take it over.
+    ///
+    /// The writer continues after the highest sequence number and ignores snapshots. If a snapshot may exist above that number,
+    /// use [`recover`](Self::recover) instead. Otherwise a recovery from that snapshot would skip the new events.
     ///
     /// # Errors
-    /// [`Error::EpochMoved`] if others claim it again and again at the same time; [`Error::Unknown`] or [`Error::Forgotten`], after
-    /// which it is best to claim again.
+    ///
+    /// - [`Error::EpochMoved`] if the claim repeatedly loses the race against concurrent claims.
+    /// - [`Error::Unknown`] or [`Error::Forgotten`] if the outcome is unknown. Claim again in that case.
     pub async fn claim(&self) -> Result<JournalWriter, Error> {
         self.claim_as(self.new_writer_id()).await
     }
 
-    /// As [`Journal::claim`], under a name of the caller's, which must be new for each incarnation.
+    /// Like [`Journal::claim`], with a writer id chosen by the caller. The id must be unique to each incarnation.
     ///
     /// # Errors
-    /// As [`Journal::claim`]; [`Error::Invalid`] for an empty name.
+    ///
+    /// The errors of [`Journal::claim`], or [`Error::Invalid`] if the id is empty.
     pub async fn claim_as(&self, writer: WriterId) -> Result<JournalWriter, Error> {
         let deadline = self.deadline();
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
             let known = self.read_at_the_leader(deadline).await?;
             let mut may_be_granted = false;
             match self.send_claim(&known, &writer, &mut may_be_granted, deadline).await {
                 Ok(claimed) => return Ok(self.claimed_writer(&writer, &claimed, SequenceNumber(0))),
-                Err(Error::EpochMoved { .. }) if tries < CLAIM_TRIES_MAX => tries += 1,
-                // So many have claimed it since the read that this could be a late try of one that was granted. It is the first one.
-                Err(Error::Forgotten) if !may_be_granted && tries < CLAIM_TRIES_MAX => tries += 1,
+                Err(Error::EpochMoved { .. }) if attempts < CLAIM_RETRIES_MAX => attempts += 1,
+                // After this many claims since the read, the server cannot rule out a late retry of a granted claim. The client
+                // can: no earlier attempt was applied.
+                Err(Error::Forgotten) if !may_be_granted && attempts < CLAIM_RETRIES_MAX => attempts += 1,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Claims the journal under a new name, only if it still belongs to a writer, or is free for one without an epoch that was made at this
-    /// highest number.
+    /// Claims the journal as `writer`, but only if `former` still owns it. If `former` has no epoch, the journal may also be one
+    /// that it could take over at `highest`.
     pub(crate) async fn claim_after(
         &self,
         former: &WriterId,
@@ -191,28 +207,29 @@ impl Journal {
         if epoch.is_some() {
             return self.supersede(former, epoch, writer, deadline).await;
         }
-        // It is known by its name alone, and what it has sent is refused only once a writer of this name was superseded.
+        // Without an epoch, `former` is identified only by its id. Its in-flight writes are rejected only after a writer with
+        // that id has been superseded, so it must own the journal first.
         let epoch = match self.take_over(former, highest, deadline).await {
             Ok(epoch) => Some(epoch),
-            // It was, by an earlier try.
+            // An earlier attempt already superseded it.
             Err(Error::Fenced { writer: holder, .. }) if holder == *writer => None,
             Err(error) => return Err(error),
         };
         match self.supersede(former, epoch, writer, deadline).await {
-            // The first claim was made.
+            // The first of the two claims was applied, so the error is not definite.
             Err(Error::Unavailable { message }) => Err(Error::Unknown { message }),
             outcome => outcome,
         }
     }
 
-    /// Makes a writer that was made without an epoch the journal's, unless it is already: only where its first write would be stored. Returns
-    /// its epoch.
+    /// Makes an epochless writer the journal's owner, if it is not already and its first write would be stored. Returns its
+    /// epoch.
     async fn take_over(&self, writer: &WriterId, highest: SequenceNumber, deadline: Instant) -> Result<WriterEpoch, Error> {
         let known = self.read_settled(deadline).await?;
         if known.writer == *writer {
             return Ok(known.epoch);
         }
-        // The rules know whether it had the journal and lost it.
+        // An empty write lets the state machine check whether this writer has already been superseded.
         let check = Write {
             persistence_id: self.persistence_id.clone(),
             writer: writer.clone(),
@@ -227,7 +244,7 @@ impl Journal {
         Ok(self.claim_as_known(&known, writer, deadline).await?.epoch)
     }
 
-    /// Claims the journal under a new name, only if the former one holds it at this epoch.
+    /// Claims the journal as `writer`, but only if `former` owns it at `epoch`.
     async fn supersede(
         &self,
         former: &WriterId,
@@ -236,7 +253,7 @@ impl Journal {
         deadline: Instant,
     ) -> Result<ClaimReply, Error> {
         let known = self.read_at_the_leader(deadline).await?;
-        // An earlier try may have got through: then the journal is the new name's already.
+        // If an earlier attempt was applied, `writer` already owns the journal.
         let is_ours = known.writer == *writer || known.writer == *former && Some(known.epoch) == epoch;
         if !is_ours {
             return Err(Error::Fenced { epoch: known.epoch, writer: known.writer, highest: known.highest });
@@ -244,7 +261,7 @@ impl Journal {
         self.claim_as_known(&known, writer, deadline).await
     }
 
-    /// Claims the journal, only if nobody else has claimed it since it was known so.
+    /// Claims the journal, but only if it has not been claimed since `known` was read.
     async fn claim_as_known(&self, known: &HighestReply, writer: &WriterId, deadline: Instant) -> Result<ClaimReply, Error> {
         self.send_claim(known, writer, &mut false, deadline).await.map_err(|error| match error {
             Error::EpochMoved { epoch, writer } => Error::Fenced { epoch, writer, highest: known.highest },
@@ -256,57 +273,66 @@ impl Journal {
         self.client.router().random_uuid().into()
     }
 
-    /// A writer without a claim: for those who keep writer, epoch and highest number themselves. Without an epoch it is fenced
-    /// only if its name is among the last 16 that were superseded; else its first stored write takes the journal over, and fences whoever had it.
+    /// Creates a writer without claiming the journal, for callers that track the writer id, epoch and highest sequence number
+    /// themselves.
     ///
-    /// Its writes go one at a time until one is stored as the journal's last: then the number that it goes on from has proved right, and many may
-    /// be in flight. Without a name they always do: another such writer may come between any two. The wait for its turn counts towards a write's deadline.
+    /// A writer without an epoch is fenced only if its id is among the last 16 superseded ids. Otherwise its first stored write
+    /// takes over the journal and fences the previous writer.
+    ///
+    /// Writes are sent one at a time until one is stored as the journal's last. That confirms `highest`, and from then on writes
+    /// are pipelined. A writer with an empty id never pipelines, because another such writer could write between any two of its
+    /// writes. Time spent queued counts toward a write's deadline.
     #[must_use]
     pub fn writer(&self, writer: WriterId, epoch: Option<WriterEpoch>, highest: SequenceNumber) -> JournalWriter {
         let knowledge = if writer.is_empty() { Knowledge::Unfenced } else { Knowledge::Assumed };
         JournalWriter::new(self.in_the_name_of(&writer, epoch), highest, SequenceNumber(0), knowledge)
     }
 
-    /// The writer that a claim made; it numbers its events above those that a snapshot has `covered`.
+    /// Creates the writer for a granted claim. It numbers its events above `covered`, the sequence number of a snapshot.
     pub(crate) fn claimed_writer(&self, writer: &WriterId, claimed: &ClaimReply, covered: SequenceNumber) -> JournalWriter {
         JournalWriter::new(self.in_the_name_of(writer, Some(claimed.epoch)), claimed.highest, covered, Knowledge::Certain)
     }
 
-    /// The same journal, whose deletions and saves of snapshots are made in the name of this writer, and fenced like its writes.
+    /// Returns a handle that deletes and saves snapshots on behalf of `writer`, so that these commands are fenced like its
+    /// writes.
     #[must_use]
     pub fn in_the_name_of(&self, writer: &WriterId, epoch: Option<WriterEpoch>) -> Self {
         Self { writer: writer.clone(), epoch, ..self.clone() }
     }
 
-    /// The events with these numbers, in order: `replay(..)` for all of them.
+    /// Prepares a replay of the events in a range of sequence numbers, in order. Use `replay(..)` for all events.
     pub fn replay(&self, numbers: impl RangeBounds<u64>) -> ReplayRequest {
         ReplayRequest::new(self.clone(), numbers)
     }
 
-    /// The events from a number on, and then those to come, until the stream is dropped.
+    /// Subscribes to the journal: yields the stored events starting at `from`, then new events until the stream is dropped.
     #[must_use]
     pub fn follow(&self, from: u64) -> Follow {
         Follow::new(self.clone(), from)
     }
 
-    /// Everything that an actor needs at start in one call: claim, newest snapshot, the events after it.
+    /// Prepares an actor's recovery, which claims the journal, loads the latest snapshot and replays the events after it in one
+    /// call.
     pub fn recover(&self) -> RecoverRequest {
         RecoverRequest::new(self.clone())
     }
 
-    /// Deletes the events up to a number, inclusive. The call first reads the highest number, as [`Journal::highest`] does: what is written
-    /// after that is never deleted, also not with [`SequenceNumber::MAX`]. The highest number stays.
+    /// Deletes all events up to and including `to`. The journal keeps its highest sequence number.
+    ///
+    /// The call first reads the highest sequence number, as [`Journal::highest`] does. Events written after that read are never
+    /// deleted, even if `to` is [`SequenceNumber::MAX`].
     ///
     /// # Errors
-    /// See [`Error`]. [`Error::Unknown`] says up to which number: whoever tries again names that one, as `MAX` would mean a later one by
-    /// then. [`Journal::highest`] tells it beforehand.
+    ///
+    /// See [`Error`]. The message of [`Error::Unknown`] includes the resolved bound. Retry with that bound, because `MAX` may
+    /// cover newer events by then. To know the bound in advance, call [`Journal::highest`] first.
     pub async fn delete_to(&self, to: SequenceNumber, deletion: Deletion) -> Result<DeleteReply, Error> {
         let deadline = self.deadline();
-        // A number that exists now: sent again after a foreign write came in between, it means the same.
+        // Resolve the bound to an existing number, so that a retry means the same even if another write arrives in between.
         let is_acknowledged = to < SequenceNumber::MAX && to <= self.read_at_the_leader(deadline).await?.highest;
         let to = match is_acknowledged {
             true => to,
-            // A write that the leader has taken in comes before the deletion, and is meant.
+            // Writes that the leader has already accepted precede the deletion, and are included in it.
             false => to.min(self.read_settled(deadline).await?.highest),
         };
         let delete = DeleteTo {
@@ -319,13 +345,13 @@ impl Journal {
         let request = self.command(RequestKind::DeleteTo, &v1::DeleteToRequest::from(delete), deadline);
         match request.call(self.client.router()).await {
             Ok(response::Kind::DeleteTo(deleted)) => DeleteReply::try_from(deleted).map_err(Error::unreadable),
-            Ok(_) => Err(Error::of_another_kind()),
+            Ok(_) => Err(Error::unexpected_response()),
             Err(Error::Unknown { message }) => Err(Error::Unknown { message: format!("deletion up to {to}: {message}") }),
             Err(error) => Err(error),
         }
     }
 
-    /// A request for the pipeline of the journal's leader.
+    /// Builds a request for the pipeline of the journal's leader.
     pub(crate) fn command(&self, kind: RequestKind, message: &impl Message, deadline: Instant) -> Request {
         Request { target: self.target(), kind, body: message.encode_to_vec().into(), deadline }
     }
@@ -341,18 +367,18 @@ impl Journal {
         let request = self.command(RequestKind::Claim, &v1::ClaimRequest::from(claim), deadline);
         match request.call_as_part(self.client.router(), may_be_granted).await? {
             response::Kind::Claim(response) => ClaimReply::try_from(response).map_err(Error::unreadable),
-            _ => Err(Error::of_another_kind()),
+            _ => Err(Error::unexpected_response()),
         }
     }
 
-    /// What a command is made from.
+    /// Reads the committed journal state that a command is based on.
     pub(crate) async fn read_at_the_leader(&self, deadline: Instant) -> Result<HighestReply, Error> {
-        // The command that follows goes behind the log anyway.
+        // No need to wait for pending writes: the command that follows is appended to the log after them.
         let request = v1::HighestRequest { acknowledged_only: true, ..self.highest_request(Freshness::Strong) };
         self.read_highest(self.target(), request, deadline).await
     }
 
-    /// The same for a command that means the writes and saves before it, also those that are not acknowledged yet (decision 57).
+    /// Like [`Self::read_at_the_leader`], but includes unacknowledged writes and saves, for a command that must cover them.
     pub(crate) async fn read_settled(&self, deadline: Instant) -> Result<HighestReply, Error> {
         self.read_highest(self.target(), self.highest_request(Freshness::Strong), deadline).await
     }
@@ -370,7 +396,7 @@ impl Journal {
         let request = Request { target, kind: RequestKind::Highest, body, deadline };
         match request.call(self.client.router()).await? {
             response::Kind::Highest(response) => HighestReply::try_from(response).map_err(Error::unreadable),
-            _ => Err(Error::of_another_kind()),
+            _ => Err(Error::unexpected_response()),
         }
     }
 
@@ -386,17 +412,17 @@ impl Journal {
         self.freshness
     }
 
-    /// Who carries out its commands.
+    /// The target of commands.
     pub(crate) fn target(&self) -> Target {
         Target::Slice(self.slice)
     }
 
-    /// Who answers its reads.
+    /// The target of reads.
     pub(crate) fn read_target(&self) -> Target {
         self.read_at.clone().map_or(Target::Slice(self.slice), Target::Address)
     }
 
-    /// In whose name writes, deletions and saves are made.
+    /// The writer id and epoch attached to writes, deletions and saves.
     pub(crate) fn identity(&self) -> (&WriterId, Option<WriterEpoch>) {
         (&self.writer, self.epoch)
     }

@@ -1,17 +1,29 @@
-//! The client of Cairn: journals and snapshots of persistent actors.
+//! The client library for Cairn, a replicated journal and snapshot store for persistent actors.
 //!
-//! Where to start reading: [`Cairn`] connects; [`Journal`] is a handle on one journal; [`JournalWriter`] writes to it, with many
-//! writes in flight; [`Replay`] and [`Follow`] are its events. `examples/hello.rs` is a first journal in ten lines.
+//! # Overview
 //!
-//! What a call promises
-//! - It is tried again, also at other nodes, until its outcome is known or its deadline ends. Every try is the same command, and
-//!   takes effect once. Only a write that has [waited long for room](Builder::in_flight_bytes_max), and a snapshot that has for its turn, may make way sooner.
-//! - At the deadline it ends with [`Error::Unknown`] if it may have taken effect, and with [`Error::Unavailable`] if it certainly
-//!   has not: never with a guess.
-//! - Reads are linearizable unless a weaker freshness is asked for.
+//! - [`Cairn`] connects to a cluster.
+//! - [`Journal`] is a handle to one journal and its snapshots.
+//! - [`JournalWriter`] appends events, with many writes in flight.
+//! - [`Replay`] reads stored events, and [`Follow`] subscribes to new ones.
+//! - [`memory`] provides an in-memory cluster for unit tests.
 //!
-//! Time is tokio's, connections come from a [`Connector`], random choices from a seed: the same client runs over TCP, over an
-//! embedded node and in a simulation.
+//! `examples/hello.rs` is a complete program in ten lines.
+//!
+//! # Guarantees
+//!
+//! - A call is retried, on other nodes if necessary, until its outcome is known or its deadline expires. Every attempt sends the
+//!   same command, which takes effect at most once.
+//! - At the deadline, a call fails with [`Error::Unknown`] if it may have taken effect, and with [`Error::Unavailable`] if it
+//!   definitely has not.
+//! - Under [back-pressure](Builder::in_flight_bytes_max), a write or snapshot save that has been queued for a long time may be
+//!   shed before its deadline.
+//! - Reads are linearizable unless a weaker [`Freshness`] is requested.
+//!
+//! # Determinism
+//!
+//! The client takes time from Tokio, connections from a [`Connector`] and randomness from a [seed](Builder::seed). The same code
+//! therefore runs over TCP, against an embedded node and in a simulation.
 
 #![warn(missing_debug_implementations)]
 
@@ -44,24 +56,23 @@ pub use cairn_machine::{
 };
 pub use cluster::Cluster;
 pub use error::Error;
-pub use transport::connector::{Connecting, Connector, Io};
-// The actor layer has streams that make reads of their own.
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
 pub use journal::{Deletion, Journal};
-#[doc(hidden)]
-pub use stream::resumable::attended;
-// The actor layer has such deadlines too.
+pub use transport::connector::{Connecting, Connector, Io};
+// For the actor crate, whose streams make their own reads.
 pub use listing::Journals;
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
 pub use snapshot::{NewSnapshot, Snapshot, Transfer};
+#[doc(hidden)]
+pub use stream::resumable::attended;
 #[doc(hidden)]
 pub use timer::lazy::LazyTimer;
 pub use transport::activity::ServerActivity;
 pub use write::{Appended, NewEvent, ReturnedWrite, Write, check_atomic_write};
 pub use writer::{JournalWriter, Submitted};
 
-// The actor layer waits for answers too.
+// For the actor crate, which also waits for responses with deadlines.
 #[doc(hidden)]
 pub use timer::deadline_in;
 pub use timer::shared::answer_by;

@@ -1,4 +1,4 @@
-//! Listing journals, page by page.
+//! Paginated listing of journals.
 
 use cairn_api::{Freshness, Listing, v1};
 use futures::future::{BoxFuture, Shared};
@@ -9,10 +9,11 @@ use crate::error::Error;
 use crate::limits::LIST_PAGE_JOURNALS;
 use crate::routing::router::{Effect, Target};
 use crate::stream::resumable::attended;
-use crate::transport::node_channels::tries;
+use crate::transport::node_channels::rpc_attempt;
 
-/// The journals whose persistence id begins with a prefix, in bytewise order. Pages are read as they are needed; each page is as
-/// fresh as asked for when it is read.
+/// Lists the journals whose persistence id starts with a prefix, in bytewise order. Returned by [`Cairn::journals`].
+///
+/// Pages are fetched on demand. The requested freshness applies to each page at the time it is fetched.
 #[derive(Clone, Debug)]
 pub struct Journals {
     client: Cairn,
@@ -23,7 +24,7 @@ pub struct Journals {
     target: Target,
     page: std::vec::IntoIter<Listing>,
     is_more: bool,
-    /// The next page, once it is asked for: it outlives a call that is dropped.
+    /// The pending request for the next page. It survives cancellation of `next`.
     fetching: Option<Fetching>,
 }
 
@@ -44,36 +45,44 @@ impl Journals {
         }
     }
 
-    /// Begins after this persistence id.
+    /// Starts the listing after this persistence id.
     #[must_use]
     pub fn after(self, persistence_id: impl Into<String>) -> Self {
         Self { after: persistence_id.into(), fetching: None, ..self }
     }
 
-    /// Reads at most so many journals at first, for whoever takes hardly more of them, and up to twice as many in each further page. A page
-    /// holds 1,000 by default, and never more.
+    /// Sets the size of the first page, for callers that need only a few journals.
+    ///
+    /// Each further page doubles in size. The default and maximum page size is 1,000.
     #[must_use]
     pub fn first_page_of(mut self, journals: usize) -> Self {
         self.page_journals_max = u32::try_from(journals).unwrap_or(u32::MAX).clamp(1, LIST_PAGE_JOURNALS);
         self
     }
 
-    /// How fresh the listing must be; linearizable by default. [`Freshness::AtLeast`] is of one journal, and [`Error::Invalid`] here.
+    /// Sets the consistency level. The default is linearizable.
+    ///
+    /// [`Freshness::AtLeast`] refers to a single journal, and makes the listing fail with [`Error::Invalid`].
     #[must_use]
     pub fn with_freshness(self, freshness: Freshness) -> Self {
         Self { freshness, fetching: None, ..self }
     }
 
-    /// Reads from this node alone: `host:port`.
+    /// Reads only from the node at `address` (`host:port`).
     #[must_use]
     pub fn read_at(self, address: impl Into<String>) -> Self {
         Self { target: Target::Address(address.into()), fetching: None, ..self }
     }
 
-    /// The next journal; none after the last. A call that is dropped loses nothing: the next one waits for the same page, within the same deadline.
+    /// Returns the next journal, or `None` at the end of the listing.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The next call waits for the same page, with the same deadline.
     ///
     /// # Errors
-    /// See [`Error`]; calling again tries the same page again.
+    ///
+    /// See [`Error`]. Calling again retries the same page.
     pub async fn next(&mut self) -> Result<Option<Listing>, Error> {
         loop {
             if let Some(listing) = self.page.next() {
@@ -86,33 +95,34 @@ impl Journals {
         }
     }
 
-    /// All that are left, in memory.
+    /// Collects all remaining journals into a vector.
     ///
     /// # Errors
+    ///
     /// See [`Error`].
     pub async fn collect_all(self) -> Result<Vec<Listing>, Error> {
         self.into_stream().try_collect().await
     }
 
-    /// All that are left, as a stream that ends after its first error.
+    /// Converts the listing into a stream of the remaining journals. The stream ends after its first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Listing, Error>> + Send + Unpin {
         Box::pin(stream::try_unfold(self, |mut journals| async { Ok(journals.next().await?.map(|listing| (listing, journals))) }))
     }
 
-    fn ask(&self) -> Fetching {
+    fn request_page(&self) -> Fetching {
         let request = v1::ListRequest {
             prefix: self.prefix.clone(),
             after: self.after.clone(),
             limit: self.page_journals_max,
             freshness: Some(self.freshness.into()),
         };
-        let attempt = tries(request, |node, request| async move { node.journal().list(request).await });
+        let attempt = rpc_attempt(request, |node, request| async move { node.journal().list(request).await });
         let (client, target) = (self.client.clone(), self.target.clone());
         attended(async move { client.router().call(&target, Effect::Read, client.deadline(), attempt).await }).boxed().shared()
     }
 
     async fn fetch(&mut self) -> Result<(), Error> {
-        let fetching = self.fetching.take().unwrap_or_else(|| self.ask());
+        let fetching = self.fetching.take().unwrap_or_else(|| self.request_page());
         let fetched = self.fetching.insert(fetching).await;
         self.fetching = None;
         let page = fetched?;
@@ -120,7 +130,7 @@ impl Journals {
         let listings = listings.map_err(Error::unreadable)?;
         match listings.last() {
             Some(last) => last.persistence_id.as_str().clone_into(&mut self.after),
-            None if page.more => return Err(Error::protocol("an empty page that is not the last")),
+            None if page.more => return Err(Error::protocol("received an empty page before the end of the listing")),
             None => {}
         }
         self.is_more = page.more;

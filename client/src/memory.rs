@@ -1,9 +1,14 @@
-//! A cluster in memory: the real rules and the real client without processes, ports or files, for the unit tests of users.
+//! An in-memory cluster for unit tests: the real state machine and the real client, without processes, ports or files.
 //!
-//! Everything that a client can see is there, over in-process connections, so that the code under test is the code of
-//! production. What is not there is durability and consensus: all nodes share one state, no quorum is counted, and who leads changes by
-//! [`MemoryCairn::lead`] alone; changes of the members and hand-overs are refused. Failures can be injected. Its clock is tokio's, and begins at the first
-//! command with 2023-11-14 22:13:20 UTC: timestamps are not those of today, and repeat from run to run where that clock is paused.
+//! The whole client API is served over in-process connections, so tests exercise production code. Faults can be injected. The
+//! differences from a real cluster are:
+//!
+//! - There is no durability or consensus. All nodes share one state, and no quorum is required.
+//! - The leader changes only through [`MemoryCairn::lead`]. Membership changes and leadership transfers are rejected.
+//! - The clock is Tokio's, and starts at 2023-11-14 22:13:20 UTC with the first command. With a paused clock, timestamps are the
+//!   same in every run.
+//!
+//! # Examples
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), cairn_client::Error> {
@@ -14,11 +19,11 @@
 //! # Ok(()) }
 //! ```
 
-mod answers;
 mod cluster_service;
 mod following;
 mod journal_service;
 mod network;
+mod responses;
 mod snapshot_service;
 mod world;
 
@@ -31,10 +36,10 @@ use crate::transport::connector::{Connecting, Connector};
 pub use world::Fault;
 use world::{StreamEnd, World};
 
-/// Shards of a cluster in memory: more than one, so that code which relies on one is found out.
+/// More than one, to expose code that assumes a single shard.
 const SHARDS: u16 = 4;
 
-/// A cluster in memory. Cheap to clone; it lives as long as a clone or a client of it.
+/// An in-memory cluster. Clones are cheap, and the cluster lives as long as any clone or client of it.
 #[derive(Clone, derive_more::Debug)]
 #[debug("MemoryCairn {{ .. }}")]
 pub struct MemoryCairn {
@@ -42,87 +47,92 @@ pub struct MemoryCairn {
 }
 
 impl MemoryCairn {
-    /// A cluster of one.
+    /// Creates a single-node cluster.
     #[must_use]
     pub fn new() -> Self {
         Self::with_nodes(1)
     }
 
-    /// A cluster of several nodes, of which the first leads every shard.
+    /// Creates a cluster of `nodes` nodes. Node 0 leads every shard.
     ///
     /// # Panics
-    /// If there are no nodes.
+    ///
+    /// Panics if `nodes` is zero.
     #[must_use]
     pub fn with_nodes(nodes: u16) -> Self {
-        assert!(nodes > 0, "a cluster has nodes");
+        assert!(nodes > 0, "a cluster needs at least one node");
         Self { world: Arc::new(World::new(nodes, SHARDS)) }
     }
 
-    /// A client of it.
+    /// Returns a new client with the default settings.
     #[must_use]
     pub fn client(&self) -> Cairn {
-        self.builder().build().expect("the addresses in memory are addresses")
+        self.builder().build().expect("in-memory addresses are valid")
     }
 
-    /// A client of it with settings of its own. Its random choices are the same in each run, and others than those of the clients that
-    /// were made before it.
+    /// Returns a builder for a client of this cluster. Each builder gets a different seed, and the seeds are the same in every
+    /// run.
     #[must_use]
     pub fn builder(&self) -> Builder {
         Cairn::builder().endpoints(self.addresses()).connector(self.clone()).seed(self.world.next_seed()).fixed_members()
     }
 
-    /// Where its nodes are reached through its connector.
+    /// Returns the addresses of the nodes. They are reachable only with this cluster as the [`Connector`].
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.world.addresses()
     }
 
-    /// Makes another node the leader of every shard.
+    /// Makes `node` the leader of every shard.
     ///
     /// # Panics
-    /// If there is no such node; they count from 0.
+    ///
+    /// Panics if the node does not exist. Nodes are numbered from 0.
     pub fn lead(&self, node: u16) {
         self.world.lead(Some(self.world.existing(node)));
     }
 
-    /// Leaves the shards without a leader: nothing is carried out, and no read is linearizable.
+    /// Leaves all shards without a leader, so that commands and linearizable reads fail.
     pub fn depose(&self) {
         self.world.lead(None);
     }
 
-    /// Takes a node off the network: its connections break, and new ones are refused. Nobody is elected in its place, and the leader goes on
-    /// without any other.
+    /// Disconnects a node: its connections are closed, and new ones are refused.
+    ///
+    /// No election takes place, and the leader keeps working even without any other node.
     ///
     /// # Panics
-    /// If there is no such node; they count from 0.
+    ///
+    /// Panics if the node does not exist. Nodes are numbered from 0.
     pub fn stop(&self, node: u16) {
         self.world.stop(self.world.existing(node));
     }
 
-    /// Brings a node back to the network.
+    /// Reconnects a stopped node.
     ///
     /// # Panics
-    /// If there is no such node; they count from 0.
+    ///
+    /// Panics if the node does not exist. Nodes are numbered from 0.
     pub fn start(&self, node: u16) {
         self.world.start(self.world.existing(node));
     }
 
-    /// Breaks every connection; new ones can be made.
+    /// Closes all open connections. New ones are still accepted.
     pub fn break_connections(&self) {
         self.world.break_connections();
     }
 
-    /// Asks `choose` for each valid command that reaches a leader what shall happen to it.
+    /// Injects faults: `choose` is called for each valid command that reaches the leader, and decides what happens to it.
     pub fn inject(&self, choose: impl FnMut(&Command) -> Fault + Send + 'static) {
         self.world.inject(Box::new(choose));
     }
 
-    /// Breaks every stream of events or of a snapshot that is opened from now on after so many messages; none leaves those whole.
+    /// Makes event and snapshot streams that are opened from now on fail after `messages` messages. `None` disables the fault.
     pub fn break_streams_after(&self, messages: Option<usize>) {
         self.world.end_streams(messages.map(|whole| (whole, StreamEnd::Break)));
     }
 
-    /// As [`MemoryCairn::break_streams_after`], by nodes that hang: nothing more comes, and no connection breaks.
+    /// Like [`MemoryCairn::break_streams_after`], but the streams stall: nothing more is sent, and the connection stays open.
     pub fn silence_streams_after(&self, messages: Option<usize>) {
         self.world.end_streams(messages.map(|whole| (whole, StreamEnd::Silence)));
     }

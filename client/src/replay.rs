@@ -1,4 +1,4 @@
-//! Replay: the events of a journal in order.
+//! Replay: streams the events of a journal in order, from one consistent state.
 
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
@@ -14,48 +14,55 @@ use crate::error::Error;
 use crate::journal::Journal;
 use crate::routing::attempt::Failed;
 use crate::routing::router::Target;
-use crate::stream::resumable::{Cursor, Flow, Messages, shorter_history, stream_of};
+use crate::stream::resumable::{Cursor, Messages, ResumableStream, shorter_history, stream_of};
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::RequestKind;
 
-/// The events of a journal in order: a stream that goes on by itself after a broken connection.
+/// A stream of a journal's events, in order. Returned by [`ReplayRequest::start`].
 ///
-/// A gap between numbers is one that the writer left. Events that are deleted are left out, unless asked for; if the next events are
-/// deleted permanently, or in any way while the connection is broken, the replay ends with [`Error::Gone`], as it is of no one state any more. What is written
-/// after it began is not part of it.
+/// The stream reflects the journal at the time it was opened, and resumes automatically after a connection failure. Later writes
+/// are not included. Deleted events are omitted unless [requested](ReplayRequest::include_deleted), and any other gap in the
+/// sequence numbers was left by the writer.
 ///
-/// The payloads of events that came in one message share its memory, here as in follows: who keeps a few of many for long keeps them
-/// [`detached`](StoredEvent::detached).
+/// The stream fails with [`Error::Gone`] if it can no longer deliver that state. This happens when undelivered events are deleted
+/// permanently, or are deleted in any way while the connection is down.
 ///
-/// What has arrived and is not read takes up to 1 MiB, of 1 GiB for all reads at one node: who keeps more than a thousand long ones unread holds up the others.
+/// # Memory
+///
+/// The payloads of events from the same message share one buffer, as they do in subscriptions. To keep a few events for a long
+/// time, use [`StoredEvent::detached`].
+///
+/// Each replay buffers up to 1 MiB of unread data, out of 1 GiB for all reads from one node. Leaving more than about 1,000 long
+/// replays unread blocks the other reads.
 #[derive(derive_more::Debug)]
 #[debug("Replay {{ .. }}")]
 pub struct Replay {
-    pub(crate) flow: Flow<ReplayCursor>,
+    pub(crate) inner: ResumableStream<ReplayCursor>,
 }
 
 stream_of!(Replay, StoredEvent);
 
-/// The state that a replay is of, however often its connection broke.
+/// The journal state that a replay reflects. It is not affected by reconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayEnd {
-    /// The journal's true highest number, whatever was asked for.
+    /// The journal's highest sequence number, regardless of the requested range.
     pub highest: SequenceNumber,
-    /// Events up to this are deleted.
+    /// The delete watermark: events up to this sequence number are deleted.
     pub deleted_to: SequenceNumber,
 }
 
 impl Replay {
-    /// The journal's true highest number and its delete watermark: once the stream has ended without an error.
+    /// Returns the journal's highest sequence number and delete watermark, or `None` until the stream has completed successfully.
     #[must_use]
     pub fn end(&self) -> Option<ReplayEnd> {
-        *self.flow.mark()
+        *self.inner.mark()
     }
 
-    /// All events that are left, in memory.
+    /// Collects all remaining events into a vector.
     ///
     /// # Errors
-    /// The first that the stream meets.
+    ///
+    /// Returns the first error that the stream yields.
     pub async fn collect_all(mut self) -> Result<Vec<StoredEvent>, Error> {
         let mut events = Vec::new();
         while let Some(event) = self.next().await? {
@@ -65,9 +72,9 @@ impl Replay {
     }
 }
 
-/// Which events of a journal to replay.
+/// A builder for a replay. Returned by [`Journal::replay`].
 #[derive(Clone, Debug)]
-#[must_use = "nothing is read before it is started"]
+#[must_use = "nothing is read until `start` is called"]
 pub struct ReplayRequest {
     journal: Journal,
     from: SequenceNumber,
@@ -82,26 +89,26 @@ impl ReplayRequest {
         Self { journal, from, to, max: SequenceNumber::MAX.0, include_deleted: false }
     }
 
-    /// How many stored events at most. That may be within an atomic write.
+    /// Limits the number of events. The limit may end the replay in the middle of an atomic write.
     pub fn max(mut self, events: u64) -> Self {
         self.max = events.min(SequenceNumber::MAX.0);
         self
     }
 
-    /// Logically deleted events too, marked as such.
+    /// Includes logically deleted events, with [`StoredEvent::deleted`] set.
     pub fn include_deleted(mut self) -> Self {
         self.include_deleted = true;
         self
     }
 
-    /// Gives the replay. It begins when it is first polled, and is of the state that it finds then.
+    /// Creates the stream. It connects when it is first polled, and reflects the journal at that time.
     #[must_use]
     pub fn start(self) -> Replay {
-        Replay { flow: Flow::new(ReplayCursor::new(self)) }
+        Replay { inner: ResumableStream::new(ReplayCursor::new(self)) }
     }
 }
 
-/// Both bounds, inclusive, within what a sequence number can be.
+/// Converts a range into inclusive bounds, clamped to valid sequence numbers.
 fn bounds(numbers: &impl RangeBounds<u64>) -> (SequenceNumber, SequenceNumber) {
     let from = match numbers.start_bound() {
         Bound::Included(from) => *from,
@@ -117,62 +124,62 @@ fn bounds(numbers: &impl RangeBounds<u64>) -> (SequenceNumber, SequenceNumber) {
     (SequenceNumber(from.clamp(1, last)), SequenceNumber(if from > last { 0 } else { to.min(last) }))
 }
 
-/// The state of a journal, as far as it decides which events a replay shows.
+/// The parts of a journal's state that determine which events a replay returns.
 #[derive(Clone, Copy)]
 struct State {
     end: ReplayEnd,
-    /// Events up to this are gone, for those too who ask for deleted ones.
+    /// Events up to this number are permanently deleted.
     removed_to: SequenceNumber,
 }
 
-/// Where a replay stands.
+/// The resume point of a replay.
 ///
-/// Numbers rise, so up to its highest number a state changes by deletions alone. A stream that is opened anew is asked for no more than
-/// that, and goes on with the same events unless some of those that are left have been deleted.
+/// Sequence numbers only increase, so up to the original highest number the journal changes only by deletion. A reopened stream
+/// requests no more than that range, and so returns the same events unless some of the remaining ones were deleted.
 pub(crate) struct ReplayCursor {
     request: ReplayRequest,
     target: Target,
-    /// The state that the events are of: as the first stream of which anything was handed out says.
+    /// The state being replayed, as reported by the first stream that delivered anything.
     state: Option<State>,
-    /// Whether something of that state was handed out: what follows must be of it, too.
-    has_begun: bool,
+    /// Whether anything from that state was delivered, in which case the rest must come from the same state.
+    has_started: bool,
     /// Whether the next message is the first of its stream.
     is_opening: bool,
     is_done: bool,
-    /// Only the first try is a short read: it may have failed for all that came before it in the pipeline.
+    /// Only the first attempt is an inline read, because it may have failed due to requests ahead of it in the pipeline.
     was_tried: bool,
 }
 
 impl ReplayCursor {
     pub(crate) fn new(request: ReplayRequest) -> Self {
         let target = request.journal.read_target();
-        Self { request, target, state: None, has_begun: false, is_opening: true, is_done: false, was_tried: false }
+        Self { request, target, state: None, has_started: false, is_opening: true, is_done: false, was_tried: false }
     }
 
-    /// The same, after a snapshot that the events belong to.
-    pub(crate) fn behind_snapshot(self) -> Self {
-        Self { has_begun: true, ..self }
+    /// Marks the replay as started, because a snapshot of the same state was already delivered.
+    pub(crate) fn after_snapshot(self) -> Self {
+        Self { has_started: true, ..self }
     }
 
-    /// The last number that may still come.
+    /// The last sequence number that the replay may still return.
     fn last(&self) -> SequenceNumber {
         self.state.map_or(self.request.to, |state| self.request.to.min(state.end.highest))
     }
 
-    /// How fresh the node must be that is asked. One that goes on with a state has all events of it, however little was asked for.
+    /// The freshness to request. A node that resumes a replay must have all its events, however weak the original freshness was.
     fn freshness(&self) -> Freshness {
         match self.request.journal.freshness() {
             Freshness::AtLeast(_) | Freshness::Local if self.state.is_some() => Freshness::AtLeast(self.last().0),
-            asked => asked,
+            requested => requested,
         }
     }
 
-    /// Up to where events of a state are not shown.
+    /// The sequence number up to which events are omitted in `state`.
     fn hidden_to(&self, state: State) -> SequenceNumber {
         if self.request.include_deleted { state.removed_to } else { state.end.deleted_to }
     }
 
-    /// A stream begins, of this state.
+    /// Records the state reported by a new stream, and checks that it can continue the replay.
     fn opened(&mut self, state: State) -> Result<(), Error> {
         self.is_opening = false;
         let Some(first) = self.state else {
@@ -181,14 +188,17 @@ impl ReplayCursor {
         };
         let (from, last) = (self.request.from.max(SequenceNumber(self.hidden_to(first).0 + 1)), self.last());
         if from > last || self.request.max == 0 {
-            // Nothing is left but to hear so.
+            // Only the end marker remains.
             return Ok(());
         }
         if state.end.highest < last {
-            return Err(shorter_history(format_args!("the journal ends at {}, and had {last}", state.end.highest)));
+            return Err(shorter_history(format_args!(
+                "the journal ends at sequence number {}, but had reached {last}",
+                state.end.highest
+            )));
         }
         if self.hidden_to(state) >= from {
-            let message = format!("the connection broke, and events from {from} on were deleted before it was there again");
+            let message = format!("events from sequence number {from} onward were deleted while the replay was reconnecting");
             return Err(Error::Gone { message });
         }
         Ok(())
@@ -222,7 +232,7 @@ impl Cursor for ReplayCursor {
         let call_deadline = self.client().call_deadline();
         Box::pin(async move {
             if !was_tried
-                && let Some(messages) = node.read_short(RequestKind::Replay, &request, call_deadline).await?.into_messages()
+                && let Some(messages) = node.read_inline(RequestKind::Replay, &request, call_deadline).await?.into_messages()
             {
                 return Ok(futures::stream::iter(messages).boxed());
             }
@@ -233,24 +243,24 @@ impl Cursor for ReplayCursor {
 
     fn take(&mut self, message: v1::ReplayResponse) -> Result<Vec<StoredEvent>, Error> {
         if self.is_opening {
-            let state = message.state.ok_or_else(|| Error::protocol("a replay that does not say of which state it is"))?;
+            let state = message.state.ok_or_else(|| Error::protocol("the first replay message has no journal state"))?;
             let end =
                 ReplayEnd { highest: number("highest", state.highest)?, deleted_to: number("deleted_to", state.deleted_to)? };
             self.opened(State { end, removed_to: number("removed_to", state.removed_to)? })?;
         }
         let mut events = message.events.decode().map_err(Error::unreadable)?;
         for stored in &mut events {
-            // As it was in the state that is replayed, whatever has been deleted since.
+            // Set the flag from the replayed state, ignoring later deletions.
             stored.deleted = self.state.is_some_and(|state| stored.event.sequence_number <= state.end.deleted_to);
         }
         if let Some(last) = events.last() {
             if events[0].event.sequence_number < self.request.from || events.len() as u64 > self.request.max {
-                return Err(Error::protocol("events that were not asked for"));
+                return Err(Error::protocol("received events outside the requested range"));
             }
-            // A stream that breaks goes on behind the last event; behind the last number there is nothing.
+            // Resume after the last event. If that has the maximum number, nothing follows it.
             self.request.from = SequenceNumber(last.event.sequence_number.0 + 1);
             self.request.max -= events.len() as u64;
-            self.has_begun = true;
+            self.has_started = true;
         }
         self.is_done = message.end.is_some();
         Ok(events)
@@ -264,18 +274,18 @@ impl Cursor for ReplayCursor {
         self.state.filter(|_| self.is_done).map(|state| state.end)
     }
 
-    /// The end is known behind the last event only.
-    fn mark_behind(_: &StoredEvent) -> Option<Option<ReplayEnd>> {
+    /// The end state is reported only after the last event.
+    fn mark_after(_: &StoredEvent) -> Option<Option<ReplayEnd>> {
         None
     }
 
-    fn silence_max(&self) -> Duration {
-        self.client().router().silence_max(self.client().call_deadline())
+    fn idle_timeout(&self) -> Duration {
+        self.client().router().idle_timeout(self.client().call_deadline())
     }
 
     fn broken(&mut self) {
         self.is_opening = true;
-        if !self.has_begun {
+        if !self.has_started {
             self.state = None;
         }
     }
@@ -291,10 +301,10 @@ mod tests {
     use crate::memory::MemoryCairn;
 
     #[tokio::test]
-    async fn a_replay_of_any_replica_goes_on_at_one_that_is_not_behind() {
-        let journal = MemoryCairn::new().client().journal("account").expect("a good id").with_freshness(Freshness::Local);
+    async fn local_replay_resumes_only_on_a_caught_up_replica() {
+        let journal = MemoryCairn::new().client().journal("account").expect("valid id").with_freshness(Freshness::Local);
         for (to, last) in [(u64::MAX, 10), (7, 7)] {
-            let mut cursor = ReplayCursor::new(journal.replay(..=to)).behind_snapshot();
+            let mut cursor = ReplayCursor::new(journal.replay(..=to)).after_snapshot();
             assert_eq!(cursor.freshness(), Freshness::Local);
             let state = Some(v1::ReplayEnd { highest: 10, ..v1::ReplayEnd::default() });
             cursor.take(v1::ReplayResponse { state, ..v1::ReplayResponse::default() }).expect("a first message");

@@ -1,4 +1,4 @@
-//! Snapshots of one persistence id.
+//! Snapshot operations on a journal: save, load, list and delete. Large snapshots are uploaded in chunks.
 
 mod abort_upload;
 pub(crate) mod save_queue;
@@ -17,80 +17,92 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::journal::Journal;
-use crate::limits::{OVERTAKEN_TRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_TRIES_MAX};
+use crate::limits::{OVERTAKEN_RETRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_RETRIES_MAX};
 use crate::routing::attempt::Failed;
 use crate::routing::router::Effect;
-use crate::snapshot::save_queue::Place;
+use crate::snapshot::save_queue::SaveTicket;
 use crate::stream::download::{Incoming, Incomplete};
 use crate::transport::activity::ServerActivity;
-use crate::transport::node_channels::tries;
+use crate::transport::node_channels::rpc_attempt;
 use crate::transport::pipeline::RequestKind;
-use abort_upload::Withdrawal;
+use abort_upload::UploadAbort;
 
-/// A state to be saved.
+/// A snapshot to save with [`Journal::save_snapshot`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewSnapshot {
-    /// The number of the last event that it covers; 0 is legal.
+    /// The sequence number of the last event that the snapshot covers. May be 0.
     pub sequence_number: SequenceNumber,
-    /// The state; up to 256 MiB.
+    /// The serialized state, up to 256 MiB.
     pub payload: Payload,
-    /// Optional metadata; at most 64 KiB.
+    /// Optional metadata, up to 64 KiB.
     pub metadata: Option<Payload>,
-    /// Kept as it is; none = the leader's clock, in milliseconds since 1970 UTC.
+    /// A timestamp that is stored unchanged. `None` uses the leader's clock, in milliseconds since the Unix epoch.
     pub timestamp: Option<i64>,
 }
 
-/// A saved state.
+/// A stored snapshot.
 #[derive(Clone, derive_more::Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// What it is.
+    /// The snapshot's sequence number, timestamp and other attributes.
     pub info: SnapshotInfo,
-    /// Its bytes.
+    /// The serialized state.
     #[debug(skip)]
     pub bytes: Bytes,
 }
 
 impl From<Snapshot> for Payload {
-    /// What was saved, as its serializer reads it.
+    /// Returns the saved bytes with their serializer id and manifest.
     fn from(snapshot: Snapshot) -> Self {
         let Snapshot { info, bytes } = snapshot;
         Self { serializer_id: info.serializer_id, manifest: info.manifest, bytes }
     }
 }
 
-/// How far a large snapshot has come on its way to the cluster, or from there.
+/// The progress of a large snapshot upload or download. See [`Journal::with_transfers_told`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Transfer {
-    /// Bytes that have arrived.
+    /// Bytes transferred so far.
     pub bytes: u64,
-    /// Its size in bytes.
+    /// The size of the snapshot in bytes.
     pub bytes_total: u64,
 }
 
 impl Journal {
-    /// Saves a snapshot, replacing one at the same number: whole or not at all. One above 512 KiB travels in chunks; of these a client sends
-    /// four at a time to a shard, and the others wait for their turn, for half of their time at most. So do smaller ones, of which 4 MiB are on their way, or 512 KiB to each of many shards.
+    /// Saves a snapshot atomically, replacing any snapshot at the same sequence number.
     ///
-    /// A client saves those of one journal one after the other, in the order of the calls: of several at one number the last one stays. One
-    /// that was dropped, or whose outcome is [`Error::Unknown`], may still come behind those after it, but replaces none of them. The chunks of a
-    /// large one that fails or is dropped are withdrawn; where that does not arrive, as when the process ends before
-    /// [`uploads_ended`](crate::Cairn::uploads_ended), they keep one of their shard's 64 places for two minutes.
+    /// # Ordering
+    ///
+    /// A client performs the saves of one journal sequentially, in call order, so the last save at a sequence number wins. A save
+    /// that was dropped or failed with [`Error::Unknown`] may still be applied after later saves, but never replaces one of them.
+    ///
+    /// # Concurrency limits
+    ///
+    /// Snapshots larger than 512 KiB are uploaded in chunks, and a client runs at most four uploads per shard. Smaller snapshots
+    /// are limited to 4 MiB in flight, divided among the shards, with at least 512 KiB per shard. A save waits for these limits
+    /// for at most half of its remaining time.
+    ///
+    /// # Cancellation
+    ///
+    /// If a chunked save fails or is dropped, the client aborts the upload. If the abort does not reach the server, the chunks
+    /// occupy one of the shard's 64 upload slots for two minutes. To avoid this at process exit, wait for
+    /// [`Cairn::uploads_ended`](crate::Cairn::uploads_ended).
     ///
     /// # Errors
+    ///
     /// See [`Error`].
     pub async fn save_snapshot(&self, snapshot: NewSnapshot) -> Result<SaveReply, Error> {
         let deadline = self.deadline();
         let bytes = snapshot.payload.bytes.clone();
         let save = self.checked_save(snapshot)?;
-        let place = self.client().save_order().place(self.persistence_id());
-        // In a task of its own, which ends when the call is dropped: one that is kept and not polled would hold up those behind it.
+        let ticket = self.client().save_queues().enqueue(self.persistence_id());
+        // Run in a task that is aborted on drop. Otherwise a future that is kept but not polled would block later saves.
         let mut saving = JoinSet::new();
-        saving.spawn(ServerActivity::passed_on(self.clone().save_in_turn(place, save, bytes, deadline)));
+        saving.spawn(ServerActivity::propagate(self.clone().save_in_order(ticket, save, bytes, deadline)));
         let saved = saving.join_next().await.expect("there is one task");
         saved.unwrap_or_else(|ended| Err(Error::Unknown { message: ended.to_string() }))
     }
 
-    /// The command that makes a snapshot visible, held against every limit before the first chunk travels.
+    /// Builds the command that commits the snapshot, and checks all limits before any chunk is sent.
     fn checked_save(&self, snapshot: NewSnapshot) -> Result<SaveSnapshot, Error> {
         let NewSnapshot { sequence_number, payload, metadata, timestamp } = snapshot;
         check_number(sequence_number)?;
@@ -100,9 +112,9 @@ impl Journal {
             persistence_id: self.persistence_id().clone(),
             sequence_number,
             timestamp,
-            // The same in every try: tells a try from a second save.
+            // Identical in every attempt, which distinguishes a retry from a second save.
             save_id: SaveId(self.client().router().random_uuid()),
-            // Read when it is its turn.
+            // Filled in when the save reaches the front of the queue.
             saves_read: SaveNumber(0),
             payload: Payload { bytes: Bytes::new(), ..payload },
             data: if bytes.len() > SNAPSHOT_CHUNK_BYTES_MAX { uploaded(&bytes) } else { SnapshotData::Inline(bytes) },
@@ -114,28 +126,28 @@ impl Journal {
         Ok(save)
     }
 
-    async fn save_in_turn(
+    async fn save_in_order(
         self,
-        mut place: Place,
+        mut ticket: SaveTicket,
         mut save: SaveSnapshot,
         bytes: Bytes,
         deadline: Instant,
     ) -> Result<SaveReply, Error> {
-        place.turn(deadline).await?;
+        ticket.wait_until_first(deadline).await?;
         let is_large = matches!(save.data, SnapshotData::Uploaded { .. });
-        let turn = if is_large { Some(self.client().upload_turn(self.persistence_id(), deadline).await?) } else { None };
+        let permit = if is_large { Some(self.client().upload_permit(self.persistence_id(), deadline).await?) } else { None };
         let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_the_leader(deadline).await?;
-        // Chunks say nothing of their sender: all of them would be stored in vain.
+        // Chunks carry no writer identity, so check for fencing now to avoid a useless upload.
         if is_large && save.epoch.is_some_and(|own| own < epoch) {
             return Err(Refusal::Fenced { epoch, writer, highest }.into());
         }
         save.saves_read = saves;
-        let Some(turn) = turn else { return self.upload_and_save(save, &bytes, deadline).await };
-        let withdrawal = Withdrawal::of(&self, save.save_id, turn);
-        let saved = self.upload_and_save(save, &bytes, Withdrawal::leaving_time(deadline)).await;
+        let Some(permit) = permit else { return self.upload_and_save(save, &bytes, deadline).await };
+        let abort = UploadAbort::new(&self, save.save_id, permit);
+        let saved = self.upload_and_save(save, &bytes, UploadAbort::save_deadline(deadline)).await;
         match saved {
-            Ok(_) => withdrawal.call_off(),
-            Err(_) => withdrawal.make(deadline).await,
+            Ok(_) => abort.disarm(),
+            Err(_) => abort.run(deadline).await,
         }
         saved
     }
@@ -143,7 +155,8 @@ impl Journal {
     async fn upload_and_save(&self, save: SaveSnapshot, bytes: &Bytes, deadline: Instant) -> Result<SaveReply, Error> {
         let mut may_be_saved = false;
         self.try_until_saved(save, bytes, &mut may_be_saved, deadline).await.map_err(|error| match error {
-            // These say nothing of a try without an answer: that may still find the number free, or have used the chunks up.
+            // These errors say nothing about an attempt that got no response. It may still be applied, or may have consumed the
+            // chunks.
             Error::Overtaken { .. } | Error::UploadIncomplete { .. } | Error::Unavailable { .. } if may_be_saved => {
                 Error::Unknown { message: error.to_string() }
             }
@@ -158,27 +171,29 @@ impl Journal {
         may_be_saved: &mut bool,
         deadline: Instant,
     ) -> Result<SaveReply, Error> {
-        let (mut chunks_there, mut uploads, mut overtaken) = (0, 0, 0);
+        let (mut chunks_stored, mut uploads, mut overtaken) = (0, 0, 0);
         loop {
             if matches!(save.data, SnapshotData::Uploaded { .. }) {
-                chunks_there = self.upload(&save, bytes, chunks_there, may_be_saved, deadline).await?;
+                chunks_stored = self.upload(&save, bytes, chunks_stored, may_be_saved, deadline).await?;
             }
             match self.send_save(save.clone(), may_be_saved, deadline).await {
-                // The server dropped it in favour of others, or lost it with its leader: what is there is kept.
-                Err(Error::UploadIncomplete { chunks }) if uploads < UPLOAD_TRIES_MAX => {
+                // The server evicted the upload, or lost it in a leader change. Resume from the chunks that it has.
+                Err(Error::UploadIncomplete { chunks }) if uploads < UPLOAD_RETRIES_MAX => {
                     uploads += 1;
-                    chunks_there = chunks;
+                    chunks_stored = chunks;
                 }
-                // So many were saved meanwhile that this could be a late try of one that is forgotten. It is the first try of its own.
+                // After this many saves since the read, the server cannot rule out a late retry of an applied save. The client
+                // can: no earlier attempt was applied.
                 Err(Error::Forgotten) if !*may_be_saved => {
                     let saves = self.read_at_the_leader(deadline).await?.saves;
-                    // Then its id is that of an old snapshot, which no other try changes.
+                    // If the count is unchanged, the save id collides with an old snapshot, and retrying cannot help.
                     if std::mem::replace(&mut save.saves_read, saves) == saves {
                         return Err(Error::Forgotten);
                     }
                 }
-                // No try is among those saves, and one that is stored later gets a number above them: it is never stored twice.
-                Err(Error::Overtaken { saves }) if overtaken < OVERTAKEN_TRIES_MAX => {
+                // None of those saves is an attempt of this one, and a late attempt would get a higher save number, so it is
+                // never stored twice.
+                Err(Error::Overtaken { saves }) if overtaken < OVERTAKEN_RETRIES_MAX => {
                     overtaken += 1;
                     save.saves_read = saves;
                 }
@@ -187,9 +202,10 @@ impl Journal {
         }
     }
 
-    /// The snapshot with the greatest number within the bounds; none if none matches.
+    /// Loads the snapshot with the highest sequence number that matches `criteria`, or returns `None` if there is none.
     ///
     /// # Errors
+    ///
     /// See [`Error`].
     pub async fn load_snapshot(&self, criteria: Criteria) -> Result<Option<Snapshot>, Error> {
         let request = v1::LoadRequest {
@@ -197,17 +213,19 @@ impl Journal {
             criteria: Some(criteria.into()),
             freshness: Some(self.freshness().into()),
         };
-        let open = tries(request, |node, request| async move {
+        let open = rpc_attempt(request, |node, request| async move {
             Ok(node.snapshot_streams().load(request).await?.map(futures::StreamExt::boxed))
         });
         let read = |incoming| receive(self, incoming);
         self.client().router().receive(&self.read_target(), Effect::Read, self.deadline(), open, read).await
     }
 
-    /// What snapshots there are within the bounds, ascending, without their bytes. A long list comes in pages: what is saved or deleted
-    /// meanwhile may be seen or not.
+    /// Lists the snapshots that match `criteria` in ascending order, without their contents.
+    ///
+    /// A long list is fetched in pages, so concurrent saves and deletions may or may not be reflected.
     ///
     /// # Errors
+    ///
     /// See [`Error`].
     pub async fn snapshots(&self, mut criteria: Criteria) -> Result<Vec<SnapshotInfo>, Error> {
         let deadline = self.deadline();
@@ -221,7 +239,7 @@ impl Journal {
                 _ if !page.more => return Ok(snapshots),
                 Some(last) if last >= criteria.sequence_number_max => return Ok(snapshots),
                 Some(last) if last >= criteria.sequence_number_min => criteria.sequence_number_min = SequenceNumber(last.0 + 1),
-                _ => return Err(Error::protocol("a page of snapshots that leads no further")),
+                _ => return Err(Error::protocol("received a page of snapshots that does not advance the listing")),
             }
         }
     }
@@ -233,18 +251,21 @@ impl Journal {
             freshness: Some(self.freshness().into()),
             in_pages: true,
         };
-        let attempt = tries(request, |node, request| async move { node.snapshots().list(request).await });
+        let attempt = rpc_attempt(request, |node, request| async move { node.snapshots().list(request).await });
         self.client().router().call(&self.read_target(), Effect::Read, deadline, attempt).await
     }
 
-    /// Deletes the snapshot at a number, if its timestamp is this one; none = any. Otherwise as [`Journal::delete_snapshots`].
+    /// Deletes the snapshot at `sequence_number`, if its timestamp matches. A `timestamp` of `None` matches any.
+    ///
+    /// Otherwise this behaves like [`Journal::delete_snapshots`].
     ///
     /// # Errors
+    ///
     /// See [`Error`].
     pub async fn delete_snapshot(&self, sequence_number: SequenceNumber, timestamp: Option<i64>) -> Result<u64, Error> {
         check_number(sequence_number)?;
         if timestamp == Some(0) {
-            // In a request for one snapshot this means any timestamp.
+            // In a single-snapshot request, timestamp 0 means any timestamp.
             let (sequence_number_min, sequence_number_max) = (sequence_number, sequence_number);
             let exactly = Criteria { sequence_number_min, sequence_number_max, timestamp_min: 0, timestamp_max: 0 };
             return self.delete_snapshots(exactly).await;
@@ -260,18 +281,23 @@ impl Journal {
             epoch,
         };
         let request = v1::DeleteSnapshotRequest::from(delete);
-        let attempt = tries(request, |node, request| async move { node.snapshots().delete(request).await });
+        let attempt = rpc_attempt(request, |node, request| async move { node.snapshots().delete(request).await });
         Ok(self.client().router().call(&self.target(), Effect::Command, deadline, attempt).await?.deleted)
     }
 
-    /// Deletes the snapshots within the bounds. It first reads how many saves there were, with those that the leader has taken in: one that is
-    /// made beside this call may be among them, and what is saved after that stays, however often the deletion is tried. Returns how many were
-    /// deleted by the last try.
+    /// Deletes the snapshots that match `criteria`, and returns the number deleted by the last attempt.
     ///
-    /// A shard does nothing else while it deletes, and spreads large deletions out where it knows their size: of journals that were written to
-    /// lately. Of others that have thousands of snapshots clean up a few at a time: dozens at once may cost its nodes an election.
+    /// The call first reads the journal's save count, including saves that the leader has accepted but not yet acknowledged. A
+    /// concurrent save may therefore be deleted. Snapshots saved after that read are kept, however often the deletion is retried.
+    ///
+    /// # Performance
+    ///
+    /// A deletion blocks its shard while it is applied. The shard spreads out large deletions if it knows their size, which it
+    /// does only for recently written journals. Clean up other journals that have thousands of snapshots a few at a time: dozens
+    /// of concurrent deletions can trigger a leader election.
     ///
     /// # Errors
+    ///
     /// See [`Error`].
     pub async fn delete_snapshots(&self, criteria: Criteria) -> Result<u64, Error> {
         check_number(criteria.sequence_number_min)?;
@@ -287,45 +313,45 @@ impl Journal {
         let request = self.command(RequestKind::DeleteSnapshots, &v1::DeleteSnapshotsRequest::from(delete), deadline);
         match request.call(self.client().router()).await? {
             response::Kind::DeleteSnapshots(response) => Ok(response.deleted),
-            _ => Err(Error::of_another_kind()),
+            _ => Err(Error::unexpected_response()),
         }
     }
 
-    /// How many saves there were, with those that the leader has taken in: read before the first try, so that a retry is told from what came later.
+    /// Reads the save count, including pending saves. Read before the first attempt, so that a retry does not delete later saves.
     async fn saves(&self, deadline: Instant) -> Result<SaveNumber, Error> {
         Ok(self.read_settled(deadline).await?.saves)
     }
 
     async fn send_save(&self, save: SaveSnapshot, may_be_saved: &mut bool, deadline: Instant) -> Result<SaveReply, Error> {
-        // It has had its turn as an upload, and would lose its chunks at the end of another queue.
-        let has_turn = matches!(save.data, SnapshotData::Uploaded { .. });
+        // A chunked save already holds an upload permit, and its chunks could expire while it waits in a second queue.
+        let has_permit = matches!(save.data, SnapshotData::Uploaded { .. });
         let request = v1::SaveRequest::from(save);
         let bytes = request.encoded_len();
-        let _turn =
-            if has_turn { None } else { Some(self.client().small_save_turn(self.persistence_id(), bytes, deadline).await?) };
+        let _permit =
+            if has_permit { None } else { Some(self.client().small_save_permit(self.persistence_id(), bytes, deadline).await?) };
         if bytes <= PIPELINED_SAVE_BYTES_MAX {
             let request = self.command(RequestKind::Save, &request, deadline);
             return match request.call_as_part(self.client().router(), may_be_saved).await? {
                 response::Kind::Save(saved) => SaveReply::try_from(saved).map_err(Error::unreadable),
-                _ => Err(Error::of_another_kind()),
+                _ => Err(Error::unexpected_response()),
             };
         }
-        let attempt = tries(request, |node, request| async move { node.snapshots().save(request).await });
+        let attempt = rpc_attempt(request, |node, request| async move { node.snapshots().save(request).await });
         let saved = self.client().router().call_as_part(&self.target(), Effect::Command, may_be_saved, deadline, attempt).await?;
         SaveReply::try_from(saved).map_err(Error::unreadable)
     }
 
-    /// Uploads the chunks from one on, and says how many there are then. Each is acknowledged before the next one leaves: they come in order.
-    /// Without its save nobody sees any of them.
+    /// Uploads the chunks starting at `chunks_stored`, and returns the total number. Each chunk is acknowledged before the next
+    /// is sent, so they arrive in order. They are invisible until the save is applied.
     async fn upload(
         &self,
         save: &SaveSnapshot,
         bytes: &Bytes,
-        chunks_there: u32,
+        chunks_stored: u32,
         may_be_saved: &mut bool,
         deadline: Instant,
     ) -> Result<u32, Error> {
-        let mut index = chunks_there;
+        let mut index = chunks_stored;
         let mut losses = 0;
         let count = chunk_count(bytes);
         while index < count {
@@ -338,36 +364,40 @@ impl Journal {
                 bytes: bytes.slice(start..end),
             };
             let request = v1::UploadRequest::from(chunk);
-            let attempt = tries(request, |node, request| async move { node.snapshots().upload(request).await });
+            let attempt = rpc_attempt(request, |node, request| async move { node.snapshots().upload(request).await });
             let uploaded =
                 self.client().router().call_as_part(&self.target(), Effect::Read, may_be_saved, deadline, attempt).await;
             match uploaded.map(|uploaded| uploaded.chunks) {
                 Ok(chunks) if chunks > index => index = chunks.min(count),
-                Ok(chunks) => return Err(Error::protocol(format!("{chunks} chunks after number {index} was sent"))),
-                Err(Error::UploadIncomplete { chunks }) if losses < UPLOAD_TRIES_MAX && chunks < index => {
+                Ok(chunks) => {
+                    return Err(Error::protocol(format!("the server reports {chunks} chunks after chunk {index} was sent")));
+                }
+                Err(Error::UploadIncomplete { chunks }) if losses < UPLOAD_RETRIES_MAX && chunks < index => {
                     losses += 1;
                     index = chunks;
                 }
                 Err(Error::Unavailable { message }) if index > 0 => {
                     let total = bytes.len();
                     return Err(Error::Unavailable {
-                        message: format!("{message}; {start} of {total} bytes had arrived, and the deadline is for all"),
+                        message: format!(
+                            "{message}; {start} of {total} bytes were uploaded, and the deadline covers the whole upload"
+                        ),
                     });
                 }
                 Err(error) => return Err(error),
             }
-            self.tell_transfer(bytes.len().min(index as usize * SNAPSHOT_CHUNK_BYTES_MAX), bytes.len() as u64);
+            self.report_progress(bytes.len().min(index as usize * SNAPSHOT_CHUNK_BYTES_MAX), bytes.len() as u64);
         }
         Ok(count)
     }
 }
 
-/// The wire would clamp it: then the snapshot were saved or deleted at another number than the caller's.
+/// Rejects a number that the wire encoding would clamp, which would save or delete a different snapshot.
 fn check_number(number: SequenceNumber) -> Result<(), Error> {
     if number <= SequenceNumber::MAX {
         return Ok(());
     }
-    Err(Error::Invalid { message: format!("sequence number {number}: above {}", SequenceNumber::MAX) })
+    Err(Error::Invalid { message: format!("sequence number {number}: above the maximum of {}", SequenceNumber::MAX) })
 }
 
 fn chunk_count(bytes: &Bytes) -> u32 {
@@ -383,39 +413,39 @@ pub(crate) fn snapshot_info(info: v1::SnapshotInfo) -> Result<SnapshotInfo, Erro
 }
 
 async fn receive(journal: &Journal, mut incoming: Incoming<v1::LoadResponse>) -> Result<Option<Snapshot>, Incomplete> {
-    let mut arriving: Option<Arriving> = None;
+    let mut download: Option<SnapshotDownload> = None;
     while let Some(message) = incoming.next().await? {
-        match (message.kind, &mut arriving) {
-            (Some(v1::load_response::Kind::Snapshot(info)), None) => arriving = Some(Arriving::new(snapshot_info(info)?)),
-            (Some(v1::load_response::Kind::Data(data)), Some(arriving)) => arriving.push(&data, journal)?,
-            _ => return Err(Error::protocol("a snapshot out of order").into()),
+        match (message.kind, &mut download) {
+            (Some(v1::load_response::Kind::Snapshot(info)), None) => download = Some(SnapshotDownload::new(snapshot_info(info)?)),
+            (Some(v1::load_response::Kind::Data(data)), Some(download)) => download.push(&data, journal)?,
+            _ => return Err(Error::protocol("received snapshot messages out of order").into()),
         }
     }
-    match arriving {
+    match download {
         None => Ok(None),
-        Some(arriving) if arriving.is_whole() => Ok(Some(arriving.finish())),
-        Some(_) => Err(Failed::Lost("the snapshot ended early".to_owned()).into()),
+        Some(download) if download.is_whole() => Ok(Some(download.finish())),
+        Some(_) => Err(Failed::Lost("the snapshot stream ended early".to_owned()).into()),
     }
 }
 
-/// A snapshot whose bytes are coming.
-pub(crate) struct Arriving {
+/// A snapshot that is being downloaded.
+pub(crate) struct SnapshotDownload {
     info: SnapshotInfo,
     bytes: BytesMut,
 }
 
-impl Arriving {
+impl SnapshotDownload {
     pub(crate) fn new(info: SnapshotInfo) -> Self {
         Self { info, bytes: BytesMut::new() }
     }
 
-    /// Takes the next bytes, and has its journal tell how far it has come.
+    /// Appends received bytes and reports the progress.
     pub(crate) fn push(&mut self, data: &Bytes, journal: &Journal) -> Result<(), Error> {
         if self.bytes.len() as u64 + data.len() as u64 > self.info.bytes_total {
-            return Err(Error::protocol("more bytes than the snapshot has"));
+            return Err(Error::protocol("received more bytes than the snapshot's declared size"));
         }
         self.bytes.extend_from_slice(data);
-        journal.tell_transfer(self.bytes.len(), self.info.bytes_total);
+        journal.report_progress(self.bytes.len(), self.info.bytes_total);
         Ok(())
     }
 
@@ -433,26 +463,27 @@ pub(crate) mod tests {
     use super::*;
     use crate::memory::MemoryCairn;
 
-    /// Of a snapshot of four bytes.
+    /// Describes a four-byte snapshot.
     pub(crate) fn info() -> v1::SnapshotInfo {
         v1::SnapshotInfo { persistence_id: "account".to_owned(), bytes_total: 4, ..Default::default() }
     }
 
     #[test]
-    fn a_large_snapshot_is_printed_short() {
-        let snapshot = Snapshot { info: snapshot_info(info()).expect("is whole"), bytes: vec![b'x'; 1_000_000].into() };
+    fn debug_output_of_a_large_snapshot_is_truncated() {
+        let snapshot =
+            Snapshot { info: snapshot_info(info()).expect("valid snapshot info"), bytes: vec![b'x'; 1_000_000].into() };
         let printed = format!("{snapshot:?} {:?}", Payload::from(snapshot.clone()));
         assert!(printed.len() < 600 && printed.contains("xxx\", further_bytes: 999872"), "{printed}");
     }
 
     #[tokio::test]
-    async fn a_snapshot_of_another_length_than_was_announced_is_not_handed_out() {
-        let journal = MemoryCairn::new().client().journal("account").expect("a good id");
+    async fn snapshot_with_the_wrong_length_is_rejected() {
+        let journal = MemoryCairn::new().client().journal("account").expect("valid id");
         let received = async |bytes: usize| {
             let kinds = [v1::load_response::Kind::Snapshot(info()), v1::load_response::Kind::Data(vec![7; bytes].into())];
             receive(&journal, Incoming::of(kinds.into_iter().map(|kind| v1::LoadResponse { kind: Some(kind) }))).await
         };
-        assert!(matches!(received(3).await, Err(Incomplete::Failed(_))), "it is tried again");
+        assert!(matches!(received(3).await, Err(Incomplete::Failed(_))), "a truncated snapshot is retried");
         assert!(matches!(received(4).await, Ok(Some(_))));
         assert!(matches!(received(5).await, Err(Incomplete::Error(Error::Protocol { .. }))));
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// So far from now, or as good as never.
+/// Returns the instant `time` from now, or one in the far future if that overflows.
 #[must_use]
 pub fn deadline_in(time: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(time).unwrap_or_else(|| now + FAR)
 }
 
-/// Thirty years: further than any call can wait, and still a moment that clocks can express.
+/// Thirty years: longer than any call waits, and still representable by the clock.
 const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);

@@ -1,4 +1,4 @@
-//! What is written, as users say it, and as it goes over the wire.
+//! The types of a write, their validation and their wire encoding.
 
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
@@ -15,16 +15,18 @@ use prost::{Message, encoding};
 
 use crate::error::Error;
 
-/// An event that has no number yet.
+/// An event that has not been assigned a sequence number yet.
+///
+/// Strings and byte buffers convert into an event with only a payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewEvent {
-    /// The event itself.
+    /// The serialized event.
     pub payload: Payload,
-    /// The event adapter's manifest; empty = none.
+    /// The event adapter's manifest, or empty if there is none.
     pub adapter_manifest: String,
-    /// Optional metadata with a serializer of its own; at most 64 KiB.
+    /// Optional metadata with its own serializer, up to 64 KiB.
     pub metadata: Option<Payload>,
-    /// Tags: at most 64, each of 1 to 256 bytes.
+    /// Up to 64 tags of 1 to 256 bytes each.
     pub tags: Vec<String>,
 }
 
@@ -36,14 +38,14 @@ impl NewEvent {
         self
     }
 
-    /// The event with its place in a journal.
+    /// Assigns a sequence number to the event.
     #[must_use]
     pub fn numbered(self, sequence_number: SequenceNumber) -> Event {
         let Self { payload, adapter_manifest, metadata, tags } = self;
         Event { sequence_number, payload, adapter_manifest, metadata, tags }
     }
 
-    /// At least as many bytes as the event will take on the wire.
+    /// An upper bound on the encoded size of the event.
     pub(crate) fn encoded_len_max(&self) -> usize {
         let payload_len = |payload: &Payload| payload.manifest.len() + payload.bytes.len();
         let metadata = self.metadata.as_ref().map_or(0, payload_len);
@@ -70,49 +72,52 @@ macro_rules! from_bytes {
 
 from_bytes!(Bytes, Vec<u8>, String, &'static str, &'static [u8]);
 
-/// Where an atomic write was stored.
+/// Describes a stored atomic write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// The number of its first event.
+    /// The sequence number of its first event.
     pub first: SequenceNumber,
-    /// The number of its last event.
+    /// The sequence number of its last event.
     pub last: SequenceNumber,
-    /// The journal's highest number before it.
+    /// The journal's highest sequence number before this write.
     pub previous: SequenceNumber,
-    /// The position of its first event in the shard; the others follow densely.
+    /// The position of its first event in the shard. The other events have consecutive positions.
     pub position: Position,
-    /// When it was stored, by the leader's clock.
+    /// When it was stored, according to the leader's clock.
     pub timestamp: Timestamp,
 }
 
-/// A write with everything chosen by the caller: for importing, and for writers that keep their own numbers.
+/// A write with caller-assigned sequence numbers, writer and epoch. See [`Cairn::write`](crate::Cairn::write).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The journal.
+    /// The journal to write to.
     pub persistence_id: PersistenceId,
-    /// Who writes. The same writer sending the same events again gets the first answer, or [`Refusal::Forgotten`] where they were
-    /// deleted permanently meanwhile.
+    /// The writer's id.
+    ///
+    /// Writes are idempotent: if the same writer resends the same events, it gets the original result, or [`Refusal::Forgotten`]
+    /// if they have since been permanently deleted.
     pub writer: WriterId,
     /// The epoch of the writer's claim, if it has one.
     pub epoch: Option<WriterEpoch>,
-    /// Stored only if the journal's highest number is exactly this.
+    /// If set, the write is stored only if the journal's highest sequence number equals this value.
     pub after: Option<SequenceNumber>,
-    /// Each stored all or none, their numbers strictly rising; none makes the write a check of `after`.
+    /// The atomic writes, each of which is stored entirely or not at all. Sequence numbers must increase strictly. An empty list
+    /// only checks `after`.
     pub atomic_writes: Vec<Vec<Event>>,
 }
 
-/// A write that [`Cairn::write_owned`](crate::Cairn::write_owned) gives back, with the error that it came to.
+/// The error of [`Cairn::write_owned`](crate::Cairn::write_owned), which returns the write to the caller.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{error}")]
 pub struct ReturnedWrite {
-    /// What was handed in: to be handed in again, where that can bring an outcome.
+    /// The original write, which can be resent if the error allows a retry.
     pub write: Write,
-    /// Says what became of it.
+    /// Why the write failed.
     pub error: Error,
 }
 
 impl ReturnedWrite {
-    /// In a box, which keeps the answer to a write small.
+    /// Creates a boxed `ReturnedWrite`. Boxing keeps the `Result` of a write small.
     #[must_use]
     pub fn boxed(write: Write, error: Error) -> Box<Self> {
         Box::new(Self { write, error })
@@ -126,9 +131,9 @@ impl From<Box<ReturnedWrite>> for Error {
 }
 
 impl Write {
-    /// The write that [`Write::encode`] has made these bytes of, with nothing left out.
+    /// The inverse of [`Write::encode`], for a write from which nothing was omitted.
     pub(crate) fn decode(body: Bytes) -> Self {
-        const OWN: &str = "the bytes are of a write that was checked";
+        const OWN: &str = "the bytes encode a validated write";
         let wire = v1::PipelinedWrite::decode(body).expect(OWN);
         Self {
             persistence_id: PersistenceId::new(wire.persistence_id).expect(OWN),
@@ -139,66 +144,70 @@ impl Write {
         }
     }
 
-    /// Checks all limits and encodes it. Where it expects no number, an atomic write that no journal could store is left out, and given back
-    /// with its place, as long as another one is left.
+    /// Validates and encodes the write. If `after` is not set and at least one atomic write is valid, the invalid ones are
+    /// omitted and returned with their indexes.
     pub(crate) fn encode(&self) -> Result<(Bytes, Vec<(usize, Invalid)>), Error> {
         let mut last = SequenceNumber(0);
         for event in self.atomic_writes.iter().flatten() {
             if event.sequence_number <= last {
                 let found = event.sequence_number.to_wire();
-                return Err(Invalid::SequenceNumber { found, reason: "numbers rise strictly over all atomic writes" }.into());
+                return Err(Invalid::SequenceNumber {
+                    found,
+                    reason: "sequence numbers must increase strictly across all atomic writes",
+                }
+                .into());
             }
             last = event.sequence_number;
         }
-        let heading =
-            Heading { persistence_id: &self.persistence_id, writer: &self.writer, epoch: self.epoch, after: self.after };
-        let error = match encode_write(&heading, &self.atomic_writes) {
+        let header =
+            WriteHeader { persistence_id: &self.persistence_id, writer: &self.writer, epoch: self.epoch, after: self.after };
+        let error = match encode_write(&header, &self.atomic_writes) {
             Ok(body) => return Ok((body, Vec::new())),
             Err(error) => error,
         };
         let (mut storable, mut left_out) = (Vec::new(), Vec::new());
-        for (place, events) in self.atomic_writes.iter().enumerate() {
+        for (index, events) in self.atomic_writes.iter().enumerate() {
             match check_atomic_write(events) {
                 Ok(_) => storable.push(events),
-                Err(invalid) => left_out.push((place, invalid)),
+                Err(invalid) => left_out.push((index, invalid)),
             }
         }
-        // Who expects a number wants nothing stored behind what is refused.
+        // With `after` set, nothing may be stored after a rejected atomic write.
         if self.after.is_some() || storable.is_empty() {
             return Err(error);
         }
-        Ok((encode_write(&heading, &storable)?, left_out))
+        Ok((encode_write(&header, &storable)?, left_out))
     }
 }
 
-/// What a write says before its events.
-pub(crate) struct Heading<'a> {
+/// The fields of a write that precede its events.
+pub(crate) struct WriteHeader<'a> {
     pub(crate) persistence_id: &'a PersistenceId,
     pub(crate) writer: &'a WriterId,
     pub(crate) epoch: Option<WriterEpoch>,
     pub(crate) after: Option<SequenceNumber>,
 }
 
-impl Heading<'_> {
-    /// Its texts with the numbers of their fields; one that is empty is left out.
-    fn texts(&self) -> impl Iterator<Item = (u32, &[u8])> {
-        let texts = [(PERSISTENCE_ID, self.persistence_id.as_bytes()), (WRITER_ID, self.writer.as_bytes())];
-        texts.into_iter().filter(|(_, text)| !text.is_empty())
+impl WriteHeader<'_> {
+    /// The non-empty string fields, with their field numbers.
+    fn string_fields(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        let string_fields = [(PERSISTENCE_ID, self.persistence_id.as_bytes()), (WRITER_ID, self.writer.as_bytes())];
+        string_fields.into_iter().filter(|(_, text)| !text.is_empty())
     }
 
-    /// The numbers that it has, with those of their fields.
+    /// The integer fields that are set, with their field numbers.
     fn numbers(&self) -> impl Iterator<Item = (u32, i64)> {
         let epoch = self.epoch.map(|epoch| (EPOCH, epoch.0.cast_signed()));
         epoch.into_iter().chain(self.after.map(|after| (AFTER, after.to_wire())))
     }
 
     fn encoded_len(&self) -> usize {
-        let texts = self.texts().map(|(_, text)| length_delimited_len(text.len()));
-        texts.chain(self.numbers().map(|(field, number)| encoding::int64::encoded_len(field, &number))).sum()
+        let string_fields = self.string_fields().map(|(_, text)| length_delimited_len(text.len()));
+        string_fields.chain(self.numbers().map(|(field, number)| encoding::int64::encoded_len(field, &number))).sum()
     }
 
     fn encode(&self, buffer: &mut Vec<u8>) {
-        for (field, text) in self.texts() {
+        for (field, text) in self.string_fields() {
             put_length(buffer, field, text.len());
             buffer.extend_from_slice(text);
         }
@@ -206,11 +215,13 @@ impl Heading<'_> {
     }
 }
 
-/// Checks events that are stored all or none against every limit, as each writer does before it sends them: for callers that want to know
-/// earlier. Gives their size on the wire, in bytes; stored they take no more.
+/// Checks an atomic write against all limits, and returns its encoded size in bytes. The stored size is no larger.
+///
+/// Every writer performs this check before sending. Call it to validate events earlier.
 ///
 /// # Errors
-/// [`Invalid`] names what is wrong. That the numbers rise is taken for granted.
+///
+/// Returns [`Invalid`] with the violated limit. The order of the sequence numbers is not checked.
 pub fn check_atomic_write(events: &[Event]) -> Result<usize, Invalid> {
     let SequenceNumber(last) = events.last().ok_or(Invalid::Empty)?.sequence_number;
     if last > SequenceNumber::MAX.0 {
@@ -223,53 +234,58 @@ pub fn check_atomic_write(events: &[Event]) -> Result<usize, Invalid> {
     Ok(bytes)
 }
 
-/// Checks a write against every limit, and encodes it; each of the atomic writes is stored all or none.
-pub(crate) fn encode_write(heading: &Heading<'_>, atomic_writes: &[impl AsRef<[Event]>]) -> Result<Bytes, Error> {
+/// Checks a write against all limits and encodes it.
+pub(crate) fn encode_write(header: &WriteHeader<'_>, atomic_writes: &[impl AsRef<[Event]>]) -> Result<Bytes, Error> {
     check_size("atomic writes of a write", atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;
-    let mut len = heading.encoded_len();
+    let mut len = header.encoded_len();
     for events in atomic_writes {
         len += length_delimited_len(check_atomic_write(events.as_ref())?);
     }
     check_size("bytes of a write", len, WRITE_BYTES_MAX)?;
     let mut buffer = Vec::with_capacity(len);
-    heading.encode(&mut buffer);
+    header.encode(&mut buffer);
     for events in atomic_writes.iter().map(AsRef::as_ref) {
         put_length(&mut buffer, ATOMIC_WRITES, atomic_write_len(events));
         for event in events {
             encode_event(EVENTS, event, &mut buffer);
         }
     }
-    debug_assert_eq!(buffer.len(), len, "an event is as long as it says");
+    debug_assert_eq!(buffer.len(), len, "the encoded length matches the computed length");
     Ok(buffer.into())
 }
 
-/// What an event needs beside its contents, in bytes: its key and length, its number, and the fields of its payload and metadata.
+/// Maximum encoding overhead of an event: its key and length, its sequence number, and the field headers of its payload and
+/// metadata.
 const EVENT_FRAMING_BYTES_MAX: usize = 64;
-/// What a tag needs beside its text, in bytes.
+/// Maximum encoding overhead of a tag.
 const TAG_FRAMING_BYTES_MAX: usize = 3;
 
-/// Reads the answer to a write of `count` atomic writes.
-pub(crate) fn reply_to_write(answer: response::Kind, count: usize) -> Result<WriteReply, Error> {
-    let response::Kind::Write(response) = answer else { return Err(Error::of_another_kind()) };
+/// Decodes the response to a write of `count` atomic writes.
+pub(crate) fn reply_to_write(kind: response::Kind, count: usize) -> Result<WriteReply, Error> {
+    let response::Kind::Write(response) = kind else { return Err(Error::unexpected_response()) };
     let reply = WriteReply::try_from(response).map_err(Error::unreadable)?;
     if reply.outcomes.len() != count {
-        return Err(Error::protocol(format!("{} outcomes for {count} atomic writes", reply.outcomes.len())));
+        return Err(Error::protocol(format!("received {} outcomes for {count} atomic writes", reply.outcomes.len())));
     }
     Ok(reply)
 }
 
-/// Why the answer to a write says nothing of an earlier try that may still arrive: the journal has yet to come to the number that it expects.
-pub(crate) fn too_early(body: &Bytes, answer: &response::Kind) -> Option<Error> {
-    let response::Kind::Write(response) = answer else { return None };
+/// Returns `Unknown` for a conflict below the expected sequence number. The journal may still reach that number, and an earlier
+/// attempt that is still in transit would then be stored.
+pub(crate) fn too_early(body: &Bytes, kind: &response::Kind) -> Option<Error> {
+    let response::Kind::Write(response) = kind else { return None };
     let reply = WriteReply::try_from(response.clone()).ok()?;
     let is_in_conflict = reply.outcomes.iter().any(|outcome| matches!(outcome, WriteOutcome::Refused(Refusal::Conflict { .. })));
     let after = is_in_conflict.then(|| Write::decode(body.clone()).after)?.filter(|after| *after > reply.highest)?;
     Some(Error::Unknown {
-        message: format!("the journal is at {}, and an earlier try may yet find it at {after}", reply.highest),
+        message: format!(
+            "the journal is at sequence number {}, and an earlier attempt may still be applied if it reaches {after}",
+            reply.highest
+        ),
     })
 }
 
-/// Where an atomic write with these numbers was stored, or why it was refused.
+/// Converts the outcome of the atomic write `first..=last` into a result.
 pub(crate) fn appended(outcome: WriteOutcome, first: SequenceNumber, last: SequenceNumber) -> Result<Appended, Error> {
     match outcome {
         WriteOutcome::Stored { previous, position, timestamp } => Ok(Appended { first, last, previous, position, timestamp }),
@@ -295,7 +311,7 @@ mod tests {
     fn write(epoch: Option<u64>, after: Option<u64>, atomic_writes: Vec<Vec<Event>>) -> Write {
         Write {
             persistence_id: PersistenceId::new("journal").expect("not blank"),
-            writer: WriterId::new("writer").expect("is text"),
+            writer: WriterId::new("writer").expect("valid writer id"),
             epoch: epoch.map(WriterEpoch),
             after: after.map(SequenceNumber),
             atomic_writes,
@@ -316,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn no_event_takes_more_bytes_than_it_is_admitted_by() {
+    fn encoded_len_max_equals_the_size_of_the_widest_event() {
         let widest = NewEvent {
             payload: payload(i32::MIN, &"m".repeat(4096), 3 * 1024 * 1024),
             adapter_manifest: "a".repeat(4096),
@@ -328,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_encodes_to_the_bytes_of_the_generated_message_and_comes_back_from_them() {
+    fn write_encoding_matches_the_generated_message_and_round_trips() {
         let plain = NewEvent::from("small").numbered(SequenceNumber(1));
         let full = NewEvent {
             payload: payload(-3, "manifest", 70_000),

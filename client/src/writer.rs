@@ -1,4 +1,4 @@
-//! The writer of one journal: it numbers events, keeps many writes in flight, and keeps their order through every failure.
+//! The journal writer: assigns sequence numbers, pipelines writes and preserves their order across failures.
 
 mod window;
 
@@ -24,190 +24,226 @@ use crate::routing::retry::Retry;
 use crate::routing::router::Target;
 use crate::timer::shared::WaitTimer;
 use crate::transport::node_channels::Node;
-use crate::transport::pipeline::{Answer, Hears, Pipeline, RequestKind, Submission, Waiter};
-use crate::write::{Appended, Heading, NewEvent, appended, encode_write, reply_to_write};
-use window::{Entry, Lasts, Outcome, Place, Problem, Receipt, Step, Window};
+use crate::transport::pipeline::{AttemptResult, Pipeline, RequestKind, ResponseHandler, Submission, Waiter};
+use crate::write::{Appended, NewEvent, WriteHeader, appended, encode_write, reply_to_write};
+use window::{Entry, ExpectedStart, Lasts, Outcome, Problem, Receipt, Step, Window};
 
 pub(crate) use window::Knowledge;
 
-/// Whoever waits for a write looks after it so often: the task that is to send it again may end with another runtime, and tells nobody.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a waiting caller checks that the resend task is alive. That task may end with another runtime without notice.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The writer of one journal: got by [`Journal::claim`], or by recovery.
+/// The single writer of a journal. Obtained from [`Journal::claim`] or [`Journal::recover`].
 ///
-/// There is one at a time: a later claim fences this one for ever. Every write expects the one before it, so that however many
-/// are in flight, no write is ever stored after a gap that an earlier, failed one left. The numbers of writes that have failed for certain are
-/// given out again once the caller has been told: until a [`Submitted`] of them has given its error, further writes are refused. If all of
-/// those were dropped, one further write is. So await them in the task that submits: another one would go on, and its next write take
-/// the place of the failed one.
+/// A later claim permanently fences this writer. Many writes can be in flight, and each is conditional on the one before it, so a
+/// failed write never leaves a gap before a later one.
 ///
-/// After an [`Error`] that is not [`Error::is_definite`], or a refusal, it writes no more until [`JournalWriter::resume`].
+/// # Failed writes
+///
+/// The sequence numbers of writes that definitely failed are reused, but only after the caller has seen the failure. Further
+/// writes are rejected until a [`Submitted`] of one of the failed writes has returned its error. If all of those were dropped,
+/// exactly one further write is rejected.
+///
+/// Await each [`Submitted`] in the task that submits. If another task consumes the error, the submitting task continues unaware,
+/// and its next write takes the place of the failed one.
+///
+/// After an error that is not [definite](Error::is_definite), or a rejection such as [`Error::Conflict`] or [`Error::Fenced`],
+/// the writer stops until [`JournalWriter::resume`] succeeds.
 #[derive(derive_more::Debug)]
 #[debug("JournalWriter {{ persistence_id: {:?}, epoch: {:?}, .. }}", core.journal.persistence_id(), self.epoch())]
 pub struct JournalWriter {
     core: Arc<Core>,
-    /// The name under which it will begin anew: the same in each try, so that one that got through is known.
-    resuming: WriterId,
+    /// The writer id that `resume` will claim. It is the same in every attempt, so that an applied attempt is recognized.
+    next_writer_id: WriterId,
 }
 
 struct Core {
-    /// In the writer's name.
+    /// Carries the writer's identity.
     journal: Journal,
-    /// The journal's highest number when it was made.
+    /// The journal's highest sequence number when the writer was created.
     highest: SequenceNumber,
-    /// Its events are numbered from above this on: that, or the number of a snapshot above it.
+    /// Events are numbered above this: `highest`, or the sequence number of a snapshot above it.
     floor: SequenceNumber,
     target: Target,
     state: Mutex<State>,
-    /// Whether its window was given up. Beside the state, as the pipeline asks for each write that is to leave.
+    /// Whether the window was abandoned. Kept outside the lock, because the pipeline checks it for every write.
     is_abandoned: AtomicBool,
 }
 
 struct State {
     window: Window,
-    /// Where writes go while nothing fails.
+    /// The node and pipeline that writes use until one fails.
     route: Option<(Arc<Node>, Pipeline)>,
-    /// The task that is bringing the window back on its way, unless it has ended with its runtime.
+    /// The task that resends the window. It may have ended with its runtime.
     recovering: Option<JoinHandle<()>>,
-    /// That of the last write that was made on one, for that task. Pipelines are shared: one may end with another runtime, and tell so there.
+    /// The caller's most recent runtime, on which that task is spawned. The current runtime may not do: pipelines are shared, and
+    /// one may report its failure from another runtime that is shutting down.
     runtime: Option<Handle>,
     retry: Option<Retry>,
 }
 
 impl JournalWriter {
-    /// The writer in whose name `journal` is. It leaves out the numbers that a snapshot has `covered`: a recovery from that would skip their
-    /// events (contract 1.2).
+    /// Creates a writer with the identity of `journal`. It skips the sequence numbers up to `covered`: a recovery replays only
+    /// the events above its snapshot, so it would never see events written at those numbers.
     pub(crate) fn new(journal: Journal, highest: SequenceNumber, covered: SequenceNumber, knowledge: Knowledge) -> Self {
         let target = journal.target();
         let floor = highest.max(covered).min(SequenceNumber::MAX);
         let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);
         let state = Mutex::new(State { window, route: None, recovering: None, runtime: None, retry: None });
-        let resuming = journal.new_writer_id();
+        let next_writer_id = journal.new_writer_id();
         let core = Arc::new(Core { journal, highest, floor, target, state, is_abandoned: AtomicBool::new(false) });
-        Self { core, resuming }
+        Self { core, next_writer_id }
     }
 
-    /// The journal.
+    /// Returns a handle to the journal. Its deletions and snapshot saves are fenced like this writer's writes.
     #[must_use]
     pub fn journal(&self) -> &Journal {
         &self.core.journal
     }
 
-    /// The journal's name.
+    /// Returns the journal's persistence id.
     #[must_use]
     pub fn persistence_id(&self) -> &PersistenceId {
         self.core.journal.persistence_id()
     }
 
-    /// Who writes.
+    /// Returns this writer's id.
     #[must_use]
     pub fn writer_id(&self) -> &WriterId {
         self.core.journal.identity().0
     }
 
-    /// The epoch of the claim; none if the writer was made without one.
+    /// Returns the epoch of this writer's claim, or `None` if it was created without one.
     #[must_use]
     pub fn epoch(&self) -> Option<WriterEpoch> {
         self.core.journal.identity().1
     }
 
-    /// The number of the last event that was submitted: the journal's highest once all writes in flight are stored.
+    /// Returns the sequence number of the last submitted event. This is the journal's highest number once all writes in flight
+    /// are stored.
     #[must_use]
     pub fn submitted(&self) -> SequenceNumber {
         self.core.highest_at(self.core.lock().window.submitted())
     }
 
-    /// The number that the next event gets: the one after [`submitted`](Self::submitted), unless the writer was [recovered](crate::Recovered)
-    /// from a snapshot above that.
+    /// Returns the sequence number that the next event will get.
+    ///
+    /// This is one above [`submitted`](Self::submitted), unless the writer was [recovered](crate::Recovered) from a snapshot with
+    /// a higher number.
     #[must_use]
     pub fn next_sequence_number(&self) -> SequenceNumber {
         SequenceNumber(self.core.lock().window.submitted().0 + 1)
     }
 
-    /// Stores one event and waits until it is synced on a quorum.
+    /// Appends one event, and waits until it is durable on a quorum.
     ///
-    /// Dropping the call does not take back a write that was [submitted](Self::submit): it is tried on, before any later one, and ends the
-    /// writer if its outcome is unknown at its deadline. One that still waited for room is never sent: [`submitted`](Self::submitted) has not
-    /// moved then. For less patience, give the journal a [shorter deadline](Journal::with_deadline).
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel a write that was already [submitted](Self::submit). The write is still retried, ahead
+    /// of later writes, and stops the writer if its outcome is unknown at its deadline. A write that was still waiting for the
+    /// in-flight limit is never sent, and [`submitted`](Self::submitted) is unchanged. To wait less, give the journal a [shorter
+    /// deadline](Journal::with_deadline).
     ///
     /// # Errors
-    /// See [`Error`]. [`Error::Invalid`] and [`Error::Unavailable`] leave the writer as it was.
+    ///
+    /// See [`Error`]. The writer remains usable after [`Error::Invalid`] and [`Error::Unavailable`].
     pub fn append(&mut self, event: impl Into<NewEvent>) -> impl Future<Output = Result<Appended, Error>> {
-        let place = self.place();
+        let expected_start = self.expected_start();
         async move {
-            let submitted = self.submit_one(place, event.into()).await?;
+            let submitted = self.submit_one(expected_start, event.into()).await?;
             submitted.await
         }
     }
 
-    /// Stores events as one atomic write, all or none, and waits until it is synced on a quorum.
+    /// Appends events as one atomic write, and waits until it is durable on a quorum.
     ///
     /// # Errors
-    /// As [`JournalWriter::append`].
+    ///
+    /// Same as [`JournalWriter::append`].
     pub fn append_all<E: Into<NewEvent>>(
         &mut self,
         events: impl IntoIterator<Item = E>,
     ) -> impl Future<Output = Result<Appended, Error>> {
-        let place = self.place();
+        let expected_start = self.expected_start();
         async move {
-            let submitted = self.submit_atomic(place, events.into_iter().map(Into::into).collect()).await?;
+            let submitted = self.submit_atomic(expected_start, events.into_iter().map(Into::into).collect()).await?;
             submitted.await
         }
     }
 
-    /// Sends one event without waiting for the answer; many may be in flight. Waits only while the client has as much in flight
-    /// as it may have; dropped meanwhile, it has sent nothing.
+    /// Sends one event without waiting for the response, so that many writes can be in flight. Await the returned [`Submitted`]
+    /// for the outcome.
+    ///
+    /// This waits only while the client is at its [in-flight limit](crate::Builder::in_flight_bytes_max).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it completes, nothing is sent.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if it is over a limit; the error with which the writer ended, if it did; [`Error::Unavailable`] or
-    /// [`Error::ReadOnly`] if a write before it has failed, and the caller had not been told when it called; the former also if it
-    /// [gets no room](crate::Builder::in_flight_bytes_max).
+    ///
+    /// - [`Error::Invalid`] if the event exceeds a limit.
+    /// - [`Error::Unavailable`] or [`Error::ReadOnly`] if an earlier write has failed, and the caller had not seen that failure
+    ///   when it called this method.
+    /// - [`Error::Unavailable`] if the write is shed or times out at the in-flight limit.
+    /// - The error that stopped the writer, if it has stopped.
     pub fn submit(&mut self, event: impl Into<NewEvent>) -> impl Future<Output = Result<Submitted, Error>> {
-        self.submit_one(self.place(), event.into())
+        self.submit_one(self.expected_start(), event.into())
     }
 
-    /// As [`JournalWriter::submit`], for events that are stored all or none.
+    /// Like [`JournalWriter::submit`], for several events that form one atomic write.
     ///
     /// # Errors
-    /// As [`JournalWriter::submit`].
+    ///
+    /// Same as [`JournalWriter::submit`].
     pub fn submit_all<E: Into<NewEvent>>(
         &mut self,
         events: impl IntoIterator<Item = E>,
     ) -> impl Future<Output = Result<Submitted, Error>> {
-        self.submit_atomic(self.place(), events.into_iter().map(Into::into).collect())
+        self.submit_atomic(self.expected_start(), events.into_iter().map(Into::into).collect())
     }
 
-    /// Stores several atomic writes in one request: each of them all or none, in order, and only behind the one before it. So one that is
-    /// over a limit is refused with all others.
+    /// Appends several atomic writes in one request, and waits for the outcome.
+    ///
+    /// They are stored in order, and each only if the one before it was stored. If any of them exceeds a limit, all are rejected.
     ///
     /// # Errors
-    /// As [`JournalWriter::append`].
+    ///
+    /// Same as [`JournalWriter::append`].
     pub fn write(&mut self, atomic_writes: Vec<Vec<NewEvent>>) -> impl Future<Output = Result<Vec<Appended>, Error>> {
-        let place = self.place();
+        let expected_start = self.expected_start();
         async move {
             if atomic_writes.is_empty() {
                 return Ok(Vec::new());
             }
-            let mut submitted = self.submit_many(place, atomic_writes).await?;
+            let mut submitted = self.submit_many(expected_start, atomic_writes).await?;
             let receipt = poll_fn(|context| submitted.poll_receipt(context)).await?;
             Ok(std::iter::once(receipt.first).chain(receipt.rest).collect())
         }
     }
 
-    /// Begins anew after an error that ended the writer: claims the journal again, under a new name, if nobody else has claimed
-    /// it, and goes on behind its highest number, or behind the snapshot that it was recovered from if that is higher. Returns the highest number.
-    /// A writer without an epoch that has no event in the journal takes it as
-    /// its first write would: only if the highest number is found to be the one that the writer was made with. That is looked at before the claim: an
-    /// owner that writes in between is fenced all the same, and its events are counted.
+    /// Restarts a writer that was stopped by an error, and returns the journal's highest sequence number.
     ///
-    /// The caller finds out what became of its writes by reading up to that number: the new claim fences those that are still on
-    /// their way, so that none of them is stored any more. It may do so also where the call fails or is dropped: the writer has ended
-    /// then, until another call succeeds.
+    /// This claims the journal under a new writer id, provided that no other writer has claimed it. Writing continues after the
+    /// highest sequence number, or after the snapshot that the writer was recovered from if that is higher.
+    ///
+    /// The new claim fences all writes that are still in flight. To find out which were stored, read the journal up to the
+    /// returned number.
+    ///
+    /// A writer without an epoch and without events in the journal takes it over as its first write would: only if the highest
+    /// sequence number is still the one that the writer was created with. This is checked before the claim. An owner that writes
+    /// between the check and the claim is fenced anyway, and the returned number includes its events.
+    ///
+    /// # Cancel safety
+    ///
+    /// The claim may be applied even if this call fails or is dropped. The writer then stays stopped until a later call succeeds.
     ///
     /// # Errors
-    /// [`Error::Fenced`] if the journal belongs to another writer by now; [`Error::Conflict`] if others have written to it before a writer
-    /// without an epoch could; [`Error::Unavailable`]; [`Error::Unknown`], after which it may be tried again; [`Error::Invalid`] for a
-    /// writer without an epoch and without a name, which nothing can fence: it stays as it was.
+    ///
+    /// - [`Error::Fenced`] if another writer now owns the journal.
+    /// - [`Error::Conflict`] if this writer has no epoch and another writer wrote to the journal first.
+    /// - [`Error::Unavailable`] or [`Error::Unknown`] if the deadline expires. The call can be retried.
+    /// - [`Error::Invalid`] if the writer has neither an epoch nor an id, and so cannot be fenced. The writer is unchanged.
     pub async fn resume(&mut self) -> Result<SequenceNumber, Error> {
         if self.epoch().is_none() && self.writer_id().is_empty() {
             return Err(Invalid::WriterId { reason: "empty" }.into());
@@ -215,52 +251,58 @@ impl JournalWriter {
         let mut outcomes = Vec::new();
         self.core.lock().window.abandon(&mut outcomes);
         self.core.is_abandoned.store(true, Ordering::Relaxed);
-        hand_out(outcomes);
+        deliver(outcomes);
         let Core { journal, highest, floor, .. } = &*self.core;
-        // Only a snapshot keeps numbers from being used: the highest number that it was made with may have been assumed, and wrong.
+        // Skip numbers only for a snapshot. The original `highest` may have been a wrong assumption by the caller.
         let covered = if floor > highest { *floor } else { SequenceNumber(0) };
-        let claimed = journal.claim_after(self.writer_id(), self.epoch(), *highest, &self.resuming).await?;
-        *self = journal.claimed_writer(&self.resuming, &claimed, covered);
+        let claimed = journal.claim_after(self.writer_id(), self.epoch(), *highest, &self.next_writer_id).await?;
+        *self = journal.claimed_writer(&self.next_writer_id, &claimed, covered);
         Ok(claimed.highest)
     }
 
-    /// Taken at the call, not at its first poll: in a `join!` a failure may be told in between, which the caller has not seen.
-    fn place(&self) -> Place {
-        self.core.lock().window.place()
+    /// Captured at the call, not at the first poll. In a `join!`, a failure may be reported in between that the caller has not
+    /// seen.
+    fn expected_start(&self) -> ExpectedStart {
+        self.core.lock().window.expected_start()
     }
 
-    async fn submit_one(&mut self, place: Place, event: NewEvent) -> Result<Submitted, Error> {
-        let submitting = self.core.submit(place, event.encoded_len_max(), |first, heading| {
-            Ok((encode_write(heading, &[[event.numbered(first)]])?, Lasts::One(first)))
+    async fn submit_one(&mut self, expected_start: ExpectedStart, event: NewEvent) -> Result<Submitted, Error> {
+        let submitting = self.core.submit(expected_start, event.encoded_len_max(), |first, header| {
+            Ok((encode_write(header, &[[event.numbered(first)]])?, Lasts::One(first)))
         });
         submitting.await
     }
 
-    async fn submit_atomic(&mut self, place: Place, events: Vec<NewEvent>) -> Result<Submitted, Error> {
-        let submitting = self.core.submit(place, size_of(&events), |first, heading| {
+    async fn submit_atomic(&mut self, expected_start: ExpectedStart, events: Vec<NewEvent>) -> Result<Submitted, Error> {
+        let submitting = self.core.submit(expected_start, size_of(&events), |first, header| {
             let mut next = first;
             let events = number(events, &mut next);
-            Ok((encode_write(heading, &[events])?, Lasts::One(before(next))))
+            Ok((encode_write(header, &[events])?, Lasts::One(before(next))))
         });
         submitting.await
     }
 
-    async fn submit_many(&mut self, place: Place, atomic_writes: Vec<Vec<NewEvent>>) -> Result<Submitted, Error> {
+    async fn submit_many(
+        &mut self,
+        expected_start: ExpectedStart,
+        atomic_writes: Vec<Vec<NewEvent>>,
+    ) -> Result<Submitted, Error> {
         let size = atomic_writes.iter().map(|events| size_of(events)).sum();
-        let submitting = self.core.submit(place, size, |first, heading| {
+        let submitting = self.core.submit(expected_start, size, |first, header| {
             let mut next = first;
             let (mut numbered, mut lasts) = (Vec::with_capacity(atomic_writes.len()), Vec::with_capacity(atomic_writes.len()));
             for events in atomic_writes {
                 numbered.push(number(events, &mut next));
                 lasts.push(before(next));
             }
-            Ok((encode_write(heading, &numbered)?, Lasts::Many(lasts)))
+            Ok((encode_write(header, &numbered)?, Lasts::Many(lasts)))
         });
         submitting.await
     }
 }
 
-/// What events are admitted by: they are encoded only once they have their numbers, and that is when they leave.
+/// The size used for admission. It is an upper bound, because events are encoded only after admission, when they get their
+/// numbers.
 fn size_of(events: &[NewEvent]) -> usize {
     events.iter().map(NewEvent::encoded_len_max).sum()
 }
@@ -278,9 +320,10 @@ fn number(events: Vec<NewEvent>, next: &mut SequenceNumber) -> Vec<cairn_machine
     numbered.collect()
 }
 
-/// A write on its way: resolves once it is stored, or once it is certain that it is not, or at its deadline.
+/// A future for the outcome of a submitted write. Returned by [`JournalWriter::submit`].
 ///
-/// Dropping it does not take the write back.
+/// It resolves when the write is stored, when it has definitely failed, or at its deadline. Dropping it does not cancel the
+/// write.
 #[derive(derive_more::Debug)]
 #[debug("Submitted {{ .. }}")]
 #[must_use = "a write may fail"]
@@ -289,17 +332,17 @@ pub struct Submitted {
     ticket: u64,
     outcome: oneshot::Receiver<Result<Receipt, Error>>,
     deadline: Instant,
-    /// Set when the outcome is not there at once.
+    /// Armed only if the outcome is not ready at the first poll.
     timer: WaitTimer,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Submitted {
     fn poll_receipt(&mut self, context: &mut Context<'_>) -> Poll<Result<Receipt, Error>> {
         let outcome = ready!(self.poll_until_deadline(context));
-        self.is_told = true;
+        self.is_reported = true;
         if outcome.is_err() {
-            self.core.lock().window.told(self.ticket);
+            self.core.lock().window.mark_reported(self.ticket);
         }
         Poll::Ready(outcome)
     }
@@ -309,33 +352,33 @@ impl Submitted {
             return Poll::Ready(outcome);
         }
         loop {
-            self.core.go_on_here(&mut self.core.lock());
-            let looks_at = Instant::now() + LOOK_INTERVAL;
-            if looks_at >= self.deadline {
+            self.core.adopt_current_runtime(&mut self.core.lock());
+            let check_at = Instant::now() + CHECK_INTERVAL;
+            if check_at >= self.deadline {
                 break;
             }
-            ready!(self.timer.poll_until(looks_at, context));
+            ready!(self.timer.poll_until(check_at, context));
         }
         ready!(self.timer.poll_until(self.deadline, context));
         match self.core.expire(self.ticket) {
             Some(error) => Poll::Ready(Err(error)),
-            // It got its outcome at this very moment.
+            // The outcome arrived just as the deadline expired.
             None => self.poll_outcome(context),
         }
     }
 
     fn poll_outcome(&mut self, context: &mut Context<'_>) -> Poll<Result<Receipt, Error>> {
-        let gone = |_| Err(Error::Unknown { message: "the writer is gone".to_owned() });
+        let gone = |_| Err(Error::Unknown { message: "the writer was dropped".to_owned() });
         Pin::new(&mut self.outcome).poll(context).map(|outcome| outcome.unwrap_or_else(gone))
     }
 }
 
 impl Drop for Submitted {
     fn drop(&mut self) {
-        if !self.is_told {
-            // First, so that a failure from now on does not count on it.
+        if !self.is_reported {
+            // Close first, so that a later failure does not expect this receiver to report it.
             self.outcome.close();
-            self.core.lock().window.forsaken(self.ticket);
+            self.core.lock().window.mark_dropped(self.ticket);
         }
     }
 }
@@ -353,64 +396,63 @@ impl Core {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The journal's highest number when all events up to this one are stored.
+    /// The journal's highest sequence number once all events up to `number` are stored.
     fn highest_at(&self, number: SequenceNumber) -> SequenceNumber {
         if number == self.floor { self.highest } else { number }
     }
 
-    /// Waits until there is room for so many bytes, then numbers, encodes and sends a write: all at once, so that the order of numbers is the
-    /// order on the wire.
+    /// Waits for admission, then numbers, encodes and sends the write under one lock, so that sequence order is wire order.
     async fn submit(
         self: &Arc<Self>,
-        place: Place,
+        expected_start: ExpectedStart,
         bytes: usize,
-        encode: impl FnOnce(SequenceNumber, &Heading<'_>) -> Result<(Bytes, Lasts), Error>,
+        encode: impl FnOnce(SequenceNumber, &WriteHeader<'_>) -> Result<(Bytes, Lasts), Error>,
     ) -> Result<Submitted, Error> {
         let deadline = self.journal.deadline();
-        // More is refused when it is encoded: it must not hold up all other writes until the whole room is free.
+        // A larger write is rejected during encoding. It must not block all other writes while it waits for the entire budget.
         let permit = self.journal.client().admission().admit(bytes.min(WRITE_BYTES_MAX), deadline).await?;
         let (waiter, outcome) = oneshot::channel();
         let mut state = self.lock();
-        let first = state.window.next_at(place)?;
+        let first = state.window.next_at(expected_start)?;
         let (persistence_id, after) = (self.journal.persistence_id(), Some(self.highest_at(before(first))));
         let (writer, epoch) = self.journal.identity();
-        let (body, lasts) = encode(first, &Heading { persistence_id, writer, epoch, after })?;
+        let (body, lasts) = encode(first, &WriteHeader { persistence_id, writer, epoch, after })?;
         let mut entry = Entry::new(first, lasts, body.clone(), deadline, waiter);
         entry.permit = Some(permit);
         let ticket = state.window.push(entry);
         if !state.window.is_held() {
             self.send(&mut state, ticket, body);
         }
-        self.go_on_here(&mut state);
+        self.adopt_current_runtime(&mut state);
         drop(state);
-        Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: WaitTimer::default(), is_told: false })
+        Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: WaitTimer::default(), is_reported: false })
     }
 
     fn send(self: &Arc<Self>, state: &mut State, ticket: u64, body: Bytes) {
         let Some((_, pipeline)) = &state.route else { return state.window.hold() };
-        let waiter = Waiter { hears: self.clone(), ticket };
+        let waiter = Waiter { handler: self.clone(), ticket };
         match pipeline.submit(Submission { kind: RequestKind::Write, body: body.into(), waiter }) {
             Ok(()) => state.window.sent(ticket),
-            // The pipeline has ended, and answers those that it took; this one it did not take.
+            // The pipeline has closed. It completes the writes that it accepted, but did not accept this one.
             Err(_) => state.window.hold(),
         }
     }
 
-    /// Has what is to be sent again sent on the caller's runtime, now and later: the one before may have ended.
-    fn go_on_here(self: &Arc<Self>, state: &mut State) {
+    /// Moves current and future resends to the caller's runtime, because the previous one may have shut down.
+    fn adopt_current_runtime(self: &Arc<Self>, state: &mut State) {
         state.runtime = Handle::try_current().ok().or(state.runtime.take());
         self.recover_if_stalled(state);
     }
 
     fn recover_if_stalled(self: &Arc<Self>, state: &mut State) {
         if state.window.is_stalled() && state.recovering.as_ref().is_none_or(JoinHandle::is_finished) {
-            // Either may have ended, and then so has what it is given.
+            // Either runtime may have shut down, in which case a task spawned on it finishes immediately.
             let runtimes = state.runtime.iter().cloned().chain(Handle::try_current());
             state.recovering = runtimes.map(|runtime| runtime.spawn(self.clone().recover())).find(|task| !task.is_finished());
         }
     }
 
-    /// Brings everything without an outcome on its way again.
+    /// Resends all writes that have no outcome.
     async fn recover(self: Arc<Self>) {
         loop {
             let Some((failed, deadline)) = self.step() else { return };
@@ -418,12 +460,12 @@ impl Core {
                 let delay = self.retry_delay(&failed);
                 tokio::time::sleep_until((Instant::now() + delay).min(deadline)).await;
                 if Instant::now() >= deadline {
-                    // Only the outcome is left to be handed out: another try would put in doubt what is certain.
+                    // Only report the outcome. Another attempt would turn a definite failure into an unknown one.
                     continue;
                 }
             }
             match self.journal.client().router().locate(&self.target, deadline).await {
-                Err(failed) => self.lock().window.not_tried(failed),
+                Err(failed) => self.lock().window.resend_failed(failed),
                 Ok(node) => {
                     if self.resend(node) {
                         return;
@@ -433,7 +475,7 @@ impl Core {
         }
     }
 
-    /// Hands out what is certain; says after which failure to send the rest again, and until when; none if there is no rest.
+    /// Delivers all final outcomes. If writes remain to be resent, returns the failure to back off from and the deadline.
     fn step(&self) -> Option<(Option<Failed>, Instant)> {
         let mut outcomes = Vec::new();
         let next = {
@@ -448,7 +490,7 @@ impl Core {
                 }
             }
         };
-        hand_out(outcomes);
+        deliver(outcomes);
         next
     }
 
@@ -457,7 +499,7 @@ impl Core {
         self.lock().retry.get_or_insert_with(|| Retry::new(seed)).delay(failed)
     }
 
-    /// Whether everything is on its way.
+    /// Returns `false` if the window is still stalled.
     fn resend(self: &Arc<Self>, node: Arc<Node>) -> bool {
         let pipeline = node.with_pipeline(Pipeline::clone);
         let mut state = self.lock();
@@ -468,10 +510,10 @@ impl Core {
                 break;
             }
         }
-        // What went out before the pipeline ended will be answered by it, and then it goes on.
+        // If any write was sent before the pipeline closed, its failure triggers the next resend.
         let is_stalled = state.window.is_stalled();
         if is_stalled {
-            state.window.not_tried(Failed::NotSent("the connection ended".to_owned()));
+            state.window.resend_failed(Failed::NotSent("the connection was closed".to_owned()));
         } else {
             state.recovering = None;
         }
@@ -483,29 +525,29 @@ impl Core {
         let error = {
             let mut state = self.lock();
             let error = state.window.expire(ticket, &mut outcomes);
-            // What was given up may have been all that was in flight.
+            // The expired writes may have been the only ones in flight.
             self.recover_if_stalled(&mut state);
             error
         };
-        hand_out(outcomes);
+        deliver(outcomes);
         error
     }
 }
 
-impl Hears for Core {
-    fn hear(self: Arc<Self>, ticket: u64, answer: Answer) {
+impl ResponseHandler for Core {
+    fn on_response(self: Arc<Self>, ticket: u64, result: AttemptResult) {
         let outcome = {
             let mut state = self.lock();
             let State { window, route, retry, .. } = &mut *state;
-            // Given up meanwhile: whatever it says, nobody asks.
+            // The write was abandoned, so ignore the response.
             let Some(span) = window.span(ticket) else { return };
-            let outcome = match read(answer, span) {
+            let outcome = match read(result, span) {
                 Ok((receipt, highest)) => {
                     *retry = None;
                     window.stored(ticket, receipt, highest)
                 }
                 Err(problem) => {
-                    if let (Problem::Passing(failed), Some((node, _))) = (&problem, route) {
+                    if let (Problem::Transient(failed), Some((node, _))) = (&problem, route) {
                         self.journal.client().router().note(&self.target, node.address(), failed);
                     }
                     window.failed(ticket, problem);
@@ -515,17 +557,17 @@ impl Hears for Core {
             self.recover_if_stalled(&mut state);
             outcome
         };
-        hand_out(outcome);
+        deliver(outcome);
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_canceled(&self) -> bool {
         self.is_abandoned.load(Ordering::Relaxed)
     }
 }
 
-/// Reads an answer to the write with these numbers: where it was stored, and the journal's highest number.
-fn read(answer: Answer, (first, lasts): (SequenceNumber, Lasts)) -> Result<(Receipt, SequenceNumber), Problem> {
-    let reply = reply_to_write(answer?, lasts.count()).map_err(Problem::Refused)?;
+/// Decodes the response to a write into its receipt and the journal's highest sequence number.
+fn read(result: AttemptResult, (first, lasts): (SequenceNumber, Lasts)) -> Result<(Receipt, SequenceNumber), Problem> {
+    let reply = reply_to_write(result?, lasts.count()).map_err(Problem::Refused)?;
     let mut outcomes = reply.outcomes.into_iter();
     let mut next = |first, last| {
         let outcome: WriteOutcome = outcomes.next().expect("as many outcomes as atomic writes");
@@ -543,9 +585,9 @@ fn read(answer: Answer, (first, lasts): (SequenceNumber, Lasts)) -> Result<(Rece
     Ok((receipt, reply.highest))
 }
 
-fn hand_out(outcomes: impl IntoIterator<Item = Outcome>) {
+fn deliver(outcomes: impl IntoIterator<Item = Outcome>) {
     for (waiter, outcome) in outcomes {
-        // Nobody waits for it any more: that is the caller's right.
+        // The caller may have dropped the `Submitted`.
         drop(waiter.send(outcome));
     }
 }

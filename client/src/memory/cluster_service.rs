@@ -1,4 +1,4 @@
-//! `Cluster` in memory: who leads; there is nothing to change.
+//! The in-memory `Cluster` service. It reports status and rejects all changes.
 
 use std::sync::Arc;
 
@@ -75,5 +75,5 @@ impl Cluster for ClusterService {
 }
 
 fn unsafe_in_memory() -> Status {
-    Failure::new(Reason::Unsafe, "the nodes of a cluster in memory stay as they are").into()
+    Failure::new(Reason::Unsafe, "an in-memory cluster does not support membership changes or leadership transfer").into()
 }

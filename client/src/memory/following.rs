@@ -1,11 +1,11 @@
-//! What followers are shown in memory: each message is of one look at the store.
+//! Builds the messages of in-memory subscriptions. Each message comes from one consistent view of the store.
 
 use cairn_api::{Follow, FollowShard, v1};
 use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, SequenceNumber, Slice, StoredEvent, View};
 
-use super::answers::{MESSAGE_EVENTS_MAX, cut};
+use super::responses::{MESSAGE_EVENTS_MAX, cut};
 
-/// The next events of a journal; none if there is nothing new.
+/// Returns the next events of a journal, or `None` if there is nothing new.
 pub(super) fn journal_events(store: &MemoryStore, follow: &mut Follow) -> Result<Option<v1::FollowResponse>, DecodeError> {
     let highest = store.journal(&follow.persistence_id).map_or(SequenceNumber(0), |head| head.highest);
     if highest < follow.from {
@@ -13,19 +13,19 @@ pub(super) fn journal_events(store: &MemoryStore, follow: &mut Follow) -> Result
     }
     let mut events = store.replay(&follow.persistence_id, follow.from, SequenceNumber::MAX, MESSAGE_EVENTS_MAX)?;
     cut(&mut events, |stored| stored);
-    // Without any, all that there is from there on is deleted.
+    // If there are no events, everything from `from` onward is deleted.
     follow.from = SequenceNumber(events.last().map_or(highest, |last| last.event.sequence_number).0 + 1);
-    let goes_on_at = events.last().and_then(|last| write_goes_on_at(store, &follow.persistence_id, last, |_| true));
-    let (events, write_goes_on_at) = (events.into_iter().map(Into::into).collect(), goes_on_at.map(Position::to_wire));
+    let continues_at = events.last().and_then(|last| write_goes_on_at(store, &follow.persistence_id, last, |_| true));
+    let (events, write_goes_on_at) = (events.into_iter().map(Into::into).collect(), continues_at.map(Position::to_wire));
     Ok(Some(v1::FollowResponse { events, write_goes_on_at, ..Default::default() }))
 }
 
-/// Says with what is shown how far the follower is.
-pub(super) fn journal_message(shown: v1::FollowResponse, follow: &Follow) -> v1::FollowResponse {
-    v1::FollowResponse { followed_to: SequenceNumber(follow.from.0 - 1).to_wire(), ..shown }
+/// Adds the subscriber's progress to a message.
+pub(super) fn journal_message(page: v1::FollowResponse, follow: &Follow) -> v1::FollowResponse {
+    v1::FollowResponse { followed_to: SequenceNumber(follow.from.0 - 1).to_wire(), ..page }
 }
 
-/// The next events of a shard that match, up to a position if there is one; none if there is nothing new.
+/// Returns the next matching events of a shard, up to `state_to` if set, or `None` if there is nothing new.
 pub(super) fn shard_events(
     store: &MemoryStore,
     follow: &mut FollowShard,
@@ -35,7 +35,7 @@ pub(super) fn shard_events(
     events.retain(|(_, stored)| state_to.is_none_or(|to| stored.position <= to));
     cut(&mut events, |(_, stored)| stored);
     let Some(reached) = events.last().map(|(_, last)| last.position) else {
-        // Whatever positions are left are of events that were removed.
+        // Any remaining positions belong to permanently deleted events.
         follow.after = follow.after.max(state_to.unwrap_or(newest_position(store)));
         return Ok(None);
     };
@@ -43,33 +43,33 @@ pub(super) fn shard_events(
     let is_in_slices =
         |name: &PersistenceId| follow.slices.is_none_or(|(min, max)| (min..=max).contains(&Slice::of(name).number()));
     events.retain(|(name, stored)| !stored.deleted && has_tag(stored) && is_in_slices(name));
-    let goes_on_at = events.last().and_then(|(name, last)| write_goes_on_at(store, name, last, has_tag));
-    follow.after = goes_on_at.map_or(reached, |next| Position(next.0 - 1));
-    let mut shown = v1::EncodedShardEvents::default();
-    shown.extend(events.iter().map(|(name, stored)| (name, stored)));
-    Ok(Some(v1::FollowShardResponse { write_goes_on_at: goes_on_at.map(Position::to_wire), ..shown.into() }))
+    let continues_at = events.last().and_then(|(name, last)| write_goes_on_at(store, name, last, has_tag));
+    follow.after = continues_at.map_or(reached, |next| Position(next.0 - 1));
+    let mut page = v1::EncodedShardEvents::default();
+    page.extend(events.iter().map(|(name, stored)| (name, stored)));
+    Ok(Some(v1::FollowShardResponse { write_goes_on_at: continues_at.map(Position::to_wire), ..page.into() }))
 }
 
-/// The last position that a shard has given out.
+/// The last position that the shard has assigned.
 pub(super) fn newest_position(store: &MemoryStore) -> Position {
     Position(store.shard().next_position.0 - 1)
 }
 
-/// The position of the next event of the same atomic write that is shown.
+/// The position of the next visible event in the same atomic write.
 fn write_goes_on_at(
     store: &MemoryStore,
     persistence_id: &PersistenceId,
     last: &StoredEvent,
-    is_shown: impl Fn(&StoredEvent) -> bool,
+    is_visible: impl Fn(&StoredEvent) -> bool,
 ) -> Option<Position> {
     let head = store.journal(persistence_id)?;
     let Ok(write) = store.stored_write(head.journal, last.write_first);
     let rest = write?.events_from(SequenceNumber(last.event.sequence_number.0 + 1), head.deleted_to);
-    // What is malformed is for the next message to tell.
-    rest.map_while(Result::ok).find(is_shown).map(|next| next.position)
+    // A decoding error is reported by the next message.
+    rest.map_while(Result::ok).find(is_visible).map(|next| next.position)
 }
 
-/// The next journals that begin in a shard, up to a position if there is one; none if there is nothing new.
+/// Returns the next journals created in a shard, up to `state_to` if set, or `None` if there is nothing new.
 pub(super) fn shard_beginnings(
     store: &MemoryStore,
     follow: &mut FollowShard,
@@ -83,11 +83,11 @@ pub(super) fn shard_beginnings(
     (!beginnings.is_empty()).then(|| v1::FollowShardResponse { beginnings, ..Default::default() })
 }
 
-/// Says with what is shown how far the follower is.
+/// Adds the subscriber's progress to a message.
 pub(super) fn shard_message(
-    shown: v1::FollowShardResponse,
+    page: v1::FollowShardResponse,
     follow: &FollowShard,
     state_to: Option<Position>,
 ) -> v1::FollowShardResponse {
-    v1::FollowShardResponse { followed_to: follow.after.to_wire(), state_to: state_to.map(Position::to_wire), ..shown }
+    v1::FollowShardResponse { followed_to: follow.after.to_wire(), state_to: state_to.map(Position::to_wire), ..page }
 }

@@ -1,4 +1,4 @@
-//! `Journal` in memory: the rules, called directly.
+//! The in-memory `Journal` service. It calls the state machine directly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::answers::{MESSAGE_EVENTS_MAX, Messages, answered, broken, cut, data_messages, short_answer, until_broken};
 use super::following::{journal_events, journal_message, newest_position, shard_beginnings, shard_events, shard_message};
+use super::responses::{MESSAGE_EVENTS_MAX, Messages, broken, cut, data_messages, short_answer, unary_response, until_broken};
 use super::snapshot_service::SnapshotService;
-use super::world::{Trouble, World};
+use super::world::{RequestError, World};
 
-/// Messages that a stream holds ready.
+/// Capacity of a pipeline's response channel.
 const MESSAGES_READY_MAX: usize = 4;
 
 #[derive(Clone)]
@@ -42,16 +42,16 @@ impl Journal for JournalService {
 
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> Result<Response<Self::PipelineStream>, Status> {
         let (sender, answers) = mpsc::channel(MESSAGES_READY_MAX);
-        tokio::spawn(self.clone().converse(request.into_inner(), sender));
+        tokio::spawn(self.clone().serve_pipeline(request.into_inner(), sender));
         Ok(Response::new(ReceiverStream::new(answers).boxed()))
     }
 
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteResponse>, Status> {
-        answered(self.execute_write(request.into_inner())).await
+        unary_response(self.execute_write(request.into_inner())).await
     }
 
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimResponse>, Status> {
-        answered(self.execute_claim(request.into_inner())).await
+        unary_response(self.execute_claim(request.into_inner())).await
     }
 
     async fn highest(&self, request: Request<v1::HighestRequest>) -> Result<Response<v1::HighestResponse>, Status> {
@@ -63,7 +63,8 @@ impl Journal for JournalService {
     }
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<Self::RecoverStream>, Status> {
-        answered(self.recovered(request.into_inner()).map(|messages| self.until_broken(futures::stream::iter(messages)))).await
+        unary_response(self.recovered(request.into_inner()).map(|messages| self.until_broken(futures::stream::iter(messages))))
+            .await
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -73,9 +74,9 @@ impl Journal for JournalService {
         let messages = futures::stream::unfold(start, |(world, mut wait, mut follow)| async move {
             let message = loop {
                 wait.changes.mark_unchanged();
-                match world.look(&follow.persistence_id.clone(), |store| journal_events(store, &mut follow)) {
+                match world.with_store(&follow.persistence_id.clone(), |store| journal_events(store, &mut follow)) {
                     Err(error) => break Err(damaged(&error)),
-                    Ok(Some(shown)) => break Ok(journal_message(shown, &follow)),
+                    Ok(Some(page)) => break Ok(journal_message(page, &follow)),
                     Ok(None) => {
                         if !wait.is_changed().await? {
                             break progress(&world, journal_message(v1::FollowResponse::default(), &follow));
@@ -91,20 +92,20 @@ impl Journal for JournalService {
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let follow = FollowShard::try_from(request.into_inner()).map_err(Failure::from)?;
         self.world.check_freshness(Freshness::Strong)?;
-        let newest = self.world.look_at_shard(follow.shard, newest_position)?;
+        let newest = self.world.with_shard(follow.shard, newest_position)?;
         let state_to = follow.end(newest).map_err(Failure::from)?;
         let start = Some((self.world.clone(), Wait::new(&self.world), follow));
         let messages = futures::stream::unfold(start, move |following| async move {
             let (world, mut wait, mut follow) = following?;
             let message = loop {
                 wait.changes.mark_unchanged();
-                let shown = world.look_at_shard(follow.shard, |store| match follow.beginnings {
+                let page = world.with_shard(follow.shard, |store| match follow.beginnings {
                     true => Ok(shard_beginnings(store, &mut follow, state_to)),
                     false => shard_events(store, &mut follow, state_to),
                 });
-                match shown.map_err(Status::from).and_then(|shown| shown.map_err(|error| damaged(&error))) {
+                match page.map_err(Status::from).and_then(|page| page.map_err(|error| damaged(&error))) {
                     Err(status) => break Err(status),
-                    Ok(Some(shown)) => break Ok(shard_message(shown, &follow, state_to)),
+                    Ok(Some(page)) => break Ok(shard_message(page, &follow, state_to)),
                     Ok(None) if follow.current => {
                         let last = v1::FollowShardResponse { end: true, ..Default::default() };
                         return Some((Ok(shard_message(last, &follow, state_to)), None));
@@ -122,7 +123,7 @@ impl Journal for JournalService {
     }
 
     async fn delete_to(&self, request: Request<v1::DeleteToRequest>) -> Result<Response<v1::DeleteToResponse>, Status> {
-        answered(self.execute_delete_to(request.into_inner())).await
+        unary_response(self.execute_delete_to(request.into_inner())).await
     }
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
@@ -147,7 +148,7 @@ impl Journal for JournalService {
 }
 
 impl JournalService {
-    async fn converse(
+    async fn serve_pipeline(
         self,
         mut requests: Streaming<v1::PipelineRequest>,
         answers: mpsc::Sender<Result<v1::PipelineResponse, Status>>,
@@ -158,9 +159,9 @@ impl JournalService {
             for request in message.requests {
                 let kind = match self.answer(request.kind) {
                     Ok(kind) => kind,
-                    Err(Trouble::Failure(failure)) => response::Kind::Failure(*failure),
-                    Err(Trouble::Silence) => continue,
-                    Err(Trouble::Break) => {
+                    Err(RequestError::Failure(failure)) => response::Kind::Failure(*failure),
+                    Err(RequestError::Silence) => continue,
+                    Err(RequestError::Break) => {
                         is_broken = true;
                         break;
                     }
@@ -170,7 +171,7 @@ impl JournalService {
                     other => matches!(other, response::Kind::Short(_)),
                 };
                 responses.push(Answer { request_id: request.request_id, kind: Some(kind) });
-                // Many of those would be more than a message holds.
+                // Flush now: many such responses would exceed the message size limit.
                 if is_large && answers.send(Ok(v1::PipelineResponse { responses: std::mem::take(&mut responses) })).await.is_err()
                 {
                     return;
@@ -180,14 +181,14 @@ impl JournalService {
                 return;
             }
             if is_broken {
-                // Nobody listens any more, then the end is known already.
+                // If the send fails, the client has already closed the stream.
                 drop(answers.send(Err(broken())).await);
                 return;
             }
         }
     }
 
-    fn answer(&self, request: Option<request::Kind>) -> Result<response::Kind, Trouble> {
+    fn answer(&self, request: Option<request::Kind>) -> Result<response::Kind, RequestError> {
         Ok(match request {
             Some(request::Kind::Write(request)) => response::Kind::Write(self.execute_write(request)?),
             Some(request::Kind::Claim(request)) => response::Kind::Claim(self.execute_claim(request)?),
@@ -197,7 +198,7 @@ impl JournalService {
             Some(request::Kind::DeleteSnapshots(request)) => {
                 response::Kind::DeleteSnapshots(self.snapshots().execute_delete_matching(request)?)
             }
-            // Who has asked for streams to fail wants to see that.
+            // Decline the inline read, so that the client opens a stream and hits the injected fault.
             Some(request::Kind::Replay(_) | request::Kind::Recover(_)) if self.world.stream_end().is_some() => {
                 response::Kind::Short(v1::ShortAnswer::default())
             }
@@ -223,27 +224,27 @@ impl JournalService {
     fn recovered(
         &self,
         request: v1::RecoverRequest,
-    ) -> Result<impl Iterator<Item = Result<v1::RecoverResponse, Status>> + use<>, Trouble> {
+    ) -> Result<impl Iterator<Item = Result<v1::RecoverResponse, Status>> + use<>, RequestError> {
         let recover = Recover::try_from(request).map_err(Failure::from)?;
         self.world.check_freshness(Freshness::Strong)?;
         let mut head = Vec::new();
         if let Some(writer) = recover.writer {
-            let known = self.world.look(&recover.persistence_id, |store| store.journal(&recover.persistence_id).cloned());
+            let known = self.world.with_store(&recover.persistence_id, |store| store.journal(&recover.persistence_id).cloned());
             let epoch_read = known.unwrap_or_default().epoch_to_claim(&writer, recover.former_epoch).map_err(Failure::from)?;
             let claim = Claim { persistence_id: recover.persistence_id.clone(), writer, epoch_read };
             let is_overtaken = |failure: &Failure| matches!(failure.reason(), Reason::EpochMoved | Reason::Forgotten);
-            let claimed = self.claimed(claim).map_err(|trouble| match trouble {
-                // As a node does, where another thread came between the look and the claim.
-                Trouble::Failure(failure) if is_overtaken(&failure) && recover.former_epoch.is_none() => {
+            let claimed = self.claimed(claim).map_err(|error| match error {
+                // Another thread claimed between the read and this claim. A real node responds the same way.
+                RequestError::Failure(failure) if is_overtaken(&failure) && recover.former_epoch.is_none() => {
                     Failure::overloaded("claims of this journal", Duration::ZERO).into()
                 }
-                trouble => trouble,
+                error => error,
             })?;
             head.push(recover_response::Kind::Claimed(claimed));
         }
         let mut after = SequenceNumber(0);
-        // In one look: a later snapshot may stand for events that are deleted by the next one.
-        let (snapshot, begun) = self.world.look(&recover.persistence_id, |store| {
+        // Read both under one lock: otherwise a newer snapshot could be saved, and the events that it covers deleted, in between.
+        let (snapshot, start_state) = self.world.with_store(&recover.persistence_id, |store| {
             let record = recover.criteria.and_then(|criteria| store.latest_snapshot(&recover.persistence_id, &criteria));
             let snapshot = record.and_then(|record| Some((record.clone(), store.snapshot_bytes(record)?)));
             (snapshot, highest_in(store, &recover.persistence_id))
@@ -263,18 +264,18 @@ impl JournalService {
             freshness: Freshness::Strong,
             whole_writes: recover.whole_writes,
         };
-        let mut events = Replaying::of_state(self.world.clone(), replay, begun);
+        let mut events = Replaying::of_state(self.world.clone(), replay, start_state);
         let events = std::iter::from_fn(move || events.next_message());
         let events = events.map(|message| Ok(v1::RecoverResponse { kind: Some(recover_response::Kind::Events(message?)) }));
         let head = head.into_iter().map(|kind| Ok(v1::RecoverResponse { kind: Some(kind) }));
         Ok(head.chain(events))
     }
 
-    fn execute_write(&self, request: impl TryInto<Write, Error = Invalid>) -> Result<v1::WriteResponse, Trouble> {
+    fn execute_write(&self, request: impl TryInto<Write, Error = Invalid>) -> Result<v1::WriteResponse, RequestError> {
         let write = request.try_into().map_err(Failure::from)?;
         match self.world.execute(self.node, Command::Write(write))? {
             Reply::Write(reply) => Ok(reply::write_response(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
+            _ => unreachable!("the reply type matches the command"),
         }
     }
 
@@ -282,22 +283,22 @@ impl JournalService {
         SnapshotService { world: Arc::clone(&self.world), node: self.node }
     }
 
-    fn execute_delete_to(&self, request: v1::DeleteToRequest) -> Result<v1::DeleteToResponse, Trouble> {
+    fn execute_delete_to(&self, request: v1::DeleteToRequest) -> Result<v1::DeleteToResponse, RequestError> {
         let delete = DeleteTo::try_from(request).map_err(Failure::from)?;
         match self.world.execute(self.node, Command::DeleteTo(delete))? {
             Reply::DeleteTo(reply) => Ok(reply::answer(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
+            _ => unreachable!("the reply type matches the command"),
         }
     }
 
-    fn execute_claim(&self, request: v1::ClaimRequest) -> Result<v1::ClaimResponse, Trouble> {
+    fn execute_claim(&self, request: v1::ClaimRequest) -> Result<v1::ClaimResponse, RequestError> {
         self.claimed(Claim::try_from(request).map_err(Failure::from)?)
     }
 
-    fn claimed(&self, claim: Claim) -> Result<v1::ClaimResponse, Trouble> {
+    fn claimed(&self, claim: Claim) -> Result<v1::ClaimResponse, RequestError> {
         match self.world.execute(self.node, Command::Claim(claim))? {
             Reply::Claim(reply) => Ok(reply::answer(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
+            _ => unreachable!("the reply type matches the command"),
         }
     }
 
@@ -313,14 +314,14 @@ impl JournalService {
 }
 
 fn highest_of(world: &World, persistence_id: &PersistenceId) -> HighestReply {
-    world.look(persistence_id, |store| highest_in(store, persistence_id))
+    world.with_store(persistence_id, |store| highest_in(store, persistence_id))
 }
 
 fn highest_in(store: &MemoryStore, persistence_id: &PersistenceId) -> HighestReply {
     store.journal(persistence_id).map(HighestReply::from).unwrap_or_default()
 }
 
-/// That there is nothing new only a cluster with a leader can say.
+/// Only a cluster with a leader can confirm that there are no new events.
 fn progress<M>(world: &World, message: M) -> Result<M, Status> {
     world.check_freshness(Freshness::Strong)?;
     Ok(message)
@@ -330,11 +331,11 @@ fn damaged(error: &cairn_machine::DecodeError) -> Status {
     Failure::new(Reason::Damaged, error.to_string()).into()
 }
 
-/// What a follower waits for where there is nothing to show.
+/// What an idle subscription waits for.
 struct Wait {
-    /// Of all journals.
+    /// Signals a change to any journal.
     changes: watch::Receiver<u64>,
-    /// When it is told how far it is: at once, and then an interval after the last message.
+    /// When the next progress message is due: immediately at first, then one interval after the last message.
     due: Instant,
 }
 
@@ -343,12 +344,12 @@ impl Wait {
         Self { changes: world.changes(), due: Instant::now() }
     }
 
-    /// After a message.
+    /// Restarts the progress interval after a message.
     fn renewed(self) -> Self {
         Self { due: Instant::now() + FOLLOW_PROGRESS_INTERVAL, ..self }
     }
 
-    /// Waits for a change, and says whether there was one before the follower is told how far it is; none at the end of the world.
+    /// Returns `true` on a change, `false` when a progress message is due, and `None` if the cluster was dropped.
     async fn is_changed(&mut self) -> Option<bool> {
         tokio::select! {
             biased;
@@ -358,25 +359,25 @@ impl Wait {
     }
 }
 
-/// A replay, message by message: of the state in which it began.
+/// Produces the messages of a replay, from the journal state at its start.
 struct Replaying {
     world: Arc<World>,
     replay: Replay,
-    /// The journal when it began.
-    begun: HighestReply,
+    /// The journal state at the start of the replay.
+    start_state: HighestReply,
     is_first: bool,
     is_over: bool,
 }
 
 impl Replaying {
     fn new(world: Arc<World>, replay: Replay) -> Self {
-        let begun = highest_of(&world, &replay.persistence_id);
-        Self::of_state(world, replay, begun)
+        let start_state = highest_of(&world, &replay.persistence_id);
+        Self::of_state(world, replay, start_state)
     }
 
-    fn of_state(world: Arc<World>, replay: Replay, begun: HighestReply) -> Self {
-        let replay = Replay { to: replay.to.min(begun.highest), ..replay };
-        Self { world, replay, begun, is_first: true, is_over: false }
+    fn of_state(world: Arc<World>, replay: Replay, start_state: HighestReply) -> Self {
+        let replay = Replay { to: replay.to.min(start_state.highest), ..replay };
+        Self { world, replay, start_state, is_first: true, is_over: false }
     }
 
     fn next_message(&mut self) -> Option<Result<v1::ReplayResponse, Status>> {
@@ -391,17 +392,18 @@ impl Replaying {
     fn read(&mut self) -> Result<v1::ReplayResponse, Status> {
         let Replay { persistence_id, from, to, max, include_deleted, .. } = &self.replay;
         let count = MESSAGE_EVENTS_MAX.min(usize::try_from(*max).unwrap_or(usize::MAX));
-        let hidden_to = if *include_deleted { self.begun.removed_to } else { self.begun.deleted_to };
-        let shown_from = SequenceNumber(hidden_to.0 + 1).max(*from);
-        let events = self.world.look(persistence_id, |store| store.replay_with_deleted(persistence_id, shown_from, *to, count));
-        // Behind the read: a removal before it may have taken some of them.
+        let hidden_to = if *include_deleted { self.start_state.removed_to } else { self.start_state.deleted_to };
+        let visible_from = SequenceNumber(hidden_to.0 + 1).max(*from);
+        let events =
+            self.world.with_store(persistence_id, |store| store.replay_with_deleted(persistence_id, visible_from, *to, count));
+        // Check after the read, because a permanent deletion before it may have removed some of the events.
         let head = highest_of(&self.world, persistence_id);
-        if head.removed_to > self.begun.removed_to && count > 0 && shown_from <= head.removed_to.min(*to) {
-            return Err(Failure::new(Reason::Gone, "events were removed while they were read").into());
+        if head.removed_to > self.start_state.removed_to && count > 0 && visible_from <= head.removed_to.min(*to) {
+            return Err(Failure::new(Reason::Gone, "the events were permanently deleted during the read").into());
         }
         let mut events = events.map_err(|error| damaged(&error))?;
         for stored in &mut events {
-            stored.deleted = stored.event.sequence_number <= self.begun.deleted_to;
+            stored.deleted = stored.event.sequence_number <= self.start_state.deleted_to;
         }
         let is_short = events.len() < MESSAGE_EVENTS_MAX;
         let is_last = cut(&mut events, |stored| stored) && is_short;
@@ -409,7 +411,7 @@ impl Replaying {
             self.replay.from = SequenceNumber(last.event.sequence_number.0 + 1);
             self.replay.max -= events.len() as u64;
         }
-        let HighestReply { highest, deleted_to, removed_to, .. } = &self.begun;
+        let HighestReply { highest, deleted_to, removed_to, .. } = &self.start_state;
         let state =
             v1::ReplayEnd { highest: highest.to_wire(), deleted_to: deleted_to.to_wire(), removed_to: removed_to.to_wire() };
         let is_first = std::mem::take(&mut self.is_first);

@@ -1,4 +1,4 @@
-//! In-process connections: a server for each, and a task between the two ends that can be cut.
+//! In-process connections. Each has its own server, and a relay task that is aborted to cut the connection.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::snapshot_service::SnapshotService;
 use super::world::World;
 use crate::transport::connector::{Connecting, Io};
 
-/// Bytes that a connection holds on their way.
+/// Buffer size of each pipe.
 const PIPE_BYTES: usize = 256 * 1024;
 
 pub(super) fn connect(world: Arc<World>, address: &str) -> Connecting {
@@ -27,16 +27,16 @@ pub(super) fn connect(world: Arc<World>, address: &str) -> Connecting {
         };
         let (client, client_side) = tokio::io::duplex(PIPE_BYTES);
         let (server_side, server) = tokio::io::duplex(PIPE_BYTES);
-        let wire = tokio::spawn(carry(client_side, server_side));
+        let wire = tokio::spawn(relay(client_side, server_side));
         world.connected(node, wire.abort_handle());
         tokio::spawn(serve(world, node, server));
         Ok(Box::new(client) as Box<dyn Io>)
     })
 }
 
-/// The wire: aborting it is cutting it.
-async fn carry(mut client: DuplexStream, mut server: DuplexStream) {
-    // However it ends, both sides see it.
+/// Relays bytes in both directions. Aborting this task cuts the connection.
+async fn relay(mut client: DuplexStream, mut server: DuplexStream) {
+    // Both ends observe the close, whatever its cause.
     drop(tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, PIPE_BYTES, PIPE_BYTES).await);
 }
 
@@ -52,6 +52,6 @@ async fn serve(world: Arc<World>, node: u16, connection: DuplexStream) {
         .serve_with_incoming(one)
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "connection in memory ended");
+        tracing::debug!(%error, "in-memory connection closed");
     }
 }

@@ -1,4 +1,4 @@
-//! `Snapshots` in memory: the rules, called directly.
+//! The in-memory `Snapshots` service. It calls the state machine directly.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use cairn_machine::{Command, DeleteSnapshot, DeleteSnapshots, Reply, SaveSnapsho
 use futures::Stream;
 use tonic::{Request, Response, Status};
 
-use super::answers::{answered, data_messages, until_broken};
-use super::world::{Trouble, World};
+use super::responses::{data_messages, unary_response, until_broken};
+use super::world::{RequestError, World};
 
 pub(super) struct SnapshotService {
     pub(super) world: Arc<World>,
@@ -26,24 +26,24 @@ impl Snapshots for SnapshotService {
         let chunk = SnapshotChunk::try_from(request.into_inner()).map_err(Failure::from)?;
         let uploaded = self.world.execute(self.node, Command::SnapshotChunk(chunk)).and_then(|reply| match reply {
             Reply::SnapshotChunk(reply) => Ok(reply::answer(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
+            _ => unreachable!("the reply type matches the command"),
         });
-        answered(uploaded).await
+        unary_response(uploaded).await
     }
 
     async fn withdraw(&self, request: Request<v1::WithdrawRequest>) -> Result<Response<v1::WithdrawResponse>, Status> {
         let withdraw = WithdrawUpload::try_from(request.into_inner()).map_err(Failure::from)?;
-        answered(self.world.execute(self.node, Command::WithdrawUpload(withdraw)).map(|_| v1::WithdrawResponse {})).await
+        unary_response(self.world.execute(self.node, Command::WithdrawUpload(withdraw)).map(|_| v1::WithdrawResponse {})).await
     }
 
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {
-        answered(self.execute_save(request.into_inner())).await
+        unary_response(self.execute_save(request.into_inner())).await
     }
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
         let load = LoadSnapshot::try_from(request.into_inner()).map_err(Failure::from)?;
         self.world.check_freshness_of(&load.persistence_id, load.freshness)?;
-        let found = self.world.look(&load.persistence_id, |store| {
+        let found = self.world.with_store(&load.persistence_id, |store| {
             let record = store.latest_snapshot(&load.persistence_id, &load.criteria)?;
             Some((record.clone(), store.snapshot_bytes(record)?))
         });
@@ -60,7 +60,7 @@ impl Snapshots for SnapshotService {
         let list = ListSnapshots::try_from(request.into_inner()).map_err(Failure::from)?;
         self.world.check_freshness_of(&list.persistence_id, list.freshness)?;
         let mut listed = SnapshotList::default();
-        self.world.look(&list.persistence_id, |store| {
+        self.world.with_store(&list.persistence_id, |store| {
             let snapshots = store.snapshots_of(&list.persistence_id);
             for record in snapshots.filter(|record| list.criteria.matches(record.sequence_number, record.timestamp)) {
                 if !listed.push(&list, record.clone()).map_err(Failure::from)? {
@@ -74,37 +74,37 @@ impl Snapshots for SnapshotService {
 
     async fn delete(&self, request: Request<v1::DeleteSnapshotRequest>) -> Result<Response<v1::DeleteSnapshotsResponse>, Status> {
         let delete = DeleteSnapshot::try_from(request.into_inner()).map_err(Failure::from)?;
-        answered(self.delete_snapshots(Command::DeleteSnapshot(delete))).await
+        unary_response(self.delete_snapshots(Command::DeleteSnapshot(delete))).await
     }
 
     async fn delete_matching(
         &self,
         request: Request<v1::DeleteSnapshotsRequest>,
     ) -> Result<Response<v1::DeleteSnapshotsResponse>, Status> {
-        answered(self.execute_delete_matching(request.into_inner())).await
+        unary_response(self.execute_delete_matching(request.into_inner())).await
     }
 }
 
 impl SnapshotService {
-    pub(super) fn execute_save(&self, request: v1::SaveRequest) -> Result<v1::SaveResponse, Trouble> {
+    pub(super) fn execute_save(&self, request: v1::SaveRequest) -> Result<v1::SaveResponse, RequestError> {
         let save = SaveSnapshot::try_from(request).map_err(Failure::from)?;
         match self.world.execute(self.node, Command::SaveSnapshot(Box::new(save)))? {
             Reply::SaveSnapshot(reply) => Ok(reply::answer(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
+            _ => unreachable!("the reply type matches the command"),
         }
     }
 
     pub(super) fn execute_delete_matching(
         &self,
         request: v1::DeleteSnapshotsRequest,
-    ) -> Result<v1::DeleteSnapshotsResponse, Trouble> {
+    ) -> Result<v1::DeleteSnapshotsResponse, RequestError> {
         self.delete_snapshots(Command::DeleteSnapshots(DeleteSnapshots::try_from(request).map_err(Failure::from)?))
     }
 
-    fn delete_snapshots(&self, command: Command) -> Result<v1::DeleteSnapshotsResponse, Trouble> {
+    fn delete_snapshots(&self, command: Command) -> Result<v1::DeleteSnapshotsResponse, RequestError> {
         match self.world.execute(self.node, command)? {
             Reply::DeleteSnapshots(reply) => Ok(reply::answer(reply)?),
-            _ => unreachable!("a reply is of its command's kind"),
+            _ => unreachable!("the reply type matches the command"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The state that all nodes in memory share, and what goes wrong on purpose.
+//! The state shared by all in-memory nodes, and the injected faults.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,46 +11,46 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// The leader's clock begins here: 2023-11-14 22:13:20 UTC, in microseconds since 1970.
+/// Start of the leader's clock: 2023-11-14 22:13:20 UTC, in microseconds since the Unix epoch.
 const CLOCK_START: i64 = 1_700_000_000_000_000;
 
-/// What shall happen to a command that reached a leader.
+/// A fault to inject into a command that reaches the leader. See [`MemoryCairn::inject`](super::MemoryCairn::inject).
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// Nothing bad.
+    /// The command is handled normally.
     None,
-    /// It is not carried out; the caller's connection breaks.
+    /// The command is not applied, and the caller's connection fails.
     LoseRequest,
-    /// It is carried out; the caller's connection breaks.
+    /// The command is applied, but the caller's connection fails before the response.
     LoseAnswer,
-    /// It is not carried out, and nothing is answered.
+    /// The command is not applied, and no response is sent.
     Silence,
-    /// It is not carried out; this is answered.
+    /// The command is not applied, and this failure is returned.
     Refuse(Box<Failure>),
-    /// It is carried out; this is answered.
+    /// The command is applied, but this failure is returned.
     Answer(Box<Failure>),
 }
 
-/// How a stream ends before it is whole.
+/// How an injected fault interrupts a stream.
 #[derive(Clone, Copy)]
 pub(super) enum StreamEnd {
-    /// The connection breaks.
+    /// The connection fails.
     Break,
-    /// Nothing more comes.
+    /// The stream stalls.
     Silence,
 }
 
-/// How an answer fails.
-pub(super) enum Trouble {
-    /// With an answer that says why.
+/// How a request fails.
+pub(super) enum RequestError {
+    /// The server returns a failure.
     Failure(Box<Failure>),
-    /// The connection breaks.
+    /// The connection fails.
     Break,
-    /// Nothing is ever answered.
+    /// The server never responds.
     Silence,
 }
 
-impl From<Failure> for Trouble {
+impl From<Failure> for RequestError {
     fn from(failure: Failure) -> Self {
         Self::Failure(Box::new(failure))
     }
@@ -61,11 +61,11 @@ type Choose = Box<dyn FnMut(&Command) -> Fault + Send>;
 pub(super) struct World {
     nodes: u16,
     state: Mutex<State>,
-    /// With a lock of its own: it may put another one in its place.
+    /// The callback has its own lock, so that it can install a replacement while it runs.
     faults: Mutex<Option<Arc<Mutex<Choose>>>>,
-    /// Counts what was carried out: followers wait for it.
+    /// Counts applied commands, to wake subscriptions.
     changed: watch::Sender<u64>,
-    /// How many clients were made: a seed for each, as two with one seed draw the same names.
+    /// Number of clients created, used as the next seed. Two clients with the same seed would generate the same ids.
     clients: AtomicU64,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct State {
     term: u64,
     stopped: BTreeSet<u16>,
     connections: Vec<(u16, AbortHandle)>,
-    /// After how many messages streams end, and how.
+    /// After how many messages streams are interrupted, and how.
     stream_end: Option<(usize, StreamEnd)>,
     started: Option<Instant>,
 }
@@ -95,7 +95,6 @@ impl World {
         Self { nodes, state: Mutex::new(state), faults: Mutex::new(None), changed, clients: AtomicU64::new(0) }
     }
 
-    /// The seed of the next client.
     pub(super) fn next_seed(&self) -> u64 {
         self.clients.fetch_add(1, Ordering::Relaxed)
     }
@@ -112,7 +111,7 @@ impl World {
         (0..self.nodes).find(|node| self.address(*node) == address)
     }
 
-    /// Node ids begin at 1, as 0 means none.
+    /// Node ids start at 1, because 0 means none.
     pub(super) fn node_id(node: u16) -> NodeId {
         NodeId(u64::from(node) + 1)
     }
@@ -121,7 +120,7 @@ impl World {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same number, if it is that of a node.
+    /// Returns `node`, or panics if it does not exist.
     pub(super) fn existing(&self, node: u16) -> u16 {
         assert!(node < self.nodes, "no such node: {node}; there are {}, counted from 0", self.nodes);
         node
@@ -174,27 +173,27 @@ impl World {
         self.lock().stream_end
     }
 
-    /// Wakes whenever something was carried out.
+    /// Returns a receiver that is notified after each applied command.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Carries out a command as the leader would.
-    pub(super) fn execute(&self, node: u16, command: Command) -> Result<Reply, Trouble> {
+    /// Executes a command as the leader would, subject to injected faults.
+    pub(super) fn execute(&self, node: u16, command: Command) -> Result<Reply, RequestError> {
         self.check_leader(node)?;
         command.check().map_err(Failure::from)?;
         let choose = self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let fault = choose.map_or(Fault::None, |choose| choose.lock().unwrap_or_else(PoisonError::into_inner)(&command));
         match fault {
-            Fault::LoseRequest => return Err(Trouble::Break),
-            Fault::Silence => return Err(Trouble::Silence),
-            Fault::Refuse(failure) => return Err(Trouble::Failure(failure)),
+            Fault::LoseRequest => return Err(RequestError::Break),
+            Fault::Silence => return Err(RequestError::Silence),
+            Fault::Refuse(failure) => return Err(RequestError::Failure(failure)),
             Fault::None | Fault::LoseAnswer | Fault::Answer(_) => {}
         }
         let reply = self.apply(command);
         match fault {
-            Fault::LoseAnswer => Err(Trouble::Break),
-            Fault::Answer(failure) => Err(Trouble::Failure(failure)),
+            Fault::LoseAnswer => Err(RequestError::Break),
+            Fault::Answer(failure) => Err(RequestError::Failure(failure)),
             _ => Ok(reply),
         }
     }
@@ -220,7 +219,7 @@ impl World {
         }
     }
 
-    /// An error if a read asks for more than a cluster can say as it is: without a leader nobody knows what is the newest.
+    /// Rejects a linearizable read while there is no leader.
     pub(super) fn check_freshness(&self, freshness: Freshness) -> Result<(), Failure> {
         match (freshness, self.lock().leader) {
             (Freshness::Strong, None) => Err(Failure::not_leader(None)),
@@ -228,27 +227,27 @@ impl World {
         }
     }
 
-    /// The same for a read of one journal, which may also ask for events that it does not have.
+    /// Like `check_freshness`, for a read of one journal, which may also require a sequence number that it has not reached.
     pub(super) fn check_freshness_of(&self, persistence_id: &PersistenceId, freshness: Freshness) -> Result<(), Failure> {
         match freshness {
-            Freshness::AtLeast(number) if self.look(persistence_id, |store| store.highest(persistence_id).0 < number) => {
-                Err(Failure::new(Reason::Behind, format!("the journal has not reached number {number}")))
+            Freshness::AtLeast(number) if self.with_store(persistence_id, |store| store.highest(persistence_id).0 < number) => {
+                Err(Failure::new(Reason::Behind, format!("the journal has not reached sequence number {number}")))
             }
             _ => self.check_freshness(freshness),
         }
     }
 
-    /// Looks at the shard of a journal.
-    pub(super) fn look<T>(&self, persistence_id: &PersistenceId, look: impl FnOnce(&MemoryStore) -> T) -> T {
+    /// Calls `read` with the store of the journal's shard.
+    pub(super) fn with_store<T>(&self, persistence_id: &PersistenceId, read: impl FnOnce(&MemoryStore) -> T) -> T {
         let state = self.lock();
         let shard = state.shard_of(persistence_id);
-        look(&state.shards[usize::from(shard.0)])
+        read(&state.shards[usize::from(shard.0)])
     }
 
-    /// Looks at a shard.
-    pub(super) fn look_at_shard<T>(&self, shard: ShardId, look: impl FnOnce(&MemoryStore) -> T) -> Result<T, Failure> {
+    /// Calls `read` with the store of a shard.
+    pub(super) fn with_shard<T>(&self, shard: ShardId, read: impl FnOnce(&MemoryStore) -> T) -> Result<T, Failure> {
         match self.lock().shards.get(usize::from(shard.0)) {
-            Some(store) => Ok(look(store)),
+            Some(store) => Ok(read(store)),
             None => Err(Failure::new(Reason::NotFound, format!("there is no shard {shard}"))),
         }
     }
@@ -256,7 +255,7 @@ impl World {
 
 impl State {
     pub(super) fn shard_of(&self, persistence_id: &PersistenceId) -> ShardId {
-        Slice::of(persistence_id).shard(u16::try_from(self.shards.len()).expect("made from a number of 16 bits"))
+        Slice::of(persistence_id).shard(u16::try_from(self.shards.len()).expect("the shard count came from a u16"))
     }
 
     fn sever(&mut self, mut is_severed: impl FnMut(u16) -> bool) {

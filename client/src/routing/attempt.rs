@@ -1,4 +1,4 @@
-//! What became of one try of a call, apart from a result.
+//! Classifies a failed attempt: whether it may have been applied, and whether to retry it.
 
 use cairn_api::v1::{Failure, Reason, TooMany};
 use tonic::Status;
@@ -6,22 +6,21 @@ use tonic::Status;
 use crate::error::Error;
 use crate::transport::connector::is_not_connected;
 
-/// A try that gave no result.
+/// Why an attempt produced no result.
 #[derive(Clone, Debug)]
 pub(crate) enum Failed {
-    /// The server answered: this is why.
-    Answered(Box<Failure>),
-    /// The request never left: certainly not applied.
+    /// The server responded with a failure.
+    Responded(Box<Failure>),
+    /// The request was never sent, so it was definitely not applied.
     NotSent(String),
-    /// The request may have arrived; there is no answer.
+    /// The request may have arrived, but there was no response.
     Lost(String),
 }
 
 impl From<Status> for Failed {
-    /// What an error of a gRPC call says.
     fn from(status: Status) -> Self {
         if let Some(failure) = Failure::from_status(&status) {
-            return Self::Answered(Box::new(failure));
+            return Self::Responded(Box::new(failure));
         }
         if is_not_connected(&status) {
             return Self::NotSent(status.message().to_owned());
@@ -31,56 +30,56 @@ impl From<Status> for Failed {
 }
 
 impl Failed {
-    /// Whether the command certainly was not applied by this try.
+    /// Whether this attempt definitely did not apply the command.
     pub(crate) fn is_not_applied(&self) -> bool {
         match self {
-            // What is forgotten may have been carried out by an earlier try.
-            Self::Answered(failure) => failure.reason() == Reason::Forgotten || failure.reason().is_not_applied(),
+            // `Forgotten` means that an earlier attempt may have been applied, but this one was not.
+            Self::Responded(failure) => failure.reason() == Reason::Forgotten || failure.reason().is_not_applied(),
             Self::NotSent(_) => true,
             Self::Lost(_) => false,
         }
     }
 
-    /// Whether a node has answered that it has too much to do.
+    /// Whether the node reported that it is overloaded.
     pub(crate) fn is_overload(&self) -> bool {
         match self {
-            // Uploads of others end, or are given up.
-            Self::Answered(failure) if failure.reason() == Reason::TooMany => failure.too_many() == TooMany::Uploads,
-            Self::Answered(failure) => failure.reason() == Reason::Overloaded,
+            // Upload slots free up as other uploads finish or expire.
+            Self::Responded(failure) if failure.reason() == Reason::TooMany => failure.too_many() == TooMany::Uploads,
+            Self::Responded(failure) => failure.reason() == Reason::Overloaded,
             Self::NotSent(_) | Self::Lost(_) => false,
         }
     }
 
-    /// Whether the same call may succeed at another time or place.
-    pub(crate) fn is_worth_retrying(&self) -> bool {
+    /// Whether the call may succeed later or on another node.
+    pub(crate) fn is_retryable(&self) -> bool {
         match self {
             Self::NotSent(_) | Self::Lost(_) => true,
-            Self::Answered(_) if self.is_overload() => true,
-            Self::Answered(failure) => matches!(
+            Self::Responded(_) if self.is_overload() => true,
+            Self::Responded(failure) => matches!(
                 failure.reason(),
                 Reason::NotLeader | Reason::NoLeader | Reason::Unavailable | Reason::Behind | Reason::Unknown
             ),
         }
     }
 
-    /// The answer, if no other time or place would give another one.
-    pub(crate) fn final_answer(&self) -> Option<&Failure> {
+    /// Returns the server's failure if it is not retryable.
+    pub(crate) fn final_failure(&self) -> Option<&Failure> {
         match self {
-            Self::Answered(failure) if !self.is_worth_retrying() => Some(failure),
+            Self::Responded(failure) if !self.is_retryable() => Some(failure),
             _ => None,
         }
     }
 
-    /// The error of a call for which there is no time left after this try, whether this or an earlier one may have taken effect or not.
-    pub(crate) fn at_the_deadline(&self, may_be_applied: bool) -> Error {
+    /// The error of a call that ran out of time after this attempt. `may_be_applied` covers this attempt and all earlier ones.
+    pub(crate) fn deadline_error(&self, may_be_applied: bool) -> Error {
         let message = self.message().to_owned();
         if may_be_applied { Error::Unknown { message } } else { Error::Unavailable { message } }
     }
 
-    /// For people.
+    /// A human-readable description.
     pub(crate) fn message(&self) -> &str {
         match self {
-            Self::Answered(failure) => &failure.message,
+            Self::Responded(failure) => &failure.message,
             Self::NotSent(message) | Self::Lost(message) => message,
         }
     }

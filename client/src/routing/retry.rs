@@ -1,4 +1,4 @@
-//! When to try again, and when not.
+//! Retry policy: exponential backoff with jitter.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::limits::{
 };
 use crate::routing::attempt::Failed;
 
-/// Delays between tries: growing, with jitter from a seed, and never beyond the deadline.
+/// Computes the delays between the attempts of one call. The jitter is seeded.
 pub(crate) struct Retry {
     delays: ExponentialBackoff,
-    /// While there is nobody to send to. They grow by themselves: a new leader refuses writes until a quorum has heard of it, and who
-    /// comes within those milliseconds must not be sent away for the longest delay.
+    /// Used while no leader is reachable. It is a separate backoff because a new leader rejects writes for a few milliseconds,
+    /// until a quorum acknowledges it, and that rejection must not incur the maximum delay.
     unsent_delays: ExponentialBackoff,
     unsent: u32,
     hints_followed: u32,
@@ -33,14 +33,14 @@ impl Retry {
         Self { delays: delays.build(), unsent_delays: delays.build(), unsent: 0, hints_followed: 0 }
     }
 
-    /// How long to wait after this failure.
+    /// Returns the delay to apply after this failure.
     pub(crate) fn delay(&mut self, failed: &Failed) -> Duration {
-        let asked = match failed {
-            Failed::Answered(failure) if failure.leader.is_some() && self.hints_followed < HINTS_FOLLOWED_MAX => {
+        let requested = match failed {
+            Failed::Responded(failure) if failure.leader.is_some() && self.hints_followed < HINTS_FOLLOWED_MAX => {
                 self.hints_followed += 1;
                 return Duration::ZERO;
             }
-            Failed::Answered(failure) => {
+            Failed::Responded(failure) => {
                 failure.retry_after().unwrap_or_default().min(RETRY_DELAY_MAX * RETRY_DELAY_ASKED_FACTOR)
             }
             Failed::NotSent(_) => {
@@ -50,16 +50,16 @@ impl Retry {
             }
             Failed::Lost(_) => Duration::ZERO,
         };
-        next(&mut self.delays).max(asked)
+        next(&mut self.delays).max(requested)
     }
 
-    /// Waits before the next try; false if the deadline leaves no time for one.
+    /// Sleeps until the next attempt. Returns `false` immediately if that would be at or after the deadline.
     pub(crate) async fn wait(&mut self, failed: &Failed, deadline: Instant) -> bool {
-        let next_try = Instant::now() + self.delay(failed);
-        if next_try >= deadline {
+        let next_attempt = Instant::now() + self.delay(failed);
+        if next_attempt >= deadline {
             return false;
         }
-        tokio::time::sleep_until(next_try).await;
+        tokio::time::sleep_until(next_attempt).await;
         true
     }
 }
@@ -75,19 +75,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_refusal_after_an_outage_costs_the_shortest_delay_and_many_cost_the_longest() {
+    fn backoff_starts_from_the_minimum_after_an_outage() {
         let mut retry = Retry::new(1);
-        let unsent = Failed::NotSent("nobody leads".to_owned());
+        let unsent = Failed::NotSent("no leader".to_owned());
         assert!((0..20).all(|_| retry.delay(&unsent) <= RETRY_DELAY_UNSENT_MAX));
-        let refused = Failed::Answered(Box::new(Failure::new(Reason::NoLeader, "not yet")));
+        let refused = Failed::Responded(Box::new(Failure::new(Reason::NoLeader, "not yet")));
         let delays: Vec<_> = (0..10).map(|_| retry.delay(&refused)).collect();
         assert!(delays[0] <= 2 * RETRY_DELAY_MIN && delays[9] >= RETRY_DELAY_MAX, "{delays:?}");
     }
 
     #[test]
-    fn in_a_long_outage_a_call_tries_a_few_times_a_second() {
+    fn retries_slow_down_in_a_long_outage() {
         let mut retry = Retry::new(1);
-        let unsent = Failed::NotSent("nobody leads".to_owned());
+        let unsent = Failed::NotSent("no leader".to_owned());
         let delays: Vec<_> = (0..100).map(|_| retry.delay(&unsent)).collect();
         assert!(delays[49] <= RETRY_DELAY_UNSENT_MAX && delays[50..].iter().all(|delay| *delay >= RETRY_DELAY_MAX), "{delays:?}");
     }

@@ -1,4 +1,7 @@
-//! Brings each call to the node that can serve it, and again, until it is answered or its deadline ends.
+//! Request routing and leader discovery: sends each call to the node that can serve it, and retries until it gets a response or
+//! its deadline expires.
+//!
+//! A discovery round requests the status of every known address and updates the shard map. Concurrent callers share one round.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -18,8 +21,8 @@ use uuid::Uuid;
 
 use crate::error::Error;
 use crate::limits::{
-    DOUBT_INTERVAL_MIN, FOLLOW_SILENCE_MAX, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN, REFRESH_INTERVAL_MIN, SILENCE_DOUBTED,
-    STATUS_GRACE, STATUS_TIMEOUT,
+    FOLLOW_IDLE_TIMEOUT, LEADER_CHECK_AFTER, LEADER_CHECK_INTERVAL_MIN, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN,
+    REFRESH_INTERVAL_MIN, STATUS_GRACE, STATUS_TIMEOUT,
 };
 use crate::routing::attempt::Failed;
 use crate::routing::retry::Retry;
@@ -30,7 +33,7 @@ use crate::transport::connector::{Address, Connector};
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::IsDeposed;
 
-/// Who can serve a call.
+/// Which node can serve a call.
 #[derive(Clone, Debug)]
 pub(crate) enum Target {
     /// The leader of the shard that owns a slice.
@@ -39,44 +42,44 @@ pub(crate) enum Target {
     Shard(ShardId),
     /// Any node.
     Any,
-    /// This node alone.
+    /// Only the node at this address.
     Address(String),
 }
 
-/// Whether a try without an answer may have changed something.
+/// Whether an attempt that got no response may have changed state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     Read,
     Command,
 }
 
-/// A round of questions under way; it goes on also if nobody waits for it any more.
+/// Resolves when a discovery round ends. The round continues even if no caller waits for it.
 type Refreshing = Shared<oneshot::Receiver<()>>;
 
-/// Knows the nodes and who leads.
+/// Tracks the nodes and shard leaders, and routes calls to them.
 pub(crate) struct Router {
     connector: Arc<dyn Connector>,
     attempt_timeout: Duration,
     random: Mutex<StdRng>,
     map: Mutex<ShardMap>,
     nodes: Mutex<BTreeMap<String, Arc<Node>>>,
-    /// The last round, and when it began.
+    /// The latest discovery round and its start time.
     refreshing: Mutex<Option<(Refreshing, Instant)>>,
-    /// What the last round met, for messages.
+    /// The last error in discovery, for use in error messages.
     obstacle: Mutex<String>,
-    /// For the one round that waits on for late answers.
-    waiting_on: Semaphore,
+    /// Lets one round at a time keep waiting for late responses.
+    late_responses: Semaphore,
     may_members_change: bool,
-    /// Asks for the members from time to time, from the first round on.
-    asking_for_members: Mutex<Option<AbortOnDropHandle<()>>>,
+    /// The periodic membership refresh, started by the first round.
+    member_refresh: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 fn is_over(round: &Refreshing) -> bool {
-    // Not `peek`: that knows only what somebody has waited for to its end.
+    // Not `peek`, which only sees a result that a caller has polled to completion.
     round.clone().now_or_never().is_some()
 }
 
-async fn ask_for_members(router: Weak<Router>) {
+async fn refresh_members_periodically(router: Weak<Router>) {
     loop {
         tokio::time::sleep(MEMBERS_INTERVAL).await;
         let Some(router) = router.upgrade() else { return };
@@ -84,34 +87,35 @@ async fn ask_for_members(router: Weak<Router>) {
     }
 }
 
-/// The error of a call whose last try was answered so, after tries of which one may have taken effect.
+/// Converts a non-retryable failure into the call's error. `may_be_applied` says whether an earlier attempt may have taken
+/// effect.
 pub(crate) fn final_error(failure: &Failure, may_be_applied: bool) -> Error {
     match Error::from_failure(failure.clone()) {
-        error if may_be_applied && error.is_of_one_try() => Error::Unknown { message: error.to_string() },
+        error if may_be_applied && error.is_per_attempt() => Error::Unknown { message: error.to_string() },
         error => error,
     }
 }
 
-/// When there is reason to ask whether the node of a try that says nothing from now on still leads; at its deadline at the latest.
-pub(crate) fn doubted_at(deadline: Instant) -> Instant {
-    deadline.min(deadline_in(SILENCE_DOUBTED))
+/// When to check for a leader change if an attempt gets no response from now on. Never later than `deadline`.
+pub(crate) fn leader_check_at(deadline: Instant) -> Instant {
+    deadline.min(deadline_in(LEADER_CHECK_AFTER))
 }
 
-/// Whether a name may have led to somebody else: another member answers there, or a node that is none yet, or somebody refuses to, as a node
-/// of another cluster does.
-fn is_misled(address: &str, status: &Result<StatusResponse, Failed>) -> bool {
+/// Whether `address` may have resolved to the wrong node: another member responded, or a non-member did, or the request was
+/// rejected, as a node of another cluster would do.
+fn is_wrong_node(address: &str, status: &Result<StatusResponse, Failed>) -> bool {
     match status {
         Ok(status) if status.nodes.is_empty() => true,
         Ok(status) => {
-            // Two, while one replaces the other.
+            // Two members share an address while one replaces the other.
             let mut there = status.nodes.iter().filter(|member| member.client_address == address).peekable();
             there.peek().is_some() && there.all(|member| member.node_id != status.node_id)
         }
-        Err(failed) => matches!(failed, Failed::Answered(_)),
+        Err(failed) => matches!(failed, Failed::Responded(_)),
     }
 }
 
-/// The shard whose leader is asked, if it is one and known.
+/// The shard whose leader is the target, if there is one and it is known.
 fn shard_of(map: &ShardMap, target: &Target) -> Option<ShardId> {
     match target {
         Target::Slice(slice) => map.shard_of(*slice),
@@ -136,13 +140,13 @@ impl Router {
             nodes: Mutex::default(),
             refreshing: Mutex::default(),
             obstacle: Mutex::default(),
-            waiting_on: Semaphore::new(1),
+            late_responses: Semaphore::new(1),
             may_members_change,
-            asking_for_members: Mutex::default(),
+            member_refresh: Mutex::default(),
         }
     }
 
-    /// Calls until there is an answer or the deadline ends.
+    /// Retries `attempt` until it succeeds, fails permanently or the deadline expires.
     pub(crate) async fn call<T, Attempted>(
         self: &Arc<Self>,
         target: &Target,
@@ -156,8 +160,8 @@ impl Router {
         self.call_as_part(target, effect, &mut false, deadline, attempt).await
     }
 
-    /// As [`Router::call`], for a command that takes several calls: `may_be_applied` says whether an earlier one may have carried it out, and
-    /// then whether this one may have.
+    /// Like [`Router::call`], for one step of a multi-step command. On entry, `may_be_applied` says whether an earlier step may
+    /// have applied the command. On return, it also covers this step.
     pub(crate) async fn call_as_part<T, Attempted>(
         self: &Arc<Self>,
         target: &Target,
@@ -169,18 +173,18 @@ impl Router {
     where
         Attempted: Future<Output = Result<T, Failed>>,
     {
-        // Most calls are answered at the first try, and need none.
+        // Created lazily, because most calls succeed on the first attempt.
         let mut retry = None;
         loop {
-            match self.try_once(self.attempt_timeout, target, deadline, &mut attempt).await {
+            match self.attempt_once(self.attempt_timeout, target, deadline, &mut attempt).await {
                 Ok(result) => return Ok(result),
-                Err(failed) => self.wait_for_next_try(&failed, effect, may_be_applied, &mut retry, deadline).await?,
+                Err(failed) => self.backoff_or_fail(&failed, effect, may_be_applied, &mut retry, deadline).await?,
             }
         }
     }
 
-    /// One try of a call, which may take so long, at the node that can serve it.
-    pub(crate) async fn try_once<T, Attempted>(
+    /// Makes one attempt, limited to `attempt_timeout`, on the node that can serve the call.
+    pub(crate) async fn attempt_once<T, Attempted>(
         self: &Arc<Self>,
         attempt_timeout: Duration,
         target: &Target,
@@ -193,15 +197,15 @@ impl Router {
         let node = self.locate(target, deadline).await?;
         let deadline = deadline.min(deadline_in(attempt_timeout));
         let mut attempt = std::pin::pin!(attempt(node.clone()));
-        let tried = match tokio::time::timeout_at(doubted_at(deadline), &mut attempt).await {
+        let tried = match tokio::time::timeout_at(leader_check_at(deadline), &mut attempt).await {
             Ok(tried) => tried,
-            Err(_) => self.wait_in_doubt(target, node.address(), deadline, attempt).await,
+            Err(_) => self.wait_while_leader(target, node.address(), deadline, attempt).await,
         };
         tried.inspect_err(|failed| self.note(target, node.address(), failed))
     }
 
-    /// Waits until a call may be tried again after this try; its error if it is not to be.
-    pub(crate) async fn wait_for_next_try(
+    /// Backs off before the next attempt, or returns the call's error if there will be none.
+    pub(crate) async fn backoff_or_fail(
         &self,
         failed: &Failed,
         effect: Effect,
@@ -210,18 +214,18 @@ impl Router {
         deadline: Instant,
     ) -> Result<(), Error> {
         *may_be_applied |= effect == Effect::Command && !failed.is_not_applied();
-        if let Some(failure) = failed.final_answer() {
+        if let Some(failure) = failed.final_failure() {
             return Err(final_error(failure, *may_be_applied));
         }
         if failed.is_overload() {
             ServerActivity::note();
         }
         let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
-        if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.at_the_deadline(*may_be_applied)) }
+        if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.deadline_error(*may_be_applied)) }
     }
 
-    /// Waits on for a try that is [doubted](doubted_at), as long as the node that was asked may be the one to answer it.
-    pub(crate) async fn wait_in_doubt<T>(
+    /// Keeps waiting for a [slow](leader_check_at) attempt, until the deadline expires or another node becomes leader.
+    pub(crate) async fn wait_while_leader<T>(
         self: &Arc<Self>,
         target: &Target,
         address: &str,
@@ -229,32 +233,33 @@ impl Router {
         mut attempt: impl Future<Output = Result<T, Failed>> + Unpin,
     ) -> Result<T, Failed> {
         loop {
-            let asked = tokio::time::timeout_at(deadline, self.is_led_elsewhere(target, address));
+            let check = tokio::time::timeout_at(deadline, self.is_led_elsewhere(target, address));
             let is_led_elsewhere = tokio::select! {
                 biased;
                 result = &mut attempt => return result,
-                asked = asked => asked,
+                checked = check => checked,
             };
             match is_led_elsewhere {
                 Ok(false) if Instant::now() < deadline => {}
-                Ok(true) => return Err(Failed::Lost(format!("{address} says nothing, and another node leads by now"))),
-                Ok(false) | Err(_) => return Err(Failed::Lost(self.obstacle(&format!("no answer from {address} in time")))),
+                Ok(true) => return Err(Failed::Lost(format!("{address} is not responding, and another node is now the leader"))),
+                Ok(false) | Err(_) => {
+                    return Err(Failed::Lost(self.obstacle(&format!("timed out waiting for a response from {address}"))));
+                }
             }
-            if let Ok(result) = tokio::time::timeout_at(doubted_at(deadline), &mut attempt).await {
+            if let Ok(result) = tokio::time::timeout_at(leader_check_at(deadline), &mut attempt).await {
                 return result;
             }
         }
     }
 
-    /// Asks around whether another node leads the shard that is meant, if a leader is. What any node can answer, or one alone, is
-    /// waited for.
+    /// Checks with the cluster whether another node leads the target shard. Never resolves if the target is not a shard leader.
     async fn is_led_elsewhere(self: &Arc<Self>, target: &Target, address: &str) -> bool {
         let Some(shard) = shard_of(&self.map(), target) else { return std::future::pending().await };
-        self.ask_after_silence().await;
+        self.refresh_unless_recent().await;
         self.map().is_led_elsewhere(shard, address)
     }
 
-    /// The node that can serve a call, as far as is known; asks around if it is not known.
+    /// Returns the node believed to serve `target`, running a discovery round if none is known.
     pub(crate) async fn locate(self: &Arc<Self>, target: &Target, deadline: Instant) -> Result<Arc<Node>, Failed> {
         if let Some(node) = self.connected(target) {
             return Ok(node);
@@ -264,36 +269,37 @@ impl Router {
         }
         self.check_exists(target)?;
         if tokio::time::timeout_at(deadline, self.refresh()).await.is_err() {
-            return Err(self.not_located(target, "the cluster does not answer"));
+            return Err(self.not_located(target, "no response from the cluster"));
         }
         self.check_exists(target)?;
         match self.address_of(target) {
             Some(address) => self.node(&address),
-            None => Err(self.not_located(target, "the shard has no leader that can be reached")),
+            None => Err(self.not_located(target, "the shard has no reachable leader")),
         }
     }
 
-    /// A leader that is silent, as behind a firewall, is no obstacle of any round: that has ended before it is given up.
+    /// Adds the last known leader to the error. A leader that drops packets, as behind a firewall, never appears as a discovery
+    /// error, because the round ends before its request times out.
     fn not_located(&self, target: &Target, what: &str) -> Failed {
         let (obstacle, map) = (self.obstacle(what), self.map());
         Failed::NotSent(match shard_of(&map, target).and_then(|shard| map.last_leader(shard)) {
-            Some(address) => format!("{obstacle}; the last leader known is at {address}"),
+            Some(address) => format!("{obstacle}; the last known leader is at {address}"),
             None => obstacle,
         })
     }
 
-    /// A shard that the cluster does not have is not waited for: their number is fixed for ever.
+    /// Fails immediately for a shard that does not exist. The number of shards never changes.
     fn check_exists(&self, target: &Target) -> Result<(), Failed> {
         match (target, self.shards()) {
             (Target::Shard(shard), Some(shards)) if shard.0 >= shards => {
                 let message = format!("there is no shard {shard}: the cluster has {shards}");
-                Err(Failed::Answered(Box::new(Failure::new(Reason::NotFound, message))))
+                Err(Failed::Responded(Box::new(Failure::new(Reason::NotFound, message))))
             }
             _ => Ok(()),
         }
     }
 
-    /// The shard's leader, if it is known and there are connections to it: what nearly every call finds.
+    /// The fast path: returns the shard's leader if it is known and has usable channels.
     pub(crate) fn connected(&self, target: &Target) -> Option<Arc<Node>> {
         let map = self.map();
         let address = map.leader(shard_of(&map, target)?, Instant::now)?;
@@ -313,19 +319,19 @@ impl Router {
         }
     }
 
-    /// Learns from a failure who leads, or who does not.
+    /// Updates the shard map from a failed attempt.
     pub(crate) fn note(&self, target: &Target, address: &str, failed: &Failed) {
         let mut map = self.map();
         if let Target::Any = target {
-            map.pass_over(address);
+            map.skip_address(address);
         }
         let Some(shard) = shard_of(&map, target) else { return };
         match failed {
-            Failed::Answered(failure) => match (&failure.leader, failure.reason()) {
+            Failed::Responded(failure) => match (&failure.leader, failure.reason()) {
                 (Some(leader), _) if !leader.client_address.is_empty() && leader.client_address != address => {
                     map.hint(shard, &leader.client_address);
                 }
-                // Another one than the leader has answered at its address, perhaps on one connection alone.
+                // A node other than the leader responded at the leader's address, possibly on this connection only.
                 (Some(leader), Reason::NotLeader) if leader.client_address == address => {
                     map.suspect(shard, address, Instant::now());
                     self.reconnect(address);
@@ -337,14 +343,15 @@ impl Router {
         }
     }
 
-    /// Asks every known address who leads; joins the round that is under way, if there is one.
+    /// Starts a discovery round, or joins the one in progress.
     pub(crate) fn refresh(self: &Arc<Self>) -> Refreshing {
         let mut refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let begin = match refreshing.as_ref() {
             Some((round, _)) if !is_over(round) => return round.clone(),
-            // However many callers look for a leader, the nodes are not asked more often than this. The clock of another runtime may have leapt.
-            Some((_, begun)) => (*begun + REFRESH_INTERVAL_MIN).clamp(now, now + REFRESH_INTERVAL_MIN),
+            // Rate-limit rounds, however many callers need one. Clamped because the clock of an earlier runtime may have jumped
+            // ahead.
+            Some((_, started)) => (*started + REFRESH_INTERVAL_MIN).clamp(now, now + REFRESH_INTERVAL_MIN),
             None => now,
         };
         let (ended, round) = oneshot::channel();
@@ -353,82 +360,85 @@ impl Router {
         let router = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep_until(begin).await;
-            router.keep_asking_for_members();
-            router.ask_around(ended).await;
+            router.ensure_member_refresh();
+            router.run_discovery_round(ended).await;
         });
         round
     }
 
-    /// Else a client whose leaders stay would know no node that is left when they fail.
-    fn keep_asking_for_members(self: &Arc<Self>) {
-        let mut asking = self.asking_for_members.lock().unwrap_or_else(PoisonError::into_inner);
-        // It ends with its runtime.
-        if self.may_members_change && asking.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
-            *asking = Some(AbortOnDropHandle::new(tokio::spawn(ask_for_members(Arc::downgrade(self)))));
+    /// Starts the periodic membership refresh. Without it, a client whose leaders stay stable might know no current member when
+    /// they fail.
+    fn ensure_member_refresh(self: &Arc<Self>) {
+        let mut task = self.member_refresh.lock().unwrap_or_else(PoisonError::into_inner);
+        // The task ends when its runtime shuts down.
+        if self.may_members_change && task.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+            *task = Some(AbortOnDropHandle::new(tokio::spawn(refresh_members_periodically(Arc::downgrade(self)))));
         }
     }
 
-    /// Asks who leads, on behalf of those whom a leader does not answer: what the last round has brought does for a while, however many
-    /// they are.
-    async fn ask_after_silence(self: &Arc<Self>) {
-        let has_just_asked = {
+    /// Runs a discovery round because a leader is unresponsive. A recent round is reused, however many callers are waiting.
+    async fn refresh_unless_recent(self: &Arc<Self>) {
+        let is_recent = {
             let refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
-            refreshing.as_ref().is_some_and(|(round, begun)| {
-                is_over(round) && Instant::now().checked_duration_since(*begun).is_some_and(|ago| ago < DOUBT_INTERVAL_MIN)
+            refreshing.as_ref().is_some_and(|(round, started)| {
+                is_over(round)
+                    && Instant::now().checked_duration_since(*started).is_some_and(|ago| ago < LEADER_CHECK_INTERVAL_MIN)
             })
         };
-        if !has_just_asked {
+        if !is_recent {
             drop(self.refresh().await);
         }
     }
 
-    /// One round, which has `ended` when enough have answered.
-    async fn ask_around(self: &Arc<Self>, ended: oneshot::Sender<()>) {
+    /// Runs one discovery round, and drops `ended` once enough nodes have responded.
+    async fn run_discovery_round(self: &Arc<Self>, ended: oneshot::Sender<()>) {
         let addresses = self.map().addresses();
-        let ask = |address: String| async move {
+        let query = |address: String| async move {
             let status = tokio::time::timeout(STATUS_TIMEOUT, self.status_of(&address)).await;
-            (status.unwrap_or_else(|_| Err(Failed::Lost(format!("{address} does not answer in time")))), address)
+            (status.unwrap_or_else(|_| Err(Failed::Lost(format!("the status request to {address} timed out")))), address)
         };
-        let mut asked: FuturesUnordered<_> = addresses.into_iter().map(ask).collect();
-        let (count, mut answered, mut believed) = (asked.len(), 0, Vec::new());
-        let mut enough_at = Instant::now() + STATUS_TIMEOUT;
-        let mut is_hindered = false;
-        // The node for what any can answer gets its time of grace: changes of the cluster stay with it, which makes one at a time, as long as that answers.
+        let mut queries: FuturesUnordered<_> = addresses.into_iter().map(query).collect();
+        let (count, mut responded, mut accepted) = (queries.len(), 0, Vec::new());
+        let mut round_deadline = Instant::now() + STATUS_TIMEOUT;
+        let mut has_error = false;
+        // Give the current `Target::Any` node its grace period. Cluster changes should stay on that node while it responds,
+        // because it serializes them.
         let mut awaited = self.map().any();
-        while let Ok(Some((status, address))) = tokio::time::timeout_at(enough_at, asked.next()).await {
+        while let Ok(Some((status, address))) = tokio::time::timeout_at(round_deadline, queries.next()).await {
             awaited.take_if(|awaited| *awaited == address);
-            let learnt = match status {
+            let outcome = match status {
                 Ok(status) => {
-                    // One that does not answer must not hold up what another one knows.
-                    enough_at = enough_at.min(Instant::now() + STATUS_GRACE);
-                    answered += 1;
+                    // An unresponsive node must not delay what the others have reported.
+                    round_deadline = round_deadline.min(Instant::now() + STATUS_GRACE);
+                    responded += 1;
                     self.learn(&address, &status)
                 }
                 Err(failed) => Err(failed.message().to_owned()),
             };
-            match learnt {
-                Ok(()) => believed.push(address),
+            match outcome {
+                Ok(()) => accepted.push(address),
                 Err(obstacle) => {
-                    tracing::debug!(obstacle, "status is of no use");
+                    tracing::debug!(obstacle, "ignoring unusable node status");
                     *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
-                    is_hindered = true;
+                    has_error = true;
                 }
             }
-            // One alone may be cut off from the others, and still believe that it leads.
-            if 2 * answered > count && self.map().is_complete(Instant::now()) && awaited.is_none() {
+            // Require a majority: a single node may be partitioned and still believe that it leads.
+            if 2 * responded > count && self.map().is_complete(Instant::now()) && awaited.is_none() {
                 break;
             }
         }
-        self.map().stay_among(&believed);
-        // A round in which nobody answered does not say that nothing stands in the way any more.
-        if answered > 0 {
-            self.sum_up_obstacle(is_hindered, count - answered - asked.len(), count);
+        self.map().prefer_responders(&accepted);
+        // If no node responded, keep the previous error.
+        if responded > 0 {
+            self.summarize_round(has_error, count - responded - queries.len(), count);
         }
         drop(ended);
-        // The few that are near may be cut off from the others, which are too far away to be heard within any round.
-        if let Ok(_turn) = self.waiting_on.try_acquire() {
-            while let Some((status, _)) = asked.next().await {
-                // What is not believed has been told, or is by a round that it answers in time.
+        // Collect late responses. The nearby nodes may be partitioned from the rest, which may be too far away to respond within
+        // a round.
+        if let Ok(_permit) = self.late_responses.try_acquire() {
+            while let Some((status, _)) = queries.next().await {
+                // A rejected status was already reported, or will be by a round in which it arrives in time.
                 drop(status.map(|status| self.map().learn(&status)));
             }
         }
@@ -436,97 +446,98 @@ impl Router {
 
     fn learn(&self, address: &str, status: &StatusResponse) -> Result<(), String> {
         self.map().learn(status).map_err(|reason| {
-            // That a node waits for its cluster is no news. Another cluster refuses later calls, which name this one.
+            // A node that is waiting to join needs no warning. Another cluster rejects later calls, which carry this cluster's
+            // id.
             if !status.nodes.is_empty() {
-                tracing::warn!(address, reason, "what a node says is not believed");
+                tracing::warn!(address, reason, "rejected a node's status response");
             }
             format!("{address}: {reason}")
         })
     }
 
-    /// What stands in the way after a round in which so many of all addresses have failed.
-    fn sum_up_obstacle(&self, is_hindered: bool, failed: usize, count: usize) {
+    /// Updates the discovery error after a round in which `failed` of `count` addresses failed.
+    fn summarize_round(&self, has_error: bool, failed: usize, count: usize) {
         let mut obstacle = self.obstacle.lock().unwrap_or_else(PoisonError::into_inner);
-        if !is_hindered {
+        if !has_error {
             obstacle.clear();
         } else if 2 * failed >= count {
-            // Else the one that is left, and cannot serve alone, would be blamed.
+            // Otherwise the error would seem to blame the remaining node, which cannot serve without a quorum.
             *obstacle = format!("{failed} of {count} known addresses cannot be reached; {obstacle}");
         }
     }
 
-    /// What one node knows of the cluster, whenever it says so. If it says something else, the failure names its address.
+    /// Requests a node's status, without a timeout. If the peer does not respond like a node, the failure names its address.
     pub(crate) async fn status_of(self: &Arc<Self>, address: &str) -> Result<StatusResponse, Failed> {
         let status =
             self.node(address)?.cluster().status(StatusRequest {}).await.map(tonic::Response::into_inner).map_err(Failed::from);
-        if is_misled(address, &status) {
+        if is_wrong_node(address, &status) {
             self.reconnect(address);
         }
         status.map_err(|failed| match failed {
-            // A node gives reasons. A connection that breaks gives none either, but not for long.
-            Failed::Lost(message) => {
-                Failed::Lost(format!("{address} does not answer as a node does: is it one's port for clients? ({message})"))
-            }
+            // A node always attaches a reason. A connection failure has none either, but is transient.
+            Failed::Lost(message) => Failed::Lost(format!(
+                "{address} did not respond like a Cairn node; check that this is a node's client port ({message})"
+            )),
             failed => failed,
         })
     }
 
-    /// Has a name looked up again by the next call: connections to somebody else are healthy, and would last for ever.
+    /// Drops the channels to `address`, so that the next call resolves it again. Healthy connections to the wrong node would
+    /// otherwise stay open indefinitely.
     fn reconnect(&self, address: &str) {
         self.nodes().retain(|kept, node| kept != address || node.age() < RECONNECT_INTERVAL_MIN);
     }
 
-    /// How long one try of a call may take.
     pub(crate) fn attempt_timeout(&self) -> Duration {
         self.attempt_timeout
     }
 
-    /// How long a node may say nothing to a read that has so much time. The other half is for another node; and who gives a read more time
-    /// does not want to wait longer for one that hangs.
-    pub(crate) fn silence_max(&self, time: Duration) -> Duration {
-        (time / 2).min(FOLLOW_SILENCE_MAX.max(self.attempt_timeout))
+    /// The idle timeout of a read that has `time` left. Half of the time is reserved for another node, and the cap keeps a long
+    /// deadline from prolonging the wait for a stalled node.
+    pub(crate) fn idle_timeout(&self, time: Duration) -> Duration {
+        (time / 2).min(FOLLOW_IDLE_TIMEOUT.max(self.attempt_timeout))
     }
 
-    /// The shards that the cluster has, once known.
+    /// The number of shards, once known.
     pub(crate) fn shards(&self) -> Option<u16> {
         self.map().shards()
     }
 
-    /// The connections to an address.
+    /// Returns the channels to an address, creating them if necessary.
     pub(crate) fn node(self: &Arc<Self>, address: &str) -> Result<Arc<Node>, Failed> {
         if let Some(node) = self.usable(address) {
             return Ok(node);
         }
-        // On a new runtime there may be no round for a long time.
+        // On a new runtime, no discovery round may restart the refresh task for a long time.
         if self.shards().is_some() {
-            self.keep_asking_for_members();
+            self.ensure_member_refresh();
         }
-        let (cluster, known, is_learnt) = {
+        let (cluster, known, is_advertised) = {
             let map = self.map();
-            (map.cluster(), map.addresses(), map.has_learnt(address))
+            (map.cluster(), map.addresses(), map.is_advertised(address))
         };
-        let named = Address { host_and_port: address.to_owned(), is_learnt };
+        let named = Address { host_and_port: address.to_owned(), is_advertised };
         let node = Node::new(&named, &self.connector, &cluster, self.attempt_timeout, self.is_deposed(address))
             .map_err(|error| Failed::NotSent(error.to_string()))?;
         let mut nodes = self.nodes();
-        // Connections to nodes that left the cluster go.
+        // Drop the connections to nodes that have left the cluster.
         nodes.retain(|kept, node| node.is_usable() && (known.contains(kept) || kept == address));
-        // Another caller may have been faster.
+        // Another caller may have inserted the node first.
         Ok(nodes.entry(address.to_owned()).or_insert(node).clone())
     }
 
-    /// Asks around whether the node at an address leads nothing any more.
+    /// Returns a callback that checks with the cluster whether the node at `address` has lost all its leaderships.
     fn is_deposed(self: &Arc<Self>, address: &str) -> IsDeposed {
-        // Nodes belong to the router.
+        // Weak, because the router owns the nodes.
         let (router, address) = (Arc::downgrade(self), address.to_owned());
         Arc::new(move || {
             let (router, address) = (router.upgrade(), address.clone());
-            let asked = async move {
+            let check = async move {
                 let Some(router) = router else { return false };
-                router.ask_after_silence().await;
+                router.refresh_unless_recent().await;
                 router.map().is_deposed(&address)
             };
-            asked.boxed()
+            check.boxed()
         })
     }
 
@@ -540,7 +551,7 @@ impl Router {
         uuid::Builder::from_random_bytes(bytes).into_uuid()
     }
 
-    /// Whoever holds both locks took the map's first.
+    /// Lock order: `map` before `nodes`.
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Node>>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -549,7 +560,7 @@ impl Router {
         self.map.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What stands in the way, with what the last round of questions met.
+    /// Appends the last discovery error, if any, to `what`.
     pub(crate) fn obstacle(&self, what: &str) -> String {
         let obstacle = self.obstacle.lock().unwrap_or_else(PoisonError::into_inner);
         if obstacle.is_empty() { what.to_owned() } else { format!("{what} ({obstacle})") }

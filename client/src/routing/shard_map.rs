@@ -1,7 +1,7 @@
-//! Who leads which shard, as far as the client knows.
+//! The client's cache of cluster members and shard leaders.
 //!
-//! Learnt from `Cluster.Status` of any node and from the hints of those who do not lead. What is known may be old: a wrong guess
-//! costs one more try and never a wrong answer.
+//! It is filled from `Cluster.Status` responses and from leader hints. Entries may be stale, which costs an extra attempt but
+//! never causes a wrong result.
 
 use std::collections::BTreeMap;
 
@@ -12,27 +12,28 @@ use tokio::time::Instant;
 use crate::limits::{LEADER_SUSPECTED, REFRESH_ADDRESSES_MAX};
 use crate::transport::connector::{KnownCluster, OfCluster};
 
-/// The map.
+/// The known members, and the leader of each shard.
 #[derive(Debug)]
 pub(crate) struct ShardMap {
-    /// Where the user said that the cluster is.
+    /// The addresses that the user configured.
     endpoints: Vec<String>,
     /// Client addresses, by node id.
     members: BTreeMap<u64, String>,
-    /// How much was committed where the members were learnt: see [`StatusResponse::committed_in_all`].
+    /// Commit progress of the node that reported `members`. See [`StatusResponse::committed_in_all`].
     members_at: u64,
-    /// That of the member that answered first.
+    /// The cluster of the first member that responded.
     cluster: OfCluster,
-    /// One place for each shard; none before a member has answered.
+    /// Indexed by shard. Empty until a member has responded.
     leaders: Vec<Option<Leader>>,
-    /// Which address is asked for what any node can answer.
+    /// Index of the address used for `Target::Any`.
     any: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Leader {
     address: String,
-    /// Its node id, if it has named the address itself: an only member that has moved is elsewhere than the others know.
+    /// The leader's node id, if it reported this address itself. A sole member that has moved is not at the address that other
+    /// nodes have for it.
     named_by: Option<u64>,
     term: u64,
     suspected_until: Option<Instant>,
@@ -43,50 +44,50 @@ impl ShardMap {
         Self { endpoints, members: BTreeMap::new(), members_at: 0, cluster: OfCluster::default(), leaders: Vec::new(), any: 0 }
     }
 
-    /// The cluster, as calls to its nodes name it.
+    /// The cluster identity that is attached to requests.
     pub(crate) fn cluster(&self) -> OfCluster {
         self.cluster.clone()
     }
 
-    /// How many shards the cluster has; none before a member has answered.
+    /// The number of shards, or `None` until a member has responded.
     pub(crate) fn shards(&self) -> Option<u16> {
         self.cluster.0.get().map(|known| known.shards)
     }
 
-    /// The shard of a slice; none before a member has answered.
+    /// The shard of a slice, or `None` until a member has responded.
     pub(crate) fn shard_of(&self, slice: Slice) -> Option<ShardId> {
         self.shards().map(|shards| slice.shard(shards))
     }
 
-    /// The address of a shard's leader, unless it is unknown or under suspicion. The clock is read for a suspect alone.
+    /// The address of a shard's leader, unless it is unknown or suspected. `now` is called only if it was suspected.
     pub(crate) fn leader(&self, shard: ShardId, now: impl FnOnce() -> Instant) -> Option<&str> {
         let leader = self.leaders.get(usize::from(shard.0))?.as_ref()?;
         let is_suspected = leader.suspected_until.is_some_and(|until| now() < until);
         (!is_suspected).then_some(leader.address.as_str())
     }
 
-    /// The same, also under suspicion.
+    /// The address of a shard's last known leader, even if it is suspected.
     pub(crate) fn last_leader(&self, shard: ShardId) -> Option<&str> {
         Some(&self.leaders.get(usize::from(shard.0))?.as_ref()?.address)
     }
 
-    /// Whether the leaders of all shards are other nodes than the one at this address.
+    /// Whether every shard is led by a node other than the one at `address`.
     pub(crate) fn is_deposed(&self, address: &str) -> bool {
         self.shards().is_some_and(|shards| (0..shards).all(|shard| self.is_led_elsewhere(ShardId(shard), address)))
     }
 
-    /// Whether the leader of a shard is another node than the one at this address.
+    /// Whether `shard` is led by a node other than the one at `address`.
     pub(crate) fn is_led_elsewhere(&self, shard: ShardId, address: &str) -> bool {
         self.last_leader(shard).is_some_and(|leader| leader != address)
     }
 
-    /// Some address for what any node can answer.
+    /// The address to use for requests that any node can serve.
     pub(crate) fn any(&self) -> Option<String> {
         let addresses = self.addresses();
         (!addresses.is_empty()).then(|| addresses[self.any % addresses.len()].clone())
     }
 
-    /// Every address at which the cluster may be reached.
+    /// All known addresses of the cluster.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let mut addresses: Vec<String> = self.endpoints.clone();
         // A hint may name a member that is newer than the last status.
@@ -99,26 +100,30 @@ impl ShardMap {
         addresses
     }
 
-    /// Whether an address is known from the cluster alone.
-    pub(crate) fn has_learnt(&self, address: &str) -> bool {
-        self.addresses().iter().skip(self.endpoints.len()).any(|learnt| learnt == address)
+    /// Whether `address` was advertised by the cluster and not configured by the user.
+    pub(crate) fn is_advertised(&self, address: &str) -> bool {
+        self.addresses().iter().skip(self.endpoints.len()).any(|advertised| advertised == address)
     }
 
-    /// Takes over what a node knows. A node of another cluster is not believed, nor at first one that may be a copy.
+    /// Merges a node's status into the map. Rejects a node of another cluster and, on first contact, a node that may be running
+    /// on a copied data directory.
     pub(crate) fn learn(&mut self, status: &StatusResponse) -> Result<(), String> {
         if let Some(KnownCluster { id, .. }) = self.cluster.0.get().filter(|known| known.id != status.cluster_id) {
-            return Err(format!("a node of another cluster answered: {} instead of {id}", status.cluster_id));
+            return Err(format!("the node belongs to another cluster: its cluster id is {}, expected {id}", status.cluster_id));
         }
         if status.nodes.is_empty() {
-            // Its cluster and its number of shards are those of its settings, which no member has looked at yet.
+            // Its cluster id and shard count come from its own configuration, which no member has verified yet.
             return self.shards().map(drop).ok_or_else(|| "the node is not part of a cluster yet".to_owned());
         }
         if self.shards().is_none() && status.may_be_a_copy {
-            return Err(format!("the node may be a copy that names the original's cluster: {}", status.not_ready.join(", ")));
+            return Err(format!(
+                "the node may be running on a copied data directory that refers to the original cluster: {}",
+                status.not_ready.join(", ")
+            ));
         }
         let possible = u16::try_from(status.shards).ok().filter(|shards| shards.is_power_of_two() && *shards <= SLICES);
         let Some(shards) = possible.filter(|shards| self.shards().is_none_or(|known| known == *shards)) else {
-            return Err(format!("the node has a number of shards that the cluster cannot have: {}", status.shards));
+            return Err(format!("the node reports an invalid shard count for this cluster: {}", status.shards));
         };
         self.cluster.0.get_or_init(|| KnownCluster { id: status.cluster_id.clone(), shards });
         self.leaders.resize(usize::from(shards), None);
@@ -131,28 +136,28 @@ impl ShardMap {
         }
         for shard in &status.shard_states {
             let address = members.get(&shard.leader).cloned();
-            let (Some(place), Some(address)) = (self.leaders.get_mut(shard.shard as usize), address) else { continue };
+            let (Some(slot), Some(address)) = (self.leaders.get_mut(shard.shard as usize), address) else { continue };
             let named_by = Some(shard.leader).filter(|leader| *leader == status.node_id);
             let is_same = |known: &Leader| known.address == address || known.named_by == Some(shard.leader);
-            match place {
+            match slot {
                 Some(known) if known.term > shard.term => {}
-                // What others say of a leader that could not be reached is old; what it says itself shows that it is there.
+                // Other nodes' reports may be stale, so they do not clear a suspicion. Only the leader's own status does.
                 Some(known) if known.term == shard.term && named_by.is_none() && is_same(known) => {}
-                _ => *place = Some(Leader { address, named_by, term: shard.term, suspected_until: None }),
+                _ => *slot = Some(Leader { address, named_by, term: shard.term, suspected_until: None }),
             }
         }
         Ok(())
     }
 
-    /// Follows a hint.
+    /// Applies a leader hint.
     pub(crate) fn hint(&mut self, shard: ShardId, address: &str) {
-        let Some(place) = self.leaders.get_mut(usize::from(shard.0)) else { return };
-        // A hint has no term: the next status from the same term on overrules it.
-        let term = place.as_ref().map_or(0, |known| known.term);
-        *place = Some(Leader { address: address.to_owned(), named_by: None, term, suspected_until: None });
+        let Some(slot) = self.leaders.get_mut(usize::from(shard.0)) else { return };
+        // A hint has no term, so the next status with the same or a later term overrides it.
+        let term = slot.as_ref().map_or(0, |known| known.term);
+        *slot = Some(Leader { address: address.to_owned(), named_by: None, term, suspected_until: None });
     }
 
-    /// A node could not serve a shard as its leader: others are asked first for a while.
+    /// Marks the leader as suspected for [`LEADER_SUSPECTED`] after it failed to serve the shard.
     pub(crate) fn suspect(&mut self, shard: ShardId, address: &str, now: Instant) {
         match self.leaders.get_mut(usize::from(shard.0)) {
             Some(Some(leader)) if leader.address == address => leader.suspected_until = Some(now + LEADER_SUSPECTED),
@@ -160,21 +165,21 @@ impl ShardMap {
         }
     }
 
-    /// An address could not answer what any node can: the next one is asked.
-    pub(crate) fn pass_over(&mut self, address: &str) {
+    /// Moves `Target::Any` to the next address after `address` failed.
+    pub(crate) fn skip_address(&mut self, address: &str) {
         if self.any().as_deref() == Some(address) {
             self.any = self.any.wrapping_add(1);
         }
     }
 
-    /// What any node can answer is asked of one of these, which have just answered; of the same one as before, if it is among them.
-    pub(crate) fn stay_among(&mut self, heard: &[String]) {
+    /// Points `Target::Any` at one of the addresses that just responded, keeping the current one if possible.
+    pub(crate) fn prefer_responders(&mut self, responders: &[String]) {
         let addresses = self.addresses();
-        let is_heard = |turn: &usize| heard.contains(&addresses[turn % addresses.len()]);
-        self.any = (self.any..).take(addresses.len()).find(is_heard).unwrap_or(self.any);
+        let has_responded = |index: &usize| responders.contains(&addresses[index % addresses.len()]);
+        self.any = (self.any..).take(addresses.len()).find(has_responded).unwrap_or(self.any);
     }
 
-    /// Whether every shard's leader is known and trusted.
+    /// Whether every shard has a known leader that is not suspected.
     pub(crate) fn is_complete(&self, now: Instant) -> bool {
         self.shards().is_some_and(|shards| (0..shards).all(|shard| self.leader(ShardId(shard), || now).is_some()))
     }
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_leader_of_the_highest_term_is_believed() {
+    async fn leader_with_the_highest_term_wins() {
         let mut map = ShardMap::new(vec!["node-1:1".to_owned()]);
         map.learn(&status(1, 1, 7)).unwrap();
         map.learn(&status(2, 2, 9)).unwrap();
@@ -212,25 +217,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_that_cannot_be_reached_is_left_alone_until_it_speaks_or_time_passes() {
+    async fn suspected_leader_is_avoided_until_it_responds_or_the_suspicion_expires() {
         let mut map = ShardMap::new(vec!["node-1:1".to_owned()]);
         map.learn(&status(1, 1, 7)).unwrap();
         map.suspect(ShardId(0), "node-1:1", Instant::now());
         assert_eq!(leader(&map), None);
         map.learn(&status(2, 1, 7)).unwrap();
-        assert_eq!(leader(&map), None, "what another one says of it may be old");
+        assert_eq!(leader(&map), None, "another node's report may be stale");
         map.learn(&status(1, 1, 7)).unwrap();
-        assert_eq!(leader(&map), Some("node-1:1"), "it speaks itself");
+        assert_eq!(leader(&map), Some("node-1:1"), "the leader itself responded");
         map.suspect(ShardId(0), "node-1:1", Instant::now());
         tokio::time::advance(LEADER_SUSPECTED).await;
-        assert_eq!(leader(&map), Some("node-1:1"), "time has passed");
+        assert_eq!(leader(&map), Some("node-1:1"), "the suspicion expired");
         map.suspect(ShardId(0), "node-1:1", Instant::now());
         map.learn(&status(2, 2, 8)).unwrap();
-        assert_eq!(leader(&map), Some("node-2:1"), "another one leads by now");
+        assert_eq!(leader(&map), Some("node-2:1"), "there is a new leader");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_knows_better_than_the_others_where_it_is() {
+    async fn address_reported_by_the_leader_takes_precedence() {
         let (mut map, mut moved) = (ShardMap::new(Vec::new()), status(1, 1, 7));
         moved.nodes[0].client_address = "elsewhere:1".to_owned();
         map.learn(&moved).unwrap();
@@ -241,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_hint_is_followed_at_once_and_a_later_term_overrules_it() {
+    async fn hint_applies_immediately_and_a_later_term_overrides_it() {
         let mut map = ShardMap::new(vec!["node-1:1".to_owned()]);
         map.learn(&status(1, 1, 7)).unwrap();
         map.hint(ShardId(0), "node-3:1");
@@ -251,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_deposed_once_others_lead_all_that_is_led() {
+    fn node_is_deposed_once_others_lead_every_shard() {
         let of_two = |node_id, leaders: [u64; 2], term| {
             let state = |shard, leader| Shard { shard, leader, term, ..Shard::default() };
             let shard_states = vec![state(0, leaders[0]), state(1, leaders[1])];
@@ -269,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_another_cluster_or_of_none_is_not_believed() {
+    fn status_of_a_foreign_or_unjoined_node_is_rejected() {
         let mut map = ShardMap::new(vec!["node-1:1".to_owned()]);
         map.learn(&StatusResponse { cluster_id: "cluster".to_owned(), ..StatusResponse::default() }).unwrap_err();
         map.learn(&status(1, 1, 7)).unwrap();
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_and_its_number_of_shards_are_those_of_the_members_and_stay() {
+    fn cluster_id_and_shard_count_are_fixed_by_the_first_member() {
         let mut map = ShardMap::new(Vec::new());
         let waiting = StatusResponse { shards: 2, nodes: Vec::new(), ..status(4, 0, 0) };
         map.learn(&StatusResponse { cluster_id: "mistyped".to_owned(), ..waiting.clone() }).unwrap_err();
@@ -290,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_members_of_who_knows_the_most_are_believed() {
+    fn member_list_comes_from_the_most_up_to_date_node() {
         let of = |node_ids: [u64; 3], committed_index, term| {
             let known = status(node_ids[0], node_ids[0], term);
             let address = |node_id| format!("node-{node_id}:1");
@@ -303,23 +308,23 @@ mod tests {
         map.learn(&of([4, 1, 2], 12, 8)).unwrap();
         map.learn(&of([3, 1, 2], 11, 7)).unwrap();
         assert_eq!(map.addresses(), ["node-1:1", "node-2:1", "node-4:1"], "node 3 was replaced, and does not know it");
-        // Whoever leads is known by its term, however little it has heard of what is committed.
+        // The leader is chosen by term, regardless of its commit index.
         map.learn(&of([5, 1, 2], 9, 9)).unwrap();
         assert_eq!(leader(&map), Some("node-5:1"));
     }
 
     #[test]
-    fn members_are_learnt_and_an_address_that_does_not_answer_is_passed_over() {
+    fn members_are_discovered_and_a_failed_address_is_skipped() {
         let mut map = ShardMap::new(vec!["balancer:1".to_owned()]);
         map.learn(&status(1, 1, 7)).unwrap();
         assert_eq!(map.addresses(), ["balancer:1", "node-1:1", "node-2:1", "node-3:1"]);
         let first = map.any().unwrap();
-        map.pass_over(&first);
+        map.skip_address(&first);
         assert_ne!(map.any().unwrap(), first);
     }
 
     #[test]
-    fn a_leader_that_is_known_by_a_hint_alone_is_asked_like_any_member() {
+    fn hinted_leader_is_included_in_discovery() {
         let mut map = ShardMap::new(Vec::new());
         map.learn(&status(1, 1, 1)).unwrap();
         map.hint(ShardId(0), "node-4:1");

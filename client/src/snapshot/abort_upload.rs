@@ -1,8 +1,9 @@
-//! Taking back the chunks of a save that has failed or was dropped: else 64 such would keep all others of their shard from saving.
+//! Aborts the chunked upload of a failed or dropped save. Otherwise 64 abandoned uploads would block all other uploads to their
+//! shard.
 //!
-//! Invariants
-//! - It keeps the upload's turn until it has ended, so that a client has as few of them as of uploads.
-//! - It may follow a save whose outcome is unknown: a snapshot that was saved stays.
+//! Invariants:
+//! - The abort holds the upload's permit until it finishes, so aborts are bounded like uploads.
+//! - It is safe after a save with an unknown outcome: a saved snapshot is not affected.
 
 use std::sync::Arc;
 
@@ -14,49 +15,49 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::journal::Journal;
-use crate::limits::{WITHDRAWAL_TIME_KEPT, WITHDRAWAL_TIME_MAX};
+use crate::limits::{ABORT_TIME_RESERVED, ABORT_TIMEOUT};
 use crate::routing::router::Effect;
-use crate::transport::node_channels::tries;
+use crate::transport::node_channels::rpc_attempt;
 
-/// The withdrawal of an upload, ready to be made. Dropped, it is made in the background.
-pub(super) struct Withdrawal(Option<BoxFuture<'static, ()>>);
+/// A guard that aborts an upload. If it is dropped while armed, the abort runs in the background.
+pub(super) struct UploadAbort(Option<BoxFuture<'static, ()>>);
 
-impl Withdrawal {
-    pub(super) fn of(journal: &Journal, save_id: SaveId, turn: OwnedSemaphorePermit) -> Self {
+impl UploadAbort {
+    pub(super) fn new(journal: &Journal, save_id: SaveId, permit: OwnedSemaphorePermit) -> Self {
         let (router, target) = (Arc::clone(journal.client().router()), journal.target());
         let request = v1::WithdrawRequest::from(WithdrawUpload { persistence_id: journal.persistence_id().clone(), save_id });
-        let attempt = tries(request, |node, request| async move { node.snapshots().withdraw(request).await });
+        let attempt = rpc_attempt(request, |node, request| async move { node.snapshots().withdraw(request).await });
         Self(Some(Box::pin(async move {
-            // Where it fails the shard drops the upload by itself, later.
-            drop(router.call(&target, Effect::Command, Instant::now() + WITHDRAWAL_TIME_MAX, attempt).await);
-            drop(turn);
+            // If this fails, the shard expires the upload later.
+            drop(router.call(&target, Effect::Command, Instant::now() + ABORT_TIMEOUT, attempt).await);
+            drop(permit);
         })))
     }
 
-    /// When a save must end so that it can be withdrawn before its deadline: running out of time is how large ones fail most often.
-    pub(super) fn leaving_time(deadline: Instant) -> Instant {
-        deadline - WITHDRAWAL_TIME_KEPT.min(deadline.saturating_duration_since(Instant::now()) / 8)
+    /// The deadline for the save itself, which leaves time to abort it. A timeout is the most common failure of a large save.
+    pub(super) fn save_deadline(deadline: Instant) -> Instant {
+        deadline - ABORT_TIME_RESERVED.min(deadline.saturating_duration_since(Instant::now()) / 8)
     }
 
-    /// The snapshot is saved.
-    pub(super) fn call_off(mut self) {
+    /// Cancels the abort, because the snapshot was saved.
+    pub(super) fn disarm(mut self) {
         self.0 = None;
     }
 
-    /// Waits for it as long as the save has time left: a process may end as soon as it hears of the failure.
-    pub(super) async fn make(mut self, deadline: Instant) {
-        if let Some(withdrawing) = &mut self.0
-            && tokio::time::timeout_at(deadline, withdrawing).await.is_ok()
+    /// Runs the abort and waits for it until `deadline`, because the process may exit as soon as it sees the failure.
+    pub(super) async fn run(mut self, deadline: Instant) {
+        if let Some(abort) = &mut self.0
+            && tokio::time::timeout_at(deadline, abort).await.is_ok()
         {
             self.0 = None;
         }
     }
 }
 
-impl Drop for Withdrawal {
+impl Drop for UploadAbort {
     fn drop(&mut self) {
-        if let (Some(withdrawing), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
-            runtime.spawn(withdrawing);
+        if let (Some(abort), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            runtime.spawn(abort);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Saves of one journal's snapshots go one after the other, in the order of the calls: of several at one number the last one stays.
+//! Serializes the snapshot saves of each journal in call order, so that the last save at a sequence number wins.
 //!
-//! Invariants
-//! - Nobody waits for the saves of another journal.
-//! - Nothing is kept of a journal without a save under way.
+//! Invariants:
+//! - A save never waits for the saves of another journal.
+//! - No state is kept for a journal without a pending save.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,26 +13,26 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 
-/// The saves under way: for each journal the numbers of their places, in the order of the calls.
+/// The pending saves of each journal, as ticket numbers in call order.
 #[derive(Clone, Default)]
-pub(crate) struct SaveOrder(Arc<Mutex<BTreeMap<PersistenceId, watch::Sender<BTreeSet<u64>>>>>);
+pub(crate) struct SaveQueues(Arc<Mutex<BTreeMap<PersistenceId, watch::Sender<BTreeSet<u64>>>>>);
 
-/// A save's place in the queue of its journal, until it is dropped.
-pub(crate) struct Place {
-    order: SaveOrder,
+/// A save's position in its journal's queue. Dropping it leaves the queue.
+pub(crate) struct SaveTicket {
+    order: SaveQueues,
     persistence_id: PersistenceId,
     number: u64,
     queue: watch::Receiver<BTreeSet<u64>>,
 }
 
-impl SaveOrder {
-    /// A place behind all those that there are.
-    pub(crate) fn place(&self, persistence_id: &PersistenceId) -> Place {
+impl SaveQueues {
+    /// Joins the back of the journal's queue.
+    pub(crate) fn enqueue(&self, persistence_id: &PersistenceId) -> SaveTicket {
         let mut queues = self.lock();
         let queue = queues.entry(persistence_id.clone()).or_default();
         let number = queue.borrow().last().map_or(0, |last| last + 1);
         queue.send_modify(|numbers| _ = numbers.insert(number));
-        Place { order: self.clone(), persistence_id: persistence_id.clone(), number, queue: queue.subscribe() }
+        SaveTicket { order: self.clone(), persistence_id: persistence_id.clone(), number, queue: queue.subscribe() }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PersistenceId, watch::Sender<BTreeSet<u64>>>> {
@@ -40,18 +40,18 @@ impl SaveOrder {
     }
 }
 
-impl Place {
-    /// Waits until the saves before this one have ended.
-    pub(crate) async fn turn(&mut self, deadline: Instant) -> Result<(), Error> {
+impl SaveTicket {
+    /// Waits until all earlier saves have finished.
+    pub(crate) async fn wait_until_first(&mut self, deadline: Instant) -> Result<(), Error> {
         let is_first = self.queue.wait_for(|numbers| numbers.first() == Some(&self.number));
-        let turn = tokio::time::timeout_at(deadline, is_first).await;
-        turn.map(|first| drop(first.expect("a queue stays as long as there is a place in it"))).map_err(|_| Error::Unavailable {
-            message: "other snapshots of the journal were on their way all the time".to_owned(),
+        let waited = tokio::time::timeout_at(deadline, is_first).await;
+        waited.map(|first| drop(first.expect("a queue exists while it has a ticket"))).map_err(|_| Error::Unavailable {
+            message: "timed out waiting for earlier snapshot saves of the same journal".to_owned(),
         })
     }
 }
 
-impl Drop for Place {
+impl Drop for SaveTicket {
     fn drop(&mut self) {
         let mut queues = self.order.lock();
         let Some(queue) = queues.get(&self.persistence_id) else { return };
@@ -70,16 +70,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_save_waits_for_those_of_its_own_journal_alone_and_leaves_nothing_behind() {
+    async fn save_waits_only_for_its_own_journal_and_leaves_no_state() {
         let in_a_second = || Instant::now() + Duration::from_secs(1);
         let [account, other] = ["account", "other"].map(|id| PersistenceId::new(id).expect("not blank"));
-        let order = SaveOrder::default();
-        let [mut first, given_up, mut last, mut elsewhere] = [&account, &account, &account, &other].map(|id| order.place(id));
-        assert!(first.turn(in_a_second()).await.is_ok() && elsewhere.turn(in_a_second()).await.is_ok());
-        drop(given_up);
-        assert!(matches!(last.turn(in_a_second()).await, Err(Error::Unavailable { .. })));
+        let order = SaveQueues::default();
+        let [mut first, dropped, mut last, mut elsewhere] = [&account, &account, &account, &other].map(|id| order.enqueue(id));
+        assert!(first.wait_until_first(in_a_second()).await.is_ok() && elsewhere.wait_until_first(in_a_second()).await.is_ok());
+        drop(dropped);
+        assert!(matches!(last.wait_until_first(in_a_second()).await, Err(Error::Unavailable { .. })));
         drop(first);
-        assert!(last.turn(in_a_second()).await.is_ok());
+        assert!(last.wait_until_first(in_a_second()).await.is_ok());
         drop((last, elsewhere));
         assert!(order.lock().is_empty());
     }

@@ -1,4 +1,4 @@
-//! What comes over a stream and is handed out whole or not at all: a snapshot, and what a recovery has before its events.
+//! All-or-nothing downloads over a stream: a snapshot, or the part of a recovery that precedes its events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,21 +9,21 @@ use tokio::time::Instant;
 use crate::error::Error;
 use crate::routing::attempt::Failed;
 use crate::routing::router::{Effect, Router, Target};
-use crate::stream::idle_timeout::next_unless_silent;
+use crate::stream::idle_timeout::next_with_idle_timeout;
 use crate::stream::resumable::Messages;
 use crate::transport::node_channels::Node;
 
-/// A stream that is being read.
+/// An open stream with an idle timeout.
 pub(crate) struct Incoming<M> {
     pub(crate) messages: Messages<M>,
-    /// Of the node that sends it.
+    /// The address of the sending node.
     pub(crate) address: String,
-    silence_max: Duration,
+    idle_timeout: Duration,
 }
 
-/// Why something did not come whole.
+/// Why a download did not complete.
 pub(crate) enum Incomplete {
-    /// The stream broke: another one may bring it.
+    /// The stream failed, and a retry may succeed.
     Failed(Failed),
     Error(Error),
 }
@@ -41,24 +41,24 @@ impl From<Error> for Incomplete {
 }
 
 impl<M> Incoming<M> {
-    /// As from a node that sends these, and ends the stream as if all were well.
+    /// Mocks a stream that yields `messages` and ends normally.
     #[cfg(test)]
     pub(crate) fn of(messages: impl Iterator<Item = M> + Send + 'static) -> Self
     where
         M: 'static,
     {
-        Self { messages: Box::pin(futures::stream::iter(messages.map(Ok))), address: String::new(), silence_max: Duration::MAX }
+        Self { messages: Box::pin(futures::stream::iter(messages.map(Ok))), address: String::new(), idle_timeout: Duration::MAX }
     }
 
-    /// The next message; none at the end.
+    /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<M>, Failed> {
-        Ok(next_unless_silent(&mut self.messages, &self.address, self.silence_max).await?.transpose()?)
+        Ok(next_with_idle_timeout(&mut self.messages, &self.address, self.idle_timeout).await?.transpose()?)
     }
 }
 
 impl Router {
-    /// Opens a stream and reads what is wanted of it; again, also at other nodes, if it breaks or its node says nothing more before that is
-    /// whole. A command is carried out by the time at which its stream is open.
+    /// Opens a stream and consumes it with `read`. Starts over, possibly on another node, if the stream fails or goes idle before
+    /// `read` completes. A command has been applied by the time its stream is open.
     pub(crate) async fn receive<M, T, Opened, Received>(
         self: &Arc<Self>,
         target: &Target,
@@ -71,14 +71,14 @@ impl Router {
         Opened: Future<Output = Result<Messages<M>, Failed>>,
         Received: Future<Output = Result<T, Incomplete>>,
     {
-        let silence_max = self.silence_max(deadline - Instant::now());
+        let idle_timeout = self.idle_timeout(deadline - Instant::now());
         let mut retry = None;
         let mut may_be_applied = false;
         loop {
             let attempt = |node: Arc<Node>| {
                 let address = node.address().to_owned();
                 let opening = open(node);
-                async move { Ok(Incoming { messages: opening.await?, address, silence_max }) }
+                async move { Ok(Incoming { messages: opening.await?, address, idle_timeout }) }
             };
             let incoming = self.call_as_part(target, effect, &mut may_be_applied, deadline, attempt).await?;
             may_be_applied |= effect == Effect::Command;
@@ -87,15 +87,15 @@ impl Router {
                 Ok(Ok(whole)) => return Ok(whole),
                 Ok(Err(Incomplete::Error(error))) => return Err(error),
                 Ok(Err(Incomplete::Failed(failed))) => failed,
-                Err(_) => Failed::Lost(format!("{address} did not send all in time")),
+                Err(_) => Failed::Lost(format!("the download from {address} did not complete before the deadline")),
             };
             self.note(target, &address, &failed);
             let failed = match failed {
-                // It was superseded while it travelled, and nothing of it was handed out: there is something newer.
-                Failed::Answered(gone) if gone.reason() == Reason::Gone => Failed::Lost(gone.message),
+                // The data was replaced during the transfer, and none of it was delivered. Retry to get the newer version.
+                Failed::Responded(gone) if gone.reason() == Reason::Gone => Failed::Lost(gone.message),
                 failed => failed,
             };
-            self.wait_for_next_try(&failed, effect, &mut may_be_applied, &mut retry, deadline).await?;
+            self.backoff_or_fail(&failed, effect, &mut may_be_applied, &mut retry, deadline).await?;
         }
     }
 }
@@ -109,10 +109,10 @@ mod tests {
     use crate::memory::MemoryCairn;
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_replaced_while_it_travels_is_asked_for_again() {
+    async fn download_is_retried_if_the_data_is_replaced_during_transfer() {
         let client = MemoryCairn::new().client();
-        let mut tries = [Err(Failure::new(Reason::Gone, "replaced").into()), Ok(7)].into_iter();
-        let open = |_| std::future::ready(Ok(futures::stream::iter(tries.next()).boxed()));
+        let mut attempts = [Err(Failure::new(Reason::Gone, "replaced").into()), Ok(7)].into_iter();
+        let open = |_| std::future::ready(Ok(futures::stream::iter(attempts.next()).boxed()));
         let read = |mut incoming: Incoming<u64>| async move { Ok(incoming.next().await?) };
         assert_eq!(client.router().receive(&Target::Any, Effect::Read, client.deadline(), open, read).await, Ok(Some(7)));
     }

@@ -1,8 +1,8 @@
-//! Tells a node that says nothing from a message that takes long.
+//! Idle timeout for streams, which distinguishes a stalled node from a slowly arriving message.
 //!
-//! A message may be many windows long. On a slow link, or for a reader that polls its stream only now and then, it takes any time, and a
-//! stream that is opened anew for that begins the same message again. The transport wakes its reader for each part that comes, an HTTP/2 frame
-//! of up to 64 KiB: that is heard.
+//! A message may span many flow-control windows. On a slow link, or with a reader that polls infrequently, it can take
+//! arbitrarily long, and reopening the stream would only restart the same message. The transport wakes its reader for each HTTP/2
+//! frame (up to 64 KiB), so every wakeup resets the timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,42 +16,44 @@ use crate::routing::attempt::Failed;
 use crate::timer::deadline_in;
 use crate::timer::lazy::LazyTimer;
 
-/// Notes that a stream has woken its reader.
+/// A waker that records that the stream woke its reader.
 #[derive(Default)]
-struct Ear {
-    has_heard: AtomicBool,
+struct ActivityWaker {
+    was_woken: AtomicBool,
     reader: AtomicWaker,
 }
 
-impl Wake for Ear {
+impl Wake for ActivityWaker {
     fn wake(self: Arc<Self>) {
-        self.has_heard.store(true, Ordering::Release);
+        self.was_woken.store(true, Ordering::Release);
         self.reader.wake();
     }
 }
 
-/// The next message of the node at an address, unless no part of one comes for so long.
-pub(crate) async fn next_unless_silent<S: Stream + Unpin>(
+/// Returns the next message from the node at `address`, or fails if no data arrives for `idle_timeout`.
+pub(crate) async fn next_with_idle_timeout<S: Stream + Unpin>(
     messages: &mut S,
     address: &str,
-    silence_max: Duration,
+    idle_timeout: Duration,
 ) -> Result<Option<S::Item>, Failed> {
     if let Poll::Ready(next) = futures::poll!(messages.next()) {
         return Ok(next);
     }
-    let ear = Arc::<Ear>::default();
-    let waker = Waker::from(ear.clone());
-    // No plain timer: this may be polled on after the runtime of its last poll has ended.
-    let (mut silence, mut deadline) = (LazyTimer::default(), deadline_in(silence_max));
+    let activity = Arc::<ActivityWaker>::default();
+    let waker = Waker::from(activity.clone());
+    // Not a plain `Sleep`: this future may be polled again after the runtime of its previous poll has shut down.
+    let (mut timer, mut deadline) = (LazyTimer::default(), deadline_in(idle_timeout));
     std::future::poll_fn(|cx| {
-        ear.reader.register(cx.waker());
+        activity.reader.register(cx.waker());
         if let Poll::Ready(next) = messages.poll_next_unpin(&mut Context::from_waker(&waker)) {
             return Poll::Ready(Ok(next));
         }
-        if ear.has_heard.swap(false, Ordering::Acquire) {
-            deadline = deadline_in(silence_max);
+        if activity.was_woken.swap(false, Ordering::Acquire) {
+            deadline = deadline_in(idle_timeout);
         }
-        silence.poll_until(deadline, cx).map(|()| Err(Failed::Lost(format!("{address} has said nothing for {silence_max:?}"))))
+        timer
+            .poll_until(deadline, cx)
+            .map(|()| Err(Failed::Lost(format!("received nothing from {address} for {idle_timeout:?}"))))
     })
     .await
 }
@@ -65,43 +67,43 @@ mod tests {
 
     use super::*;
 
-    const SILENCE_MAX: Duration = Duration::from_secs(15);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-    /// A stream whose message is whole with the part that says so.
+    /// A stream that is fed in parts, and yields a message for the part `true`.
     fn in_parts() -> (mpsc::UnboundedSender<bool>, impl Stream<Item = bool> + Unpin) {
-        let (parts, come) = mpsc::unbounded();
-        (parts, come.filter(|is_last| std::future::ready(*is_last)))
+        let (parts, received) = mpsc::unbounded();
+        (parts, received.filter(|is_last| std::future::ready(*is_last)))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_that_polls_seldom_gets_a_message_of_many_windows() {
+    async fn slow_reader_receives_a_message_spanning_many_windows() {
         let (parts, mut messages) = in_parts();
-        let mut next = pin!(next_unless_silent(&mut messages, "node", SILENCE_MAX));
+        let mut next = pin!(next_with_idle_timeout(&mut messages, "node", IDLE_TIMEOUT));
         for is_last in [false, false, false, true] {
             assert!(futures::poll!(&mut next).is_pending());
             parts.unbounded_send(is_last).unwrap();
-            sleep(2 * SILENCE_MAX).await;
+            sleep(2 * IDLE_TIMEOUT).await;
         }
         assert!(matches!(next.await, Ok(Some(true))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silence_counts_from_the_last_part() {
+    async fn idle_timeout_counts_from_the_last_frame() {
         let ((parts, mut messages), began) = (in_parts(), Instant::now());
         let sending = async {
-            sleep(SILENCE_MAX / 3).await;
+            sleep(IDLE_TIMEOUT / 3).await;
             parts.unbounded_send(false).unwrap();
         };
-        let (next, ()) = tokio::join!(next_unless_silent(&mut messages, "node", SILENCE_MAX), sending);
+        let (next, ()) = tokio::join!(next_with_idle_timeout(&mut messages, "node", IDLE_TIMEOUT), sending);
         assert!(next.is_err());
-        assert_eq!(began.elapsed(), SILENCE_MAX / 3 + SILENCE_MAX);
+        assert_eq!(began.elapsed(), IDLE_TIMEOUT / 3 + IDLE_TIMEOUT);
     }
 
     #[test]
-    fn a_reader_waits_on_when_the_runtime_of_its_last_poll_has_ended() {
+    fn reader_survives_the_shutdown_of_its_previous_runtime() {
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let (_parts, mut messages) = in_parts();
-        let mut next = pin!(next_unless_silent(&mut messages, "node", SILENCE_MAX));
+        let mut next = pin!(next_with_idle_timeout(&mut messages, "node", IDLE_TIMEOUT));
         for _ in 0..2 {
             assert!(runtime().block_on(async { futures::poll!(&mut next).is_pending() }));
         }

@@ -1,9 +1,10 @@
-//! Streams of events that go on by themselves after a broken connection.
+//! Resumable streams: event streams that reopen automatically after a connection failure.
 //!
-//! Invariants
-//! - What was delivered is never delivered again, and nothing is left out: the cursor moves with what is handed out.
-//! - A mark never runs ahead of what was handed out.
-//! - An outage longer than the client's deadline ends the stream with an error, and never silently. A reader that polls seldom makes none longer.
+//! Invariants:
+//! - No item is delivered twice or skipped, because the cursor advances with the items.
+//! - A mark never runs ahead of the delivered items.
+//! - An outage longer than the client's deadline ends the stream with an error, never silently. Infrequent polling does not count
+//!   toward an outage.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -19,43 +20,46 @@ use crate::cairn::Cairn;
 use crate::error::Error;
 use crate::routing::attempt::Failed;
 use crate::routing::router::{Effect, Target};
-use crate::stream::idle_timeout::next_unless_silent;
+use crate::stream::idle_timeout::next_with_idle_timeout;
 use crate::transport::node_channels::Node;
 
-/// Messages from a server.
+/// A stream of messages from a server.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
-/// Where a stream stands, and how to open it there.
+/// Tracks the resume point of a stream, and reopens the stream there.
 pub(crate) trait Cursor: Send + Sync + 'static {
-    /// A message of the server.
+    /// The server's message type.
     type Message: Send + 'static;
-    /// What is handed out.
+    /// The item type delivered to the reader.
     type Item: Send + 'static;
-    /// What can be asked about the stream while it runs.
+    /// Progress that the reader can query.
     type Mark: Clone + Send + Unpin;
 
     fn client(&self) -> &Cairn;
     fn target(&self) -> Target;
-    /// Opens the stream at a node, where the cursor stands.
+    /// Opens the stream on `node` at the cursor.
     fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<Self::Message>, Failed>>;
-    /// Reads a message and moves behind it.
+    /// Decodes a message and advances the cursor past it.
     fn take(&mut self, message: Self::Message) -> Result<Vec<Self::Item>, Error>;
-    /// Whether the stream has come to its proper end.
+    /// Whether the stream has ended normally.
     fn is_done(&self) -> bool;
-    /// Where it stands behind all that it has read.
+    /// The progress after all decoded items.
     fn mark(&self) -> Self::Mark;
-    /// Where it stands behind an item that others follow; none: where it stood before.
-    fn mark_behind(item: &Self::Item) -> Option<Self::Mark>;
-    /// How long a node may say nothing before it is taken for one that does not answer.
-    fn silence_max(&self) -> Duration;
-    /// The stream has broken: it will be opened anew where the cursor stands.
+    /// The progress after an item that is not the last of its message. `None` leaves the mark unchanged.
+    fn mark_after(item: &Self::Item) -> Option<Self::Mark>;
+    /// How long a node may send nothing before it is considered unresponsive.
+    fn idle_timeout(&self) -> Duration;
+    /// Called when the stream fails, before it is reopened at the cursor.
     fn broken(&mut self) {}
 }
 
-/// A stream that was opened anew cannot come to the end of the state in which it began: nothing that was committed is ever taken back.
+/// The error for a reopened stream that finds less history than the original one. Committed data is never rolled back, so this
+/// means corruption or a restore.
 pub(crate) fn shorter_history(found: std::fmt::Arguments<'_>) -> Error {
     Error::Damaged {
-        message: format!("replicas differ, or the cluster has gone back to a copy: {found} before the connection broke"),
+        message: format!(
+            "replicas have diverged, or the cluster was restored from a backup: {found} before the connection was lost"
+        ),
     }
 }
 
@@ -65,7 +69,7 @@ struct Running<C: Cursor> {
     open: Option<(Messages<C::Message>, String)>,
 }
 
-/// The cursor behind the next items, and those: perhaps no more than how far it is; none at the proper end.
+/// The advanced cursor and the next items. The list is empty for a progress message, and `None` at the end of the stream.
 type Fetched<C> = Result<(Box<Running<C>>, Option<Vec<<C as Cursor>::Item>>), Error>;
 
 impl<C: Cursor> Running<C> {
@@ -78,18 +82,18 @@ impl<C: Cursor> Running<C> {
             Some(Err(failed)) => Some(failed),
             None => None,
         };
-        attended(self.open_until_it_speaks(failed)).await
+        attended(self.reopen_until_message(failed)).await
     }
 
-    /// Opens the stream, after a failure if there was one, and again, until a message comes or the outage has lasted too long.
-    async fn open_until_it_speaks(mut self: Box<Self>, mut failed: Option<Failed>) -> Fetched<C> {
+    /// Reopens the stream, backing off after each failure, until a message arrives or the deadline expires.
+    async fn reopen_until_message(mut self: Box<Self>, mut failed: Option<Failed>) -> Fetched<C> {
         let (client, mut retry) = (self.cursor.client().clone(), None);
         let deadline = client.deadline();
         loop {
             if let Some(failed) = failed.take() {
-                client.router().wait_for_next_try(&failed, Effect::Read, &mut false, &mut retry, deadline).await?;
+                client.router().backoff_or_fail(&failed, Effect::Read, &mut false, &mut retry, deadline).await?;
             }
-            match self.open_anew(deadline).await {
+            match self.reopen(deadline).await {
                 Ok(open) => self.open = Some(open),
                 Err(not_opened) => failed = Some(not_opened),
             }
@@ -101,14 +105,14 @@ impl<C: Cursor> Running<C> {
         }
     }
 
-    /// None if the stream is not open; one that fails is closed.
+    /// Returns `None` if the stream is not open. Closes the stream if it fails.
     async fn next_message(&mut self) -> Option<Result<C::Message, Failed>> {
         let (messages, address) = self.open.as_mut()?;
-        let failed = match next_unless_silent(messages, address, self.cursor.silence_max()).await {
+        let failed = match next_with_idle_timeout(messages, address, self.cursor.idle_timeout()).await {
             Ok(Some(Ok(message))) => return Some(Ok(message)),
             Ok(Some(Err(status))) => Failed::from(status),
-            Ok(None) => Failed::Lost("the node ended the stream".to_owned()),
-            Err(silent) => silent,
+            Ok(None) => Failed::Lost("the node closed the stream".to_owned()),
+            Err(timed_out) => timed_out,
         };
         self.cursor.client().router().note(&self.cursor.target(), address, &failed);
         self.open = None;
@@ -116,14 +120,14 @@ impl<C: Cursor> Running<C> {
         Some(Err(failed))
     }
 
-    async fn open_anew(&mut self, deadline: Instant) -> Result<(Messages<C::Message>, String), Failed> {
+    async fn reopen(&mut self, deadline: Instant) -> Result<(Messages<C::Message>, String), Failed> {
         let (router, target) = (self.cursor.client().router().clone(), self.cursor.target());
         let attempt = |node: Arc<Node>| {
             let address = node.address().to_owned();
             let opening = self.cursor.open(node);
             async move { Ok((opening.await?, address)) }
         };
-        router.try_once(router.attempt_timeout(), &target, deadline, attempt).await
+        router.attempt_once(router.attempt_timeout(), &target, deadline, attempt).await
     }
 
     fn take(mut self: Box<Self>, message: C::Message) -> Fetched<C> {
@@ -132,33 +136,35 @@ impl<C: Cursor> Running<C> {
     }
 }
 
-/// Makes a read in a task of its own, which ends when this is dropped: its tries and pauses take their time, however seldom its caller polls.
+/// Runs a read in its own task, so that its retries and timeouts proceed however infrequently the caller polls. Dropping the
+/// future aborts the task.
 ///
 /// # Errors
-/// Those of the read; [`Error::Unavailable`] if its runtime ends.
+///
+/// The errors of `read`, or [`Error::Unavailable`] if the task's runtime shuts down.
 pub async fn attended<T: Send + 'static>(read: impl Future<Output = Result<T, Error>> + Send + 'static) -> Result<T, Error> {
     let ended = AbortOnDropHandle::new(tokio::spawn(read)).await;
     ended.unwrap_or_else(|ended| Err(Error::Unavailable { message: ended.to_string() }))
 }
 
-/// A running stream of items.
-pub(crate) struct Flow<C: Cursor> {
-    /// None while a fetch is under way, and after the end.
+/// A resumable stream of items.
+pub(crate) struct ResumableStream<C: Cursor> {
+    /// `None` during a fetch, and after the stream has ended.
     idle: Option<Box<Running<C>>>,
     fetching: Option<BoxFuture<'static, Fetched<C>>>,
     buffer: std::vec::IntoIter<C::Item>,
-    /// Behind what was handed out.
+    /// The progress after the delivered items.
     mark: C::Mark,
-    /// Behind what was read: where it stands once the buffer is empty.
+    /// The progress after the buffered items. It becomes `mark` when the buffer is drained.
     read_to: C::Mark,
 }
 
-impl<C: Cursor> Flow<C> {
+impl<C: Cursor> ResumableStream<C> {
     pub(crate) fn new(cursor: C) -> Self {
         Self::running(cursor, None)
     }
 
-    /// A flow whose stream is open already.
+    /// Wraps a stream that is already open.
     pub(crate) fn opened(cursor: C, messages: Messages<C::Message>, address: String) -> Self {
         Self::running(cursor, Some((messages, address)))
     }
@@ -169,21 +175,22 @@ impl<C: Cursor> Flow<C> {
         Self { idle, fetching: None, buffer: Vec::new().into_iter(), read_to: mark.clone(), mark }
     }
 
-    /// As of what was handed out last.
+    /// The progress as of the last delivered item.
     pub(crate) fn mark(&self) -> &C::Mark {
         &self.mark
     }
 
-    /// Hands out the next item that is there; none at the end, once [`Self::poll_filled`] is ready.
+    /// Returns the next buffered item. After [`Self::poll_filled`] is ready, `None` means the end of the stream.
     ///
-    /// Apart from the wait, so that an item goes from here straight to its reader: an event is too large to be wrapped and unwrapped on its way.
+    /// This is separate from polling so that an item moves directly to the reader. Events are large, and each layer of wrapping
+    /// would copy them.
     #[inline]
     pub(crate) fn take_item(&mut self) -> Option<C::Item> {
         match self.buffer.as_slice() {
             [] => {}
             [_] => self.mark = self.read_to.clone(),
             [item, ..] => {
-                if let Some(mark) = C::mark_behind(item) {
+                if let Some(mark) = C::mark_after(item) {
                     self.mark = mark;
                 }
             }
@@ -191,7 +198,7 @@ impl<C: Cursor> Flow<C> {
         self.buffer.next()
     }
 
-    /// Ready when an item is there to be taken, or none will come any more.
+    /// Ready when an item is buffered or the stream has ended.
     pub(crate) fn poll_filled(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         while self.buffer.len() == 0 {
             if let Some(fetching) = &mut self.fetching {
@@ -214,7 +221,7 @@ impl<C: Cursor> Flow<C> {
     }
 }
 
-/// Makes a public type with a `Flow` in its field `flow` a stream.
+/// Implements `Stream` and an inherent `next` for a public type that has an `inner` field.
 macro_rules! stream_of {
     ($stream:ident $(<$parameter:ident: $bound:path>)?, $item:ty) => {
         impl $(<$parameter: $bound>)? futures::Stream for $stream $(<$parameter>)? {
@@ -224,20 +231,21 @@ macro_rules! stream_of {
                 self: std::pin::Pin<&mut Self>,
                 context: &mut std::task::Context<'_>,
             ) -> std::task::Poll<Option<Self::Item>> {
-                let flow = &mut self.get_mut().flow;
-                std::task::ready!(flow.poll_filled(context))?;
-                std::task::Poll::Ready(flow.take_item().map(Ok))
+                let inner = &mut self.get_mut().inner;
+                std::task::ready!(inner.poll_filled(context))?;
+                std::task::Poll::Ready(inner.take_item().map(Ok))
             }
         }
 
         impl $(<$parameter: $bound>)? $stream $(<$parameter>)? {
-            /// The next one; none at the end.
+            /// Returns the next item, or `None` at the end of the stream.
             ///
             /// # Errors
-            /// [`Error`](crate::Error): the stream is over then.
+            ///
+            /// Returns the [`Error`](crate::Error) that ended the stream.
             pub async fn next(&mut self) -> Result<Option<$item>, $crate::error::Error> {
-                std::future::poll_fn(|context| self.flow.poll_filled(context)).await?;
-                Ok(self.flow.take_item())
+                std::future::poll_fn(|context| self.inner.poll_filled(context)).await?;
+                Ok(self.inner.take_item())
             }
         }
     };
@@ -245,7 +253,7 @@ macro_rules! stream_of {
 
 pub(crate) use stream_of;
 
-impl<C: Cursor> Unpin for Flow<C> {}
+impl<C: Cursor> Unpin for ResumableStream<C> {}
 
 #[cfg(test)]
 mod tests {
@@ -256,13 +264,13 @@ mod tests {
     use super::*;
     use crate::memory::MemoryCairn;
 
-    /// Of a node that says nothing the first time.
-    struct Hesitant {
+    /// A cursor whose first stream stalls.
+    struct StallsOnce {
         client: Cairn,
         opened: Arc<AtomicUsize>,
     }
 
-    impl Cursor for Hesitant {
+    impl Cursor for StallsOnce {
         type Message = u64;
         type Item = u64;
         type Mark = ();
@@ -293,21 +301,21 @@ mod tests {
 
         fn mark(&self) {}
 
-        fn mark_behind(_: &u64) -> Option<()> {
+        fn mark_after(_: &u64) -> Option<()> {
             None
         }
 
-        fn silence_max(&self) -> Duration {
+        fn idle_timeout(&self) -> Duration {
             Duration::from_secs(3)
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_says_nothing_is_not_waited_for_for_ever() {
+    async fn stalled_stream_is_reopened() {
         let opened = Arc::new(AtomicUsize::new(0));
-        let mut flow = Flow::new(Hesitant { client: MemoryCairn::new().client(), opened: opened.clone() });
-        assert_eq!(std::future::poll_fn(|context| flow.poll_filled(context)).await, Ok(()));
-        assert_eq!(flow.take_item(), Some(7));
+        let mut inner = ResumableStream::new(StallsOnce { client: MemoryCairn::new().client(), opened: opened.clone() });
+        assert_eq!(std::future::poll_fn(|context| inner.poll_filled(context)).await, Ok(()));
+        assert_eq!(inner.take_item(), Some(7));
         assert_eq!(opened.load(Ordering::Relaxed), 2);
     }
 }

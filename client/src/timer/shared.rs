@@ -1,12 +1,15 @@
-//! The timer of one wait that is nearly always over within milliseconds.
+//! A shared timer for waits that almost always finish within milliseconds.
 //!
-//! To set one of tokio's and to take it back costs a thousand instructions, and touches its neighbours in the wheel, which have left the
-//! processor's cache. So the waits of a thread share a bell, one timer that rings soon; only those that last until then set their own (decision 74).
+//! Registering and canceling a Tokio timer costs about 1,000 instructions, and touches neighboring entries of the timer wheel
+//! that are no longer in the CPU cache. The waits on one thread therefore share a single short timer. Only those still pending
+//! when it fires create their own.
 //!
-//! Invariants
-//! - A wait ends when it would with a timer of its own: it listens only to a bell that rings by its deadline, and the ringing ends nothing.
-//! - It takes a bell only from the runtime on which it begins: another one may stand still.
-//! - A bell keeps nothing of a wait that is over, and is gone when it has rung, which it does at the latest as its runtime ends.
+//! Invariants:
+//! - A wait expires exactly when it would with its own timer. It joins a shared timer only if that fires by its deadline, and the
+//!   firing itself expires nothing.
+//! - A wait only joins a shared timer of the runtime on which it starts, because another runtime may not be driven.
+//! - A shared timer retains nothing of a finished wait. It is freed after it fires, which happens at the latest when its runtime
+//!   shuts down.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -20,21 +23,25 @@ use slab::Slab;
 use tokio::runtime::{Handle, Id};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::limits::SILENCE_DOUBTED;
+use crate::limits::LEADER_CHECK_AFTER;
 use crate::timer::lazy::LazyTimer;
 
-/// How long after it was made a bell rings: of waits of some milliseconds a few in a hundred hear it.
-const RINGS_AFTER: Duration = Duration::from_millis(250);
-const _: () = assert!(RINGS_AFTER.as_millis() < SILENCE_DOUBTED.as_millis(), "else no request would share it");
+/// Delay of a shared timer. Only a few percent of waits that last several milliseconds are pending when it fires.
+const FIRES_AFTER: Duration = Duration::from_millis(250);
+const _: () =
+    assert!(FIRES_AFTER.as_millis() < LEADER_CHECK_AFTER.as_millis(), "otherwise no request could use the shared timer");
 
 thread_local! {
-    static NEWEST_BELL: RefCell<Weak<Bell>> = const { RefCell::new(Weak::new()) };
+    static CURRENT_TIMER: RefCell<Weak<SharedTimer>> = const { RefCell::new(Weak::new()) };
 }
 
-/// What an answer comes to; none if the deadline comes first.
+/// Waits for `answer` until `deadline`, and returns `None` on timeout.
+///
+/// This is a cheaper [`tokio::time::timeout_at`] for futures that usually complete within milliseconds.
 ///
 /// # Panics
-/// If it has to wait outside of a runtime with timers.
+///
+/// Panics if it has to wait outside a Tokio runtime with timers enabled.
 pub fn answer_by<F: Future + Unpin>(deadline: Instant, mut answer: F) -> impl Future<Output = Option<F::Output>> {
     let mut timer = WaitTimer::default();
     poll_fn(move |context| match answer.poll_unpin(context) {
@@ -43,7 +50,7 @@ pub fn answer_by<F: Future + Unpin>(deadline: Instant, mut answer: F) -> impl Fu
     })
 }
 
-/// See the module.
+/// The timer of one wait. It starts on the shared timer and falls back to its own.
 #[derive(Default)]
 pub(crate) struct WaitTimer(State);
 
@@ -56,14 +63,16 @@ enum State {
 }
 
 impl WaitTimer {
-    /// Ready when the deadline, which may be another one at each call, has come.
+    /// Returns `Ready` once `deadline` has passed. The deadline may differ between calls.
     pub(crate) fn poll_until(&mut self, deadline: Instant, context: &mut Context<'_>) -> Poll<()> {
-        let bell = match &mut self.0 {
-            State::Unset => Bell::of_this_runtime(),
-            State::Shared(listener) => Some(Arc::clone(&listener.bell)),
+        let shared = match &mut self.0 {
+            State::Unset => SharedTimer::of_this_runtime(),
+            State::Shared(listener) => Some(Arc::clone(&listener.shared)),
             State::Own(timer) => return timer.poll_until(deadline, context),
         };
-        if let Some(listener) = bell.filter(|bell| bell.rings_at <= deadline).and_then(|bell| bell.listen(context.waker())) {
+        if let Some(listener) =
+            shared.filter(|shared| shared.fires_at <= deadline).and_then(|shared| shared.listen(context.waker()))
+        {
             self.0 = State::Shared(listener);
             return Poll::Pending;
         }
@@ -72,47 +81,47 @@ impl WaitTimer {
     }
 }
 
-/// One timer for many waits. That timer's waker is what keeps it until it rings.
-struct Bell {
+/// One timer for many waits. The waker of its `Sleep` keeps it alive until it fires.
+struct SharedTimer {
     runtime: Id,
-    rings_at: Instant,
+    fires_at: Instant,
     timer: OnceLock<Pin<Box<Sleep>>>,
-    /// None once it has rung.
+    /// `None` after the timer has fired.
     listeners: Mutex<Option<Slab<Waker>>>,
 }
 
-impl Bell {
-    /// The newest of this thread, or a new one; none on a thread that is ending.
+impl SharedTimer {
+    /// Returns this thread's current shared timer, creating one if necessary. `None` if the thread is exiting.
     fn of_this_runtime() -> Option<Arc<Self>> {
         let runtime = Handle::current().id();
-        let newest = NEWEST_BELL.try_with(|newest| newest.borrow().upgrade()).ok()?;
-        // A wait that nobody polls keeps one that has rung.
-        Some(newest.filter(|bell| bell.runtime == runtime && !bell.has_rung()).unwrap_or_else(|| Self::set(runtime)))
+        let newest = CURRENT_TIMER.try_with(|newest| newest.borrow().upgrade()).ok()?;
+        // A wait that is not being polled can keep a fired timer alive.
+        Some(newest.filter(|shared| shared.runtime == runtime && !shared.has_fired()).unwrap_or_else(|| Self::set(runtime)))
     }
 
     #[cold]
     fn set(runtime: Id) -> Arc<Self> {
-        let rings_at = Instant::now() + RINGS_AFTER;
-        let bell = Arc::new(Self { runtime, rings_at, timer: OnceLock::new(), listeners: Mutex::new(Some(Slab::new())) });
-        let (mut timer, ring) = (Box::pin(sleep_until(rings_at)), Waker::from(Arc::clone(&bell)));
-        // A task that has used up its turn would leave it unset.
-        match tokio::task::unconstrained(&mut timer).poll_unpin(&mut Context::from_waker(&ring)) {
-            // Not kept: it would never let go of its waker.
-            Poll::Ready(()) => ring.wake(),
-            Poll::Pending => drop(bell.timer.set(timer)),
+        let fires_at = Instant::now() + FIRES_AFTER;
+        let shared = Arc::new(Self { runtime, fires_at, timer: OnceLock::new(), listeners: Mutex::new(Some(Slab::new())) });
+        let (mut timer, fire) = (Box::pin(sleep_until(fires_at)), Waker::from(Arc::clone(&shared)));
+        // Unconstrained, because a task with no cooperative budget left would not register the timer.
+        match tokio::task::unconstrained(&mut timer).poll_unpin(&mut Context::from_waker(&fire)) {
+            // Do not store the `Sleep`: it would never release its waker.
+            Poll::Ready(()) => fire.wake(),
+            Poll::Pending => drop(shared.timer.set(timer)),
         }
-        NEWEST_BELL.set(Arc::downgrade(&bell));
-        bell
+        CURRENT_TIMER.set(Arc::downgrade(&shared));
+        shared
     }
 
-    fn has_rung(&self) -> bool {
+    fn has_fired(&self) -> bool {
         self.timer.get().is_none_or(|timer| timer.is_elapsed())
     }
 
-    /// None if it has rung.
+    /// Returns `None` if the timer has already fired.
     fn listen(self: Arc<Self>, waker: &Waker) -> Option<Listener> {
-        let place = self.listeners().as_mut()?.insert(waker.clone());
-        Some(Listener { bell: self, place })
+        let key = self.listeners().as_mut()?.insert(waker.clone());
+        Some(Listener { shared: self, key })
     }
 
     fn listeners(&self) -> MutexGuard<'_, Option<Slab<Waker>>> {
@@ -120,23 +129,23 @@ impl Bell {
     }
 }
 
-impl Wake for Bell {
+impl Wake for SharedTimer {
     fn wake(self: Arc<Self>) {
         let listeners = self.listeners().take();
         listeners.into_iter().flatten().for_each(|(_, waker)| waker.wake());
     }
 }
 
-/// Is woken by a bell, until it is dropped.
+/// A waker's registration with a shared timer. Dropping it deregisters the waker.
 struct Listener {
-    bell: Arc<Bell>,
-    place: usize,
+    shared: Arc<SharedTimer>,
+    key: usize,
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        // Dropped behind the lock: a waker may be the last to hold a task, and that another listener.
-        let _waker = self.bell.listeners().as_mut().map(|listeners| listeners.remove(self.place));
+        // Drop the waker after unlocking: it may hold the last reference to a task that owns another listener.
+        let _waker = self.shared.listeners().as_mut().map(|listeners| listeners.remove(self.key));
     }
 }
 

@@ -1,9 +1,11 @@
-//! Tells a cluster that has too much to do from one that is out of reach.
+//! Tracks the time of the last server response, to distinguish an overloaded cluster from an unreachable one.
 //!
-//! An error cannot say that: whoever has less patience than the client, as a circuit breaker has, drops the call before there is one. So the
-//! caller looks on, through whatever is wrapped around the client (decision 76).
+//! An error cannot convey this, because a caller with a shorter timeout than the client's, such as a circuit breaker, drops the
+//! call before it fails. The caller therefore observes the call through a task-local, which works across any wrappers around the
+//! client.
 //!
-//! Invariant: only what a node has said is a sign. A wait for room in the client is none: in an outage nearly every call has one.
+//! Invariant: only a response from a node counts as activity. Waiting for the client's in-flight limit does not, because nearly
+//! every call does that during an outage.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,33 +16,40 @@ tokio::task_local! {
     static WATCHED: ServerActivity;
 }
 
-/// What some calls have heard before their end: that a node is overloaded, or that a chunk of a snapshot has arrived. Clones share it.
-/// Streams of events and the writes of a [`JournalWriter`](crate::JournalWriter) are tried again in the background, which it does not see.
+/// Records when pending calls last received a response from a server. Clones share the record.
+///
+/// An overload response and a transferred snapshot chunk both count as activity. A circuit breaker can use this to distinguish a
+/// busy cluster from an unreachable one.
+///
+/// Event streams and the writes of a [`JournalWriter`](crate::JournalWriter) are retried in background tasks, which are not
+/// observed.
 #[derive(Clone, Debug, Default)]
 pub struct ServerActivity(Arc<Mutex<Option<Instant>>>);
 
 impl ServerActivity {
-    /// Makes a call, and looks on.
+    /// Runs `call` and records its server activity in `self`.
     pub fn watch<Call: Future>(&self, call: Call) -> impl Future<Output = Call::Output> + use<Call> {
         WATCHED.scope(self.clone(), call)
     }
 
-    /// When there was the last one.
+    /// Returns the time of the most recent activity, if any.
     #[must_use]
     pub fn last_at(&self) -> Option<Instant> {
         *self.lock()
     }
 
-    /// Says from within a call that its server has just been heard; a store of your own does so for a circuit breaker before it.
+    /// Records server activity for the call that is being [watched](Self::watch), if any.
+    ///
+    /// A custom store calls this to inform a circuit breaker that wraps it.
     pub fn note() {
         // Most calls are not watched.
-        let _ = WATCHED.try_with(|signs| *signs.lock() = Some(Instant::now()));
+        let _ = WATCHED.try_with(|activity| *activity.lock() = Some(Instant::now()));
     }
 
-    /// A part of the call that runs in a task of its own.
-    pub(crate) fn passed_on<Part: Future>(part: Part) -> impl Future<Output = Part::Output> {
+    /// Propagates the current watcher to a part of the call that runs in another task.
+    pub(crate) fn propagate<Part: Future>(part: Part) -> impl Future<Output = Part::Output> {
         match WATCHED.try_with(Self::clone) {
-            Ok(signs) => Either::Left(signs.watch(part)),
+            Ok(activity) => Either::Left(activity.watch(part)),
             Err(_) => Either::Right(part),
         }
     }

@@ -1,5 +1,4 @@
-//! How the client reaches an address: a part, so that the same client runs over TCP, over an embedded node's in-process pipe and
-//! over a simulated network.
+//! Pluggable transport, so that the same client runs over TCP, an embedded node's in-process pipe or a simulated network.
 
 use std::fmt;
 use std::future::Future;
@@ -19,19 +18,19 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// Anything that reads and writes.
+/// A bidirectional byte stream that can carry a connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// A connection being made.
+/// The future returned by [`Connector::connect`].
 pub type Connecting = BoxFuture<'static, io::Result<Box<dyn Io>>>;
 
-/// Connects to an address.
+/// Opens connections to nodes. Set one with [`Builder::connector`](crate::Builder::connector).
 ///
-/// Every `Fn(String) -> impl Future<Output = io::Result<impl Io>>` is a connector.
+/// This trait is implemented for every `Fn(String) -> impl Future<Output = io::Result<impl Io>>`.
 pub trait Connector: Send + Sync + 'static {
-    /// Connects to `host:port`.
+    /// Connects to `address` (`host:port`).
     fn connect(&self, address: String) -> Connecting;
 }
 
@@ -47,15 +46,15 @@ where
     }
 }
 
-/// Calls to one address.
+/// A gRPC channel to one address.
 pub(crate) type Calls = InterceptedService<Channel, OfCluster>;
 
-/// Names the client's cluster in each call, once a node has said which one that is. An address may come to belong to another cluster: that
-/// refuses the call, and nothing of one cluster ever gets into the other.
+/// Attaches the cluster's identity to each request, once it is known. If an address is reassigned to another cluster, that
+/// cluster rejects the request, so data never crosses between clusters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OfCluster(pub(crate) Arc<OnceLock<KnownCluster>>);
 
-/// What never changes of a cluster.
+/// The immutable properties of a cluster.
 #[derive(Debug)]
 pub(crate) struct KnownCluster {
     pub(crate) id: String,
@@ -73,21 +72,23 @@ impl Interceptor for OfCluster {
     }
 }
 
-/// Where a node is to be reached, and who says so.
+/// A node's address and its origin.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
     pub(crate) host_and_port: String,
-    /// The cluster has named it, and not the user, who may never have heard of it: as behind a forwarded port.
-    pub(crate) is_learnt: bool,
+    /// The cluster advertised this address. The user did not configure it and may not recognize it, for example behind port
+    /// forwarding.
+    pub(crate) is_advertised: bool,
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.host_and_port, if self.is_learnt { ", which the cluster advertises" } else { "" })
+        write!(f, "{}{}", self.host_and_port, if self.is_advertised { ", which the cluster advertises" } else { "" })
     }
 }
 
-/// No connection was made, so that nothing was sent: found again in the sources of an error to tell it from a lost answer.
+/// The connection attempt failed, so nothing was sent. Looked up in an error's source chain to distinguish this from a lost
+/// response.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect to {address}: {error}")]
 pub(crate) struct NotConnected {
@@ -96,21 +97,21 @@ pub(crate) struct NotConnected {
     error: io::Error,
 }
 
-/// Connects on behalf of a channel, within a time.
+/// Opens a connection for a channel, with a timeout.
 pub(crate) async fn connect(
     connector: Arc<dyn Connector>,
     address: Address,
     timeout: Duration,
 ) -> Result<TokioIo<Box<dyn Io>>, NotConnected> {
-    // It runs in the one task of its channel, which nobody starts again.
+    // Catch panics: this runs in the channel's only task, which is never restarted.
     let connecting = AssertUnwindSafe(async { connector.connect(address.host_and_port.clone()).await }).catch_unwind();
-    let connecting = connecting.map(|ended| ended.unwrap_or_else(|_| Err(io::Error::other("the connector has panicked"))));
+    let connecting = connecting.map(|ended| ended.unwrap_or_else(|_| Err(io::Error::other("the connector panicked"))));
     let connected = tokio::time::timeout(timeout, connecting).await;
-    let connected = connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no connection in time")));
+    let connected = connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")));
     connected.map(TokioIo::new).map_err(|error| NotConnected { address, error })
 }
 
-/// Whether an error says that no connection was made.
+/// Whether `error` was caused by a failure to connect.
 pub(crate) fn is_not_connected(error: &(dyn std::error::Error + 'static)) -> bool {
     std::iter::successors(Some(error), |error| error.source()).any(|error| error.is::<NotConnected>())
 }

@@ -1,11 +1,17 @@
-//! One node as the client sees it: its address, its connections and its pipelines.
+//! The connections and pipelines to one node.
 //!
-//! Four connections, made when first needed: one for requests and answers, one for streams that end, two for follows, which may stand
-//! still for long. So a reader who stands still never holds up an acknowledgement, nor a follow a recovery; and on each connection there
-//! is room for as many streams as a node serves at once, also if none of them is read. A follow has little: there may be many for long.
-//! The first follows of whole shards, which must keep up with all writers from afar, have as much as a replay, on the second of those.
-//! Streams that have ended at the node keep their room until they are read or dropped: a gibibyte of those holds up all other reads.
-//! Short reads have a pipeline of their own, among the streams that end: no acknowledgement waits behind their events.
+//! There are four lazily opened connections, to avoid head-of-line blocking. A stalled reader never delays an acknowledgment, and
+//! a subscription never delays a recovery.
+//!
+//! - `calls` carries unary RPCs and the command pipeline.
+//! - `streams` carries finite streams, and a separate pipeline for inline reads, so that acknowledgments do not queue behind
+//!   events.
+//! - `follows` carries subscriptions. Their windows are small, because there may be many and they may stall for a long time.
+//! - `wide_follows` carries the first shard subscriptions. They get the window of a replay, to keep up with all writers over a
+//!   high-latency link.
+//!
+//! Each connection window covers all the streams that a node serves concurrently, even if none is being read. However, a stream
+//! that the node has finished keeps its share until it is read or dropped, and 1 GiB of those blocks all other reads.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -31,10 +37,11 @@ use crate::limits::{
 };
 use crate::routing::attempt::Failed;
 use crate::transport::connector::{Address, Calls, Connector, OfCluster, connect};
-use crate::transport::pipeline::{Answer, IsDeposed, Pipeline, RequestKind};
-use crate::transport::read_limiter::ReadTurns;
+use crate::transport::pipeline::{AttemptResult, IsDeposed, Pipeline, RequestKind};
+use crate::transport::read_limiter::ReadLimiter;
 
-/// The question of the keep-alive waits behind all that the link has buffered of a try, and nothing else counts as a sign of life.
+/// A keep-alive ping queues behind the request data buffered on the link, and only its acknowledgment counts as liveness. Its
+/// timeout must therefore grow with the attempt timeout.
 fn keep_alive_timeout(attempt_timeout: Duration) -> Duration {
     if attempt_timeout > KEEP_ALIVE_INTERVAL + KEEP_ALIVE_TIMEOUT {
         attempt_timeout.min(KEEP_ALIVE_TIMEOUT_MAX)
@@ -43,22 +50,22 @@ fn keep_alive_timeout(attempt_timeout: Duration) -> Duration {
     }
 }
 
-/// A node's connections.
+/// The connections to one node.
 pub(crate) struct Node {
     address: String,
-    made: Instant,
+    created_at: Instant,
     calls: Calls,
     streams: Calls,
     follows: Calls,
     wide_follows: Calls,
-    wide_follow_places: Arc<Semaphore>,
+    wide_follow_permits: Arc<Semaphore>,
     pipeline: Mutex<Option<Pipeline>>,
-    short_reads: Mutex<Option<Pipeline>>,
-    short_read_turns: ReadTurns,
+    inline_reads: Mutex<Option<Pipeline>>,
+    inline_read_limiter: ReadLimiter,
     attempt_timeout: Duration,
     is_deposed: IsDeposed,
-    /// Ends with the runtime on which the connections' tasks run.
-    witness: AbortOnDropHandle<()>,
+    /// An idle task that finishes when the runtime of the connections shuts down.
+    runtime_probe: AbortOnDropHandle<()>,
 }
 
 impl Node {
@@ -73,7 +80,7 @@ impl Node {
         let endpoint = Endpoint::from_shared(format!("http://{host_and_port}"))
             .map_err(|error| Error::Invalid { message: format!("address {host_and_port:?}: {error}") })?
             .max_frame_size(FRAME_BYTES)
-            // What still comes for streams that their readers have dropped counts, for all of a connection's life.
+            // Frames that arrive for dropped streams would count toward this limit for the connection's whole lifetime.
             .http2_max_local_error_reset_streams(None)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(keep_alive_timeout(attempt_timeout));
@@ -90,50 +97,51 @@ impl Node {
         };
         Ok(Arc::new(Self {
             address: host_and_port.clone(),
-            made: Instant::now(),
+            created_at: Instant::now(),
             calls: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             streams: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             follows: channel(FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES),
             wide_follows: channel(STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES * WIDE_FOLLOWS_MAX),
-            wide_follow_places: Arc::new(Semaphore::new(WIDE_FOLLOWS_MAX as usize)),
+            wide_follow_permits: Arc::new(Semaphore::new(WIDE_FOLLOWS_MAX as usize)),
             pipeline: Mutex::new(None),
-            short_reads: Mutex::new(None),
-            short_read_turns: ReadTurns::new(),
+            inline_reads: Mutex::new(None),
+            inline_read_limiter: ReadLimiter::new(),
             attempt_timeout,
             is_deposed,
-            witness: AbortOnDropHandle::new(tokio::spawn(std::future::pending())),
+            runtime_probe: AbortOnDropHandle::new(tokio::spawn(std::future::pending())),
         }))
     }
 
-    /// False once the runtime on which it was made has ended: its connections are never made again.
+    /// `false` once the runtime that created the channels has shut down. They never reconnect after that.
     pub(crate) fn is_usable(&self) -> bool {
-        !self.witness.is_finished()
+        !self.runtime_probe.is_finished()
     }
 
     pub(crate) fn age(&self) -> Duration {
-        self.made.elapsed()
+        self.created_at.elapsed()
     }
 
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    /// Does something that does not wait with the pipeline of this node; with a new one if there is none or it broke.
+    /// Runs a non-blocking `action` on the command pipeline, opening a new one if there is none or it has closed.
     pub(crate) fn with_pipeline<T>(&self, action: impl FnOnce(&Pipeline) -> T) -> T {
         self.with_open(&self.pipeline, &self.calls, action)
     }
 
-    /// Asks for the whole of a replay or a recovery in one answer, which may be declined. Its call has `call_deadline` in all.
-    pub(crate) async fn read_short(
+    /// Inline read: requests a whole replay or recovery in one pipelined response, which the server may decline. `call_deadline`
+    /// is the time limit of the whole call.
+    pub(crate) async fn read_inline(
         &self,
         kind: RequestKind,
         request: &impl prost::Message,
         call_deadline: Duration,
     ) -> Result<ShortAnswer, Failed> {
-        let try_time = self.attempt_timeout.min(call_deadline);
-        let Some(_turn) = self.short_read_turns.take(try_time).await else { return Ok(ShortAnswer::default()) };
+        let attempt_time = self.attempt_timeout.min(call_deadline);
+        let Some(_permit) = self.inline_read_limiter.take(attempt_time).await else { return Ok(ShortAnswer::default()) };
         let body = request.encode_to_vec().into();
-        short_answer(self.with_open(&self.short_reads, &self.streams, |pipeline| pipeline.call(kind, body)).await)
+        short_answer(self.with_open(&self.inline_reads, &self.streams, |pipeline| pipeline.call(kind, body)).await)
     }
 
     fn with_open<T>(&self, pipeline: &Mutex<Option<Pipeline>>, calls: &Calls, action: impl FnOnce(&Pipeline) -> T) -> T {
@@ -144,7 +152,7 @@ impl Node {
         }
     }
 
-    /// A request that tells the server how long this try is waited for.
+    /// Wraps `message` in a request that carries the attempt timeout.
     pub(crate) fn request<M>(&self, message: M) -> tonic::Request<M> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(self.attempt_timeout);
@@ -163,10 +171,10 @@ impl Node {
         JournalClient::new(self.follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// For a follow that brings much, if there is a place: that is to be kept for as long as its stream.
+    /// Returns a client for a high-volume subscription, if a permit is free. Hold the permit for the lifetime of the stream.
     pub(crate) fn wide_follows(&self) -> Option<(JournalClient<Calls>, OwnedSemaphorePermit)> {
-        let place = self.wide_follow_places.clone().try_acquire_owned().ok()?;
-        Some((JournalClient::new(self.wide_follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), place))
+        let permit = self.wide_follow_permits.clone().try_acquire_owned().ok()?;
+        Some((JournalClient::new(self.wide_follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), permit))
     }
 
     pub(crate) fn snapshots(&self) -> SnapshotsClient<Calls> {
@@ -182,12 +190,12 @@ impl Node {
     }
 }
 
-fn short_answer(answer: Answer) -> Result<ShortAnswer, Failed> {
-    match answer {
-        Ok(response::Kind::Short(answer)) => Ok(answer),
-        Ok(_) => Err(Failed::Lost("an answer of another kind".to_owned())),
-        // So says a node that knows no short reads. What is wrong indeed the call will tell.
-        Err(Failed::Answered(failure)) if failure.reason() == Reason::Invalid => Ok(ShortAnswer::default()),
+fn short_answer(reply: AttemptResult) -> Result<ShortAnswer, Failed> {
+    match reply {
+        Ok(response::Kind::Short(reply)) => Ok(reply),
+        Ok(_) => Err(Failed::Lost("the response type does not match the request".to_owned())),
+        // A node without inline reads responds this way. If the request really is invalid, the streaming RPC reports it.
+        Err(Failed::Responded(failure)) if failure.reason() == Reason::Invalid => Ok(ShortAnswer::default()),
         Err(failed) => Err(failed),
     }
 }
@@ -198,15 +206,15 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// One try of a call that sends a message, for the router to make at any node, as often as it takes.
-pub(crate) fn tries<M: Clone, Answer, Sent: Future<Output = Result<tonic::Response<Answer>, tonic::Status>>>(
+/// Builds the attempt closure for an RPC that sends `message`. The router calls it once per attempt, with any node.
+pub(crate) fn rpc_attempt<M: Clone, Reply, Sent: Future<Output = Result<tonic::Response<Reply>, tonic::Status>>>(
     message: M,
     send: impl Fn(Arc<Node>, tonic::Request<M>) -> Sent,
-) -> impl Fn(Arc<Node>) -> Try<Sent, Answer> {
+) -> impl Fn(Arc<Node>) -> RpcAttempt<Sent, Reply> {
     move |node| {
         let request = node.request(message.clone());
-        send(node, request).map(|answer| Ok(answer?.into_inner()))
+        send(node, request).map(|reply| Ok(reply?.into_inner()))
     }
 }
 
-type Try<Sent, Answer> = Map<Sent, fn(<Sent as Future>::Output) -> Result<Answer, Failed>>;
+type RpcAttempt<Sent, Reply> = Map<Sent, fn(<Sent as Future>::Output) -> Result<Reply, Failed>>;

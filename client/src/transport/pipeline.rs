@@ -1,15 +1,16 @@
-//! One stream to one node that carries many requests in flight, for all journals of the process.
+//! Request pipelining: one stream to a node that multiplexes the in-flight requests of all journals in the process.
 //!
-//! What waits is gathered into one message without lingering; a request is encoded once, by its sender, and its bytes are laid
-//! into the message as they are, so that sending it again costs nothing.
+//! Queued requests are batched into one message, with no linger delay. The sender encodes each request once, and its bytes are
+//! copied into the message unchanged, so a retry needs no re-encoding.
 //!
-//! Invariants
-//! - Requests leave in the order in which they were submitted.
-//! - Every submitted request is answered exactly once: by the server, as not sent, or as lost.
-//! - A pipeline that broke stays closed; its successor is a new one.
-//! - What nobody waits for any more when its turn comes does not leave: on a slow connection it would only hold up the others.
-//! - How long a request may take counts from when it left.
-//! - A command waits for a silent node no longer than that node may lead: if others say that it leads nothing, its pipeline ends.
+//! Invariants:
+//! - Requests are sent in submission order.
+//! - Every submitted request completes exactly once: with the server's response, as not sent, or as lost.
+//! - A failed pipeline stays closed, and is replaced by a new one.
+//! - A request that is canceled while queued is not sent. On a slow connection it would only delay the others.
+//! - A request's timeout starts when it is sent.
+//! - A command waits for an unresponsive node only while that node may be a leader. If the other nodes report that it leads no
+//!   shard, its pipeline closes.
 
 mod body;
 mod caller;
@@ -33,7 +34,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::limits::{
-    PIPELINE_MESSAGE_BYTES_TARGET, PIPELINE_MESSAGE_REQUESTS_MAX, PIPELINE_WAITING_MAX, PIPELINE_WATCH_INTERVAL, SILENCE_DOUBTED,
+    LEADER_CHECK_AFTER, PIPELINE_MESSAGE_BYTES_TARGET, PIPELINE_MESSAGE_REQUESTS_MAX, PIPELINE_WAITING_MAX,
+    PIPELINE_WATCH_INTERVAL,
 };
 use crate::routing::attempt::Failed;
 use crate::transport::connector::Calls;
@@ -43,10 +45,10 @@ use waiting::Waiting;
 
 pub(crate) use body::Body;
 
-/// What the server answered, or why there is no answer.
-pub(crate) type Answer = Result<response::Kind, Failed>;
+/// The server's response, or the reason why there is none.
+pub(crate) type AttemptResult = Result<response::Kind, Failed>;
 
-/// Which kind of request the bytes are.
+/// The type of an encoded request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RequestKind {
     Write,
@@ -62,7 +64,7 @@ pub(crate) enum RequestKind {
 }
 
 impl RequestKind {
-    /// Whether it changes something: only a leader carries it out then.
+    /// Whether the request changes state, and so must go to the leader.
     pub(crate) fn is_command(self) -> bool {
         match self {
             Self::Write | Self::Claim | Self::Recover | Self::DeleteTo | Self::Save | Self::DeleteSnapshots => true,
@@ -71,63 +73,63 @@ impl RequestKind {
     }
 }
 
-/// Asks the other nodes whether this one leads nothing any more.
+/// Checks with the other nodes whether this node has lost all its leaderships.
 pub(crate) type IsDeposed = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// Hears the answers to the requests that it numbered by itself.
-pub(crate) trait Hears: Send + Sync {
-    /// The answer to the request with this ticket. Must not block.
-    fn hear(self: Arc<Self>, ticket: u64, answer: Answer);
+/// Receives the responses to requests that it identifies by its own ticket numbers.
+pub(crate) trait ResponseHandler: Send + Sync {
+    /// Handles the response to the request with this ticket. Must not block.
+    fn on_response(self: Arc<Self>, ticket: u64, reply: AttemptResult);
 
-    /// Whether it has given up all of them.
-    fn is_gone(&self) -> bool;
+    /// Whether all of this handler's requests have been canceled.
+    fn is_canceled(&self) -> bool;
 
-    /// Asks for the memory beside its own that an answer is about to need.
+    /// Prefetches any memory outside `self` that handling a response will touch.
     fn prefetch(&self) {}
 }
 
-/// Who waits for an answer.
+/// The recipient of one response.
 pub(crate) struct Waiter {
-    pub(crate) hears: Arc<dyn Hears>,
+    pub(crate) handler: Arc<dyn ResponseHandler>,
     pub(crate) ticket: u64,
 }
 
 impl Waiter {
-    fn answer(self, answer: Answer) {
-        self.hears.hear(self.ticket, answer);
+    fn complete(self, reply: AttemptResult) {
+        self.handler.on_response(self.ticket, reply);
     }
 }
 
-/// One request on its way.
+/// A request that is queued for sending.
 pub(crate) struct Submission {
     pub(crate) kind: RequestKind,
     pub(crate) body: Body,
     pub(crate) waiter: Waiter,
 }
 
-/// A handle on the stream; cheap to clone.
+/// A handle to the pipeline. Clones are cheap.
 #[derive(Clone)]
 pub(crate) struct Pipeline {
     queue: mpsc::UnboundedSender<Submission>,
-    /// Whether anything was submitted that only a leader carries out.
+    /// Whether any command has been submitted.
     wants_leader: Arc<AtomicBool>,
 }
 
 impl Pipeline {
-    /// Opens the stream in the background. A request that has no answer after `attempt_timeout` is given up. The stream ends if its node
-    /// has said nothing for so long, or says nothing and leads nothing any more: then all its requests go elsewhere.
+    /// Opens the stream in the background. A request times out after `attempt_timeout` without a response. The stream closes, and
+    /// all its requests are rerouted, if the node sends nothing for that long, or is unresponsive and no longer leads any shard.
     pub(crate) fn open(calls: Calls, attempt_timeout: Duration, is_deposed: IsDeposed) -> Self {
-        // Writes are bounded by the bytes in flight that the client admits, saves by their turns. The other requests are small, and as many as
-        // there are callers that wait for one.
+        // The queue is bounded elsewhere: writes by admission, and saves by their permits. Other requests are small, and there is
+        // one per waiting caller.
         let (queue, submissions) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let (ended, end) = oneshot::channel();
         let unsent = Arc::new(Mutex::new(Unsent { submissions, spilled: VecDeque::new() }));
         let outbound = Outbound { unsent: unsent.clone(), waiting: waiting.clone(), end: Some(end), was_polled: false };
         let wants_leader = Arc::new(AtomicBool::new(false));
-        let patience = Patience { attempt_timeout, is_deposed, wants_leader: wants_leader.clone() };
-        let failed = Failed::Lost("the runtime has ended".to_owned());
-        tokio::spawn(run(calls, outbound, Ending { unsent, waiting, ended: Some(ended), failed }, patience));
+        let timeouts = Timeouts { attempt_timeout, is_deposed, wants_leader: wants_leader.clone() };
+        let failed = Failed::Lost("the runtime has shut down".to_owned());
+        tokio::spawn(run(calls, outbound, CloseGuard { unsent, waiting, ended: Some(ended), failed }, timeouts));
         Self { queue, wants_leader }
     }
 
@@ -135,7 +137,7 @@ impl Pipeline {
         self.queue.is_closed()
     }
 
-    /// Submits a request; gives it back if the pipeline is closed.
+    /// Submits a request, or returns it if the pipeline is closed.
     pub(crate) fn submit(&self, submission: Submission) -> Result<(), Submission> {
         if submission.kind.is_command() {
             self.wants_leader.store(true, Ordering::Relaxed);
@@ -143,102 +145,105 @@ impl Pipeline {
         self.queue.send(submission).map_err(|refused| refused.0)
     }
 
-    /// Submits a request at once, and gives what waits for its answer.
-    pub(crate) fn call(&self, kind: RequestKind, body: Body) -> impl Future<Output = Answer> + Unpin + use<> {
+    /// Submits a request immediately, and returns a future for its response.
+    pub(crate) fn call(&self, kind: RequestKind, body: Body) -> impl Future<Output = AttemptResult> + Unpin + use<> {
         let (call, waiter) = Call::new();
         if let Err(refused) = self.submit(Submission { kind, body, waiter }) {
-            refused.waiter.answer(Err(Failed::NotSent("the connection is closed".to_owned())));
+            refused.waiter.complete(Err(Failed::NotSent("the connection is closed".to_owned())));
         }
         call
     }
 }
 
-/// How long a node is waited for.
-struct Patience {
+/// Determines when to stop waiting for a node.
+struct Timeouts {
     attempt_timeout: Duration,
     is_deposed: IsDeposed,
     /// See [`Pipeline`].
     wants_leader: Arc<AtomicBool>,
 }
 
-/// Carries the stream from its opening to its end.
-async fn run(calls: Calls, outbound: Outbound, mut ending: Ending, patience: Patience) {
-    ending.failed = converse(calls, outbound, &ending.waiting, patience).await;
-    tracing::debug!(reason = ending.failed.message(), "pipeline ended");
+/// Drives the stream until it closes.
+async fn run(calls: Calls, outbound: Outbound, mut guard: CloseGuard, timeouts: Timeouts) {
+    guard.failed = dispatch_responses(calls, outbound, &guard.waiting, timeouts).await;
+    tracing::debug!(reason = guard.failed.message(), "pipeline closed");
 }
 
-/// Answers whatever is left of a stream when it is dropped: also with its runtime, which a writer may outlive.
-struct Ending {
+/// A guard that fails all outstanding requests when dropped. This includes runtime shutdown, which a writer may outlive.
+struct CloseGuard {
     unsent: Arc<Mutex<Unsent>>,
     waiting: Arc<Mutex<Waiting>>,
-    /// Ends the outbound half.
+    /// Dropping this closes the outbound half.
     ended: Option<oneshot::Sender<()>>,
-    /// What those hear whose requests have left.
+    /// The failure reported for requests that were already sent.
     failed: Failed,
 }
 
-impl Drop for Ending {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
-        // From here on nothing is sent any more: the outbound half ends first, then those who wait hear of it.
+        // Close the outbound half first, so that nothing is sent after a waiter has been notified.
         self.ended = None;
         let left = lock(&self.waiting).close();
         for waiter in left {
-            waiter.answer(Err(self.failed.clone()));
+            waiter.complete(Err(self.failed.clone()));
         }
-        // A connection that has no room does not ask for the next message, and would not learn that there is none.
+        // Fail the queued requests here. A connection blocked by flow control does not poll the outbound half, and would not
+        // notice the close.
         match &self.failed {
             Failed::NotSent(why) => end(&self.unsent, why),
-            failed => end(&self.unsent, &format!("{NOT_LEFT}: {}", failed.message())),
+            failed => end(&self.unsent, &format!("{CLOSED_BEFORE_SEND}: {}", failed.message())),
         }
     }
 }
 
-/// Opens the stream and hands out answers until it breaks; says why it did.
-async fn converse(calls: Calls, outbound: Outbound, waiting: &Mutex<Waiting>, patience: Patience) -> Failed {
+/// Opens the stream and dispatches responses until it fails. Returns the failure.
+async fn dispatch_responses(calls: Calls, outbound: Outbound, waiting: &Mutex<Waiting>, timeouts: Timeouts) -> Failed {
     let mut client = tonic::client::Grpc::new(calls).max_decoding_message_size(MESSAGE_BYTES_MAX);
     if let Err(error) = client.ready().await {
         return Failed::NotSent(error.to_string());
     }
     let path = PathAndQuery::from_static("/cairn.v1.Journal/Pipeline");
     let opening = client.streaming(tonic::Request::new(outbound), path, PipelineCodec);
-    let mut watch = Watch::new(waiting, patience);
-    let mut answers = match watch.over(opening).await {
+    let mut watchdog = Watchdog::new(waiting, timeouts);
+    let mut responses = match watchdog.supervise(opening).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => {
             return match Failed::from(status) {
-                // The node has refused the stream, and with it all that has left already.
-                refused @ Failed::Answered(_) if refused.is_not_applied() => refused,
+                // The node rejected the stream, and with it every request already sent.
+                refused @ Failed::Responded(_) if refused.is_not_applied() => refused,
                 failed => lost(failed),
             };
         }
-        Err(GivenUp(why)) => return Failed::Lost(why.to_owned()),
+        Err(Abandoned(why)) => return Failed::Lost(why.to_owned()),
     };
-    watch.is_open = true;
+    watchdog.is_open = true;
     loop {
-        match watch.over(answers.message()).await {
+        match watchdog.supervise(responses.message()).await {
             Ok(Ok(Some(message))) => {
                 lock(waiting).prefetch(message.responses.iter().map(|response| response.request_id));
                 for response in message.responses {
                     let Ok(waiter) = lock(waiting).take(response.request_id) else {
-                        return Failed::Lost(format!("an answer to request {} which is not there", response.request_id));
+                        return Failed::Lost(format!("received a response to unknown request {}", response.request_id));
                     };
-                    // Nobody: it was given up as late.
+                    // The request has already timed out.
                     let Some(waiter) = waiter else { continue };
-                    waiter.answer(match response.kind {
-                        Some(response::Kind::Failure(failure)) => Err(Failed::Answered(Box::new(failure))),
+                    waiter.complete(match response.kind {
+                        Some(response::Kind::Failure(failure)) => Err(Failed::Responded(Box::new(failure))),
                         Some(kind) => Ok(kind),
-                        None => Err(Failed::Lost("an answer of a kind that this version does not know".to_owned())),
+                        None => {
+                            Err(Failed::Lost("received a response type that this client version does not support".to_owned()))
+                        }
                     });
                 }
             }
-            Ok(Ok(None)) => return Failed::Lost("the node ended the stream".to_owned()),
+            Ok(Ok(None)) => return Failed::Lost("the node closed the stream".to_owned()),
             Ok(Err(status)) => return lost(status.into()),
-            Err(GivenUp(why)) => return Failed::Lost(why.to_owned()),
+            Err(Abandoned(why)) => return Failed::Lost(why.to_owned()),
         }
     }
 }
 
-/// A stream's end says nothing definite about each of its requests, unless there was no connection at all.
+/// A stream failure leaves the outcome of each request unknown, unless no connection was ever made.
 fn lost(failed: Failed) -> Failed {
     match failed {
         Failed::NotSent(_) => failed,
@@ -246,51 +251,58 @@ fn lost(failed: Failed) -> Failed {
     }
 }
 
-/// Gives up requests that wait too long for an answer, and the stream if it is silent altogether.
-struct Watch<'a> {
+/// Times out slow requests, and closes the stream if the node is completely unresponsive.
+struct Watchdog<'a> {
     waiting: &'a Mutex<Waiting>,
-    patience: Patience,
-    /// Whether the node has answered at all; before that its requests may wait for a connection.
+    timeouts: Timeouts,
+    /// Whether the node has accepted the stream. Until then, requests may be waiting for a connection.
     is_open: bool,
-    look_at: Instant,
-    heard_at: Instant,
-    /// The question under way whether the node leads nothing any more.
-    doubt: Option<BoxFuture<'static, bool>>,
+    next_check_at: Instant,
+    last_response_at: Instant,
+    /// The pending check of whether the node has lost all its leaderships.
+    leader_check: Option<BoxFuture<'static, bool>>,
 }
 
-/// A stream is not waited for any more: why.
-struct GivenUp(&'static str);
+/// The reason for abandoning a stream.
+struct Abandoned(&'static str);
 
-impl<'a> Watch<'a> {
-    fn new(waiting: &'a Mutex<Waiting>, patience: Patience) -> Self {
+impl<'a> Watchdog<'a> {
+    fn new(waiting: &'a Mutex<Waiting>, timeouts: Timeouts) -> Self {
         let now = Instant::now();
-        Self { waiting, patience, is_open: false, look_at: now + PIPELINE_WATCH_INTERVAL, heard_at: now, doubt: None }
+        Self {
+            waiting,
+            timeouts,
+            is_open: false,
+            next_check_at: now + PIPELINE_WATCH_INTERVAL,
+            last_response_at: now,
+            leader_check: None,
+        }
     }
 
-    /// Waits for the next step of the stream, unless the stream is given up.
-    async fn over<T>(&mut self, step: impl Future<Output = T>) -> Result<T, GivenUp> {
+    /// Awaits `step`, unless the stream is abandoned first.
+    async fn supervise<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Abandoned> {
         let mut step = std::pin::pin!(step);
         loop {
             let done = tokio::select! {
-                biased;
-                done = &mut step => Some(done),
-                is_deposed = answer(&mut self.doubt) => {
-                    self.doubt = None;
-                    if is_deposed {
-                        return Err(GivenUp("the node says nothing, and others lead by now"));
-                    }
-                    None
-                }
-                () = tokio::time::sleep_until(self.look_at) => None,
-            };
+                            biased;
+                            done = &mut step => Some(done),
+            is_deposed = await_leader_check(&mut self.leader_check) => {
+                                self.leader_check = None;
+                                if is_deposed {
+                                    return Err(Abandoned("the node is not responding, and other nodes now lead its shards"));
+                                }
+                                None
+                            }
+                            () = tokio::time::sleep_until(self.next_check_at) => None,
+                        };
             let now = Instant::now();
             if done.is_some() {
-                self.heard_at = now;
-                self.doubt = None;
+                self.last_response_at = now;
+                self.leader_check = None;
             }
-            if now >= self.look_at {
-                self.look_at = now + PIPELINE_WATCH_INTERVAL;
-                self.look(now)?;
+            if now >= self.next_check_at {
+                self.next_check_at = now + PIPELINE_WATCH_INTERVAL;
+                self.check_timeouts(now)?;
             }
             if let Some(done) = done {
                 return Ok(done);
@@ -298,42 +310,42 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Gives up what is late; an error if the stream is good for no more.
-    fn look(&mut self, now: Instant) -> Result<(), GivenUp> {
-        let silent_for = now.duration_since(self.heard_at);
+    /// Fails timed-out requests. Returns an error if the stream should be closed.
+    fn check_timeouts(&mut self, now: Instant) -> Result<(), Abandoned> {
+        let idle_for = now.duration_since(self.last_response_at);
         let before = |time: Duration| now.checked_sub(time);
-        let (late, count, is_doubtful) = {
+        let (late, count, needs_leader_check) = {
             let mut waiting = lock(self.waiting);
-            let late = before(self.patience.attempt_timeout).map(|since| waiting.give_up_before(since)).unwrap_or_default();
+            let late = before(self.timeouts.attempt_timeout).map(|since| waiting.expire_before(since)).unwrap_or_default();
             let waits_for_leader = if self.is_open {
-                before(SILENCE_DOUBTED).is_some_and(|since| waiting.has_one_for_leader_before(since))
+                before(LEADER_CHECK_AFTER).is_some_and(|since| waiting.has_command_sent_before(since))
             } else {
-                self.patience.wants_leader.load(Ordering::Relaxed)
+                self.timeouts.wants_leader.load(Ordering::Relaxed)
             };
-            (late, waiting.count(), waits_for_leader && silent_for >= SILENCE_DOUBTED)
+            (late, waiting.count(), waits_for_leader && idle_for >= LEADER_CHECK_AFTER)
         };
-        // A node whose other shards answer is not silent: only what is late goes elsewhere.
-        let is_silent = !late.is_empty() && silent_for >= self.patience.attempt_timeout;
+        // If the node still responds for other shards, keep the stream and reroute only the timed-out requests.
+        let is_unresponsive = !late.is_empty() && idle_for >= self.timeouts.attempt_timeout;
         for waiter in late {
-            waiter.answer(Err(Failed::Lost("no answer in time".to_owned())));
+            waiter.complete(Err(Failed::Lost("timed out waiting for a response".to_owned())));
         }
-        if is_silent {
-            return Err(GivenUp("no answer in time"));
+        if is_unresponsive {
+            return Err(Abandoned("timed out waiting for a response"));
         }
         if count > PIPELINE_WAITING_MAX {
-            return Err(GivenUp("too much has no answer"));
+            return Err(Abandoned("too many requests are waiting for a response"));
         }
-        if is_doubtful && self.doubt.is_none() {
-            self.doubt = Some((self.patience.is_deposed)());
+        if needs_leader_check && self.leader_check.is_none() {
+            self.leader_check = Some((self.timeouts.is_deposed)());
         }
         Ok(())
     }
 }
 
-/// The answer to a question; none comes if none is asked.
-async fn answer(doubt: &mut Option<BoxFuture<'static, bool>>) -> bool {
-    match doubt {
-        Some(doubt) => doubt.await,
+/// Awaits the pending leadership check. Never resolves if there is none.
+async fn await_leader_check(leader_check: &mut Option<BoxFuture<'static, bool>>) -> bool {
+    match leader_check {
+        Some(leader_check) => leader_check.await,
         None => std::future::pending().await,
     }
 }
@@ -342,17 +354,17 @@ fn lock(waiting: &Mutex<Waiting>) -> std::sync::MutexGuard<'_, Waiting> {
     waiting.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The requests that did not leave yet.
+/// The requests that have not been sent yet.
 struct Unsent {
     submissions: mpsc::UnboundedReceiver<Submission>,
-    /// Taken from the queue, but too much for the message before.
+    /// Dequeued requests that did not fit into the previous message.
     spilled: VecDeque<Submission>,
 }
 
-/// What they hear where there was a connection.
-const NOT_LEFT: &str = "the connection ended before the request left";
+/// The failure message for unsent requests, if a connection had been made.
+const CLOSED_BEFORE_SEND: &str = "the connection closed before the request was sent";
 
-/// Closes the queue: what is in it never leaves, and is told why.
+/// Closes the queue, and fails every request in it as not sent.
 fn end(unsent: &Mutex<Unsent>, why: &str) {
     let left = {
         let mut unsent = unsent.lock().unwrap_or_else(PoisonError::into_inner);
@@ -362,23 +374,23 @@ fn end(unsent: &Mutex<Unsent>, why: &str) {
             match unsent.submissions.try_recv() {
                 Ok(submission) => left.push_back(submission),
                 Err(TryRecvError::Disconnected) => break left,
-                // Another thread found the queue open, and is about to lay its submission into it.
+                // Another thread saw the queue open, and is about to push its submission.
                 Err(TryRecvError::Empty) => std::thread::yield_now(),
             }
         }
     };
     for submission in left {
-        submission.waiter.answer(Err(Failed::NotSent(why.to_owned())));
+        submission.waiter.complete(Err(Failed::NotSent(why.to_owned())));
     }
 }
 
-/// The requests as a stream of messages: each takes what waits at the moment when the connection can send.
+/// The outbound half of the stream. Each message batches the requests that are queued when the connection is ready to send.
 struct Outbound {
     unsent: Arc<Mutex<Unsent>>,
     waiting: Arc<Mutex<Waiting>>,
-    /// Ends the stream when its other half has ended; none once it has.
+    /// Resolves when the inbound half closes. `None` afterward.
     end: Option<oneshot::Receiver<()>>,
-    /// Whether a connection has ever asked for a message.
+    /// Whether a connection has ever polled this stream.
     was_polled: bool,
 }
 
@@ -397,23 +409,24 @@ impl Stream for Outbound {
         let Unsent { submissions, spilled } = &mut *unsent;
         loop {
             if spilled.is_empty() {
-                let mut gathered = Vec::new();
-                match submissions.poll_recv_many(context, &mut gathered, PIPELINE_MESSAGE_REQUESTS_MAX) {
+                let mut batch = Vec::new();
+                match submissions.poll_recv_many(context, &mut batch, PIPELINE_MESSAGE_REQUESTS_MAX) {
                     Poll::Pending => return Poll::Pending,
                     Poll::Ready(0) => return Poll::Ready(None),
-                    Poll::Ready(_) => spilled.extend(gathered),
+                    Poll::Ready(_) => spilled.extend(batch),
                 }
             }
-            match gather(spilled, &outbound.waiting) {
+            match next_frame(spilled, &outbound.waiting) {
                 Some(frame) if frame.is_empty() => {}
-                gathered => return Poll::Ready(gathered),
+                batch => return Poll::Ready(batch),
             }
         }
     }
 }
 
-/// The next message, empty if nobody waits for what was there; none if the other half has ended, as nobody would hear the answers.
-fn gather(spilled: &mut VecDeque<Submission>, waiting: &Mutex<Waiting>) -> Option<Frame> {
+/// Builds the next message, which is empty if all dequeued requests were canceled. Returns `None` if the inbound half has closed,
+/// because no response could be received.
+fn next_frame(spilled: &mut VecDeque<Submission>, waiting: &Mutex<Waiting>) -> Option<Frame> {
     let mut frame = Frame::default();
     let mut waiting = lock(waiting);
     if waiting.is_closed() {
@@ -421,7 +434,7 @@ fn gather(spilled: &mut VecDeque<Submission>, waiting: &Mutex<Waiting>) -> Optio
     }
     let now = Instant::now();
     while let Some(submission) = spilled.pop_front() {
-        if submission.waiter.hears.is_gone() {
+        if submission.waiter.handler.is_canceled() {
             continue;
         }
         if !frame.is_empty() && frame.encoded_len() + submission.body.len() > PIPELINE_MESSAGE_BYTES_TARGET {
@@ -435,10 +448,10 @@ fn gather(spilled: &mut VecDeque<Submission>, waiting: &Mutex<Waiting>) -> Optio
 }
 
 impl Drop for Outbound {
-    /// What was not taken into a message never left. Where there was no connection the other half is about to hear why, and tells them.
+    /// Fails the unsent requests. If there was no connection, the inbound half fails them instead, with the connection error.
     fn drop(&mut self) {
         if self.was_polled {
-            end(&self.unsent, NOT_LEFT);
+            end(&self.unsent, CLOSED_BEFORE_SEND);
         }
     }
 }
@@ -452,7 +465,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_that_nobody_waits_for_any_more_does_not_leave() {
+    async fn canceled_request_is_not_sent() {
         let (queue, submissions) = mpsc::unbounded_channel();
         let submit = |waiter| {
             let submission = Submission { kind: RequestKind::Write, body: Vec::new().into(), waiter };
@@ -472,7 +485,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pipeline_that_has_ended_takes_nothing_though_its_connection_has_not_noticed() {
+    async fn closed_pipeline_rejects_requests_before_its_connection_notices() {
         let (queue, submissions) = mpsc::unbounded_channel();
         let pipeline = Pipeline { queue, wants_leader: Arc::default() };
         let unsent = Arc::new(Mutex::new(Unsent { submissions, spilled: VecDeque::new() }));
@@ -483,57 +496,57 @@ mod tests {
             async move { pipeline.call(RequestKind::Write, Vec::new().into()).await }
         });
         tokio::task::yield_now().await;
-        end(&unsent, NOT_LEFT);
+        end(&unsent, CLOSED_BEFORE_SEND);
         assert!(matches!(waiting.await, Ok(Err(Failed::NotSent(_)))));
         assert!(pipeline.is_closed());
         assert!(matches!(pipeline.call(RequestKind::Write, Vec::new().into()).await, Err(Failed::NotSent(_))));
     }
 
-    /// Counts the answers.
+    /// Counts responses.
     #[derive(Default)]
-    struct Heard(AtomicUsize);
+    struct CountingHandler(AtomicUsize);
 
-    impl Hears for Heard {
-        fn hear(self: Arc<Self>, _: u64, _: Answer) {
+    impl ResponseHandler for CountingHandler {
+        fn on_response(self: Arc<Self>, _: u64, _: AttemptResult) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
 
-        fn is_gone(&self) -> bool {
+        fn is_canceled(&self) -> bool {
             false
         }
     }
 
-    /// Of two threads, and many times: the instant between the look whether the queue is open and the place in it is a short one. On a busy
-    /// machine one round takes what many take elsewhere.
+    /// Races two threads many times, because the window between checking that the queue is open and pushing to it is short. The
+    /// total is capped because one round accepts far more requests on a busy machine.
     #[test]
-    fn whatever_a_pipeline_takes_while_it_ends_is_answered() {
-        let mut taken_in_all = 0;
+    fn every_request_accepted_during_close_is_completed() {
+        let mut total_accepted = 0;
         for _ in 0..5_000 {
-            if taken_in_all > 1_000_000 {
+            if total_accepted > 1_000_000 {
                 break;
             }
             let (queue, submissions) = mpsc::unbounded_channel();
             let pipeline = Pipeline { queue, wants_leader: Arc::default() };
             let unsent = Mutex::new(Unsent { submissions, spilled: VecDeque::new() });
-            let heard = Arc::new(Heard::default());
-            let has_begun = AtomicBool::new(false);
-            let taken = std::thread::scope(|scope| {
+            let counter = Arc::new(CountingHandler::default());
+            let has_started = AtomicBool::new(false);
+            let accepted = std::thread::scope(|scope| {
                 let submitting = scope.spawn(|| {
                     let submit = |ticket| {
-                        let waiter = Waiter { hears: heard.clone(), ticket };
+                        let waiter = Waiter { handler: counter.clone(), ticket };
                         pipeline.submit(Submission { kind: RequestKind::Highest, body: Vec::new().into(), waiter })
                     };
-                    has_begun.store(true, Ordering::Release);
+                    has_started.store(true, Ordering::Release);
                     (0..).take_while(|ticket| submit(*ticket).is_ok()).count()
                 });
-                while !has_begun.load(Ordering::Acquire) {
+                while !has_started.load(Ordering::Acquire) {
                     std::hint::spin_loop();
                 }
-                end(&unsent, NOT_LEFT);
+                end(&unsent, CLOSED_BEFORE_SEND);
                 submitting.join().expect("nothing here panics")
             });
-            assert_eq!(heard.0.load(Ordering::Relaxed), taken);
-            taken_in_all += taken;
+            assert_eq!(counter.0.load(Ordering::Relaxed), accepted);
+            total_accepted += accepted;
         }
     }
 }

@@ -1,9 +1,11 @@
-//! Turns of the short reads at one node. In a crowd the others wait for theirs: as calls they would cost more, and all be under way at
-//! once, with each acknowledgement of a write behind them (decision 61).
+//! Concurrency limit for the inline reads to one node.
 //!
-//! Invariants
-//! - No more than [`SHORT_READS_MAX`] have a turn.
-//! - Nobody waits while the turns stand still, as when a shard that has no quorum holds them all.
+//! In a burst, excess reads queue for a permit. Separate RPCs would cost more and all run at once, delaying every write
+//! acknowledgment.
+//!
+//! Invariants:
+//! - At most [`INLINE_READS_MAX`] reads hold a permit.
+//! - No read keeps waiting while permits are not being released, as when a shard without a quorum holds them all.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,45 +13,46 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
-use crate::limits::{SHORT_READS_MAX, SHORT_READS_STILL_MAX};
+use crate::limits::{INLINE_READS_MAX, INLINE_READS_STALL_MAX};
 
-/// The turns, in the order of the calls.
-pub(crate) struct ReadTurns {
+/// Grants permits in FIFO order.
+pub(crate) struct ReadLimiter {
     free: Semaphore,
-    /// When one was taken last.
-    moved_at: Mutex<Instant>,
+    /// When a permit was last granted.
+    granted_at: Mutex<Instant>,
 }
 
-impl ReadTurns {
+impl ReadLimiter {
     pub(crate) fn new() -> Self {
-        Self { free: Semaphore::new(SHORT_READS_MAX), moved_at: Mutex::new(Instant::now()) }
+        Self { free: Semaphore::new(INLINE_READS_MAX), granted_at: Mutex::new(Instant::now()) }
     }
 
-    /// A turn, until it is dropped; none if a call is the better way. Most of the time that the try has is left for the answer.
-    pub(crate) async fn take(&self, try_time: Duration) -> Option<SemaphorePermit<'_>> {
-        let turn = match self.free.try_acquire() {
-            Ok(turn) => turn,
-            Err(_) => self.wait(Instant::now() + try_time / 4).await?,
+    /// Acquires a permit, or returns `None` if the read should use a separate RPC. Waits for at most a quarter of the attempt, to
+    /// leave time for the response.
+    pub(crate) async fn take(&self, attempt_time: Duration) -> Option<SemaphorePermit<'_>> {
+        let permit = match self.free.try_acquire() {
+            Ok(permit) => permit,
+            Err(_) => self.wait(Instant::now() + attempt_time / 4).await?,
         };
-        *self.moved_at() = Instant::now();
-        Some(turn)
+        *self.granted_at() = Instant::now();
+        Some(permit)
     }
 
     async fn wait(&self, end: Instant) -> Option<SemaphorePermit<'_>> {
-        let mut turn = std::pin::pin!(self.free.acquire());
+        let mut permit = std::pin::pin!(self.free.acquire());
         loop {
-            let until = end.min(*self.moved_at() + SHORT_READS_STILL_MAX);
+            let until = end.min(*self.granted_at() + INLINE_READS_STALL_MAX);
             if until <= Instant::now() {
                 return None;
             }
-            if let Ok(turn) = timeout_at(until, &mut turn).await {
-                return Some(turn.expect("it is never closed"));
+            if let Ok(permit) = timeout_at(until, &mut permit).await {
+                return Some(permit.expect("it is never closed"));
             }
         }
     }
 
-    fn moved_at(&self) -> MutexGuard<'_, Instant> {
-        self.moved_at.lock().unwrap_or_else(PoisonError::into_inner)
+    fn granted_at(&self) -> MutexGuard<'_, Instant> {
+        self.granted_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -59,38 +62,38 @@ mod tests {
 
     use super::*;
 
-    const TRY_TIME: Duration = Duration::from_secs(4);
+    const ATTEMPT_TIME: Duration = Duration::from_secs(4);
 
-    /// So many times more reads than there are turns come at once, and each takes so long: how long each has waited, and whether it got one.
-    async fn crowd(turns: &ReadTurns, times: usize, read_time: Duration) -> Vec<(Duration, bool)> {
-        let begun = Instant::now();
+    /// Starts `times` as many concurrent reads as there are permits. Returns how long each waited and whether it got a permit.
+    async fn burst(limiter: &ReadLimiter, times: usize, read_time: Duration) -> Vec<(Duration, bool)> {
+        let started = Instant::now();
         let read = || async {
-            let turn = turns.take(TRY_TIME).await;
-            let waited = begun.elapsed();
+            let permit = limiter.take(ATTEMPT_TIME).await;
+            let waited = started.elapsed();
             tokio::time::sleep(read_time).await;
-            (waited, turn.is_some())
+            (waited, permit.is_some())
         };
-        join_all((0..times * SHORT_READS_MAX).map(|_| read())).await
+        join_all((0..times * INLINE_READS_MAX).map(|_| read())).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_crowd_goes_turn_by_turn_while_the_turns_move_and_most_of_a_try_is_left() {
+    async fn burst_queues_for_permits_for_at_most_a_quarter_of_the_attempt() {
         let read_time = Duration::from_millis(60);
-        let reads = crowd(&ReadTurns::new(), 20, read_time).await;
-        for (round, reads) in (0..).zip(reads.chunks(SHORT_READS_MAX)) {
+        let reads = burst(&ReadLimiter::new(), 20, read_time).await;
+        for (round, reads) in (0..).zip(reads.chunks(INLINE_READS_MAX)) {
             let expected = if round <= 16 { (read_time * round, true) } else { (Duration::from_secs(1), false) };
             assert!(reads.iter().all(|read| *read == expected), "round {round}: {reads:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn turns_that_stand_still_hold_up_the_first_for_a_moment_and_later_ones_not_at_all() {
-        let turns = ReadTurns::new();
-        let held = join_all((0..SHORT_READS_MAX).map(|_| turns.take(TRY_TIME))).await;
-        for waited in [SHORT_READS_STILL_MAX, Duration::ZERO] {
-            assert_eq!(crowd(&turns, 1, Duration::ZERO).await, [(waited, false); SHORT_READS_MAX]);
+    async fn stalled_permits_delay_only_the_first_reads() {
+        let limiter = ReadLimiter::new();
+        let held = join_all((0..INLINE_READS_MAX).map(|_| limiter.take(ATTEMPT_TIME))).await;
+        for waited in [INLINE_READS_STALL_MAX, Duration::ZERO] {
+            assert_eq!(burst(&limiter, 1, Duration::ZERO).await, [(waited, false); INLINE_READS_MAX]);
         }
         drop(held);
-        assert!(crowd(&turns, 2, Duration::from_millis(1)).await.iter().all(|(_, has_turn)| *has_turn));
+        assert!(burst(&limiter, 2, Duration::from_millis(1)).await.iter().all(|(_, has_permit)| *has_permit));
     }
 }

@@ -1,22 +1,24 @@
-//! The writes of one writer that have no final outcome yet, in order.
+//! The send window: one writer's unresolved writes, in order, with go-back-N retransmission.
 //!
-//! A pure state machine: it is told what happens and says what to do; nothing waits here.
+//! This is a pure state machine. It receives events, returns actions and never waits.
 //!
-//! Every write expects the one before it (`after`), so that when one of them does not get through, those behind it are refused.
-//! Such a refusal says nothing of its own. So the window goes back: once nothing is in flight any more, everything without an
-//! outcome is sent again, in order, from the first on. Only the first write's own refusal is final.
+//! Each write is conditional on the previous one (`after`), so when one fails, the server rejects those that follow. These
+//! rejections carry no information. Once nothing is in flight, the window resends all unresolved writes in order. Only a
+//! rejection of the first write is final.
 //!
-//! A number alone does not tell whose event it is. Whoever assumes a highest number could meet a foreign event there: its first write is
-//! refused, and the second fits. So writes go alone until one is stored and is the journal's last: one that is only
-//! recognised, as an earlier life of the writer has stored it, may have others behind it. Those of a writer that fences nobody always go alone.
+//! A sequence number does not identify its writer. If the highest number is only assumed, another writer's event may exist there,
+//! so that the first write is rejected but the second is stored. Writes are therefore sent one at a time until one is stored as
+//! the journal's last. A deduplicated write from an earlier incarnation is not enough, because other events may follow it. A
+//! writer that fences no one always sends one at a time.
 //!
-//! Invariants
-//! - Numbers are given out without gaps, and a number is given out again only if no write with it can have been stored.
-//! - It is given out again only to a write that is asked for after the caller has been told of a failure: else that would take the place of one
-//!   that it was to follow.
-//! - A write is in flight at most once.
-//! - Every write gets exactly one outcome; `Unknown` unless it is certain.
-//! - Where a write may still be on its way, nothing more is written under its epoch: it could land behind a later one.
+//! Invariants:
+//! - Sequence numbers are assigned without gaps. A number is reused only if no write with it can have been stored.
+//! - A number is reused only by a write that was requested after the caller saw the failure. Otherwise that write would replace
+//!   the one that it was meant to follow.
+//! - At most one attempt of a write is in flight.
+//! - Every write gets exactly one outcome, which is `Unknown` unless it is certain.
+//! - While an abandoned write may still be in transit, nothing more is written in its epoch, because it could land after a later
+//!   write.
 
 use std::collections::VecDeque;
 
@@ -29,38 +31,37 @@ use crate::error::Error;
 use crate::routing::attempt::Failed;
 use crate::write::Appended;
 
-/// An empty window keeps room for so many writes: one burst must not cost its writer megabytes for good.
+/// An empty window keeps capacity for at most this many writes, so that one burst does not pin megabytes permanently.
 const ENTRIES_KEPT_MAX: usize = 16;
-/// Why a write fails that has nothing wrong with it.
-const BEHIND_FAILED: &str = "a write before it has failed";
+/// The failure message of a write that failed only because its predecessor did.
+const EARLIER_WRITE_FAILED: &str = "an earlier write has failed";
 
 /// Where the atomic writes of one write were stored.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Receipt {
     pub(crate) first: Appended,
-    /// Those after the first.
+    /// The atomic writes after the first.
     pub(crate) rest: Vec<Appended>,
 }
 
-/// Hears the outcome of one write.
+/// Delivers the outcome of one write.
 pub(crate) type Waiter = oneshot::Sender<Result<Receipt, Error>>;
 
-/// An outcome that is to be handed out.
+/// An outcome that is ready to be delivered.
 pub(crate) type Outcome = (Waiter, Result<Receipt, Error>);
 
-/// Those of several writes.
 pub(crate) type Outcomes = Vec<Outcome>;
 
-/// One write.
+/// One write in the window.
 pub(crate) struct Entry {
     pub(crate) ticket: u64,
     pub(crate) first: SequenceNumber,
-    /// The last number of each of its atomic writes.
+    /// The last sequence number of each of its atomic writes.
     pub(crate) lasts: Lasts,
     pub(crate) body: Bytes,
     pub(crate) deadline: Instant,
     pub(crate) waiter: Option<Waiter>,
-    /// Held until there is an outcome: bounds what is in flight.
+    /// The admission permit, held until the write has an outcome.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
     is_sent: bool,
     is_stored: bool,
@@ -68,7 +69,7 @@ pub(crate) struct Entry {
     failed: Option<Problem>,
 }
 
-/// The last numbers of a write's atomic writes; one in most cases.
+/// The last sequence number of each atomic write in a write. Usually there is only one.
 #[derive(Clone, Debug)]
 pub(crate) enum Lasts {
     One(SequenceNumber),
@@ -112,123 +113,131 @@ impl Entry {
         !self.is_sent && !self.may_be_applied && !self.is_stored
     }
 
-    /// Whether a try would come after its deadline, and put in doubt what is certain.
+    /// Whether the deadline has passed and the write was definitely not applied. Another attempt would lose that certainty.
     fn is_overdue(&self, now: Instant) -> bool {
         now >= self.deadline && self.is_certainly_not_applied()
     }
 }
 
-/// Why a try of a write brought no outcome.
+/// Why an attempt of a write failed.
 #[derive(Clone, Debug)]
 pub(crate) enum Problem {
-    /// It may succeed when tried again.
-    Passing(Failed),
-    /// The rules or the limits refuse it, unless it was tried too early.
+    /// A retry may succeed.
+    Transient(Failed),
+    /// The state machine or a limit rejected the write. This is final unless the write arrived before its predecessor.
     Refused(Error),
 }
 
 impl From<Failed> for Problem {
     fn from(failed: Failed) -> Self {
-        let is_passing = failed.is_worth_retrying();
+        let is_transient = failed.is_retryable();
         match failed {
-            Failed::Answered(failure) if !is_passing => Self::Refused(Error::from_failure(*failure)),
-            failed => Self::Passing(failed),
+            Failed::Responded(failure) if !is_transient => Self::Refused(Error::from_failure(*failure)),
+            failed => Self::Transient(failed),
         }
     }
 }
 
-/// What to do next, when nothing is in flight.
+/// The next action of a stalled window.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// Everything has its outcome.
-    Rest,
-    /// Send again, after a wait that this failure calls for.
+    /// Every write has an outcome.
+    Idle,
+    /// Resend, after the backoff for this failure.
     Resend(Option<Failed>),
 }
 
-/// How sure it is that the journal's highest number is what it is said to be, and that nobody else writes.
+/// How certain the writer is of the journal's highest sequence number, and of being the only writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Knowledge {
-    /// A claim found it, and keeps others away.
+    /// A claim returned the number and fences other writers.
     Certain,
-    /// The caller says so.
+    /// The caller supplied the number.
     Assumed,
-    /// The caller says so, and nothing ever keeps others away: it has no name.
+    /// The caller supplied the number, and the writer has no id, so it never fences other writers.
     Unfenced,
 }
 
-/// Writes that have failed for certain and given their numbers back, of which the caller knows nothing yet.
-struct Untold {
-    /// What a write behind them is refused with.
+/// Writes that definitely failed and released their sequence numbers, but whose failure the caller has not seen.
+struct UnreportedFailure {
+    /// The error returned to later writes.
     error: Error,
-    /// Those whose outcome can still be asked for.
+    /// The failed writes whose `Submitted` is still alive.
     tickets: Vec<u64>,
 }
 
-/// The number that a write is to begin with; none behind one that has failed, as long as the caller has not been told.
+/// The first sequence number that a write expects to get. `None` if it was requested while a failure was unreported.
 #[derive(Clone, Copy)]
-pub(crate) struct Place(Option<SequenceNumber>);
+pub(crate) struct ExpectedStart(Option<SequenceNumber>);
 
-/// The window.
+/// The unresolved writes of one writer.
 pub(crate) struct Window {
     entries: VecDeque<Entry>,
     ticket_next: u64,
-    /// The number that the next event gets.
+    /// The sequence number of the next event.
     next: SequenceNumber,
     in_flight: usize,
     knowledge: Knowledge,
-    /// Whether new writes wait, because earlier ones must be sent again before them.
+    /// Whether new writes are held back, because earlier ones must be resent first.
     is_held: bool,
-    /// Why nothing can be written any more.
+    /// The error that stopped the writer.
     ended: Option<Error>,
-    untold: Option<Untold>,
+    unreported: Option<UnreportedFailure>,
 }
 
 impl Window {
     pub(crate) fn new(next: SequenceNumber, knowledge: Knowledge) -> Self {
-        Self { entries: VecDeque::new(), ticket_next: 0, next, in_flight: 0, knowledge, is_held: true, ended: None, untold: None }
-    }
-
-    /// The number that the next event gets; an error if nothing can be written any more, or until the caller is told that a write before
-    /// it has failed. Where nobody can ask for that outcome any more, this error tells of it.
-    pub(crate) fn next(&mut self) -> Result<SequenceNumber, Error> {
-        let error = self.ended.as_ref().or(self.untold.as_ref().map(|untold| &untold.error)).cloned();
-        self.untold.take_if(|untold| untold.tickets.is_empty());
-        error.map_or(Ok(self.next), Err)
-    }
-
-    /// That of a write which is asked for now.
-    pub(crate) fn place(&self) -> Place {
-        Place(self.untold.is_none().then_some(self.next))
-    }
-
-    /// As [`Self::next`], for a write that was given its [place](Self::place) earlier. If the one before it has failed it fails too, though the
-    /// caller may know by now: it did not when it asked.
-    pub(crate) fn next_at(&mut self, Place(place): Place) -> Result<SequenceNumber, Error> {
-        let next = self.next()?;
-        if place == Some(next) { Ok(next) } else { Err(Error::Unavailable { message: BEHIND_FAILED.to_owned() }) }
-    }
-
-    /// The caller has been told that a write has failed.
-    pub(crate) fn told(&mut self, ticket: u64) {
-        self.untold.take_if(|untold| untold.tickets.contains(&ticket));
-    }
-
-    /// Nobody will ask for the outcome of a write.
-    pub(crate) fn forsaken(&mut self, ticket: u64) {
-        if let Some(untold) = &mut self.untold {
-            untold.tickets.retain(|other| *other != ticket);
+        Self {
+            entries: VecDeque::new(),
+            ticket_next: 0,
+            next,
+            in_flight: 0,
+            knowledge,
+            is_held: true,
+            ended: None,
+            unreported: None,
         }
     }
 
-    /// Whether new writes wait.
+    /// Returns the next sequence number. Fails if the writer has stopped, or if an earlier failure is unreported. If no
+    /// `Submitted` is left to report that failure, this error reports it.
+    pub(crate) fn next(&mut self) -> Result<SequenceNumber, Error> {
+        let error = self.ended.as_ref().or(self.unreported.as_ref().map(|unreported| &unreported.error)).cloned();
+        self.unreported.take_if(|unreported| unreported.tickets.is_empty());
+        error.map_or(Ok(self.next), Err)
+    }
+
+    /// Captures the expected start of a write that is requested now.
+    pub(crate) fn expected_start(&self) -> ExpectedStart {
+        ExpectedStart(self.unreported.is_none().then_some(self.next))
+    }
+
+    /// Like [`Self::next`], for a write whose [start](Self::expected_start) was captured earlier. It fails if its predecessor
+    /// failed, even if the caller has seen that failure since requesting it.
+    pub(crate) fn next_at(&mut self, ExpectedStart(expected_start): ExpectedStart) -> Result<SequenceNumber, Error> {
+        let next = self.next()?;
+        if expected_start == Some(next) { Ok(next) } else { Err(Error::Unavailable { message: EARLIER_WRITE_FAILED.to_owned() }) }
+    }
+
+    /// Records that the caller has seen this write's failure.
+    pub(crate) fn mark_reported(&mut self, ticket: u64) {
+        self.unreported.take_if(|unreported| unreported.tickets.contains(&ticket));
+    }
+
+    /// Records that this write's `Submitted` was dropped.
+    pub(crate) fn mark_dropped(&mut self, ticket: u64) {
+        if let Some(unreported) = &mut self.unreported {
+            unreported.tickets.retain(|other| *other != ticket);
+        }
+    }
+
     pub(crate) fn is_held(&self) -> bool {
         self.is_held
     }
 
-    /// Takes a write in; the caller sends it if the window is not held. Returns its ticket.
+    /// Adds a write and returns its ticket. The caller sends it unless the window is held.
     pub(crate) fn push(&mut self, mut entry: Entry) -> u64 {
-        assert_eq!(entry.first, self.next, "numbers are given out by the window");
+        assert_eq!(entry.first, self.next, "the window assigns sequence numbers");
         self.next = SequenceNumber(entry.lasts.last().0 + 1);
         entry.ticket = self.ticket_next;
         self.ticket_next += 1;
@@ -237,13 +246,13 @@ impl Window {
         ticket
     }
 
-    /// The numbers of a write; none if it was given up.
+    /// The sequence numbers of a write, or `None` if it is no longer in the window.
     pub(crate) fn span(&self, ticket: u64) -> Option<(SequenceNumber, Lasts)> {
         let entry = &self.entries[self.index(ticket)?];
         Some((entry.first, entry.lasts.clone()))
     }
 
-    /// A write left for the server.
+    /// Records that a write was sent.
     pub(crate) fn sent(&mut self, ticket: u64) {
         if let Some(index) = self.index(ticket) {
             debug_assert!(!self.entries[index].is_sent, "in flight at most once");
@@ -252,9 +261,9 @@ impl Window {
         }
     }
 
-    /// A write is stored, in a journal whose highest number is this.
+    /// Records that a write was stored. `highest` is the journal's highest sequence number in the response.
     pub(crate) fn stored(&mut self, ticket: u64, receipt: Receipt, highest: SequenceNumber) -> Option<Outcome> {
-        let index = self.landed(ticket)?;
+        let index = self.complete_attempt(ticket)?;
         let entry = &mut self.entries[index];
         if self.knowledge == Knowledge::Assumed && entry.lasts.last() == highest {
             self.knowledge = Knowledge::Certain;
@@ -266,125 +275,127 @@ impl Window {
         waiter.map(|waiter| (waiter, Ok(receipt)))
     }
 
-    /// A try of a write brought nothing: hold back what comes, to send again from the first one on.
+    /// Records a failed attempt, and holds back new writes until the window has been resent.
     pub(crate) fn failed(&mut self, ticket: u64, problem: Problem) {
-        let Some(index) = self.landed(ticket) else { return };
+        let Some(index) = self.complete_attempt(ticket) else { return };
         let entry = &mut self.entries[index];
         entry.may_be_applied |= match &problem {
-            Problem::Passing(failed) => !failed.is_not_applied(),
+            Problem::Transient(failed) => !failed.is_not_applied(),
             Problem::Refused(error) => !error.is_definite(),
         };
         entry.failed = Some(problem);
         self.is_held = true;
     }
 
-    /// Holds back what comes, as there is no connection to send on.
+    /// Holds back new writes, because there is no open pipeline.
     pub(crate) fn hold(&mut self) {
         self.is_held = true;
     }
 
-    /// Whether it is time for [`Window::step`].
+    /// Whether [`Window::step`] should be called.
     pub(crate) fn is_stalled(&self) -> bool {
         self.is_held && self.in_flight == 0 && !self.entries.is_empty()
     }
 
-    /// What to do, when it is stalled; first the outcomes that are certain by now.
+    /// Adds all final outcomes to `outcomes`, and returns the next action. The window must be stalled.
     pub(crate) fn step(&mut self, now: Instant, outcomes: &mut Outcomes) -> Step {
-        debug_assert_eq!(self.in_flight, 0, "waits for what is in flight");
+        debug_assert_eq!(self.in_flight, 0, "no write may be in flight");
         self.drop_stored();
         let failed = match self.entries.front().and_then(|front| front.failed.clone()) {
             Some(Problem::Refused(error)) => {
                 self.refuse(&error, outcomes);
-                return Step::Rest;
+                return Step::Idle;
             }
-            Some(Problem::Passing(failed)) => Some(failed),
+            Some(Problem::Transient(failed)) => Some(failed),
             None => None,
         };
         if let Some(overdue) = self.entries.iter().position(|entry| entry.is_overdue(now)) {
-            let message = failed.as_ref().map_or("its turn has not come before the deadline", Failed::message);
-            self.give_up_from(overdue, message, outcomes);
+            let message =
+                failed.as_ref().map_or("the deadline expired while the write was queued behind earlier writes", Failed::message);
+            self.abandon_from(overdue, message, outcomes);
         }
-        let Some((front, deadline)) = self.entries.front().zip(self.deadline()) else { return Step::Rest };
+        let Some((front, deadline)) = self.entries.front().zip(self.deadline()) else { return Step::Idle };
         let Some(failed) = failed else { return Step::Resend(None) };
         if now >= deadline {
-            self.give_up_from(0, failed.message(), outcomes);
-            return Step::Rest;
+            self.abandon_from(0, failed.message(), outcomes);
+            return Step::Idle;
         }
-        // Nobody else tells that its deadline has come, and each new write would keep it on its way for longer.
+        // Its `Submitted` was dropped, so no caller will expire it, and each new write would extend its retries.
         if now >= front.deadline && front.waiter.as_ref().is_some_and(Waiter::is_closed) {
             self.ended.get_or_insert_with(|| Error::Unknown { message: failed.message().to_owned() });
         }
         Step::Resend(Some(failed))
     }
 
-    /// The writes to send again, in order; from now on new ones follow them at once, unless the first one has to prove something.
+    /// Returns the writes to resend, in order. New writes follow immediately, unless writes must still be sent one at a time.
     pub(crate) fn resend(&mut self) -> Vec<(u64, Bytes)> {
         let is_alone = self.knowledge != Knowledge::Certain;
         self.is_held = is_alone;
         for entry in &mut self.entries {
-            // It was refused as one before it was missing: that says nothing once it stands first without having been sent again.
-            entry.failed = entry.failed.take().filter(|problem| matches!(problem, Problem::Passing(_)));
+            // A rejection caused by a missing predecessor must not count as final if the write reaches the front without being
+            // resent.
+            entry.failed = entry.failed.take().filter(|problem| matches!(problem, Problem::Transient(_)));
         }
         let left = self.entries.iter().filter(|entry| !entry.is_stored).map(|entry| (entry.ticket, entry.body.clone()));
         left.take(if is_alone { 1 } else { usize::MAX }).collect()
     }
 
-    /// The last try could not even be made.
-    pub(crate) fn not_tried(&mut self, failed: Failed) {
+    /// Records that the resend could not be started.
+    pub(crate) fn resend_failed(&mut self, failed: Failed) {
         self.is_held = true;
         if let Some(front) = self.entries.iter_mut().find(|entry| !entry.is_stored) {
-            front.failed = Some(Problem::Passing(failed));
+            front.failed = Some(Problem::Transient(failed));
         }
     }
 
-    /// The deadline of a write has come. Returns its outcome; none if it has one already.
+    /// Expires a write at its deadline. Returns its error, or `None` if it already has an outcome.
     pub(crate) fn expire(&mut self, ticket: u64, outcomes: &mut Outcomes) -> Option<Error> {
         let index = self.index(ticket)?;
         let entry = &mut self.entries[index];
         entry.waiter.take()?;
         let message = match &entry.failed {
-            Some(Problem::Passing(failed)) => failed.message().to_owned(),
+            Some(Problem::Transient(failed)) => failed.message().to_owned(),
             Some(Problem::Refused(error)) => error.to_string(),
-            None => "no answer before the deadline".to_owned(),
+            None => "no response before the deadline".to_owned(),
         };
         if !entry.is_certainly_not_applied() {
-            // It stays, as those behind it expect it; nothing follows them, as whoever writes must look first.
+            // Keep the write, because later ones depend on it. Accept no new writes: the caller must read the journal first.
             let error = Error::Unknown { message };
             self.ended.get_or_insert_with(|| error.clone());
             return Some(error);
         }
-        self.give_up_from(index, &message, outcomes);
-        self.untold = None;
+        self.abandon_from(index, &message, outcomes);
+        self.unreported = None;
         Some(Error::Unavailable { message })
     }
 
-    /// Gives up whatever has no outcome yet: the window is not used any more.
+    /// Fails all unresolved writes and stops the window.
     pub(crate) fn abandon(&mut self, outcomes: &mut Outcomes) {
         if !self.entries.is_empty() {
-            self.give_up_from(0, "abandoned by its writer", outcomes);
+            self.abandon_from(0, "the write was abandoned because its writer is resuming", outcomes);
         }
-        self.ended.get_or_insert_with(|| Error::Unknown { message: "the writer has begun to resume".to_owned() });
+        self.ended.get_or_insert_with(|| Error::Unknown { message: "the writer is stopped until `resume` succeeds".to_owned() });
     }
 
-    /// The last number that was given out.
+    /// The last assigned sequence number.
     pub(crate) fn submitted(&self) -> SequenceNumber {
         SequenceNumber(self.next.0 - 1)
     }
 
-    /// Until when it is worth sending again: the furthest deadline, but that of the first write that is certainly not applied, if there is one.
+    /// The deadline for resending: that of the first write that was definitely not applied, or else that of the last write.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.entries.iter().find(|entry| entry.is_certainly_not_applied()).or(self.entries.back()).map(|entry| entry.deadline)
     }
 
-    /// The first write is refused for good, and with it all that expect it.
+    /// Handles a final rejection of the first write, which also fails all writes that depend on it.
     fn refuse(&mut self, error: &Error, outcomes: &mut Outcomes) {
-        if error.is_of_one_try() {
-            return self.take_back_from(0, error, &error.to_string(), outcomes);
+        if error.is_per_attempt() {
+            return self.fail_from(0, error, &error.to_string(), outcomes);
         }
-        // The journal may yet come to the number that it expects, and an earlier try after that.
+        // The journal may still reach the expected number, and an earlier attempt could then be stored.
         let is_too_early = matches!(error, Error::Conflict { highest, .. } if highest.0 + 1 < self.entries[0].first.0);
         for (index, entry) in self.entries.drain(..).enumerate() {
-            // The refusal is the first one's; an earlier try of a later one may have got through.
+            // The rejection applies only to the first write. An earlier attempt of a later one may have been stored.
             let is_certain = index == 0 && !is_too_early || entry.is_certainly_not_applied();
             let outcome = if is_certain { error.clone() } else { Error::Unknown { message: error.to_string() } };
             outcomes.extend(entry.waiter.map(|waiter| (waiter, Err(outcome))));
@@ -392,19 +403,19 @@ impl Window {
         self.ended = Some(error.clone());
     }
 
-    /// Nothing more is tried for the writes from this one on.
-    fn give_up_from(&mut self, index: usize, message: &str, outcomes: &mut Outcomes) {
-        self.take_back_from(index, &Error::Unavailable { message: message.to_owned() }, message, outcomes);
+    /// Stops retrying the writes from `index` onward.
+    fn abandon_from(&mut self, index: usize, message: &str, outcomes: &mut Outcomes) {
+        self.fail_from(index, &Error::Unavailable { message: message.to_owned() }, message, outcomes);
     }
 
-    /// The writes from this one on end with a definite error, and give their numbers back. If one of them may be stored, it and those
-    /// behind it end as unknown, with `message`, and so does the writer.
-    fn take_back_from(&mut self, index: usize, error: &Error, message: &str, outcomes: &mut Outcomes) {
+    /// Fails the writes from `index` onward with a definite error, and releases their sequence numbers. If one of them may be
+    /// stored, it and all later ones fail as `Unknown` with `message`, and the writer stops.
+    fn fail_from(&mut self, index: usize, error: &Error, message: &str, outcomes: &mut Outcomes) {
         let (first, first_ticket) = (self.entries[index].first, self.entries[index].ticket);
         let unknown = Error::Unknown { message: message.to_owned() };
         let behind = match error {
             Error::ReadOnly { .. } | Error::Unsafe { .. } => error.clone(),
-            _ => Error::Unavailable { message: format!("{BEHIND_FAILED}: {message}") },
+            _ => Error::Unavailable { message: format!("{EARLIER_WRITE_FAILED}: {message}") },
         };
         let (mut is_certain, mut tickets) = (true, Vec::new());
         for entry in self.entries.drain(index..) {
@@ -419,14 +430,14 @@ impl Window {
         }
         if is_certain {
             self.next = first;
-            self.untold = Some(Untold { error: behind, tickets });
+            self.unreported = Some(UnreportedFailure { error: behind, tickets });
         } else {
             self.ended = Some(unknown);
         }
     }
 
-    /// A write that was in flight has come back.
-    fn landed(&mut self, ticket: u64) -> Option<usize> {
+    /// Marks an in-flight write as completed, and returns its index.
+    fn complete_attempt(&mut self, ticket: u64) -> Option<usize> {
         let index = self.index(ticket)?;
         let entry = &mut self.entries[index];
         if !entry.is_sent {
@@ -446,7 +457,7 @@ impl Window {
         }
     }
 
-    /// Tickets rise, but not densely once writes were given up.
+    /// Tickets increase, but have gaps after writes were abandoned.
     fn index(&self, ticket: u64) -> Option<usize> {
         let front = self.entries.front()?.ticket;
         let guess = usize::try_from(ticket.checked_sub(front)?).ok()?;

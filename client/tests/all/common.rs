@@ -1,4 +1,4 @@
-//! What tests of several kinds of calls share.
+//! Shared test helpers.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub async fn payloads(cairn: &Cairn, name: &str) -> Vec<String> {
     events(cairn, name).await.into_iter().map(text).collect()
 }
 
-/// Chooses a fault for the writes with these places in the order in which they reach a leader; the rest is left alone.
+/// Injects a fault into each write, chosen by its index in arrival order at the leader. Returns the count of writes.
 pub fn fault_writes(cluster: &MemoryCairn, choose: impl Fn(usize) -> Fault + Send + 'static) -> Arc<AtomicUsize> {
     let seen = Arc::new(AtomicUsize::new(0));
     let counter = seen.clone();
@@ -32,19 +32,19 @@ pub fn fault_writes(cluster: &MemoryCairn, choose: impl Fn(usize) -> Fault + Sen
     seen
 }
 
-/// Faults for a command that is tried again after a foreign one: of the commands that are meant, the first try is carried out and its
-/// answer lost, and the next ones come to nothing until `is_due`, so that the foreign command is there by then.
-pub fn retried_after_a_foreign_one(
+/// Faults that make a command's retry arrive after another client's command. The first attempt of a matching command is applied,
+/// but its response is lost. Retries are dropped until `is_due` is set.
+pub fn retry_after_other_command(
     is_due: Arc<AtomicBool>,
-    is_meant: impl Fn(&Command) -> bool + Send + 'static,
+    is_target: impl Fn(&Command) -> bool + Send + 'static,
 ) -> impl FnMut(&Command) -> Fault + Send + 'static {
-    let mut tries = 0;
+    let mut attempts = 0;
     move |command| {
-        if !is_meant(command) {
+        if !is_target(command) {
             return Fault::None;
         }
-        tries += 1;
-        match (tries, is_due.load(Ordering::Relaxed)) {
+        attempts += 1;
+        match (attempts, is_due.load(Ordering::Relaxed)) {
             (1, _) => Fault::LoseAnswer,
             (_, false) => Fault::LoseRequest,
             (_, true) => Fault::None,
@@ -52,7 +52,7 @@ pub fn retried_after_a_foreign_one(
     }
 }
 
-/// The first event of the journal with this number.
+/// A write of the first event of `journal-{journal}`.
 pub fn first_write(journal: u32, payload: Payload) -> Write {
     Write {
         persistence_id: PersistenceId::new(format!("journal-{journal}")).unwrap(),
@@ -68,23 +68,23 @@ pub fn numbered(count: usize) -> Vec<String> {
     (0..count).map(|index| index.to_string()).collect()
 }
 
-/// A connection on which all that the node says comes so late.
-pub async fn late_connection(node: MemoryCairn, address: String, lateness: Duration) -> io::Result<DuplexStream> {
+/// A connection that delays everything from the node by `latency`.
+pub async fn late_connection(node: MemoryCairn, address: String, latency: Duration) -> io::Result<DuplexStream> {
     let (mut from_node, mut to_node) = tokio::io::split(node.connect(address).await?);
     let (near, far) = tokio::io::duplex(64 * 1024);
     let (mut from_client, mut to_client) = tokio::io::split(far);
-    let (pieces, mut on_their_way) = mpsc::unbounded_channel();
+    let (pieces, mut in_transit) = mpsc::unbounded_channel();
     tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_node).await });
     tokio::spawn(async move {
         let mut piece = vec![0; 16 * 1024];
         while let Ok(len @ 1..) = from_node.read(&mut piece).await {
-            if pieces.send((Instant::now() + lateness, piece[..len].to_vec())).is_err() {
+            if pieces.send((Instant::now() + latency, piece[..len].to_vec())).is_err() {
                 return;
             }
         }
     });
     tokio::spawn(async move {
-        while let Some((due, piece)) = on_their_way.recv().await {
+        while let Some((due, piece)) = in_transit.recv().await {
             tokio::time::sleep_until(due).await;
             if to_client.write_all(&piece).await.is_err() {
                 return;
@@ -94,12 +94,12 @@ pub async fn late_connection(node: MemoryCairn, address: String, lateness: Durat
     Ok(near)
 }
 
-/// Connections on each of which so many bytes at most leave the client in 8 ms; all count them in `sent`.
+/// Connections that each carry at most `piece_bytes` from the client per 8 ms. `sent` counts the bytes of all of them.
 pub fn slow_connector(cluster: &MemoryCairn, piece_bytes: usize, sent: Arc<AtomicUsize>) -> impl Connector + use<> {
     buffering_connector(cluster, piece_bytes, 16 * 1024, sent)
 }
 
-/// The same, where the link takes so many bytes before the client has to wait.
+/// Like [`slow_connector`], for a link that buffers `buffer_bytes` before the client blocks.
 pub fn buffering_connector(
     cluster: &MemoryCairn,
     piece_bytes: usize,

@@ -1,4 +1,5 @@
-//! Calls whose outcome is not known at their deadline, or that could not be made until then. Time stands still unless everybody waits.
+//! Calls that reach their deadline unsent or with an unknown outcome. The clock is paused, and advances only when all tasks are
+//! idle.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use crate::common::{events, fault_writes, payloads, slow_connector};
 
 #[tokio::test(start_paused = true)]
-async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
+async fn every_command_distinguishes_unknown_from_unavailable_at_its_deadline() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -57,7 +58,7 @@ async fn every_command_tells_unknown_from_unavailable_at_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_was_refused_until_its_deadline_is_not_sent_once_more_then() {
+async fn write_rejected_until_its_deadline_is_not_resent_at_the_deadline() {
     let (cluster, deadline) = (MemoryCairn::new(), Duration::from_millis(500));
     let mut writer = cluster.builder().deadline(deadline).build().unwrap().journal("account").unwrap().claim().await.unwrap();
     let overloaded = Fault::Refuse(Box::new(Failure::overloaded("test", deadline * 3 / 5)));
@@ -65,17 +66,17 @@ async fn a_write_that_was_refused_until_its_deadline_is_not_sent_once_more_then(
     let submitted = writer.submit("refused").await.unwrap();
     tokio::time::sleep(deadline / 2).await;
     let behind = writer.submit("with a later deadline").await.unwrap();
-    // Who waits for it would race with its next try.
+    // Do not await the write yet, because that would race with its next attempt.
     tokio::time::sleep(2 * deadline).await;
-    assert_eq!(sent.load(Ordering::Relaxed), 3, "the first one alone, and both after one pause");
+    assert_eq!(sent.load(Ordering::Relaxed), 3, "the first write alone, then both after one backoff");
     cluster.inject(|_| Fault::None);
     assert!(matches!((submitted.await, behind.await), (Err(Error::Unavailable { .. }), Err(Error::Unavailable { .. }))));
     assert_eq!(writer.append("next").await.unwrap().first, SequenceNumber(1));
 }
 
-/// Those of a writer without a name go one at a time.
+/// An anonymous writer sends its writes one at a time.
 #[tokio::test(start_paused = true)]
-async fn a_write_whose_turn_comes_after_its_deadline_does_not_leave() {
+async fn write_queued_past_its_deadline_is_not_sent() {
     let cluster = MemoryCairn::new();
     // Two writes a second.
     let builder = cluster.builder().connector(slow_connector(&cluster, 1_024, Arc::default()));
@@ -92,7 +93,7 @@ async fn a_write_whose_turn_comes_after_its_deadline_does_not_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_save_that_has_waited_for_its_turn_has_only_the_rest_of_its_time() {
+async fn queueing_counts_toward_the_deadline_of_a_large_save() {
     let (cluster, deadline) = (MemoryCairn::with_nodes(1), Duration::from_secs(10));
     cluster.stop(0);
     let journal = cluster.builder().deadline(deadline).build().unwrap().journal("account").unwrap();
@@ -107,7 +108,7 @@ async fn a_large_save_that_has_waited_for_its_turn_has_only_the_rest_of_its_time
 }
 
 #[tokio::test(start_paused = true)]
-async fn appends_that_their_caller_gives_up_do_not_pile_up_beyond_the_deadline() {
+async fn canceled_appends_do_not_accumulate_past_the_deadline() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -117,11 +118,11 @@ async fn appends_that_their_caller_gives_up_do_not_pile_up_beyond_the_deadline()
             return assert!(matches!(outcome, Err(Error::Unknown { .. })), "{outcome:?}");
         }
     }
-    panic!("the writer still takes writes");
+    panic!("the writer still accepts writes");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_of_which_only_pieces_were_sent_is_certainly_not_saved() {
+async fn partially_uploaded_snapshot_is_definitely_not_saved() {
     let cluster = MemoryCairn::new();
     let journal = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap().journal("account").unwrap();
     cluster.inject(|command| if matches!(command, Command::SnapshotChunk(_)) { Fault::Silence } else { Fault::None });
@@ -131,7 +132,7 @@ async fn a_snapshot_of_which_only_pieces_were_sent_is_certainly_not_saved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_deletion_of_everything_says_up_to_which_number() {
+async fn unknown_deletion_reports_its_resolved_bound() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -142,7 +143,7 @@ async fn an_unknown_deletion_of_everything_says_up_to_which_number() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outcome_that_stays_unknown_until_the_deadline_is_unknown() {
+async fn lost_requests_until_the_deadline_yield_unknown() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -152,7 +153,7 @@ async fn an_outcome_that_stays_unknown_until_the_deadline_is_unknown() {
     assert!(matches!(error, Error::Unknown { .. }), "{error}");
     assert!(!error.is_definite());
     assert!((Duration::from_secs(4)..=Duration::from_secs(6)).contains(&before.elapsed()));
-    // What comes next could land behind it or not: the writer must look first.
+    // The next write might or might not follow the first, so the writer must resume before writing again.
     assert!(matches!(writer.append("1").await, Err(Error::Unknown { .. })));
     cluster.inject(|_| Fault::None);
     assert_eq!(writer.resume().await.unwrap(), SequenceNumber(0));
@@ -161,7 +162,7 @@ async fn an_outcome_that_stays_unknown_until_the_deadline_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_applied_without_an_answer_until_the_deadline_is_unknown_too() {
+async fn lost_responses_until_the_deadline_yield_unknown() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -172,14 +173,14 @@ async fn what_was_applied_without_an_answer_until_the_deadline_is_unknown_too() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_never_left_is_unavailable_and_the_writer_goes_on() {
+async fn unsent_write_is_unavailable_and_the_writer_stays_usable() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     for node in 0..3 {
         cluster.stop(node);
     }
-    // Lets the connection's end arrive, so that nothing is laid on it any more.
+    // Let the client notice the closed connection, so that it sends nothing on it.
     tokio::time::sleep(Duration::from_millis(10)).await;
     let first = writer.submit("lost").await.unwrap();
     let second = writer.submit("lost too").await.unwrap();
@@ -196,7 +197,7 @@ async fn what_never_left_is_unavailable_and_the_writer_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_writes_are_unavailable_and_with_one_they_go_on() {
+async fn writes_are_unavailable_without_a_leader_and_resume_with_one() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -209,7 +210,7 @@ async fn without_a_leader_writes_are_unavailable_and_with_one_they_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_no_read_is_linearizable_and_others_are_served() {
+async fn without_a_leader_linearizable_reads_fail_and_local_reads_succeed() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     let journal = cairn.journal("account").unwrap();
@@ -236,7 +237,7 @@ async fn without_a_leader_no_read_is_linearizable_and_others_are_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deadlines_may_be_as_short_or_as_long_as_one_likes() {
+async fn zero_and_maximum_deadlines_are_supported() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().attempt_timeout(Duration::MAX).build().unwrap();
     let endless = cairn.with_deadline(Duration::MAX);
@@ -255,46 +256,46 @@ async fn deadlines_may_be_as_short_or_as_long_as_one_likes() {
 }
 
 #[tokio::test]
-async fn a_client_whose_tries_have_no_time_is_refused() {
+async fn zero_attempt_timeout_is_rejected() {
     let error = MemoryCairn::new().builder().attempt_timeout(Duration::ZERO).build().unwrap_err();
     assert!(matches!(&error, Error::Invalid { message } if message.starts_with("attempt_timeout")), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_outcome_ends_the_writer_though_a_try_may_take_longer() {
+async fn unknown_outcome_stops_the_writer_before_the_attempt_times_out() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(1)).attempt_timeout(Duration::from_secs(5)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    fault_writes(&cluster, |place| if place == 0 { Fault::Silence } else { Fault::None });
+    fault_writes(&cluster, |index| if index == 0 { Fault::Silence } else { Fault::None });
     assert!(matches!(writer.append("0").await, Err(Error::Unknown { .. })));
     let error = writer.append("0").await.unwrap_err();
-    assert!(matches!(error, Error::Unknown { .. }), "whoever writes must look first: {error:?}");
+    assert!(matches!(error, Error::Unknown { .. }), "the writer must resume first: {error:?}");
     let highest = writer.resume().await.unwrap();
     assert_eq!(events(&cairn, "account").await.len() as u64, highest.0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_until_enough_is_answered_ends_at_the_deadline() {
+async fn waiting_for_admission_ends_at_the_deadline() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().in_flight_bytes_max(8 << 20).build().unwrap();
     let mut stuck = cairn.journal("stuck").unwrap().claim().await.unwrap();
     let mut other = cairn.with_deadline(Duration::from_secs(1)).journal("other").unwrap().claim().await.unwrap();
     fault_writes(&cluster, |_| Fault::LoseRequest);
-    // As much as may be in flight, but for less than one write counts at least.
+    // Fill the in-flight limit, leaving less than the minimum cost of a write.
     let half = vec![0; (4 << 20) - 1024 - 512];
     let _large = [stuck.submit(half.clone()).await.unwrap(), stuck.submit(half).await.unwrap()];
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let error = other.append("x").await.unwrap_err();
-    assert!(matches!(error, Error::Unavailable { .. }), "it never left: {error:?}");
-    assert_eq!(begun.elapsed(), Duration::from_secs(1));
+    assert!(matches!(error, Error::Unavailable { .. }), "the write was never sent: {error:?}");
+    assert_eq!(started.elapsed(), Duration::from_secs(1));
 }
 
-/// A client of an address where something is that speaks another protocol.
+/// A client of an address that speaks another protocol.
 fn client_of_something_else() -> Cairn {
     let connector = |_: String| async {
         let (ours, mut theirs) = tokio::io::duplex(64 * 1024);
         theirs.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await?;
-        // It waits for a request that it can read.
+        // Keep reading, like a server that waits for a valid request.
         tokio::spawn(async move { tokio::io::copy(&mut theirs, &mut tokio::io::sink()).await });
         Ok::<_, io::Error>(ours)
     };
@@ -302,17 +303,17 @@ fn client_of_something_else() -> Cairn {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_answers_and_is_no_node_is_named_with_what_may_be_wrong() {
+async fn error_names_an_address_that_is_not_a_cairn_node() {
     let cairn = client_of_something_else();
     let journal = cairn.journal("account").unwrap();
     for error in [journal.claim().await.map(drop).unwrap_err(), cairn.cluster().status().await.map(drop).unwrap_err()] {
         assert!(matches!(error, Error::Unavailable { .. }), "nothing was applied: {error:?}");
-        assert!(error.to_string().contains("node-1:7301 does not answer as a node does"), "{error}");
+        assert!(error.to_string().contains("node-1:7301 did not respond like a Cairn node"), "{error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_at_which_nobody_is_is_named_with_the_reason() {
+async fn connection_error_names_the_address_and_the_cause() {
     let cluster = MemoryCairn::with_nodes(2);
     cluster.stop(0);
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
@@ -324,7 +325,7 @@ async fn an_address_at_which_nobody_is_is_named_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn behind_a_forwarded_port_it_is_said_where_an_address_comes_from_that_cannot_be_reached() {
+async fn connection_error_says_that_the_cluster_advertised_the_address() {
     let cluster = MemoryCairn::new();
     let (nodes, advertised) = (cluster.clone(), cluster.addresses()[0].clone());
     let expected = format!("cannot connect to {advertised}, which the cluster advertises: ");
@@ -336,7 +337,7 @@ async fn behind_a_forwarded_port_it_is_said_where_an_address_comes_from_that_can
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_behind_a_firewall_that_drops_packets_is_named_whenever_the_deadline_comes() {
+async fn error_names_a_firewalled_leader_for_any_deadline() {
     let cluster = MemoryCairn::with_nodes(3);
     cluster.lead(0);
     let leader = cluster.addresses()[0].clone();
@@ -351,7 +352,7 @@ async fn a_leader_behind_a_firewall_that_drops_packets_is_named_whenever_the_dea
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listing_that_nobody_polls_beyond_its_deadline_outlasts_an_outage_that_is_shorter() {
+async fn unpolled_listing_survives_an_outage_shorter_than_its_deadline() {
     let cluster = MemoryCairn::with_nodes(3);
     cluster.client().journal("account").unwrap().claim().await.unwrap().append("x").await.unwrap();
     let mut journals = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap().journals("");
@@ -365,14 +366,14 @@ async fn a_listing_that_nobody_polls_beyond_its_deadline_outlasts_an_outage_that
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listing_whose_calls_are_dropped_again_and_again_fails_at_its_deadline_and_can_go_on() {
+async fn repeatedly_canceled_listing_fails_at_its_deadline_and_can_continue() {
     let cluster = MemoryCairn::new();
     cluster.client().journal("account").unwrap().claim().await.unwrap().append("x").await.unwrap();
     let mut journals = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap().journals("");
     cluster.stop(0);
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let outcome = loop {
-        assert!(begun.elapsed() < Duration::from_secs(4), "each call has a deadline of its own");
+        assert!(started.elapsed() < Duration::from_secs(4), "canceling a call must not restart the deadline");
         if let Ok(outcome) = tokio::time::timeout(Duration::from_millis(100), journals.next()).await {
             break outcome;
         }
@@ -383,7 +384,7 @@ async fn a_listing_whose_calls_are_dropped_again_and_again_fails_at_its_deadline
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_is_ahead_of_its_journal_is_not_called_refused_while_an_earlier_try_may_come() {
+async fn write_ahead_of_its_journal_is_unknown_while_an_earlier_attempt_may_arrive() {
     for is_first_try_lost in [false, true] {
         let cluster = MemoryCairn::new();
         let lose_next = || {

@@ -1,17 +1,17 @@
-//! The tests of the client against the real rules in memory, in one program: each further one would compile and link gRPC anew.
+//! Client tests against the in-memory cluster. They form one binary, because each extra binary would compile and link gRPC again.
 
-mod assuming;
+mod admission;
 mod cluster;
 mod common;
 mod deadlines;
-mod far;
-mod hanging;
-mod overtaken;
+mod history_changes;
+mod inline_reads;
 mod reading;
 mod recovering;
-mod refused;
+mod rejections;
 mod resuming;
-mod short_reads;
+mod slow_links;
 mod snapshots;
-mod waiting;
+mod stalled_nodes;
+mod unclaimed_writers;
 mod writing;

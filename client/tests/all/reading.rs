@@ -1,4 +1,4 @@
-//! Reading through failures, against the real rules in memory.
+//! Reads under faults, against the in-memory cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use cairn_client::{
 };
 use cairn_machine::{Command, Event};
 
-use crate::common::retried_after_a_foreign_one;
+use crate::common::retry_after_other_command;
 
 pub async fn written(cairn: &Cairn, name: &str, events: usize) -> JournalWriter {
     let mut writer = cairn.journal(name).unwrap().claim().await.unwrap();
@@ -27,7 +27,7 @@ pub fn numbers(events: &[StoredEvent]) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_is_bounded_by_numbers_and_by_count_and_ends_with_the_true_highest() {
+async fn replay_honors_range_and_count_and_reports_the_true_highest() {
     let cairn = MemoryCairn::new().client();
     let journal = written(&cairn, "account", 5).await.journal().clone();
     let cases: [(std::ops::RangeInclusive<u64>, u64, &[u64]); 8] = [
@@ -56,7 +56,7 @@ async fn a_replay_is_bounded_by_numbers_and_by_count_and_ends_with_the_true_high
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_shown_behind_the_last_number_that_there_is() {
+async fn nothing_is_returned_after_the_maximum_sequence_number() {
     let (cluster, last) = (MemoryCairn::new(), SequenceNumber::MAX);
     let (cairn, writer) = (cluster.client(), WriterId::new("importer").unwrap());
     let journal = cairn.journal("account").unwrap();
@@ -73,16 +73,16 @@ async fn nothing_is_shown_behind_the_last_number_that_there_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_that_is_not_there_is_not_waited_for() {
+async fn nonexistent_shard_fails_immediately() {
     let cairn = MemoryCairn::new().client();
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let error = cairn.follow_shard(ShardId(500), Position(0)).start().next().await.unwrap_err();
     assert!(matches!(error, Error::NotFound { .. }), "{error}");
-    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_goes_on_after_each_break_without_gap_or_duplicate() {
+async fn replay_resumes_after_each_failure_without_gaps_or_duplicates() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let journal = written(&cairn, "account", 3_000).await.journal().clone();
@@ -94,7 +94,7 @@ async fn a_replay_goes_on_after_each_break_without_gap_or_duplicate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_goes_on_at_another_node_when_its_own_goes_down() {
+async fn replay_resumes_on_another_node_when_its_node_stops() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let journal = written(&cairn, "account", 20_000).await.journal().clone();
@@ -111,7 +111,7 @@ async fn a_replay_goes_on_at_another_node_when_its_own_goes_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_that_nobody_can_serve_ends_with_an_error_and_not_silently() {
+async fn replay_fails_with_an_error_when_no_node_can_serve_it() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     let journal = written(&cairn, "account", 2_000).await.journal().clone();
@@ -122,7 +122,7 @@ async fn a_replay_that_nobody_can_serve_ends_with_an_error_and_not_silently() {
     let error = loop {
         match replay.next().await {
             Ok(Some(_)) => {}
-            Ok(None) => panic!("ended as if it were whole"),
+            Ok(None) => panic!("the replay ended without an error"),
             Err(error) => break error,
         }
     };
@@ -131,7 +131,7 @@ async fn a_replay_that_nobody_can_serve_ends_with_an_error_and_not_silently() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_removed_while_they_are_read_end_the_replay_as_gone() {
+async fn permanent_deletion_during_a_replay_yields_gone() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let journal = written(&cairn, "account", 20_000).await.journal().clone();
@@ -141,7 +141,7 @@ async fn events_removed_while_they_are_read_end_the_replay_as_gone() {
     let error = loop {
         match replay.next().await {
             Ok(Some(_)) => {}
-            Ok(None) => panic!("ended as if it were whole"),
+            Ok(None) => panic!("the replay ended without an error"),
             Err(error) => break error,
         }
     };
@@ -149,7 +149,7 @@ async fn events_removed_while_they_are_read_end_the_replay_as_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_that_reconnects_behind_a_deletion_does_not_look_whole() {
+async fn replay_that_reconnects_after_a_deletion_yields_gone() {
     for deletion in [Deletion::Logical, Deletion::Permanent] {
         let cluster = MemoryCairn::new();
         let cairn = cluster.client();
@@ -157,13 +157,13 @@ async fn a_replay_that_reconnects_behind_a_deletion_does_not_look_whole() {
         cluster.break_streams_after(Some(1));
         let mut whole = journal.replay(..).start();
         let mut broken = journal.replay(..).start();
-        // Of these the first one has read on, and the other one has not.
+        // The first replay reads past the deletion bound, and the second does not.
         for _ in 0..1_000 {
             whole.next().await.unwrap().unwrap();
         }
         broken.next().await.unwrap().unwrap();
         journal.delete_to(SequenceNumber(900), deletion).await.unwrap();
-        assert_eq!(whole.collect_all().await.unwrap().len(), 1_000, "what was deleted had been delivered");
+        assert_eq!(whole.collect_all().await.unwrap().len(), 1_000, "the deleted events were already delivered");
         let error = broken.collect_all().await.unwrap_err();
         assert!(matches!(error, Error::Gone { .. }), "{error:?}");
         let with_deleted = journal.replay(..).include_deleted().start().collect_all().await.unwrap();
@@ -172,7 +172,7 @@ async fn a_replay_that_reconnects_behind_a_deletion_does_not_look_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_events_come_in_messages_that_a_client_takes() {
+async fn large_events_are_split_into_messages_within_the_size_limit() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     for _ in 0..100 {
@@ -190,7 +190,7 @@ async fn large_events_come_in_messages_that_a_client_takes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_that_reconnects_is_of_the_state_in_which_it_began() {
+async fn resumed_replay_reflects_its_original_state() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let mut writer = written(&cairn, "account", 2_000).await;
@@ -201,7 +201,7 @@ async fn a_replay_that_reconnects_is_of_the_state_in_which_it_began() {
     for _ in 0..600 {
         events.push(replay.next().await.unwrap().unwrap());
     }
-    // What was handed out is deleted, and something is written that was not there.
+    // Delete events that were already delivered, and append a new one.
     journal.delete_to(SequenceNumber(300), Deletion::Permanent).await.unwrap();
     writer.append("later").await.unwrap();
     while let Some(event) = replay.next().await.unwrap() {
@@ -213,7 +213,7 @@ async fn a_replay_that_reconnects_is_of_the_state_in_which_it_began() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_of_deleted_events_that_reconnects_is_of_the_state_in_which_it_began() {
+async fn resumed_replay_with_deleted_events_reflects_its_original_state() {
     for deletion in [Deletion::Logical, Deletion::Permanent] {
         let cluster = MemoryCairn::new();
         let cairn = cluster.client();
@@ -236,7 +236,7 @@ async fn a_replay_of_deleted_events_that_reconnects_is_of_the_state_in_which_it_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_of_which_all_was_delivered_ends_whatever_became_of_its_connection() {
+async fn fully_delivered_replay_completes_despite_a_connection_failure() {
     for (to, max) in [(u64::MAX, 256), (256, u64::MAX)] {
         let cluster = MemoryCairn::new();
         let journal = written(&cluster.client(), "account", 2_000).await.journal().clone();
@@ -249,7 +249,7 @@ async fn a_replay_of_which_all_was_delivered_ends_whatever_became_of_its_connect
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_that_reconnects_behind_a_deletion_does_not_look_whole() {
+async fn recovery_that_reconnects_after_a_deletion_yields_gone() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let journal = written(&cairn, "account", 2_000).await.journal().clone();
@@ -264,7 +264,7 @@ async fn a_recovery_that_reconnects_behind_a_deletion_does_not_look_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_goes_on_at_the_leader_wherever_else_the_journal_is_read() {
+async fn recovery_resumes_on_the_leader_despite_read_at() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     written(&cairn, "account", 2_000).await;
@@ -277,7 +277,7 @@ async fn a_recovery_goes_on_at_the_leader_wherever_else_the_journal_is_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_sees_what_comes_through_breaks_and_leader_changes() {
+async fn subscription_survives_connection_failures_and_leader_changes() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let mut writer = written(&cairn, "account", 10).await;
@@ -298,7 +298,7 @@ async fn a_follower_sees_what_comes_through_breaks_and_leader_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_followed_to_is_what_was_handed_out() {
+async fn followed_to_tracks_the_delivered_items() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     let tagged = |number: u64| if number < 4 { NewEvent::from("x").tagged("low") } else { NewEvent::from("x") };
@@ -314,26 +314,26 @@ async fn what_is_followed_to_is_what_was_handed_out() {
     }
     for followed_to in [1, 2, 5] {
         low.next().await.unwrap().unwrap();
-        assert_eq!(low.followed_to(), Position(followed_to), "behind the last one there is nothing more to show");
+        assert_eq!(low.followed_to(), Position(followed_to), "progress skips the filtered events after the last match");
     }
     writer.append("of no interest").await.unwrap();
     assert!(tokio::time::timeout(Duration::from_secs(20), low.next()).await.is_err());
-    assert_eq!(low.followed_to(), Position(6), "a node tells how far it is");
+    assert_eq!(low.followed_to(), Position(6), "a progress message advances the position");
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_that_stand_still_hold_up_neither_replays_nor_other_followers() {
+async fn stalled_subscriptions_block_neither_replays_nor_other_subscriptions() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     for _ in 0..7 {
         writer.append_all((0..100).map(|_| vec![0; 4 * 1024])).await.unwrap();
     }
-    // Each has more to read than a stream has room for, and all of them more than a connection has.
-    let mut standing = Vec::new();
+    // Each has more to read than its stream window holds, and together more than a connection holds.
+    let mut stalled = Vec::new();
     for _ in 0..200 {
         let mut follow = writer.journal().follow(1);
         follow.next().await.unwrap().unwrap();
-        standing.push(follow);
+        stalled.push(follow);
     }
     let reading = async {
         assert_eq!(writer.journal().replay(..).start().collect_all().await.unwrap().len(), 700);
@@ -342,30 +342,31 @@ async fn followers_that_stand_still_hold_up_neither_replays_nor_other_followers(
             follow.next().await.unwrap().unwrap();
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), reading).await.expect("nobody is in the way");
+    tokio::time::timeout(Duration::from_secs(10), reading).await.expect("stalled readers do not block others");
 }
 
 #[tokio::test(start_paused = true)]
-async fn replays_that_stand_still_hold_up_no_others() {
+async fn stalled_replays_do_not_block_other_reads() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     for _ in 0..4 {
         writer.append(vec![0; 600 * 1024]).await.unwrap();
     }
-    // Each has more to read than a stream has room for.
-    let mut standing = Vec::new();
+    // Each has more to read than its stream window holds.
+    let mut stalled = Vec::new();
     for _ in 0..140 {
         let mut replay = writer.journal().replay(..).start();
         replay.next().await.unwrap().unwrap();
-        standing.push(replay);
+        stalled.push(replay);
     }
     let reading = writer.journal().recover().without_claim().start();
-    let recovered = tokio::time::timeout(Duration::from_secs(10), reading).await.expect("nobody is in the way").unwrap();
+    let recovered =
+        tokio::time::timeout(Duration::from_secs(10), reading).await.expect("stalled readers do not block others").unwrap();
     assert_eq!(recovered.events.collect_all().await.unwrap().len(), 4);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_slice_alone_is_followed_if_it_is_asked_for() {
+async fn slice_filter_can_select_only_slice_zero() {
     let cairn = MemoryCairn::new().client();
     let is_first = |name: &String| cairn.journal(name.clone()).unwrap().slice().number() == 0;
     let first = (0..).map(|number| format!("journal-{number}")).find(is_first).unwrap();
@@ -383,19 +384,19 @@ async fn the_first_slice_alone_is_followed_if_it_is_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_waits_as_long_as_it_takes() {
+async fn idle_subscription_does_not_time_out() {
     let cairn = MemoryCairn::new().client();
     let mut writer = written(&cairn, "account", 1).await;
     let mut follow = writer.journal().follow(1);
     follow.next().await.unwrap().unwrap();
-    // Far longer than a try of a call, and than a call, may take.
+    // Much longer than both the attempt timeout and the call deadline.
     assert!(tokio::time::timeout(Duration::from_secs(600), follow.next()).await.is_err());
     writer.append("2").await.unwrap();
     assert_eq!(follow.next().await.unwrap().unwrap().event.sequence_number.0, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_is_followed_in_commit_order_through_breaks() {
+async fn shard_subscription_keeps_commit_order_across_failures() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let shards = cairn.shards().await.unwrap();
@@ -420,7 +421,7 @@ async fn a_shard_is_followed_in_commit_order_through_breaks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_is_asked_for_the_current_state_alone_ends_with_it_through_breaks() {
+async fn current_shard_query_keeps_its_end_position_across_failures() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let mut writer = written(&cairn, "account", 1_000).await;
@@ -442,7 +443,7 @@ async fn a_follower_that_is_asked_for_the_current_state_alone_ends_with_it_throu
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_what_is_quiet_outlasts_its_connection_however_short_the_deadline_is() {
+async fn idle_subscription_survives_reconnects_with_a_short_deadline() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(1)).build().unwrap();
     let mut writer = written(&cairn, "account", 1).await;
@@ -451,7 +452,7 @@ async fn a_follower_of_what_is_quiet_outlasts_its_connection_however_short_the_d
     let mut all = cairn.follow_shard(shard, Position(1)).start();
     let following = tokio::spawn(async move { tokio::join!(journal.next(), all.next()) });
     for _ in 0..3 {
-        // Longer than the deadline, and shorter than the time between two messages.
+        // Longer than the deadline, and shorter than the progress interval.
         tokio::time::sleep(Duration::from_secs(3)).await;
         cluster.break_connections();
     }
@@ -462,7 +463,7 @@ async fn a_follower_of_what_is_quiet_outlasts_its_connection_however_short_the_d
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_what_is_quiet_waits_while_much_happens_elsewhere() {
+async fn idle_subscription_stays_open_while_another_shard_is_busy() {
     let cairn = MemoryCairn::new().client();
     let shards = cairn.shards().await.unwrap();
     let quiet = written(&cairn, "account", 1).await.journal().clone();
@@ -486,7 +487,7 @@ async fn a_follower_of_what_is_quiet_waits_while_much_happens_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_is_followed_by_tag() {
+async fn shard_subscription_filters_by_tag() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     for number in 0..10 {
@@ -501,7 +502,7 @@ async fn a_shard_is_followed_by_tag() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_tag_is_refused_and_does_not_stand_for_any() {
+async fn empty_tag_is_rejected_instead_of_matching_everything() {
     let cairn = MemoryCairn::new().client();
     let shard = written(&cairn, "account", 1).await.journal().slice().shard(cairn.shards().await.unwrap());
     let error = cairn.follow_shard(shard, Position(0)).tag("").start().next().await.unwrap_err();
@@ -509,15 +510,15 @@ async fn an_empty_tag_is_refused_and_does_not_stand_for_any() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleting_everything_spares_what_a_foreign_writer_stores_meanwhile() {
+async fn delete_to_max_spares_a_concurrent_write() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let journal = written(&cairn, "account", 5).await.journal().clone();
     let foreign = cairn.journal("account").unwrap();
     let is_written = Arc::new(AtomicBool::new(false));
-    cluster.inject(retried_after_a_foreign_one(is_written.clone(), |command| matches!(command, Command::DeleteTo(_))));
+    cluster.inject(retry_after_other_command(is_written.clone(), |command| matches!(command, Command::DeleteTo(_))));
     let deleting = tokio::spawn(async move { foreign.delete_to(SequenceNumber::MAX, Deletion::Logical).await });
-    // Between the tries another event is stored: the retry must not delete it.
+    // Store another event between the attempts. The retry must not delete it.
     while journal.highest().await.unwrap().deleted_to < SequenceNumber(5) {
         tokio::task::yield_now().await;
     }
@@ -533,7 +534,7 @@ async fn deleting_everything_spares_what_a_foreign_writer_stores_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fenced_writer_cannot_delete_and_an_operator_can() {
+async fn fenced_writer_cannot_delete_but_an_operator_can() {
     let cairn = MemoryCairn::new().client();
     let old = written(&cairn, "account", 5).await;
     let new = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -568,7 +569,7 @@ async fn journals_are_listed_page_by_page_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_given_node_is_read_and_no_other() {
+async fn read_at_uses_only_the_given_node() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.builder().deadline(Duration::from_secs(2)).build().unwrap();
     let journal = written(&cairn, "account", 3).await.journal().clone();
@@ -583,7 +584,7 @@ async fn a_given_node_is_read_and_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_a_shard_comes_past_removed_events_at_its_end() {
+async fn shard_subscription_advances_past_trailing_deleted_events() {
     let cairn = MemoryCairn::new().client();
     let journal = cairn.journal("account").unwrap();
     let last = journal.claim().await.unwrap().append("0").await.unwrap();
@@ -595,7 +596,7 @@ async fn a_follower_of_a_shard_comes_past_removed_events_at_its_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listing_is_not_as_fresh_as_a_number() {
+async fn listing_rejects_at_least_freshness() {
     let listed = MemoryCairn::new().client().journals("").with_freshness(Freshness::AtLeast(1)).collect_all().await;
     assert!(matches!(listed, Err(Error::Invalid { .. })), "{listed:?}");
 }

@@ -1,4 +1,4 @@
-//! Recovery in one call, through failures.
+//! Single-call recovery under faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,18 +9,18 @@ use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::{Criteria, Error, NewSnapshot, Payload, SequenceNumber, Transfer, WriterId};
 use cairn_machine::Command;
 
-use crate::common::retried_after_a_foreign_one;
+use crate::common::retry_after_other_command;
 use crate::reading::{numbers, written};
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_recovers_in_one_call_through_breaks() {
+async fn recovery_survives_stream_failures() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let old = written(&cairn, "account", 2_000).await;
     let state = Payload { serializer_id: 4, manifest: "state".to_owned(), bytes: vec![9; 700_000].into() };
     let snapshot = NewSnapshot { sequence_number: SequenceNumber(100), payload: state, ..NewSnapshot::default() };
     old.journal().save_snapshot(snapshot).await.unwrap();
-    // With each claim: a break inside the snapshot; then one where the head of the recovery is just through, and one inside the events.
+    // Each claim sets the next fault: first inside the snapshot, then just after it, and inside the events.
     let (nodes, mut ends) = (cluster.clone(), [3].into_iter());
     cluster.inject(move |_| {
         nodes.break_streams_after(ends.next().or(Some(6)));
@@ -39,11 +39,11 @@ async fn an_actor_recovers_in_one_call_through_breaks() {
     let mut writer = recovered.writer.unwrap();
     assert_eq!(writer.append("2001").await.unwrap().first, SequenceNumber(2_001));
     let epoch = old.epoch().unwrap().0;
-    assert_eq!(writer.epoch().unwrap().0, epoch + 1, "claimed once, however often the stream broke");
+    assert_eq!(writer.epoch().unwrap().0, epoch + 1, "the journal is claimed once despite the retries");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_written_behind_a_snapshot_above_the_journal_is_in_the_next_recovery() {
+async fn writes_after_a_snapshot_above_the_journal_are_recovered() {
     for resumes in [false, true] {
         let journal = written(&MemoryCairn::new().client(), "account", 1).await.journal().clone();
         journal.save_snapshot(NewSnapshot { sequence_number: SequenceNumber(7), ..NewSnapshot::default() }).await.unwrap();
@@ -59,11 +59,11 @@ async fn what_is_written_behind_a_snapshot_above_the_journal_is_in_the_next_reco
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_whose_claim_was_made_is_never_said_to_be_not_applied() {
+async fn recovery_with_an_applied_claim_is_never_reported_as_unapplied() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(3)).build().unwrap();
     let old = written(&cairn, "account", 3).await;
-    // The first try claims and breaks before its events; none of those after it is let in.
+    // The first attempt claims and then fails before its events. All later attempts are rejected.
     cluster.break_streams_after(Some(1));
     let mut claims = 0;
     cluster.inject(move |_| {
@@ -73,19 +73,19 @@ async fn a_recovery_whose_claim_was_made_is_never_said_to_be_not_applied() {
     let error = cairn.journal("account").unwrap().recover().start().await.map(drop).unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error}");
     let known = cairn.journal("account").unwrap().highest().await.unwrap();
-    assert_ne!(&known.writer, old.writer_id(), "the claim was made");
+    assert_ne!(&known.writer, old.writer_id(), "the claim was applied");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_that_is_tried_again_never_fences_who_claimed_meanwhile() {
+async fn retried_recovery_never_fences_a_later_claimant() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let journal = written(&cairn, "account", 3).await.journal().clone();
     let (early, late) = (WriterId::new("early").unwrap(), WriterId::new("late").unwrap());
     let is_claimed = Arc::new(AtomicBool::new(false));
     let retried = early.clone();
-    let is_meant = move |command: &Command| matches!(command, Command::Claim(claim) if claim.writer == retried);
-    cluster.inject(retried_after_a_foreign_one(is_claimed.clone(), is_meant));
+    let is_target = move |command: &Command| matches!(command, Command::Claim(claim) if claim.writer == retried);
+    cluster.inject(retry_after_other_command(is_claimed.clone(), is_target));
     let recovery = journal.recover().claim_as(early.clone());
     let recovering = tokio::spawn(async move { recovery.start().await.map(drop) });
     while journal.highest().await.unwrap().writer != early {
@@ -99,7 +99,7 @@ async fn a_recovery_that_is_tried_again_never_fences_who_claimed_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_start_of_a_cloned_recovery_is_an_incarnation_of_its_own() {
+async fn each_start_of_a_cloned_recovery_is_a_new_incarnation() {
     let request = MemoryCairn::new().client().journal("account").unwrap().recover();
     let mut old = request.clone().start().await.unwrap().writer.unwrap();
     let mut new = request.start().await.unwrap().writer.unwrap();
@@ -110,7 +110,7 @@ async fn each_start_of_a_cloned_recovery_is_an_incarnation_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_without_claim_or_snapshot_reads_everything_and_fences_nobody() {
+async fn recovery_without_claim_or_snapshot_reads_events_and_fences_no_writer() {
     let cairn = MemoryCairn::new().client();
     let mut writer = written(&cairn, "account", 10).await;
     let recover = cairn.journal("account").unwrap().recover().without_claim().without_snapshot();
@@ -125,7 +125,7 @@ async fn a_recovery_without_claim_or_snapshot_reads_everything_and_fences_nobody
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
+async fn bounded_recovery_ignores_snapshots_above_the_bound() {
     let cairn = MemoryCairn::new().client();
     let journal = written(&cairn, "account", 10).await.journal().clone();
     for number in [4, 8] {
@@ -138,7 +138,7 @@ async fn a_recovery_up_to_a_number_begins_with_no_snapshot_above_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_that_loses_a_race_for_its_journal_is_tried_again() {
+async fn recovery_is_retried_after_losing_a_claim_race() {
     let cluster = MemoryCairn::new();
     let moved = cairn_machine::Refusal::EpochMoved { epoch: cairn_machine::WriterEpoch(1), writer: Default::default() };
     let mut lost = vec![Fault::Refuse(Box::new(moved.into())); 2];
@@ -147,12 +147,12 @@ async fn a_recovery_that_loses_a_race_for_its_journal_is_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_tells_how_far_its_large_snapshot_has_come() {
+async fn recovery_reports_snapshot_download_progress() {
     const BYTES: u64 = 3_000_000;
     let journal = MemoryCairn::new().client().journal("large").unwrap();
     let payload = Payload { bytes: vec![7; BYTES as usize].into(), ..Payload::default() };
     journal.save_snapshot(NewSnapshot { payload, ..NewSnapshot::default() }).await.unwrap();
-    let (told, heard) = tokio::sync::watch::channel(Transfer::default());
-    assert!(journal.with_transfers_told(told).recover().start().await.unwrap().snapshot.is_some());
-    assert_eq!(*heard.borrow(), Transfer { bytes: BYTES, bytes_total: BYTES });
+    let (progress_tx, progress_rx) = tokio::sync::watch::channel(Transfer::default());
+    assert!(journal.with_transfers_told(progress_tx).recover().start().await.unwrap().snapshot.is_some());
+    assert_eq!(*progress_rx.borrow(), Transfer { bytes: BYTES, bytes_total: BYTES });
 }

@@ -1,4 +1,4 @@
-//! Writers without an epoch that begin anew: all that is known of them is their name.
+//! Resuming a writer, especially one without an epoch, which is identified only by its id.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ fn importer() -> WriterId {
     WriterId::new("importer").unwrap()
 }
 
-/// What the importer sends as its first event.
+/// The importer's first write.
 fn first_write(journal: &Journal) -> Write {
     Write {
         persistence_id: journal.persistence_id().clone(),
@@ -24,7 +24,7 @@ fn first_write(journal: &Journal) -> Write {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_it_sent_before_is_not_stored_any_more() {
+async fn resume_fences_writes_sent_earlier() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap();
     let journal = cairn.journal("account").unwrap();
@@ -38,7 +38,7 @@ async fn what_it_sent_before_is_not_stored_any_more() {
     assert_eq!(writer.append("1").await.unwrap().first, SequenceNumber(1));
 }
 
-/// Loses the importer's claims until they are let through; tells when there is one.
+/// Drops the importer's claims until the returned flag is set, and notifies on each dropped claim.
 fn lose_its_claims(cluster: &MemoryCairn) -> (Arc<Notify>, Arc<AtomicBool>) {
     let (is_claiming, may_claim) = (Arc::new(Notify::new()), Arc::new(AtomicBool::new(false)));
     let (claiming, may) = (is_claiming.clone(), may_claim.clone());
@@ -53,7 +53,7 @@ fn lose_its_claims(cluster: &MemoryCairn) -> (Arc<Notify>, Arc<AtomicBool>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_it_sent_before_may_land_meanwhile() {
+async fn earlier_write_may_be_stored_during_resume() {
     let cluster = MemoryCairn::new();
     let journal = cluster.client().journal("account").unwrap();
     let mut writer = journal.writer(importer(), None, SequenceNumber(0));
@@ -66,7 +66,7 @@ async fn what_it_sent_before_may_land_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_claims_the_journal_meanwhile_keeps_it() {
+async fn writer_that_claims_during_resume_keeps_the_journal() {
     let cluster = MemoryCairn::new();
     let mut stale = cluster.client().journal("account").unwrap().writer(importer(), None, SequenceNumber(0));
     let (is_claiming, may_claim) = lose_its_claims(&cluster);
@@ -80,7 +80,7 @@ async fn who_claims_the_journal_meanwhile_keeps_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_has_written_since_it_was_made_keeps_the_journal() {
+async fn resume_conflicts_if_another_writer_has_written() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let mut stale = journal.writer(importer(), None, SequenceNumber(0));
     let mut live = journal.claim().await.unwrap();
@@ -90,7 +90,7 @@ async fn who_has_written_since_it_was_made_keeps_the_journal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_whose_resuming_was_dropped_is_not_told_that_another_one_has_the_journal() {
+async fn canceled_resume_leaves_the_writer_unknown_instead_of_fenced() {
     let cluster = MemoryCairn::new();
     let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
     cluster.inject(|_| Fault::LoseAnswer);
@@ -102,20 +102,20 @@ async fn a_writer_whose_resuming_was_dropped_is_not_told_that_another_one_has_th
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_predecessor_does_not_stand_in_its_way_and_a_successor_does() {
+async fn resume_supersedes_a_predecessor_but_not_a_successor() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     journal.claim().await.unwrap().append("0").await.unwrap();
     let mut writer = journal.writer(importer(), None, SequenceNumber(1));
     assert_eq!(writer.resume().await.unwrap(), SequenceNumber(1));
     assert_eq!(writer.append("1").await.unwrap().first, SequenceNumber(2));
-    // Another incarnation under the same name is the one that was superseded.
+    // Another incarnation with the same id counts as the superseded writer.
     let mut former = journal.writer(importer(), None, SequenceNumber(2));
     let error = former.resume().await.unwrap_err();
     assert!(matches!(&error, Error::Fenced { writer: holder, .. } if holder == writer.writer_id()), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_name_either_it_cannot_be_told_from_others() {
+async fn writer_without_epoch_or_id_cannot_resume() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let mut writer = journal.writer(WriterId::default(), None, SequenceNumber(0));
     assert!(matches!(writer.resume().await, Err(Error::Invalid { .. })));
@@ -123,7 +123,7 @@ async fn without_a_name_either_it_cannot_be_told_from_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_time_it_resumes_it_has_another_name_and_fences_what_it_sent_before() {
+async fn each_resume_uses_a_new_id_and_fences_the_previous_one() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let mut writer = journal.claim().await.unwrap();
     for _ in 0..2 {
@@ -135,7 +135,7 @@ async fn each_time_it_resumes_it_has_another_name_and_fences_what_it_sent_before
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resuming_whose_last_claim_was_made_unbeknown_succeeds_when_it_is_tried_again() {
+async fn resume_succeeds_on_retry_after_a_lost_claim_response() {
     let cluster = MemoryCairn::new();
     let journal = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap().journal("account").unwrap();
     let mut writer = journal.writer(importer(), None, SequenceNumber(0));
@@ -150,7 +150,7 @@ async fn a_resuming_whose_last_claim_was_made_unbeknown_succeeds_when_it_is_trie
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_name_and_the_epoch_together_make_a_writer_the_one_that_may_resume() {
+async fn resume_requires_both_the_writer_id_and_the_epoch() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     journal.claim().await.unwrap();
     let owner = journal.claim_as(importer()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Snapshots through failures, against the real rules in memory.
+//! Snapshots under faults, against the in-memory cluster.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,30 +11,30 @@ use cairn_client::{Cairn, Criteria, Error, Freshness, Journal, NewSnapshot, Payl
 use cairn_machine::limits::UPLOADS_MAX;
 use cairn_machine::{Command, Refusal, Slice, TooMany};
 
-use crate::common::retried_after_a_foreign_one;
+use crate::common::retry_after_other_command;
 
 fn snapshot(sequence_number: u64, bytes: Vec<u8>) -> NewSnapshot {
     let payload = Payload { serializer_id: 5, manifest: "state".to_owned(), bytes: bytes.into() };
     NewSnapshot { sequence_number: SequenceNumber(sequence_number), payload, ..NewSnapshot::default() }
 }
 
-/// Bytes that show when pieces of them are missing, doubled or swapped.
+/// A byte pattern that reveals missing, duplicated or reordered chunks.
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|index| u8::try_from((index / 7 + index % 251) % 256).unwrap()).collect()
 }
 
-/// Has a cluster fail so, and tells whether an upload was withdrawn there.
-fn noting_withdrawals(cluster: &MemoryCairn, choose: fn(&Command) -> Fault) -> Arc<AtomicBool> {
-    let is_withdrawn = Arc::new(AtomicBool::new(false));
-    let noted = is_withdrawn.clone();
+/// Injects the faults of `choose`, and returns a flag that is set when an upload is aborted.
+fn record_aborts(cluster: &MemoryCairn, choose: fn(&Command) -> Fault) -> Arc<AtomicBool> {
+    let is_aborted = Arc::new(AtomicBool::new(false));
+    let noted = is_aborted.clone();
     cluster.inject(move |command| {
         noted.fetch_or(matches!(command, Command::WithdrawUpload(_)), Ordering::Relaxed);
         choose(command)
     });
-    is_withdrawn
+    is_aborted
 }
 
-/// The first journals of a shard.
+/// The first `count` journals that map to `shard`.
 async fn journals_in(cairn: &Cairn, shard: u16, count: usize) -> Vec<Journal> {
     let shards = cairn.shards().await.unwrap();
     let journals = (0..).map(|number| cairn.journal(format!("account-{number}")).unwrap());
@@ -42,7 +42,7 @@ async fn journals_in(cairn: &Cairn, shard: u16, count: usize) -> Vec<Journal> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_of_every_size_come_back_whole() {
+async fn snapshots_of_every_size_round_trip() {
     const CHUNK: usize = 512 * 1024;
     let cairn = MemoryCairn::new().client();
     let journal = cairn.journal("account").unwrap();
@@ -57,7 +57,7 @@ async fn snapshots_of_every_size_come_back_whole() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_no_server_takes_is_refused_before_anything_is_sent() {
+async fn invalid_snapshot_requests_are_rejected_before_sending() {
     let cluster = MemoryCairn::new();
     cluster.inject(|command| panic!("sent: {command:?}"));
     let journal = cluster.client().journal("account").unwrap();
@@ -77,7 +77,7 @@ async fn what_no_server_takes_is_refused_before_anything_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_superseded_writer_uploads_nothing() {
+async fn fenced_writer_uploads_nothing() {
     let cluster = MemoryCairn::new();
     let journal = cluster.client().journal("account").unwrap();
     let (old, _new) = (journal.claim().await.unwrap(), journal.claim().await.unwrap());
@@ -87,9 +87,9 @@ async fn a_superseded_writer_uploads_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_large_snapshots_than_a_client_gets_through_leave_the_shard_its_places() {
-    // As by a circuit breaker with the contract's settings.
-    const GIVEN_UP_AFTER: Duration = Duration::from_secs(20);
+async fn upload_overload_leaves_no_abandoned_uploads() {
+    // Models a circuit breaker with a call timeout of 20 s.
+    const BREAKER_TIMEOUT: Duration = Duration::from_secs(20);
     let cluster = MemoryCairn::new();
     let uploading = Arc::new(Mutex::new(BTreeSet::new()));
     let (counted, mut delayed) = (uploading.clone(), BTreeSet::new());
@@ -106,17 +106,22 @@ async fn more_large_snapshots_than_a_client_gets_through_leave_the_shard_its_pla
     });
     let large = snapshot(1, vec![1; 600_000]);
     let journals = journals_in(&cluster.client(), 0, 300).await;
-    let saving = (0..).zip(&journals).map(async |(turn, journal)| {
-        tokio::time::sleep(turn * Duration::from_millis(100)).await;
-        tokio::time::timeout(GIVEN_UP_AFTER, journal.save_snapshot(large.clone())).await.expect("it has ended before")
+    let saving = (0..).zip(&journals).map(async |(index, journal)| {
+        tokio::time::sleep(index * Duration::from_millis(100)).await;
+        tokio::time::timeout(BREAKER_TIMEOUT, journal.save_snapshot(large.clone()))
+            .await
+            .expect("the save ends before the breaker's timeout")
     });
     let outcomes = futures::future::join_all(saving).await;
-    assert!(outcomes.iter().any(Result::is_ok) && outcomes.iter().any(Result::is_err), "it is too much, and some get through");
-    assert_eq!(uploading.lock().unwrap().len(), 0, "uploads that were begun and left");
+    assert!(
+        outcomes.iter().any(Result::is_ok) && outcomes.iter().any(Result::is_err),
+        "under overload, some saves succeed and some fail"
+    );
+    assert_eq!(uploading.lock().unwrap().len(), 0, "abandoned uploads");
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_saves_that_are_dropped_or_refused_leave_the_shard_its_places() {
+async fn dropped_or_rejected_large_saves_release_their_upload_slots() {
     let cluster = MemoryCairn::new();
     let journal = cluster.client().journal("account").unwrap();
     let large = snapshot(1, vec![1; 600_000]);
@@ -133,23 +138,23 @@ async fn large_saves_that_are_dropped_or_refused_leave_the_shard_its_places() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_save_that_runs_out_of_time_is_withdrawn_before_its_caller_is_told_how_far_it_came() {
+async fn timed_out_large_save_is_aborted_and_reports_its_progress() {
     let cluster = MemoryCairn::new();
-    let is_withdrawn = noting_withdrawals(&cluster, |command| match command {
+    let is_aborted = record_aborts(&cluster, |command| match command {
         Command::SnapshotChunk(chunk) if chunk.index == 1 => Fault::Silence,
         _ => Fault::None,
     });
     let error = cluster.client().journal("account").unwrap().save_snapshot(snapshot(1, vec![1; 600_000])).await.unwrap_err();
     assert!(error.to_string().contains("524288 of 600000 bytes"), "{error}");
-    assert!(is_withdrawn.load(Ordering::Relaxed));
+    assert!(is_aborted.load(Ordering::Relaxed));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_snapshot_that_was_saved_unbeknown_stays_whole() {
+async fn abort_after_a_lost_response_keeps_the_saved_snapshot() {
     let cluster = MemoryCairn::new();
     let journal = cluster.client().journal("account").unwrap();
-    let is_withdrawn =
-        noting_withdrawals(
+    let is_aborted =
+        record_aborts(
             &cluster,
             |command| {
                 if matches!(command, Command::SaveSnapshot(_)) { Fault::LoseAnswer } else { Fault::None }
@@ -157,12 +162,12 @@ async fn a_large_snapshot_that_was_saved_unbeknown_stays_whole() {
         );
     let error = journal.save_snapshot(snapshot(1, pattern(600_000))).await.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error}");
-    assert!(is_withdrawn.load(Ordering::Relaxed));
+    assert!(is_aborted.load(Ordering::Relaxed));
     assert!(journal.load_snapshot(Criteria::LATEST).await.unwrap().unwrap().bytes == pattern(600_000));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_asks_for_events_which_are_not_there_waits_in_vain_as_at_a_node() {
+async fn at_least_read_of_missing_events_times_out() {
     let journal = MemoryCairn::new().client().journal("view").unwrap();
     journal.save_snapshot(snapshot(100, pattern(3))).await.unwrap();
     let at_least = |number| journal.clone().with_freshness(Freshness::AtLeast(number));
@@ -172,7 +177,7 @@ async fn a_read_that_asks_for_events_which_are_not_there_waits_in_vain_as_at_a_n
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_goes_on_after_lost_requests_and_lost_answers() {
+async fn upload_survives_lost_requests_and_responses() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let mut count = 0;
@@ -189,13 +194,13 @@ async fn an_upload_goes_on_after_lost_requests_and_lost_answers() {
     });
     let journal = cairn.journal("account").unwrap();
     let saved = journal.save_snapshot(snapshot(1, pattern(3_000_000))).await.unwrap();
-    assert_eq!(saved.save_number.0, 1, "saved once, whatever was tried again");
+    assert_eq!(saved.save_number.0, 1, "saved once despite the retries");
     let loaded = journal.load_snapshot(Criteria::LATEST).await.unwrap().unwrap();
     assert!(loaded.bytes == pattern(3_000_000));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_whose_save_is_refused_as_incomplete_is_completed() {
+async fn upload_is_resumed_when_its_save_is_rejected_as_incomplete() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let mut refusals = 0;
@@ -213,7 +218,7 @@ async fn an_upload_whose_save_is_refused_as_incomplete_is_completed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_many_large_snapshots_saved_at_once_four_are_on_their_way() {
+async fn at_most_four_uploads_run_concurrently() {
     let cluster = MemoryCairn::new();
     let journals = journals_in(&cluster.client(), 0, 20).await;
     let most = Arc::new(AtomicUsize::new(0));
@@ -231,11 +236,11 @@ async fn of_many_large_snapshots_saved_at_once_four_are_on_their_way() {
     for saved in futures::future::join_all(saving).await {
         saved.unwrap();
     }
-    assert!((1..=4).contains(&most.load(Ordering::Relaxed)), "{most:?} at once");
+    assert!((1..=4).contains(&most.load(Ordering::Relaxed)), "{most:?} concurrent uploads");
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_snapshots_that_their_shard_does_not_take_hold_up_none_to_another_shard() {
+async fn stalled_uploads_do_not_block_another_shard() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let shards = cairn.shards().await.unwrap();
@@ -250,12 +255,12 @@ async fn large_snapshots_that_their_shard_does_not_take_hold_up_none_to_another_
     tokio::select! {
         biased;
         saved = saving => assert_eq!(saved.unwrap().save_number.0, 1),
-        _ = waiting => panic!("their shard takes none"),
+        _ = waiting => panic!("the stalled shard accepts no saves"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_snapshot_waits_while_its_shard_has_too_many_uploads() {
+async fn large_save_waits_while_the_shard_has_too_many_uploads() {
     let cluster = MemoryCairn::new();
     let mut refusals = 0;
     cluster.inject(move |command| match command {
@@ -271,9 +276,9 @@ async fn a_large_snapshot_waits_while_its_shard_has_too_many_uploads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_saves_at_once_than_the_rules_remember_are_all_made() {
+async fn concurrent_saves_beyond_the_deduplication_window_all_succeed() {
     let cluster = MemoryCairn::new();
-    // One client has one on its way at a time.
+    // Use separate clients, because one client serializes its saves.
     let journals: Vec<_> = (1..=18).map(|_| cluster.client().journal("account").unwrap()).collect();
     let saving = journals.iter().zip(1..).map(|(journal, number)| journal.save_snapshot(snapshot(number, vec![1])));
     for saved in futures::future::join_all(saving).await {
@@ -283,7 +288,7 @@ async fn more_saves_at_once_than_the_rules_remember_are_all_made() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_saves_at_one_number_that_are_under_way_together_the_last_one_stays() {
+async fn last_concurrent_save_at_one_number_wins() {
     let cluster = MemoryCairn::new();
     let journal = cluster.client().journal("account").unwrap();
     let mut is_first = true;
@@ -299,7 +304,7 @@ async fn of_saves_at_one_number_that_are_under_way_together_the_last_one_stays()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_that_nobody_polls_holds_up_none_behind_it() {
+async fn unpolled_save_does_not_block_later_saves() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let mut first = std::pin::pin!(journal.save_snapshot(snapshot(1, pattern(2_000_000))));
     assert!(futures::poll!(first.as_mut()).is_pending());
@@ -309,7 +314,7 @@ async fn a_save_that_nobody_polls_holds_up_none_behind_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_that_never_ends_holds_up_none_behind_it_once_it_is_dropped() {
+async fn dropping_a_stalled_save_unblocks_later_saves() {
     let cluster = MemoryCairn::new();
     cluster.inject(|command| match command {
         Command::SaveSnapshot(save) if save.sequence_number == SequenceNumber(1) => Fault::Silence,
@@ -317,13 +322,13 @@ async fn a_save_that_never_ends_holds_up_none_behind_it_once_it_is_dropped() {
     });
     let journal = cluster.client().journal("account").unwrap();
     let endless = journal.clone().with_deadline(Duration::MAX);
-    let given_up = tokio::time::timeout(Duration::from_secs(60), endless.save_snapshot(snapshot(1, vec![1]))).await;
-    assert!(given_up.is_err(), "{given_up:?}");
+    let timed_out = tokio::time::timeout(Duration::from_secs(60), endless.save_snapshot(snapshot(1, vec![1]))).await;
+    assert!(timed_out.is_err(), "{timed_out:?}");
     journal.save_snapshot(snapshot(2, vec![2])).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_that_breaks_begins_anew_and_half_a_snapshot_is_never_given_out() {
+async fn interrupted_load_restarts_and_never_returns_a_partial_snapshot() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().deadline(Duration::from_secs(5)).build().unwrap();
     let journal = cairn.journal("account").unwrap();
@@ -337,7 +342,7 @@ async fn a_load_that_breaks_begins_anew_and_half_a_snapshot_is_never_given_out()
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_four_bounds_choose_and_the_caller_s_timestamp_is_kept() {
+async fn criteria_apply_all_four_bounds_and_timestamps_are_preserved() {
     let cairn = MemoryCairn::new().client();
     let journal = cairn.journal("account").unwrap();
     for number in 1..=5 {
@@ -363,7 +368,7 @@ async fn all_four_bounds_choose_and_the_caller_s_timestamp_is_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timestamp_of_zero_is_one_like_any_other() {
+async fn timestamp_zero_is_not_a_wildcard() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     for (number, timestamp) in [(1, 0), (2, 7)] {
         journal.save_snapshot(NewSnapshot { timestamp: Some(timestamp), ..snapshot(number, vec![1]) }).await.unwrap();
@@ -373,13 +378,13 @@ async fn a_timestamp_of_zero_is_one_like_any_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retried_deletion_spares_what_was_saved_meanwhile() {
+async fn retried_deletion_spares_later_saves() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let journal = cairn.journal("account").unwrap();
     journal.save_snapshot(snapshot(1, vec![1])).await.unwrap();
     let is_saved = Arc::new(AtomicBool::new(false));
-    cluster.inject(retried_after_a_foreign_one(is_saved.clone(), |command| matches!(command, Command::DeleteSnapshots(_))));
+    cluster.inject(retry_after_other_command(is_saved.clone(), |command| matches!(command, Command::DeleteSnapshots(_))));
     let deleting = journal.clone();
     let deleting = tokio::spawn(async move { deleting.delete_snapshots(Criteria::LATEST).await });
     while !journal.snapshots(Criteria::LATEST).await.unwrap().is_empty() {
@@ -393,7 +398,7 @@ async fn a_retried_deletion_spares_what_was_saved_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_of_one_cluster_in_memory_draw_names_of_their_own() {
+async fn memory_clients_generate_distinct_ids() {
     let cluster = MemoryCairn::new();
     let (first, second) = (cluster.client().journal("account").unwrap(), cluster.client().journal("account").unwrap());
     first.save_snapshot(snapshot(1, vec![1])).await.unwrap();
@@ -404,7 +409,7 @@ async fn clients_of_one_cluster_in_memory_draw_names_of_their_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_over_the_limits_is_refused_by_name() {
+async fn oversized_snapshot_error_names_the_field() {
     let cairn = MemoryCairn::new().client();
     let journal = cairn.journal("account").unwrap();
     let long = Payload { manifest: "m".repeat(4097), ..Payload::default() };
@@ -416,7 +421,7 @@ async fn a_snapshot_over_the_limits_is_refused_by_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn saves_of_many_clients_at_one_number_all_succeed_and_the_last_one_stays() {
+async fn saves_of_many_clients_at_one_number_all_succeed_and_the_last_wins() {
     let cluster = MemoryCairn::new();
     let journals = Vec::from_iter((0..20).map(|_| cluster.client().journal("account").unwrap()));
     let saving = journals.iter().zip(0..).map(|(journal, client)| journal.save_snapshot(snapshot(1, vec![client])));
@@ -427,7 +432,7 @@ async fn saves_of_many_clients_at_one_number_all_succeed_and_the_last_one_stays(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_that_is_overtaken_while_its_tries_are_lost_is_stored_once_behind_the_other() {
+async fn save_overtaken_during_lost_attempts_is_stored_once_after_the_other() {
     let cluster = MemoryCairn::new();
     let (is_due, mut first) = (Arc::new(AtomicBool::new(false)), None);
     let may_arrive = is_due.clone();
@@ -451,9 +456,9 @@ async fn a_save_that_is_overtaken_while_its_tries_are_lost_is_stored_once_behind
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_whose_id_names_another_one_is_refused_at_once() {
+async fn save_with_a_duplicate_id_is_rejected_immediately() {
     let cluster = MemoryCairn::new();
-    // With one seed they draw the same ids.
+    // With the same seed, both clients generate the same ids.
     let [first, second] = [(); 2].map(|()| cluster.builder().seed(7).build().unwrap().journal("account").unwrap());
     first.save_snapshot(snapshot(1, vec![1])).await.unwrap();
     let refused = second.save_snapshot(snapshot(2, vec![2])).await;
@@ -461,7 +466,7 @@ async fn a_save_whose_id_names_another_one_is_refused_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_whose_id_is_that_of_an_old_snapshot_is_not_sent_again_and_again() {
+async fn save_with_the_id_of_an_old_snapshot_is_not_retried() {
     let cluster = MemoryCairn::new();
     let [first, second] = [(); 2].map(|()| cluster.builder().seed(7).build().unwrap().journal("account").unwrap());
     for number in 1..=20 {
@@ -473,22 +478,22 @@ async fn a_save_whose_id_is_that_of_an_old_snapshot_is_not_sent_again_and_again(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_program_can_wait_for_the_withdrawal_of_a_save_that_it_has_dropped() {
+async fn uploads_ended_waits_for_the_abort_of_a_dropped_save() {
     let cluster = MemoryCairn::new();
-    let is_withdrawn = noting_withdrawals(&cluster, |command| match command {
+    let is_aborted = record_aborts(&cluster, |command| match command {
         Command::SaveSnapshot(_) => Fault::Silence,
         _ => Fault::None,
     });
     let cairn = cluster.client();
     let journal = cairn.journal("account").unwrap();
     tokio::time::timeout(Duration::from_millis(100), journal.save_snapshot(snapshot(1, vec![1; 600_000]))).await.unwrap_err();
-    assert!(!is_withdrawn.load(Ordering::Relaxed));
+    assert!(!is_aborted.load(Ordering::Relaxed));
     cairn.uploads_ended().await;
-    assert!(is_withdrawn.load(Ordering::Relaxed));
+    assert!(is_aborted.load(Ordering::Relaxed));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_that_is_overtaken_again_and_again_has_failed_unless_a_try_of_it_was_lost() {
+async fn repeatedly_overtaken_save_fails_definitely_unless_an_attempt_was_lost() {
     let saves = SaveNumber(1);
     let saved_after = async |first: Option<Fault>| {
         let (cluster, mut first) = (MemoryCairn::new(), first);
@@ -501,7 +506,7 @@ async fn a_save_that_is_overtaken_again_and_again_has_failed_unless_a_try_of_it_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_whose_chunks_are_missing_behind_a_lost_answer_is_unknown() {
+async fn incomplete_upload_after_a_lost_response_is_unknown() {
     let (cluster, mut first) = (MemoryCairn::new(), Some(Fault::LoseAnswer));
     cluster.inject(move |command| match command {
         Command::SaveSnapshot(_) => {
@@ -514,7 +519,7 @@ async fn a_save_whose_chunks_are_missing_behind_a_lost_answer_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_that_is_forgotten_behind_a_lost_answer_is_not_made_anew() {
+async fn forgotten_save_after_a_lost_response_is_not_retried() {
     let cluster = MemoryCairn::new();
     let mut faults = [Fault::LoseAnswer, Fault::Refuse(Box::new(Refusal::Forgotten.into()))].into_iter();
     cluster.inject(move |_| faults.next().unwrap_or(Fault::None));

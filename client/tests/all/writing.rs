@@ -1,5 +1,5 @@
-//! Writing through failures, against the real rules in memory. Time stands still unless everybody waits, so that deadlines cost
-//! nothing.
+//! Writes under faults, against the in-memory cluster. The clock is paused and advances only when all tasks are idle, so
+//! deadlines take no real time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use cairn_machine::Command;
 use crate::common::{events, fault_writes, first_write, numbered, payloads, slow_connector};
 
 #[tokio::test(start_paused = true)]
-async fn events_come_back_as_they_were_written() {
+async fn events_round_trip() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     let payload = Payload { serializer_id: 17, manifest: "m".to_owned(), bytes: "bytes".into() };
@@ -41,16 +41,16 @@ async fn events_come_back_as_they_were_written() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn several_atomic_writes_of_one_request_are_told_apart() {
+async fn atomic_writes_in_one_request_get_separate_results() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     let appended = writer.write(vec![vec!["a".into(), "b".into()], vec!["c".into()]]).await.unwrap();
     assert_eq!(appended.iter().map(|one| (one.first.0, one.last.0, one.previous.0)).collect::<Vec<_>>(), [(1, 2, 0), (3, 3, 2)]);
 }
 
-/// As many small events as one write may hold: read all at once they would take a node a hundred megabytes.
+/// The most small events that one write can hold. Decoding them all at once would take a node 100 MB.
 #[tokio::test(start_paused = true)]
-async fn a_write_of_hundreds_of_thousands_of_events_is_stored_beside_others() {
+async fn write_of_400_000_events_is_stored_alongside_others() {
     const ATOMIC_WRITES: u64 = 40;
     const EVENTS: u64 = 10_000;
     let cairn = MemoryCairn::new().client();
@@ -69,11 +69,11 @@ async fn a_write_of_hundreds_of_thousands_of_events_is_stored_beside_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_asked_for_again_and_the_write_is_stored_once() {
+async fn write_with_a_lost_response_is_retried_and_stored_once() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    let seen = fault_writes(&cluster, |place| if place % 2 == 0 { Fault::LoseAnswer } else { Fault::None });
+    let seen = fault_writes(&cluster, |index| if index % 2 == 0 { Fault::LoseAnswer } else { Fault::None });
     for text in numbered(10) {
         writer.append(text).await.unwrap();
     }
@@ -82,11 +82,11 @@ async fn a_lost_answer_is_asked_for_again_and_the_write_is_stored_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_request_is_sent_again() {
+async fn lost_request_is_resent() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    fault_writes(&cluster, |place| if place % 3 == 0 { Fault::LoseRequest } else { Fault::None });
+    fault_writes(&cluster, |index| if index % 3 == 0 { Fault::LoseRequest } else { Fault::None });
     for text in numbered(10) {
         writer.append(text).await.unwrap();
     }
@@ -94,11 +94,11 @@ async fn a_lost_request_is_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unanswered_request_goes_elsewhere_after_the_attempt_timeout() {
+async fn unanswered_request_is_retried_after_the_attempt_timeout() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().attempt_timeout(Duration::from_secs(2)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    fault_writes(&cluster, |place| if place == 0 { Fault::Silence } else { Fault::None });
+    fault_writes(&cluster, |index| if index == 0 { Fault::Silence } else { Fault::None });
     let before = tokio::time::Instant::now();
     writer.append("0").await.unwrap();
     assert!((Duration::from_secs(2)..Duration::from_secs(4)).contains(&before.elapsed()));
@@ -106,7 +106,7 @@ async fn an_unanswered_request_goes_elsewhere_after_the_attempt_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_silent_request_does_not_hold_up_those_of_other_journals() {
+async fn stalled_request_does_not_block_other_journals() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let mut silent = cairn.journal("silent").unwrap().claim().await.unwrap();
@@ -125,7 +125,7 @@ async fn one_silent_request_does_not_hold_up_those_of_other_journals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_changes_keep_the_order_with_hundreds_in_flight() {
+async fn order_is_preserved_across_leader_changes_with_hundreds_in_flight() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let names = ["a", "b", "c", "d", "e"];
@@ -153,7 +153,7 @@ async fn leader_changes_keep_the_order_with_hundreds_in_flight() {
             cluster.lead((leader + 2) % 3);
             leader = (leader + 2) % 3;
         }
-        // Writers that wait for their next try would meet no further fault: time stands still while this goes on.
+        // Let the paused clock advance. Otherwise writers in backoff would not retry before the next fault.
         if matches!(round % 60, 10 | 25 | 40 | 45) {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -168,11 +168,11 @@ async fn leader_changes_keep_the_order_with_hundreds_in_flight() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn order_holds_when_answers_and_requests_are_lost_in_the_middle_of_the_window() {
+async fn order_is_preserved_across_losses_in_the_middle_of_the_window() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    fault_writes(&cluster, |place| match place % 7 {
+    fault_writes(&cluster, |index| match index % 7 {
         2 => Fault::LoseRequest,
         4 => Fault::LoseAnswer,
         5 => Fault::Refuse(Box::new(Failure::overloaded("test", Duration::from_millis(3)))),
@@ -192,16 +192,16 @@ async fn order_holds_when_answers_and_requests_are_lost_in_the_middle_of_the_win
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_stored_over_a_write_that_was_turned_away() {
+async fn no_write_overtakes_one_rejected_for_overload() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
-    for turned_away in [0, 3, 9] {
-        let name = format!("account-{turned_away}");
+    for rejected_index in [0, 3, 9] {
+        let name = format!("account-{rejected_index}");
         let mut writer = cairn.journal(&name).unwrap().claim().await.unwrap();
-        // Those behind it reach the leader in the same message, and it takes what the rules let it take.
-        fault_writes(&cluster, move |place| {
+        // The later writes reach the leader in the same message, so only the state machine can reject them.
+        fault_writes(&cluster, move |index| {
             let overloaded = || Fault::Refuse(Box::new(Failure::overloaded("test", Duration::from_millis(3))));
-            if place == turned_away { overloaded() } else { Fault::None }
+            if index == rejected_index { overloaded() } else { Fault::None }
         });
         let mut waiting = Vec::new();
         for text in numbered(10) {
@@ -214,18 +214,18 @@ async fn nothing_is_stored_over_a_write_that_was_turned_away() {
     }
 }
 
-/// A client, and its writer of "account", whose first writes find the disks full.
+/// Returns a client and its writer of "account". The first `writes` writes are rejected as read-only.
 async fn with_full_disks_for(writes: usize) -> (Cairn, cairn_client::JournalWriter) {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let writer = cairn.journal("account").unwrap().claim().await.unwrap();
     let full = || Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "the disks are full")));
-    fault_writes(&cluster, move |place| if place < writes { full() } else { Fault::None });
+    fault_writes(&cluster, move |index| if index < writes { full() } else { Fault::None });
     (cairn, writer)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_said_at_once_and_nothing_is_given_up() {
+async fn full_disk_is_reported_immediately_and_the_writer_stays_usable() {
     let (_cairn, mut writer) = with_full_disks_for(3).await;
     assert!(matches!(writer.append("0").await, Err(Error::ReadOnly { .. })));
     let (first, second) = (writer.submit("1").await.unwrap(), writer.submit("2").await.unwrap());
@@ -235,7 +235,7 @@ async fn a_full_disk_is_said_at_once_and_nothing_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_write_takes_the_place_of_a_failed_one_before_the_caller_was_told() {
+async fn no_write_replaces_a_failed_one_before_the_failure_is_reported() {
     for fate in ["awaited", "dropped at once", "dropped later"] {
         let (cairn, mut writer) = with_full_disks_for(1).await;
         let deposit = Some(writer.submit("deposited").await.unwrap()).filter(|_| fate != "dropped at once");
@@ -243,7 +243,7 @@ async fn no_write_takes_the_place_of_a_failed_one_before_the_caller_was_told() {
         let mut is_refused = async || matches!(writer.append("withdrew").await, Err(Error::ReadOnly { .. }));
         assert!(is_refused().await, "{fate}");
         if let Some(deposit) = deposit {
-            assert!(is_refused().await, "as long as it can be asked: {fate}");
+            assert!(is_refused().await, "writes are rejected while the failure can still be awaited: {fate}");
             if fate == "awaited" {
                 assert!(matches!(deposit.await, Err(Error::ReadOnly { .. })));
             } else {
@@ -257,7 +257,7 @@ async fn no_write_takes_the_place_of_a_failed_one_before_the_caller_was_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_claim_fences_the_writer_and_says_who_it_is() {
+async fn newer_claim_fences_the_writer_and_the_error_names_the_new_one() {
     let cairn = MemoryCairn::new().client();
     let journal = cairn.journal("account").unwrap();
     let mut old = journal.claim().await.unwrap();
@@ -272,7 +272,7 @@ async fn a_newer_claim_fences_the_writer_and_says_who_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conflict_says_the_highest_number_and_ends_those_behind_it() {
+async fn conflict_reports_the_highest_number_and_fails_later_writes() {
     let cairn = MemoryCairn::new().client();
     let journal = cairn.journal("account").unwrap();
     let name = WriterId::new("importer").unwrap();
@@ -291,7 +291,7 @@ async fn a_conflict_says_the_highest_number_and_ends_those_behind_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_number_that_no_event_can_have_is_refused() {
+async fn out_of_range_sequence_number_is_rejected() {
     let cairn = MemoryCairn::new().client();
     let event = |number: u64| Event { sequence_number: SequenceNumber(number), ..Event::default() };
     let write = |number: u64| Write {
@@ -310,7 +310,7 @@ async fn a_number_that_no_event_can_have_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_same_writer_sending_the_same_events_again_gets_the_first_answer() {
+async fn resending_the_same_events_returns_the_original_reply() {
     let cairn = MemoryCairn::new().client();
     let event = |number: u64| Event {
         sequence_number: SequenceNumber(number),
@@ -328,14 +328,14 @@ async fn the_same_writer_sending_the_same_events_again_gets_the_first_answer() {
     assert_eq!(first.outcomes.len(), 2);
     assert!(first.outcomes.iter().all(|outcome| matches!(outcome, WriteOutcome::Stored { .. })));
     assert_eq!(cairn.write(&write).await.unwrap(), first);
-    // An empty write is a check of what it expects.
+    // An empty write only checks `after`.
     let check = |after| Write { after: Some(SequenceNumber(after)), atomic_writes: Vec::new(), ..write.clone() };
     assert_eq!(cairn.write(&check(5)).await.unwrap().highest, SequenceNumber(5));
     assert!(matches!(cairn.write(&check(4)).await, Err(Error::Conflict { highest: SequenceNumber(5), .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_atomic_write_over_a_limit_takes_the_others_with_it_only_where_a_number_is_expected() {
+async fn oversized_atomic_write_fails_the_others_only_if_after_is_set() {
     use WriteOutcome::{Refused, Stored};
 
     let cairn = MemoryCairn::new().client();
@@ -363,7 +363,7 @@ async fn an_atomic_write_over_a_limit_takes_the_others_with_it_only_where_a_numb
 }
 
 #[tokio::test(start_paused = true)]
-async fn input_over_a_limit_is_refused_before_it_is_numbered() {
+async fn input_over_a_limit_is_rejected_before_it_is_numbered() {
     let cairn = MemoryCairn::new().client();
     assert!(matches!(cairn.journal(" "), Err(Error::Invalid { .. })));
     assert!(matches!(cairn.journal("x".repeat(1025)), Err(Error::Invalid { .. })));
@@ -383,20 +383,20 @@ async fn input_over_a_limit_is_refused_before_it_is_numbered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_write_that_the_client_lets_pass_is_within_the_server_s_limits() {
+async fn server_accepts_every_write_that_passes_client_validation() {
     let cairn = MemoryCairn::new().client();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    let mut room = 4 * 1024 * 1024;
-    // The largest payload that the client takes: whatever framing costs, the server takes it too.
-    while writer.append(vec![7; room]).await.is_err_and(|error| matches!(error, Error::Invalid { .. })) {
-        room -= 1;
+    let mut payload_bytes = 4 * 1024 * 1024;
+    // Find the largest payload that the client accepts. The server must accept it too, whatever the framing overhead.
+    while writer.append(vec![7; payload_bytes]).await.is_err_and(|error| matches!(error, Error::Invalid { .. })) {
+        payload_bytes -= 1;
     }
-    assert!(room > 4 * 1024 * 1024 - 64);
+    assert!(payload_bytes > 4 * 1024 * 1024 - 64);
     assert_eq!(writer.append_all(vec!["x"; 10_000]).await.unwrap().last, SequenceNumber(10_001));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_in_flight_is_bounded() {
+async fn bytes_in_flight_are_bounded() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().in_flight_bytes_max(8 * 1024 * 1024).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
@@ -407,7 +407,7 @@ async fn what_is_in_flight_is_bounded() {
             waiting.push(writer.submit(vec![0; 1024 * 1024]).await.unwrap());
         }
     };
-    // Stops by itself: what comes after the bound waits.
+    // The loop blocks once the limit is reached.
     assert!(tokio::time::timeout(Duration::from_secs(1), submitting).await.is_err());
     assert_eq!(waiting.len(), 7);
     cluster.lead(0);
@@ -417,7 +417,7 @@ async fn what_is_in_flight_is_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_whose_answer_is_lost_is_made_once() {
+async fn claim_with_a_lost_response_is_applied_once() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let mut lost = 0;
@@ -433,7 +433,7 @@ async fn a_claim_whose_answer_is_lost_is_made_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_claimants_at_once_each_get_an_epoch_of_their_own() {
+async fn concurrent_claims_get_distinct_epochs() {
     let cairn = MemoryCairn::new().client();
     let claims = (0..8).map(|_| {
         let journal = cairn.journal("account").unwrap();
@@ -447,7 +447,7 @@ async fn many_claimants_at_once_each_get_an_epoch_of_their_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_endpoint_leads_to_the_others() {
+async fn any_endpoint_is_enough_to_discover_the_cluster() {
     let cluster = MemoryCairn::with_nodes(3);
     cluster.lead(2);
     cluster.stop(0);
@@ -459,8 +459,8 @@ async fn any_endpoint_leads_to_the_others() {
 }
 
 #[tokio::test]
-async fn an_address_where_nobody_listens_is_unavailable() {
-    // No port that the system lends: one of those may be somebody's by now.
+async fn address_without_a_listener_is_unavailable() {
+    // Not an ephemeral port, which another process might be using.
     let builder = Cairn::builder().endpoints(["127.0.0.1:1"]).deadline(Duration::from_millis(100));
     assert!(matches!(builder.connect().await, Err(Error::Unavailable { .. })));
     for endpoint in ["", "localhost", "http://127.0.0.1:7101", "127.0.0.1:7101/x"] {
@@ -470,7 +470,7 @@ async fn an_address_where_nobody_listens_is_unavailable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_function_that_connects_is_a_connector() {
+async fn closure_can_be_a_connector() {
     let cluster = MemoryCairn::new();
     let inner = cluster.clone();
     let connector = move |address: String| inner.connect(address);
@@ -479,12 +479,12 @@ async fn any_function_that_connects_is_a_connector() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_that_queue_for_longer_than_a_try_may_take_are_sent_once_and_stored() {
+async fn writes_queued_longer_than_the_attempt_timeout_are_sent_once_and_stored() {
     const WRITES: u32 = 32;
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().connector(slow_connector(&cluster, 16 * 1024, Arc::default())).connect().await.unwrap();
     let seen = fault_writes(&cluster, |_| Fault::None);
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let write = |number: u32| {
         let write = first_write(number, Payload { bytes: vec![7; 1 << 20].into(), ..Payload::default() });
         let cairn = cairn.clone();
@@ -493,13 +493,13 @@ async fn writes_that_queue_for_longer_than_a_try_may_take_are_sent_once_and_stor
     for written in futures::future::join_all((0..WRITES).map(write)).await {
         assert!(matches!(written.unwrap().outcomes[..], [WriteOutcome::Stored { .. }]));
     }
-    assert!(begun.elapsed() > Duration::from_secs(10), "a try may take 5 s");
+    assert!(started.elapsed() > Duration::from_secs(10), "the run must outlast the 5 s attempt timeout");
     assert_eq!(seen.load(Ordering::Relaxed), WRITES as usize);
 }
 
-/// With several threads, and with real time: what the other tests cannot see.
+/// Uses several threads and real time, to catch races that the other tests cannot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn many_writers_on_many_threads_survive_breaks() {
+async fn many_writers_on_many_threads_survive_connection_failures() {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.client();
     let writing = (0..48).map(|writer| {

@@ -1,4 +1,4 @@
-//! What the router finds out by itself, and what it makes of an answer.
+//! Tests of background discovery and error classification in the router.
 
 use super::*;
 use crate::Cairn;
@@ -8,7 +8,7 @@ async fn client_of_changing_members(cluster: &MemoryCairn) -> Cairn {
     Cairn::builder().endpoints(cluster.addresses()).connector(cluster.clone()).connect().await.unwrap()
 }
 
-async fn assert_learns_by_itself(client: &Cairn, cluster: &MemoryCairn, leader: u16) {
+async fn assert_discovers_leader(client: &Cairn, cluster: &MemoryCairn, leader: u16) {
     cluster.lead(leader);
     tokio::time::sleep(MEMBERS_INTERVAL + STATUS_TIMEOUT).await;
     let known = client.router().address_of(&Target::Shard(ShardId(0)));
@@ -16,11 +16,11 @@ async fn assert_learns_by_itself(client: &Cairn, cluster: &MemoryCairn, leader: 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_nodes_are_asked_from_time_to_time_though_nothing_fails_and_no_more_once_the_client_is_gone() {
+async fn membership_is_refreshed_periodically_until_the_client_is_dropped() {
     let cluster = MemoryCairn::with_nodes(3);
     let client = client_of_changing_members(&cluster).await;
     for leader in [1, 2] {
-        assert_learns_by_itself(&client, &cluster, leader).await;
+        assert_discovers_leader(&client, &cluster, leader).await;
     }
     let router = Arc::downgrade(client.router());
     drop(client);
@@ -28,18 +28,18 @@ async fn the_nodes_are_asked_from_time_to_time_though_nothing_fails_and_no_more_
 }
 
 #[test]
-fn they_are_asked_so_on_the_next_runtime_too() {
+fn membership_refresh_restarts_on_a_new_runtime() {
     let run = || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let cluster = MemoryCairn::with_nodes(3);
     let client = run().block_on(client_of_changing_members(&cluster));
     run().block_on(async {
         client.journal("a").unwrap().highest().await.unwrap();
-        assert_learns_by_itself(&client, &cluster, 1).await;
+        assert_discovers_leader(&client, &cluster, 1).await;
     });
 }
 
 #[test]
-fn a_round_does_not_wait_for_the_moment_to_which_the_clock_of_an_earlier_runtime_has_leapt() {
+fn discovery_ignores_a_clock_jump_on_an_earlier_runtime() {
     let run = || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let client = MemoryCairn::new().client();
     run().block_on(async {
@@ -50,20 +50,20 @@ fn a_round_does_not_wait_for_the_moment_to_which_the_clock_of_an_earlier_runtime
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_obstacle_is_told_until_a_round_meets_none() {
+async fn discovery_error_is_reported_until_a_round_succeeds() {
     let cluster = MemoryCairn::new();
     let client = cluster.client();
     cluster.stop(0);
     drop(client.router().refresh().await);
-    assert!(client.router().obstacle("nobody leads").contains(&cluster.addresses()[0]));
+    assert!(client.router().obstacle("no leader").contains(&cluster.addresses()[0]));
     cluster.start(0);
     drop(client.router().refresh().await);
-    assert_eq!(client.router().obstacle("nobody leads"), "nobody leads");
+    assert_eq!(client.router().obstacle("no leader"), "no leader");
 }
 
 #[test]
-fn an_answer_about_its_own_try_says_nothing_of_an_earlier_one() {
-    for (reason, is_of_this_try) in [
+fn attempt_level_rejection_leaves_an_earlier_attempt_unknown() {
+    for (reason, is_attempt_level) in [
         (Reason::Unsafe, true),
         (Reason::ReadOnly, true),
         (Reason::TooMany, true),
@@ -72,6 +72,6 @@ fn an_answer_about_its_own_try_says_nothing_of_an_earlier_one() {
     ] {
         let failure = Failure::new(reason, "test");
         assert!(!matches!(final_error(&failure, false), Error::Unknown { .. }));
-        assert_eq!(matches!(final_error(&failure, true), Error::Unknown { .. }), is_of_this_try, "{reason:?}");
+        assert_eq!(matches!(final_error(&failure, true), Error::Unknown { .. }), is_attempt_level, "{reason:?}");
     }
 }

@@ -26,11 +26,11 @@ fn never_within(time: Duration) -> impl Future<Output = Option<()>> + Unpin {
     Box::pin(answer_by(Instant::now() + time, pending()))
 }
 
-/// On a task that nothing else wakes.
+/// Measures a wait on a task that nothing else wakes.
 async fn time_of(wait: impl Future<Output = Option<()>> + Send + 'static) -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     assert_eq!(timeout(100 * SECOND, tokio::spawn(wait)).await.expect("it is woken").expect("no panic"), None);
-    begun.elapsed()
+    started.elapsed()
 }
 
 fn listening(woken: &Arc<Woken>) -> WaitTimer {
@@ -39,13 +39,13 @@ fn listening(woken: &Arc<Woken>) -> WaitTimer {
     timer
 }
 
-fn bell_of(timer: &WaitTimer) -> Weak<Bell> {
+fn shared_timer_of(timer: &WaitTimer) -> Weak<SharedTimer> {
     let State::Shared(listener) = &timer.0 else { panic!("it has a timer of its own") };
-    Arc::downgrade(&listener.bell)
+    Arc::downgrade(&listener.shared)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_ends_at_its_deadline_whenever_it_begins_and_however_long_it_is() {
+async fn wait_expires_at_its_deadline_for_any_start_and_duration() {
     let times = [0, 1, 100, 249, 250, 251, 3_000].map(Duration::from_millis);
     let wait = async |begin, time| {
         sleep(begin).await;
@@ -55,44 +55,44 @@ async fn a_wait_ends_at_its_deadline_whenever_it_begins_and_however_long_it_is()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_that_goes_to_another_task_wakes_that() {
+async fn wait_moved_to_another_task_wakes_that_task() {
     let mut wait = never_within(SECOND);
     assert!(poll!(&mut wait).is_pending());
     assert_eq!(time_of(wait).await, SECOND);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_that_is_moved_before_the_bell_is_kept() {
-    let (mut timer, deadline) = (listening(&Arc::default()), Instant::now() + RINGS_AFTER / 2);
-    assert_eq!(time_of(poll_fn(move |context| timer.poll_until(deadline, context).map(|()| None))).await, RINGS_AFTER / 2);
+async fn deadline_moved_before_the_shared_timer_is_honored() {
+    let (mut timer, deadline) = (listening(&Arc::default()), Instant::now() + FIRES_AFTER / 2);
+    assert_eq!(time_of(poll_fn(move |context| timer.poll_until(deadline, context).map(|()| None))).await, FIRES_AFTER / 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn waits_share_a_bell_until_it_rings_and_leave_nothing_behind() {
+async fn waits_share_a_timer_until_it_fires_and_leak_nothing() {
     let woken = Arc::default();
     let (over, unpolled) = (listening(&woken), listening(&Arc::default()));
-    let bell = bell_of(&over);
-    assert!(bell.ptr_eq(&bell_of(&unpolled)));
+    let shared = shared_timer_of(&over);
+    assert!(shared.ptr_eq(&shared_timer_of(&unpolled)));
     drop(over);
     assert_eq!(Arc::strong_count(&woken), 1);
-    sleep(2 * RINGS_AFTER).await;
-    assert!(!bell.ptr_eq(&bell_of(&listening(&woken))));
+    sleep(2 * FIRES_AFTER).await;
+    assert!(!shared.ptr_eq(&shared_timer_of(&listening(&woken))));
     drop(unpolled);
-    assert_eq!(bell.strong_count(), 0);
+    assert_eq!(shared.strong_count(), 0);
 }
 
 #[test]
-fn a_wait_does_not_hang_on_a_runtime_that_stands_still_on_its_thread() {
+fn wait_does_not_use_the_timer_of_an_undriven_runtime() {
     let (still, running) = (runtime(), runtime());
     let _waits = still.block_on(async { listening(&Arc::default()) });
     assert_eq!(running.block_on(async { time_of(never_within(50 * SECOND)).await }), 50 * SECOND);
 }
 
 #[test]
-fn a_runtime_that_ends_wakes_its_waits_and_leaves_no_bell() {
+fn runtime_shutdown_wakes_waits_and_frees_the_shared_timer() {
     let woken = Arc::default();
     let _waits = runtime().block_on(async { listening(&woken) });
     assert!(woken.0.load(Ordering::Relaxed));
-    let bell = runtime().block_on(async { bell_of(&listening(&woken)) });
-    assert_eq!(bell.strong_count(), 0);
+    let shared = runtime().block_on(async { shared_timer_of(&listening(&woken)) });
+    assert_eq!(shared.strong_count(), 0);
 }

@@ -1,4 +1,4 @@
-//! A request as encoded.
+//! The encoded body of a request.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -7,23 +7,23 @@ use bytes::Bytes;
 use cairn_machine::prefetch;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The bytes of a request; cheap to clone.
+/// The bytes of a request. Clones are cheap.
 #[derive(Clone)]
 pub(crate) enum Body {
     Plain(Bytes),
-    /// With the room that they take among those in flight: a copy that waits to leave keeps it, also when its caller has given up.
+    /// Bytes with their admission permit. A clone that is still queued keeps the permit, even after the caller has timed out.
     Admitted(Arc<(Bytes, OwnedSemaphorePermit)>),
 }
 
 impl Body {
-    /// Lets it hold its room from now on, unless it has some.
+    /// Attaches an admission permit, unless the body already has one.
     pub(crate) fn admit(&mut self, permit: OwnedSemaphorePermit) {
         if let Self::Plain(bytes) = self {
             *self = Self::Admitted(Arc::new((std::mem::take(bytes), permit)));
         }
     }
 
-    /// Asks for the memory that dropping it needs.
+    /// Prefetches the memory that dropping the body will touch.
     pub(crate) fn prefetch(&self) {
         self.first().into_iter().for_each(prefetch);
     }

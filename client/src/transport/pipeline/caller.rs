@@ -1,7 +1,7 @@
-//! Who waits for the answer to one request.
+//! A oneshot channel for the response to one request.
 //!
-//! Not a channel of tokio's: that does not tell where its memory is, nor its task's, and both have left the processor's cache when the answer
-//! comes (decision 74).
+//! Tokio's oneshot does not expose the address of its state or of the waiting task. Both have been evicted from the CPU cache
+//! when the response arrives, so this version lets the pipeline prefetch them.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,41 +9,41 @@ use std::task::{Context, Poll, Waker};
 
 use cairn_machine::prefetch_at;
 
-use super::{Answer, Hears, Waiter};
+use super::{AttemptResult, ResponseHandler, Waiter};
 
-/// So much of a task is used whenever it is woken, in bytes, about: what the runtime keeps of it, and the outermost of its futures.
+/// Approximate size of the part of a task that each wakeup touches: the runtime's header and the outermost future.
 const TASK_BYTES: usize = 512;
 
-/// Resolves to the answer; dropped, it gives the request up.
+/// Resolves to the response. Dropping it cancels the request.
 pub(crate) struct Call(Arc<Caller>);
 
 struct Caller(Mutex<State>);
 
 enum State {
     Waits(Waker),
-    Answered(Answer),
+    Responded(AttemptResult),
     Gone,
 }
 
 impl Call {
-    /// With what the pipeline answers it by.
+    /// Returns the future, and the waiter through which the pipeline completes it.
     pub(super) fn new() -> (Self, Waiter) {
         let caller = Arc::new(Caller(Mutex::new(State::Waits(Waker::noop().clone()))));
-        (Self(Arc::clone(&caller)), Waiter { hears: caller, ticket: 0 })
+        (Self(Arc::clone(&caller)), Waiter { handler: caller, ticket: 0 })
     }
 }
 
 impl Future for Call {
-    type Output = Answer;
+    type Output = AttemptResult;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<AttemptResult> {
         let mut state = self.0.lock();
         if let State::Waits(task) = &mut *state {
             task.clone_from(context.waker());
             return Poll::Pending;
         }
-        let State::Answered(answer) = std::mem::replace(&mut *state, State::Gone) else { panic!("polled after its answer") };
-        Poll::Ready(answer)
+        let State::Responded(reply) = std::mem::replace(&mut *state, State::Gone) else { panic!("polled after completion") };
+        Poll::Ready(reply)
     }
 }
 
@@ -59,15 +59,15 @@ impl Caller {
     }
 }
 
-impl Hears for Caller {
-    fn hear(self: Arc<Self>, _: u64, answer: Answer) {
-        let before = std::mem::replace(&mut *self.lock(), State::Answered(answer));
+impl ResponseHandler for Caller {
+    fn on_response(self: Arc<Self>, _: u64, reply: AttemptResult) {
+        let before = std::mem::replace(&mut *self.lock(), State::Responded(reply));
         if let State::Waits(task) = before {
             task.wake();
         }
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_canceled(&self) -> bool {
         matches!(*self.lock(), State::Gone)
     }
 

@@ -1,4 +1,4 @@
-//! A message of the pipeline, made of requests that are encoded already.
+//! A pipeline message assembled from pre-encoded requests.
 
 use bytes::BufMut;
 use cairn_api::v1::PipelineResponse;
@@ -12,7 +12,7 @@ use tonic::codec::{Codec, EncodeBuf, Encoder};
 use super::{Body, RequestKind};
 
 impl RequestKind {
-    /// Its number in a request, as the schema has it.
+    /// The protobuf field number of this request type.
     fn field(self) -> u32 {
         match self {
             Self::Write => WRITE,
@@ -63,7 +63,7 @@ fn request_len(request_id: u64, body: &[u8]) -> usize {
     number_len(request_id.cast_signed()) + length_delimited_len(body.len())
 }
 
-/// Sends frames, receives the generated type.
+/// Encodes [`Frame`]s, and decodes responses into the generated type.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PipelineCodec;
 
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_encodes_to_the_bytes_of_the_generated_message() {
+    fn frame_encoding_matches_the_generated_message() {
         use pipeline_request::request::Kind;
         let write = WriteRequest { persistence_id: "a".repeat(300), after: Some(7), ..Default::default() };
         let claim = ClaimRequest { persistence_id: "b".to_owned(), writer_id: "w".to_owned(), epoch_read: 3 };

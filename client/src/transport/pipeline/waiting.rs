@@ -1,7 +1,7 @@
-//! Who waits for which answer on one pipeline.
+//! The table of in-flight requests on one pipeline.
 //!
-//! Invariant: a request id is in use from the moment when its request goes into a message until its answer comes, also when
-//! nobody waits for that any more.
+//! Invariant: a request id is reserved from the moment the request is added to a message until its response arrives, even if the
+//! request has timed out or been canceled.
 
 use cairn_machine::prefetch;
 use slab::Slab;
@@ -9,15 +9,15 @@ use tokio::time::Instant;
 
 use super::Waiter;
 
-/// The waiters, by request id: their places are used again, so that looking one up is an index.
+/// The waiters, by request id. Ids are reused slab indexes, so a lookup is an array access.
 #[derive(Default)]
 pub(super) struct Waiting {
-    places: Slab<Place>,
+    slots: Slab<Slot>,
     is_closed: bool,
 }
 
-struct Place {
-    /// None if it was given up.
+struct Slot {
+    /// `None` if the request has timed out.
     waiter: Option<Waiter>,
     is_for_leader: bool,
     since: Instant,
@@ -27,47 +27,46 @@ struct Place {
 pub(super) struct NoSuchRequest;
 
 impl Waiting {
-    /// Gives a waiter its request id.
+    /// Registers a waiter and returns its request id.
     pub(super) fn put(&mut self, waiter: Waiter, is_for_leader: bool, since: Instant) -> u64 {
-        self.places.insert(Place { waiter: Some(waiter), is_for_leader, since }) as u64
+        self.slots.insert(Slot { waiter: Some(waiter), is_for_leader, since }) as u64
     }
 
-    /// Takes out who waits for this request; nobody if it was given up.
+    /// Removes a request and returns its waiter, or `None` if it has timed out.
     pub(super) fn take(&mut self, request_id: u64) -> Result<Option<Waiter>, NoSuchRequest> {
         let index = usize::try_from(request_id).map_err(|_| NoSuchRequest)?;
-        Ok(self.places.try_remove(index).ok_or(NoSuchRequest)?.waiter)
+        Ok(self.slots.try_remove(index).ok_or(NoSuchRequest)?.waiter)
     }
 
-    /// Asks for the memory of those who wait for these requests, all at once.
+    /// Prefetches the waiters of these requests in one batch.
     pub(super) fn prefetch(&self, request_ids: impl Iterator<Item = u64> + Clone) {
-        let waiters = request_ids.filter_map(|id| self.places.get(usize::try_from(id).ok()?)?.waiter.as_ref());
-        waiters.clone().for_each(|waiter| prefetch(&*waiter.hears));
-        waiters.for_each(|waiter| waiter.hears.prefetch());
+        let waiters = request_ids.filter_map(|id| self.slots.get(usize::try_from(id).ok()?)?.waiter.as_ref());
+        waiters.clone().for_each(|waiter| prefetch(&*waiter.handler));
+        waiters.for_each(|waiter| waiter.handler.prefetch());
     }
 
-    /// How many requests have no answer.
+    /// The number of requests without a response.
     pub(super) fn count(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
-    /// Whether somebody waits for the answer to a request which only a leader carries out, and which left before a moment.
-    pub(super) fn has_one_for_leader_before(&self, moment: Instant) -> bool {
-        let waits = |place: &Place| place.waiter.as_ref().is_some_and(|waiter| !waiter.hears.is_gone());
-        self.places.iter().any(|(_, place)| place.is_for_leader && place.since < moment && waits(place))
+    /// Whether a caller is still waiting for a command that was sent before `moment`.
+    pub(super) fn has_command_sent_before(&self, moment: Instant) -> bool {
+        let waits = |slot: &Slot| slot.waiter.as_ref().is_some_and(|waiter| !waiter.handler.is_canceled());
+        self.slots.iter().any(|(_, slot)| slot.is_for_leader && slot.since < moment && waits(slot))
     }
 
-    /// Gives up the requests that left before a moment.
-    pub(super) fn give_up_before(&mut self, moment: Instant) -> Vec<Waiter> {
-        self.places.iter_mut().filter(|(_, place)| place.since < moment).filter_map(|(_, place)| place.waiter.take()).collect()
+    /// Times out the requests sent before `moment`, and returns their waiters.
+    pub(super) fn expire_before(&mut self, moment: Instant) -> Vec<Waiter> {
+        self.slots.iter_mut().filter(|(_, slot)| slot.since < moment).filter_map(|(_, slot)| slot.waiter.take()).collect()
     }
 
-    /// Ends it: everybody who waits is given out.
+    /// Closes the table and returns all waiters.
     pub(super) fn close(&mut self) -> Vec<Waiter> {
         self.is_closed = true;
-        std::mem::take(&mut self.places).into_iter().filter_map(|(_, place)| place.waiter).collect()
+        std::mem::take(&mut self.slots).into_iter().filter_map(|(_, slot)| slot.waiter).collect()
     }
 
-    /// Whether it has ended.
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed
     }

@@ -1,5 +1,5 @@
-//! The window against the real rules: requests and answers are lost, held back and come late, deadlines end, and what the window
-//! says about each write is compared with what is stored in the end.
+//! Model-based tests of the window against the real state machine. Requests and responses are lost or delayed, and deadlines
+//! expire. Each reported outcome is then compared with what was stored.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,64 +14,64 @@ use proptest::prelude::*;
 use super::*;
 use crate::write::appended;
 
-/// What happens next.
+/// One step of a test run.
 #[derive(Clone, Copy, Debug)]
-enum Happening {
+enum Action {
     Submit,
-    /// The oldest request in flight is carried out and answered.
-    Answer,
-    /// It is carried out; the answer is lost.
-    LoseAnswer,
-    /// It is held up somewhere, and may be carried out much later.
+    /// The oldest request in flight is applied and gets a response.
+    Respond,
+    /// It is applied, but the response is lost.
+    LoseResponse,
+    /// It is delayed in transit, and may be applied much later.
     LoseRequest,
-    /// The node says that it does not lead.
+    /// The node responds that it is not the leader.
     NotLeader,
-    /// The node says that it does not know the outcome, having carried it out or not.
+    /// The node reports an unknown outcome. The flag says whether it applied the request.
     Unknown(bool),
-    /// The connection breaks: some were carried out, nothing is answered any more.
+    /// The connection fails after this many requests were applied. None gets a response.
     Break(usize),
-    /// A request that was held up arrives.
+    /// A delayed request arrives.
     Late(usize),
     /// Time passes.
     Pass(u64),
-    /// It does while nobody awaits an outcome.
+    /// Time passes while no caller awaits an outcome.
     PassUnwatched(u64),
     /// The disk is full for one request.
     ReadOnly,
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        8 => Just(Happening::Submit),
-        8 => Just(Happening::Answer),
-        2 => Just(Happening::LoseAnswer),
-        2 => Just(Happening::LoseRequest),
-        2 => Just(Happening::NotLeader),
-        1 => any::<bool>().prop_map(Happening::Unknown),
-        1 => (0usize..6).prop_map(Happening::Break),
-        2 => (0usize..6).prop_map(Happening::Late),
-        2 => (0u64..6).prop_map(Happening::Pass),
-        2 => (0u64..12).prop_map(Happening::PassUnwatched),
-        1 => Just(Happening::ReadOnly),
+        8 => Just(Action::Submit),
+        8 => Just(Action::Respond),
+        2 => Just(Action::LoseResponse),
+        2 => Just(Action::LoseRequest),
+        2 => Just(Action::NotLeader),
+        1 => any::<bool>().prop_map(Action::Unknown),
+        1 => (0usize..6).prop_map(Action::Break),
+        2 => (0usize..6).prop_map(Action::Late),
+        2 => (0u64..6).prop_map(Action::Pass),
+        2 => (0u64..12).prop_map(Action::PassUnwatched),
+        1 => Just(Action::ReadOnly),
     ]
 }
 
-/// One request as it travels.
+/// A request in transit.
 #[derive(Clone, Debug)]
-struct Travelling {
+struct InTransit {
     ticket: u64,
     first: SequenceNumber,
     name: u64,
     epoch: u64,
 }
 
-/// The window, the wire, and the server behind it.
+/// The window, the network and the server.
 struct World {
     window: Window,
     store: MemoryStore,
-    wire: VecDeque<Travelling>,
-    held_up: Vec<Travelling>,
-    by_ticket: BTreeMap<u64, Travelling>,
+    wire: VecDeque<InTransit>,
+    delayed: Vec<InTransit>,
+    by_ticket: BTreeMap<u64, InTransit>,
     outcomes: BTreeMap<u64, oneshot::Receiver<Result<Receipt, Error>>>,
     expired: BTreeMap<u64, Error>,
     deadlines: BTreeMap<u64, Instant>,
@@ -112,7 +112,7 @@ impl World {
             window: Window::new(SequenceNumber(1), Knowledge::Certain),
             store,
             wire: VecDeque::new(),
-            held_up: Vec::new(),
+            delayed: Vec::new(),
             by_ticket: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             expired: BTreeMap::new(),
@@ -131,7 +131,7 @@ impl World {
         let deadline = self.now + DEADLINE;
         let last = SequenceNumber(first.0 + events_in(name) - 1);
         let ticket = self.window.push(Entry::new(first, Lasts::One(last), Bytes::new(), deadline, sender));
-        self.by_ticket.insert(ticket, Travelling { ticket, first, name, epoch: self.epoch });
+        self.by_ticket.insert(ticket, InTransit { ticket, first, name, epoch: self.epoch });
         self.outcomes.insert(name, outcome);
         self.deadlines.insert(ticket, deadline);
         if !self.window.is_held() {
@@ -139,13 +139,13 @@ impl World {
         }
     }
 
-    /// What a user does after an error that ended the writer.
+    /// Models `JournalWriter::resume` after an error that stopped the writer.
     fn resume(&mut self) {
         let mut outcomes = Vec::new();
         self.window.abandon(&mut outcomes);
-        self.hand_out(outcomes);
-        // What is in flight goes on its way without anybody who listens.
-        self.held_up.extend(self.wire.drain(..));
+        self.deliver(outcomes);
+        // Requests in flight may still arrive, but their responses are ignored.
+        self.delayed.extend(self.wire.drain(..));
         self.deadlines.clear();
         self.epoch += 1;
         let highest = claim(&mut self.store, self.epoch);
@@ -155,12 +155,12 @@ impl World {
 
     fn send(&mut self, ticket: u64) {
         let entry = &self.window.entries[self.window.index(ticket).unwrap()];
-        assert!(!entry.is_overdue(self.now), "write {ticket} is put in doubt after its deadline");
+        assert!(!entry.is_overdue(self.now), "write {ticket} was resent after its deadline, which makes its outcome unknown");
         self.window.sent(ticket);
         self.wire.push_back(self.by_ticket[&ticket].clone());
     }
 
-    fn apply(&mut self, request: &Travelling) -> WriteOutcome {
+    fn apply(&mut self, request: &InTransit) -> WriteOutcome {
         let events: Vec<Event> = (0..events_in(request.name))
             .map(|ordinal| Event {
                 sequence_number: SequenceNumber(request.first.0 + ordinal),
@@ -182,42 +182,42 @@ impl World {
         }
     }
 
-    fn answer(&mut self, request: &Travelling, outcome: WriteOutcome) {
+    fn respond(&mut self, request: &InTransit, outcome: WriteOutcome) {
         let last = SequenceNumber(request.first.0 + events_in(request.name) - 1);
         match appended(outcome, request.first, last) {
             Ok(first) => {
                 let outcome = self.window.stored(request.ticket, Receipt { first, rest: Vec::new() }, last);
-                self.hand_out(outcome);
+                self.deliver(outcome);
             }
             Err(error) => self.window.failed(request.ticket, Problem::Refused(error)),
         }
     }
 
-    fn fail(&mut self, request: &Travelling, failed: Failed) {
+    fn fail(&mut self, request: &InTransit, failed: Failed) {
         self.window.failed(request.ticket, failed.into());
     }
 
-    fn hand_out(&mut self, outcomes: impl IntoIterator<Item = Outcome>) {
+    fn deliver(&mut self, outcomes: impl IntoIterator<Item = Outcome>) {
         for (waiter, outcome) in outcomes {
             drop(waiter.send(outcome));
         }
     }
 
-    fn happens(&mut self, happening: Happening) {
-        match happening {
-            Happening::Submit => self.submit(),
-            Happening::Late(index) => {
-                if !self.held_up.is_empty() {
-                    let request = self.held_up.remove(index % self.held_up.len());
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Submit => self.submit(),
+            Action::Late(index) => {
+                if !self.delayed.is_empty() {
+                    let request = self.delayed.remove(index % self.delayed.len());
                     self.apply(&request);
                 }
             }
-            Happening::Pass(seconds) => self.pass(Duration::from_secs(seconds)),
-            Happening::PassUnwatched(seconds) => self.now += Duration::from_secs(seconds),
-            Happening::Break(carried_out) => {
-                let requests: Vec<Travelling> = self.wire.drain(..).collect();
+            Action::Pass(seconds) => self.pass(Duration::from_secs(seconds)),
+            Action::PassUnwatched(seconds) => self.now += Duration::from_secs(seconds),
+            Action::Break(applied_count) => {
+                let requests: Vec<InTransit> = self.wire.drain(..).collect();
                 for (index, request) in requests.into_iter().enumerate() {
-                    if index < carried_out {
+                    if index < applied_count {
                         self.apply(&request);
                     }
                     self.fail(&request, Failed::Lost("broken".to_owned()));
@@ -225,38 +225,38 @@ impl World {
             }
             _ => {
                 let Some(request) = self.wire.pop_front() else { return self.recover() };
-                self.lands(&request, happening);
+                self.handle_request(&request, action);
             }
         }
         self.recover();
     }
 
-    fn lands(&mut self, request: &Travelling, happening: Happening) {
-        let answered = |reason| Failed::Answered(Box::new(Failure::new(reason, "test")));
-        match happening {
-            Happening::Answer => {
+    fn handle_request(&mut self, request: &InTransit, action: Action) {
+        let rejected = |reason| Failed::Responded(Box::new(Failure::new(reason, "test")));
+        match action {
+            Action::Respond => {
                 let outcome = self.apply(request);
-                self.answer(request, outcome);
+                self.respond(request, outcome);
             }
-            Happening::LoseAnswer => {
+            Action::LoseResponse => {
                 self.apply(request);
                 self.fail(request, Failed::Lost("lost".to_owned()));
             }
-            Happening::LoseRequest => {
-                self.held_up.push(request.clone());
+            Action::LoseRequest => {
+                self.delayed.push(request.clone());
                 self.fail(request, Failed::Lost("lost".to_owned()));
             }
-            Happening::NotLeader => self.fail(request, answered(Reason::NotLeader)),
-            Happening::ReadOnly => self.fail(request, answered(Reason::ReadOnly)),
-            Happening::Unknown(is_carried_out) => {
-                if is_carried_out {
+            Action::NotLeader => self.fail(request, rejected(Reason::NotLeader)),
+            Action::ReadOnly => self.fail(request, rejected(Reason::ReadOnly)),
+            Action::Unknown(is_applied) => {
+                if is_applied {
                     self.apply(request);
                 } else {
-                    self.held_up.push(request.clone());
+                    self.delayed.push(request.clone());
                 }
-                self.fail(request, answered(Reason::Unknown));
+                self.fail(request, rejected(Reason::Unknown));
             }
-            _ => unreachable!("not about one request"),
+            _ => unreachable!("the action does not apply to a single request"),
         }
     }
 
@@ -269,7 +269,7 @@ impl World {
             if let Some(error) = self.window.expire(ticket, &mut outcomes) {
                 self.expired.insert(self.by_ticket[&ticket].name, error);
             }
-            self.hand_out(outcomes);
+            self.deliver(outcomes);
         }
     }
 
@@ -279,7 +279,7 @@ impl World {
         }
         let mut outcomes = Vec::new();
         let step = self.window.step(self.now, &mut outcomes);
-        self.hand_out(outcomes);
+        self.deliver(outcomes);
         if matches!(step, Step::Resend(_)) {
             for (ticket, _) in self.window.resend() {
                 self.send(ticket);
@@ -287,35 +287,40 @@ impl World {
         }
     }
 
-    /// Lets everything arrive, then compares what was said with what is stored.
-    fn judge(mut self) -> Result<(), TestCaseError> {
+    /// Delivers all outstanding requests, then compares the reported outcomes with the store.
+    fn verify(mut self) -> Result<(), TestCaseError> {
         while !self.wire.is_empty() {
-            self.happens(Happening::Answer);
+            self.perform(Action::Respond);
         }
-        while !self.held_up.is_empty() {
-            self.happens(Happening::Late(0));
+        while !self.delayed.is_empty() {
+            self.perform(Action::Late(0));
         }
         let stored = self.store.replay(&persistence_id(), SequenceNumber(1), SequenceNumber::MAX, usize::MAX).unwrap();
-        let mut places: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+        let mut stored_at: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for event in &stored {
             let name = std::str::from_utf8(&event.event.payload.bytes).unwrap().parse().unwrap();
-            places.entry(name).or_default().push(event.event.sequence_number.0);
+            stored_at.entry(name).or_default().push(event.event.sequence_number.0);
         }
-        let in_order: Vec<u64> = places.values().flatten().copied().collect();
-        prop_assert!(in_order.is_sorted(), "stored in the order of submission: {places:?}");
+        let in_order: Vec<u64> = stored_at.values().flatten().copied().collect();
+        prop_assert!(in_order.is_sorted(), "stored in the order of submission: {stored_at:?}");
         for (name, mut outcome) in self.outcomes {
             let outcome = match self.expired.remove(&name) {
                 Some(error) => Err(error),
                 None => outcome.try_recv().map_err(|_| TestCaseError::fail(format!("write {name} has no outcome")))?,
             };
-            let place = places.get(&name);
+            let stored_numbers = stored_at.get(&name);
             match outcome {
                 Ok(receipt) => {
                     let numbers: Vec<u64> = (receipt.first.first.0..=receipt.first.last.0).collect();
-                    prop_assert_eq!(place, Some(&numbers), "write {} is stored once, whole, where it was said", name);
+                    prop_assert_eq!(
+                        stored_numbers,
+                        Some(&numbers),
+                        "write {} is stored once, completely, at the reported numbers",
+                        name
+                    );
                 }
                 Err(error) if error.is_definite() => {
-                    prop_assert_eq!(place, None, "write {} was said not to be stored: {:?}", name, error);
+                    prop_assert_eq!(stored_numbers, None, "write {} was reported as not stored: {:?}", name, error);
                 }
                 Err(_) => {}
             }
@@ -328,38 +333,38 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_the_window_says_is_what_is_stored(happenings in proptest::collection::vec(happening(), 0..80)) {
+    fn reported_outcomes_match_the_store(actions in proptest::collection::vec(action(), 0..80)) {
         let mut world = World::new();
-        for happening in happenings {
-            world.happens(happening);
+        for action in actions {
+            world.perform(action);
         }
-        world.judge()?;
+        world.verify()?;
     }
 }
 
 #[test]
-fn a_burst_that_is_stored_leaves_its_room() {
+fn window_releases_its_capacity_after_a_burst() {
     let mut world = World::new();
-    for happening in [Happening::Submit, Happening::Answer] {
-        (0..1_000).for_each(|_| world.happens(happening));
+    for action in [Action::Submit, Action::Respond] {
+        (0..1_000).for_each(|_| world.perform(action));
     }
     assert!(world.window.entries.capacity() <= ENTRIES_KEPT_MAX);
 }
 
 #[test]
-fn nothing_but_the_first_refusal_counts() {
+fn only_a_rejection_of_the_first_write_is_final() {
     let mut world = World::new();
     for _ in 0..5 {
-        world.happens(Happening::Submit);
+        world.perform(Action::Submit);
     }
-    // The first is lost, those behind it are refused, as it is missing.
-    world.happens(Happening::LoseRequest);
+    // The first write is lost, so the server rejects the later ones.
+    world.perform(Action::LoseRequest);
     for _ in 0..4 {
-        world.happens(Happening::Answer);
+        world.perform(Action::Respond);
     }
-    assert_eq!(world.wire.len(), 5, "all five go out again");
+    assert_eq!(world.wire.len(), 5, "all five are resent");
     for _ in 0..5 {
-        world.happens(Happening::Answer);
+        world.perform(Action::Respond);
     }
     for outcome in world.outcomes.values_mut() {
         assert!(outcome.try_recv().unwrap().is_ok());
@@ -367,45 +372,45 @@ fn nothing_but_the_first_refusal_counts() {
 }
 
 #[test]
-fn a_refusal_of_an_earlier_round_counts_no_more() {
-    use Happening::{Answer, NotLeader, Submit};
+fn rejection_from_an_earlier_round_is_ignored() {
+    use Action::{NotLeader, Respond, Submit};
     let mut world = World::new();
-    world.happens(Submit);
-    world.happens(Submit);
-    world.happens(NotLeader);
+    world.perform(Submit);
+    world.perform(Submit);
+    world.perform(NotLeader);
     let refused = world.wire.pop_front().unwrap();
     let outcome = world.apply(&refused);
-    world.answer(&refused, outcome);
-    // The connection ends when the first one has gone out again: the second one, refused before, stays behind.
+    world.respond(&refused, outcome);
+    // The connection closes after the first write is resent. The second, which was rejected earlier, is not resent yet.
     let mut outcomes = Vec::new();
     assert!(matches!(world.window.step(world.now, &mut outcomes), Step::Resend(_)));
     let first = world.window.resend()[0].0;
     world.send(first);
     world.window.hold();
-    world.happens(Answer);
-    assert_eq!(world.wire.len(), 1, "the second one goes out again");
-    world.happens(Answer);
+    world.perform(Respond);
+    assert_eq!(world.wire.len(), 1, "the second write is resent");
+    world.perform(Respond);
     for outcome in world.outcomes.values_mut() {
         assert!(outcome.try_recv().unwrap().is_ok());
     }
 }
 
 #[test]
-fn new_writes_wait_behind_those_that_go_out_again() {
+fn new_writes_wait_behind_resent_writes() {
     let mut world = World::new();
-    world.happens(Happening::Submit);
-    world.happens(Happening::Submit);
-    world.happens(Happening::NotLeader);
+    world.perform(Action::Submit);
+    world.perform(Action::Submit);
+    world.perform(Action::NotLeader);
     assert!(world.window.is_held());
-    world.happens(Happening::Submit);
-    assert_eq!(world.wire.len(), 1, "the third waits for the answer to the second");
-    world.happens(Happening::NotLeader);
+    world.perform(Action::Submit);
+    assert_eq!(world.wire.len(), 1, "the third write waits for the response to the second");
+    world.perform(Action::NotLeader);
     let order: Vec<u64> = world.wire.iter().map(|request| request.name).collect();
     assert_eq!(order, [0, 1, 2]);
 }
 
 #[test]
-fn behind_a_write_in_doubt_one_that_is_certainly_not_applied_is_not_sent_after_its_deadline() {
+fn unapplied_write_behind_an_uncertain_one_is_not_sent_after_its_deadline() {
     let mut world = World::new();
     let mut submit_after = |seconds| {
         world.now += Duration::from_secs(seconds);
@@ -416,9 +421,9 @@ fn behind_a_write_in_doubt_one_that_is_certainly_not_applied_is_not_sent_after_i
     let deadlines = [0, 1, 1].map(&mut submit_after);
     world.send(0);
     let first = world.wire.pop_front().unwrap();
-    world.lands(&first, Happening::LoseAnswer);
-    assert_eq!(world.window.deadline(), Some(deadlines[1]), "nobody waits for a connection beyond that");
-    // Nobody looks at their outcomes meanwhile.
+    world.handle_request(&first, Action::LoseResponse);
+    assert_eq!(world.window.deadline(), Some(deadlines[1]), "resending stops at the second write's deadline");
+    // No caller polls the outcomes in the meantime.
     world.now = deadlines[1];
     world.recover();
     assert!(world.wire.is_empty(), "{:?}", world.wire);
@@ -428,15 +433,15 @@ fn behind_a_write_in_doubt_one_that_is_certainly_not_applied_is_not_sent_after_i
     };
 }
 
-/// Once found by the property above: a full disk refuses one write while the next one is held up on its way; had the writer gone on
-/// under the same epoch, the one held up could have been stored behind a later one.
+/// A full disk rejects one write while the next is delayed in transit. If the writer continued in the same epoch, the delayed
+/// write could be stored after a later one.
 #[test]
-fn a_write_that_is_held_up_is_never_stored_behind_a_later_one() {
-    use Happening::{Answer, LoseRequest, ReadOnly, Submit};
+fn delayed_write_is_never_stored_after_a_later_one() {
+    use Action::{LoseRequest, ReadOnly, Respond, Submit};
     let mut world = World::new();
-    for happening in [Submit, Submit, Submit, Answer, Submit, ReadOnly, LoseRequest, Answer, Submit, Submit, Answer, Answer] {
-        world.happens(happening);
+    for action in [Submit, Submit, Submit, Respond, Submit, ReadOnly, LoseRequest, Respond, Submit, Submit, Respond, Respond] {
+        world.perform(action);
     }
-    assert!(world.epoch > 1, "the writer had to claim anew");
-    world.judge().unwrap();
+    assert!(world.epoch > 1, "the writer had to claim again");
+    world.verify().unwrap();
 }

@@ -1,19 +1,19 @@
-//! Nodes that hang in the middle of an answer, with connections that stay whole.
+//! Nodes that stall in the middle of a response while their connections stay open.
 
 use std::time::Duration;
 
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Criteria, NewSnapshot, Payload};
 
-/// Three nodes, of which the first will hang after so many messages of each stream.
-fn hanging(messages: usize) -> (MemoryCairn, Cairn) {
+/// A three-node cluster whose streams stall after `messages` messages.
+fn stalling(messages: usize) -> (MemoryCairn, Cairn) {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.builder().deadline(Duration::from_secs(10)).build().unwrap();
     cluster.silence_streams_after(Some(messages));
     (cluster, cairn)
 }
 
-/// Lets the first node hang for a while, and another one lead then.
+/// Leaves the first node stalled for 1 s, then moves leadership to another.
 async fn lead_elsewhere(cluster: &MemoryCairn) {
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.silence_streams_after(None);
@@ -21,8 +21,8 @@ async fn lead_elsewhere(cluster: &MemoryCairn) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_goes_on_at_the_next_leader() {
-    let (cluster, cairn) = hanging(1);
+async fn recovery_resumes_on_the_next_leader() {
+    let (cluster, cairn) = stalling(1);
     let journal = cairn.journal("account").unwrap();
     journal.claim().await.unwrap().append("0").await.unwrap();
     let (recovered, ()) = tokio::join!(journal.recover().start(), lead_elsewhere(&cluster));
@@ -30,8 +30,8 @@ async fn a_recovery_goes_on_at_the_next_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_is_loaded_from_the_next_leader() {
-    let (cluster, cairn) = hanging(2);
+async fn snapshot_is_loaded_from_the_next_leader() {
+    let (cluster, cairn) = stalling(2);
     let journal = cairn.journal("account").unwrap();
     let payload = Payload { bytes: vec![7; 2_000_000].into(), ..Payload::default() };
     journal.save_snapshot(NewSnapshot { payload, ..NewSnapshot::default() }).await.unwrap();
@@ -40,8 +40,8 @@ async fn a_snapshot_is_loaded_from_the_next_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_without_a_deadline_leaves_a_node_that_hangs_too() {
-    let (cluster, cairn) = hanging(1);
+async fn read_without_a_deadline_abandons_a_stalled_node() {
+    let (cluster, cairn) = stalling(1);
     let journal = cairn.with_deadline(Duration::MAX).journal("account").unwrap();
     let payload = Payload { bytes: vec![7; 2_000_000].into(), ..Payload::default() };
     journal.save_snapshot(NewSnapshot { payload, ..NewSnapshot::default() }).await.unwrap();
@@ -51,6 +51,6 @@ async fn a_read_without_a_deadline_leaves_a_node_that_hangs_too() {
     }
     let reads = async { tokio::join!(journal.load_snapshot(Criteria::LATEST), journal.replay(..).start().collect_all()) };
     let (read, ()) = tokio::join!(tokio::time::timeout(Duration::from_secs(60), reads), lead_elsewhere(&cluster));
-    let (loaded, replayed) = read.expect("both go on elsewhere");
+    let (loaded, replayed) = read.expect("both reads resume on another node");
     assert!(loaded.unwrap().is_some() && replayed.unwrap().len() == 8);
 }

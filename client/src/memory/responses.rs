@@ -1,4 +1,4 @@
-//! Answers of the services in memory, and how they fail where they shall.
+//! Response helpers of the in-memory services, including fault injection.
 
 use std::pin::Pin;
 
@@ -9,18 +9,18 @@ use cairn_machine::StoredEvent;
 use futures::{Stream, StreamExt};
 use tonic::{Response, Status};
 
-use super::world::{StreamEnd, Trouble, World};
+use super::world::{RequestError, StreamEnd, World};
 
-/// Events in one message.
+/// Maximum number of events in one message.
 pub(super) const MESSAGE_EVENTS_MAX: usize = 256;
-/// A message ends with the event with which it reaches so many bytes: far below what a receiver takes, with the largest event too.
+/// A message ends with the event that reaches this size. Even with the largest event, it stays well below the receiver's limit.
 const MESSAGE_BYTES_TARGET: usize = 1024 * 1024;
-/// Bytes of a snapshot in one message.
+/// Snapshot bytes per message.
 const MESSAGE_BYTES: usize = 256 * 1024;
 
 pub(super) type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
-/// A stream that ends where it shall.
+/// Applies the injected stream fault, if any.
 pub(super) fn until_broken<M: Send + 'static>(
     world: &World,
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
@@ -41,29 +41,29 @@ pub(super) fn until_broken<M: Send + 'static>(
     messages.boxed()
 }
 
-/// All messages of a stream in one answer, if they are little and nothing goes wrong.
+/// Packs all messages of a stream into one inline response. Declines if they are too large or one is an error.
 pub(super) fn short_answer(mut messages: impl Iterator<Item = Result<impl prost::Message, Status>>) -> ShortAnswer {
     let mut answer = ShortAnswer::default();
     let is_whole = messages.all(|message| message.is_ok_and(|message| answer.push(&message).is_ok()));
     if is_whole { answer } else { answer.declined() }
 }
 
-/// What the caller of a broken connection sees: a status that no node has written.
+/// The status that a caller sees when its connection fails. It carries no `Failure` from a node.
 pub(super) fn broken() -> Status {
-    Status::unknown("the connection broke")
+    Status::unknown("connection lost")
 }
 
-/// The answer to a unary call.
-pub(super) async fn answered<T>(answer: Result<T, Trouble>) -> Result<Response<T>, Status> {
+/// Converts a result into the response of a unary RPC.
+pub(super) async fn unary_response<T>(answer: Result<T, RequestError>) -> Result<Response<T>, Status> {
     match answer {
         Ok(answer) => Ok(Response::new(answer)),
-        Err(Trouble::Failure(failure)) => Err((*failure).into()),
-        Err(Trouble::Break) => Err(broken()),
-        Err(Trouble::Silence) => std::future::pending().await,
+        Err(RequestError::Failure(failure)) => Err((*failure).into()),
+        Err(RequestError::Break) => Err(broken()),
+        Err(RequestError::Silence) => std::future::pending().await,
     }
 }
 
-/// Keeps of some events those that fit one message; whether these are all.
+/// Truncates `events` to fit one message. Returns `true` if none was removed.
 pub(super) fn cut<T>(events: &mut Vec<T>, stored: impl Fn(&T) -> &StoredEvent) -> bool {
     let mut bytes = 0;
     let past_target = events.iter().position(|event| {
@@ -76,7 +76,7 @@ pub(super) fn cut<T>(events: &mut Vec<T>, stored: impl Fn(&T) -> &StoredEvent) -
     is_whole
 }
 
-/// A snapshot's bytes in pieces for messages.
+/// Splits a snapshot into message-sized pieces.
 pub(super) fn data_messages(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(MESSAGE_BYTES))))
 }

@@ -1,4 +1,4 @@
-//! What a refusal says of a write, of those behind it, and of their earlier tries.
+//! What a rejection implies for a write, for later writes and for their earlier attempts.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,34 +13,34 @@ use futures::future::try_join_all;
 
 use crate::common::{fault_writes, first_write};
 
-/// What becomes of the events 3 and 4 where their first tries are lost, and the next ones find the journal at this number.
-async fn in_conflict_behind_lost_tries(highest: u64) -> [Result<Appended, Error>; 2] {
+/// Returns the outcomes of events 3 and 4 when their first attempts are lost and the retries conflict at `highest`.
+async fn conflict_after_lost_attempts(highest: u64) -> [Result<Appended, Error>; 2] {
     let cluster = MemoryCairn::new();
     let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
     writer.append_all(["1", "2"]).await.unwrap();
     let conflict = Refusal::Conflict { highest: SequenceNumber(highest), writer: WriterId::default(), epoch: WriterEpoch(1) };
     fault_writes(
         &cluster,
-        move |place| if place == 0 { Fault::LoseRequest } else { Fault::Refuse(Box::new(conflict.clone().into())) },
+        move |index| if index == 0 { Fault::LoseRequest } else { Fault::Refuse(Box::new(conflict.clone().into())) },
     );
     let (first, second) = (writer.submit("3").await.unwrap(), writer.submit("4").await.unwrap());
     [first.await, second.await]
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conflict_settles_the_first_write_and_not_a_lost_try_of_the_next() {
-    let outcomes = in_conflict_behind_lost_tries(3).await;
+async fn conflict_resolves_the_first_write_but_not_a_lost_attempt_of_the_next() {
+    let outcomes = conflict_after_lost_attempts(3).await;
     assert!(matches!(outcomes, [Err(Error::Conflict { .. }), Err(Error::Unknown { .. })]), "{outcomes:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conflict_with_a_journal_that_may_yet_come_to_the_number_settles_no_lost_try() {
-    let outcomes = in_conflict_behind_lost_tries(1).await;
+async fn conflict_below_the_expected_number_resolves_no_lost_attempt() {
+    let outcomes = conflict_after_lost_attempts(1).await;
     assert!(matches!(outcomes, [Err(Error::Unknown { .. }), Err(Error::Unknown { .. })]), "{outcomes:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_was_fenced_sends_nothing_more() {
+async fn fenced_writer_sends_nothing_more() {
     let cluster = MemoryCairn::new();
     let journal = cluster.client().journal("account").unwrap();
     let mut old = journal.claim().await.unwrap();
@@ -53,7 +53,7 @@ async fn a_writer_that_was_fenced_sends_nothing_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_was_only_turned_away_is_not_applied_when_its_writer_resumes() {
+async fn write_rejected_for_overload_is_definitely_unapplied_after_resume() {
     let cluster = MemoryCairn::new();
     let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
     fault_writes(&cluster, |_| Fault::Refuse(Box::new(Failure::overloaded("test", Duration::from_secs(2)))));
@@ -65,13 +65,13 @@ async fn a_write_that_was_only_turned_away_is_not_applied_when_its_writer_resume
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_under_an_empty_name_is_refused_and_is_not_one_without_a_claim() {
+async fn recovery_with_an_empty_writer_id_is_rejected() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     assert!(matches!(journal.recover().claim_as(WriterId::default()).start().await, Err(Error::Invalid { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn chunks_that_a_shard_has_dropped_under_an_upload_are_sent_again_but_not_for_ever() {
+async fn evicted_chunks_are_resent_a_bounded_number_of_times() {
     for (drops, is_saved) in [(1, true), (usize::MAX, false)] {
         let (cluster, mut left) = (MemoryCairn::new(), drops);
         cluster.inject(move |command| match command {
@@ -89,7 +89,7 @@ async fn chunks_that_a_shard_has_dropped_under_an_upload_are_sent_again_but_not_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_has_every_number_up_to_the_last_one_and_none_beyond() {
+async fn writer_can_use_the_maximum_sequence_number_but_none_beyond() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let sequence_number = SequenceNumber(SequenceNumber::MAX.0 - 1);
     journal.save_snapshot(NewSnapshot { sequence_number, ..NewSnapshot::default() }).await.unwrap();
@@ -100,10 +100,10 @@ async fn a_writer_has_every_number_up_to_the_last_one_and_none_beyond() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_fits_the_wire_and_not_the_log_is_refused_in_memory_as_by_a_node() {
+async fn memory_cluster_rejects_a_write_that_fits_the_wire_but_not_the_log() {
     let of_bytes = |number, bytes: usize| vec![NewEvent::from(vec![7_u8; bytes]).numbered(SequenceNumber(number))];
     let mut write = first_write(0, Payload::default());
-    // Each empty event takes a byte more in the log than on the wire.
+    // Each empty event takes one byte more in the log than on the wire.
     write.atomic_writes.extend((2..=998).map(|number| of_bytes(number, 0)));
     write.atomic_writes.push(of_bytes(999, ATOMIC_WRITE_BYTES_MAX - 100));
     let on_the_wire: usize = write.atomic_writes.iter().map(|events| length_delimited_len(atomic_write_len(events))).sum();
@@ -112,34 +112,34 @@ async fn a_write_that_fits_the_wire_and_not_the_log_is_refused_in_memory_as_by_a
     assert!(matches!(&error, Some(Error::Invalid { message }) if message.contains("bytes of a write")), "{error:?}");
 }
 
-/// What a claim comes to whose first tries meet these faults.
-async fn claim_behind(faults: Vec<Fault>) -> Result<Option<WriterEpoch>, Error> {
+/// Returns the result of a claim whose first attempts hit `faults`.
+async fn claim_with_faults(faults: Vec<Fault>) -> Result<Option<WriterEpoch>, Error> {
     let (cluster, mut faults) = (MemoryCairn::new(), faults.into_iter());
     cluster.inject(move |_| faults.next().unwrap_or(Fault::None));
     Ok(cluster.client().journal("account")?.claim().await?.epoch())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_that_very_many_have_overtaken_is_made_anew_unless_a_try_of_it_was_lost() {
+async fn forgotten_claim_is_retried_unless_an_attempt_was_lost() {
     let forgotten = || Fault::Refuse(Box::new(Refusal::Forgotten.into()));
-    assert_eq!(claim_behind(vec![forgotten()]).await, Ok(Some(WriterEpoch(1))));
-    assert_eq!(claim_behind(vec![Fault::LoseRequest, forgotten()]).await, Err(Error::Forgotten));
+    assert_eq!(claim_with_faults(vec![forgotten()]).await, Ok(Some(WriterEpoch(1))));
+    assert_eq!(claim_with_faults(vec![Fault::LoseRequest, forgotten()]).await, Err(Error::Forgotten));
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_refusals_than_a_message_holds_come_without_a_second_try() {
+async fn rejections_exceeding_one_message_arrive_without_a_retry() {
     const ATOMIC_WRITES: usize = 1_000;
     let cluster = MemoryCairn::new();
     let (cairn, mut stale) = (cluster.client(), first_write(1, Payload::default()));
-    // Each refusal names it.
+    // Each rejection includes this writer id.
     let owner = WriterId::new("o".repeat(WRITER_ID_BYTES_MAX)).unwrap();
     cairn.journal(stale.persistence_id.as_str()).unwrap().recover().claim_as(owner).start().await.unwrap();
     let event = |number| vec![Event { sequence_number: SequenceNumber(number), ..Event::default() }];
     stale.atomic_writes = (1..).take(ATOMIC_WRITES).map(event).collect();
     stale.epoch = Some(WriterEpoch(1));
     let writes = MESSAGE_BYTES_MAX / (ATOMIC_WRITES * WRITER_ID_BYTES_MAX) + 1;
-    let tries = fault_writes(&cluster, |_| Fault::None);
+    let attempts = fault_writes(&cluster, |_| Fault::None);
     let replies = try_join_all((0..writes).map(|_| cairn.write(&stale))).await.unwrap();
     assert!(replies.into_iter().all(|reply| reply.all_stored().is_err()));
-    assert_eq!(tries.load(Ordering::Relaxed), writes);
+    assert_eq!(attempts.load(Ordering::Relaxed), writes);
 }

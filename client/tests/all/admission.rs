@@ -1,4 +1,4 @@
-//! Writes that wait in their client: for room, or for their first poll.
+//! Writes that wait in the client, for admission or for their first poll.
 
 use std::time::Duration;
 
@@ -9,12 +9,13 @@ use cairn_client::{Cairn, Error, Submitted};
 use crate::common::payloads;
 
 const MEBIBYTE: usize = 1 << 20;
-const ROOM_BYTES: usize = 8 * MEBIBYTE;
+const IN_FLIGHT_BYTES: usize = 8 * MEBIBYTE;
 
-/// A client of whose room so many mebibytes are taken for a second, and the writes that take them. The disks are full for a write of `"deposited"`.
-async fn with_room_taken(mebibytes: usize) -> (Cairn, Vec<Submitted>) {
+/// Returns a client with `mebibytes` of its in-flight limit occupied for 1 s, and the writes that occupy it. A write of
+/// `"deposited"` is rejected as read-only.
+async fn with_bytes_in_flight(mebibytes: usize) -> (Cairn, Vec<Submitted>) {
     let cluster = MemoryCairn::new();
-    let cairn = cluster.builder().in_flight_bytes_max(ROOM_BYTES).build().unwrap();
+    let cairn = cluster.builder().in_flight_bytes_max(IN_FLIGHT_BYTES).build().unwrap();
     let mut other = cairn.journal("other").unwrap().with_deadline(Duration::from_secs(1)).claim().await.unwrap();
     cluster.inject(|command| {
         let reason = match command {
@@ -36,9 +37,9 @@ async fn with_room_taken(mebibytes: usize) -> (Cairn, Vec<Submitted>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_waits_for_room_does_not_take_the_place_of_one_whose_failure_is_told_meanwhile() {
+async fn write_awaiting_admission_does_not_replace_one_that_failed_meanwhile() {
     for has_failed_before in [false, true] {
-        let (cairn, _taking) = with_room_taken(7).await;
+        let (cairn, _taking) = with_bytes_in_flight(7).await;
         let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
         let deposit = writer.submit("deposited").await.unwrap();
         if has_failed_before {
@@ -46,15 +47,18 @@ async fn a_write_that_waits_for_room_does_not_take_the_place_of_one_whose_failur
         }
         let (withdrawal, deposit) = tokio::join!(biased; writer.append(vec![0; 2 * MEBIBYTE]), deposit);
         assert!(matches!(deposit, Err(Error::ReadOnly { .. })), "{deposit:?}");
-        assert!(matches!(&withdrawal, Err(Error::Unavailable { message }) if message.contains("before it")), "{withdrawal:?}");
+        assert!(
+            matches!(&withdrawal, Err(Error::Unavailable { message }) if message.contains("an earlier write")),
+            "{withdrawal:?}"
+        );
         writer.append("looked again").await.unwrap();
         assert_eq!(payloads(&cairn, "account").await, ["looked again"]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_is_polled_late_does_not_take_the_place_of_one_whose_failure_is_told_meanwhile() {
-    let (cairn, _taking) = with_room_taken(0).await;
+async fn write_polled_late_does_not_replace_one_that_failed_meanwhile() {
+    let (cairn, _taking) = with_bytes_in_flight(0).await;
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
     let deposit = writer.submit("deposited").await.unwrap();
     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -63,9 +67,9 @@ async fn a_write_that_is_polled_late_does_not_take_the_place_of_one_whose_failur
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_is_larger_than_the_room_is_refused_without_waiting_for_all_of_it() {
-    let (cairn, _taking) = with_room_taken(1).await;
+async fn write_above_the_in_flight_limit_is_rejected_without_waiting() {
+    let (cairn, _taking) = with_bytes_in_flight(1).await;
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    let refused = tokio::time::timeout(Duration::from_millis(100), writer.append(vec![0; ROOM_BYTES])).await;
+    let refused = tokio::time::timeout(Duration::from_millis(100), writer.append(vec![0; IN_FLIGHT_BYTES])).await;
     assert!(matches!(refused, Ok(Err(Error::Invalid { .. }))), "{refused:?}");
 }

@@ -1,4 +1,4 @@
-//! Followers that a deletion overtakes within an atomic write, and readers under which the cluster goes back to a copy.
+//! Subscriptions that race with a deletion inside an atomic write, and readers whose cluster is restored from a backup.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,12 +9,13 @@ use futures::{Stream, StreamExt, TryStreamExt};
 
 use crate::reading::written;
 
-/// How far a journal is deleted while its long write is read, and the numbers that a follower sees after 1.
+/// Pairs of a deletion bound, applied while the long write is being read, and the numbers that a subscriber then sees after 1.
 fn deletions() -> [(u64, Vec<u64>); 4] {
     [(2, (2..=1_002).collect()), (900, (901..=1_002).collect()), (1_001, vec![1_002]), (1_002, vec![])]
 }
 
-/// Three atomic writes: 1, 2 to 1,001, and 1,002; even numbers have a tag, and so has 1. No stream brings more than a message.
+/// Writes three atomic writes: 1, 2 to 1,001, and 1,002. Number 1 and all even numbers are tagged. Every stream fails after one
+/// message.
 async fn journal_with_a_long_write(cluster: &MemoryCairn) -> Journal {
     let mut writer = cluster.client().journal("account").unwrap().claim().await.unwrap();
     let event = |number| if is_tagged(&number) { NewEvent::from("tagged").tagged("tag") } else { "plain".into() };
@@ -30,13 +31,13 @@ fn is_tagged(number: &u64) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_a_journal_sees_no_beginning_of_a_write_whose_end_is_deleted() {
+async fn journal_subscription_drops_a_partial_write_whose_end_is_deleted() {
     for (deleted_to, mut left) in deletions() {
         let cluster = MemoryCairn::new();
         let journal = journal_with_a_long_write(&cluster).await;
         let mut follow = journal.follow(1);
         assert_eq!(follow.next().await.unwrap().unwrap().event.sequence_number.0, 1);
-        assert_eq!(follow.followed_to().0, 1, "what is held back is not followed yet");
+        assert_eq!(follow.followed_to().0, 1, "buffered events do not count as progress");
         journal.delete_to(SequenceNumber(deleted_to), Deletion::Logical).await.unwrap();
         journal.claim().await.unwrap().append("last").await.unwrap();
         left.push(1_003);
@@ -46,7 +47,7 @@ async fn a_follower_of_a_journal_sees_no_beginning_of_a_write_whose_end_is_delet
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_a_shard_sees_none_either_with_a_tag_or_without() {
+async fn shard_subscription_drops_a_partial_write_with_or_without_a_tag() {
     for is_by_tag in [false, true] {
         for (deleted_to, mut left) in deletions() {
             let cluster = MemoryCairn::new();
@@ -55,7 +56,7 @@ async fn a_follower_of_a_shard_sees_none_either_with_a_tag_or_without() {
             let request = cairn.follow_shard(shard, Position(0)).current();
             let mut follow = if is_by_tag { request.tag("tag") } else { request }.start();
             assert_eq!(follow.next().await.unwrap().unwrap().stored.position.0, 1);
-            assert_eq!(follow.followed_to().0, 1, "what is held back is not followed yet");
+            assert_eq!(follow.followed_to().0, 1, "buffered events do not count as progress");
             journal.delete_to(SequenceNumber(deleted_to), Deletion::Logical).await.unwrap();
             left.retain(|number| !is_by_tag || is_tagged(number));
             let seen = follow.by_ref().map(|event| event.unwrap().stored.event.sequence_number.0);
@@ -65,7 +66,7 @@ async fn a_follower_of_a_shard_sees_none_either_with_a_tag_or_without() {
     }
 }
 
-/// Reads one of 2,000 events; the stream breaks, and goes on at a cluster that has half of them.
+/// Reads one of 2,000 events. The stream then fails, and reconnects to a cluster that has only half of them.
 async fn fails_in_a_shorter_history<T, S: Stream<Item = Result<T, Error>> + Unpin>(read: impl FnOnce(&Cairn, ShardId) -> S) {
     let [before, copy] = [MemoryCairn::new(), MemoryCairn::new()];
     let slice = written(&before.client(), "account", 2_000).await.journal().slice();
@@ -83,15 +84,15 @@ async fn fails_in_a_shorter_history<T, S: Stream<Item = Result<T, Error>> + Unpi
     before.break_connections();
     let rest: Vec<_> = stream.map_ok(drop).collect().await;
     assert!(matches!(rest.last(), Some(Err(Error::Damaged { .. }))), "{:?}", rest.last());
-    assert!(rest.len() < 999, "what the copy has is handed out");
+    assert!(rest.len() < 999, "events of the restored cluster were delivered");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_that_goes_on_in_a_shorter_history_does_not_look_whole() {
+async fn replay_fails_when_resumed_on_a_shorter_history() {
     fails_in_a_shorter_history(|cairn, _| cairn.journal("account").unwrap().replay(..).start()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nor_does_a_follow_of_what_a_shard_has() {
+async fn current_shard_query_fails_when_resumed_on_a_shorter_history() {
     fails_in_a_shorter_history(|cairn, shard| cairn.follow_shard(shard, Position(0)).current().start()).await;
 }

@@ -1,4 +1,5 @@
-//! A replay or a recovery is asked for in a pipeline first, and by a call of its own if that is declined. Callers cannot tell.
+//! Inline reads: a replay or recovery is first requested on a pipeline, and falls back to a streaming RPC if the server declines.
+//! This is transparent to callers.
 
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use cairn_client::{Error, Journal, WriterEpoch};
 use futures::FutureExt;
 use futures::future::try_join_all;
 
-/// A journal of one event of so many bytes, which was claimed once.
+/// Creates a journal that was claimed once and has one event of `bytes`.
 async fn journal_of(cluster: &MemoryCairn, bytes: usize) -> Journal {
     let journal = cluster.builder().deadline(Duration::from_secs(2)).build().unwrap().journal("a").unwrap();
     journal.claim().await.unwrap().append(vec![7; bytes]).await.unwrap();
     journal
 }
 
-/// One fault for the first command from now on, and another one for all later ones.
+/// Injects `first` into the next command, and `later` into all commands after it.
 fn inject(cluster: &MemoryCairn, first: Fault, later: Fault) {
     let mut first = Some(first);
     cluster.inject(move |_| first.take().unwrap_or_else(|| later.clone()));
@@ -27,8 +28,8 @@ fn refused(reason: Reason) -> Fault {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_claims_once_whatever_becomes_of_its_short_read() {
-    // The last is what a node says that knows no short reads.
+async fn recovery_claims_once_for_any_inline_read_outcome() {
+    // The last fault is the response of a node that does not support inline reads.
     for first in [Fault::None, Fault::LoseRequest, Fault::LoseAnswer, refused(Reason::Invalid)] {
         for bytes in [1, SHORT_ANSWER_BYTES_MAX] {
             let cluster = MemoryCairn::new();
@@ -43,7 +44,7 @@ async fn a_recovery_claims_once_whatever_becomes_of_its_short_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_that_was_declined_behind_its_claim_is_never_said_to_have_done_nothing() {
+async fn recovery_declined_after_its_claim_is_never_reported_as_unapplied() {
     let cluster = MemoryCairn::new();
     let journal = journal_of(&cluster, SHORT_ANSWER_BYTES_MAX).await;
     inject(&cluster, Fault::None, refused(Reason::Overloaded));
@@ -55,17 +56,17 @@ async fn a_recovery_that_was_declined_behind_its_claim_is_never_said_to_have_don
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_short_answers_than_a_message_holds_come_without_a_second_try() {
+async fn inline_responses_exceeding_one_message_arrive_without_a_retry() {
     let bytes = SHORT_ANSWER_BYTES_MAX - 1_000;
     let journal = journal_of(&MemoryCairn::new(), bytes).await;
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let replays = (0..=MESSAGE_BYTES_MAX / bytes).map(|_| journal.replay(..).start().collect_all());
     assert!(try_join_all(replays).await.unwrap().iter().all(|events| events.len() == 1));
-    assert_eq!(begun.elapsed(), Duration::ZERO);
+    assert_eq!(started.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_that_is_left_alone_beyond_its_deadline_while_it_opens_goes_on() {
+async fn replay_unpolled_past_its_deadline_while_opening_succeeds() {
     let journal = journal_of(&MemoryCairn::new(), SHORT_ANSWER_BYTES_MAX).await;
     let mut replay = journal.replay(..).start();
     assert!(replay.next().now_or_never().is_none());
@@ -74,10 +75,10 @@ async fn a_replay_that_is_left_alone_beyond_its_deadline_while_it_opens_goes_on(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_has_opened_and_broken_while_it_was_left_alone_goes_on() {
+async fn stream_that_fails_while_unpolled_resumes() {
     let cluster = MemoryCairn::new();
     let journal = journal_of(&cluster, 1).await;
-    // Its connection is there, so that the call leaves at the first poll.
+    // Open the connection first, so that the request is sent at the first poll.
     journal.follow(1).next().await.unwrap();
     cluster.break_streams_after(Some(0));
     let mut follow = journal.follow(1);
@@ -89,7 +90,7 @@ async fn a_stream_that_has_opened_and_broken_while_it_was_left_alone_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_is_never_polled_within_its_deadline_goes_on_after_a_break() {
+async fn stream_polled_less_often_than_its_deadline_resumes_after_a_failure() {
     let cluster = MemoryCairn::with_nodes(3);
     let journal = journal_of(&cluster, 1).await;
     let mut follow = journal.follow(1);
@@ -103,5 +104,5 @@ async fn a_stream_that_is_never_polled_within_its_deadline_goes_on_after_a_break
         }
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
-    panic!("it stands still");
+    panic!("the stream made no progress");
 }

@@ -1,4 +1,4 @@
-//! Clients that are far from their cluster, or have a slow link to it.
+//! Clients on a high-latency or low-bandwidth link.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::common::{buffering_connector, first_write, late_connection, slow_connector};
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_of_a_shard_gets_as_much_in_a_round_trip_as_a_replay_also_after_many_that_have_ended() {
+async fn shard_subscription_gets_a_full_window_after_many_others_have_ended() {
     const ROUND_TRIP: Duration = Duration::from_millis(100);
     let (cluster, mebibytes) = (MemoryCairn::new(), 8);
     let mut writer = cluster.client().journal("a").unwrap().claim().await.unwrap();
@@ -26,13 +26,13 @@ async fn a_follower_of_a_shard_gets_as_much_in_a_round_trip_as_a_replay_also_aft
         let mut at_the_end = far.follow_shard(shard, Position(u64::from(16 * mebibytes))).current().start();
         assert!(at_the_end.next().await.unwrap().is_none());
     }
-    let (mut follow, begun) = (far.follow_shard(shard, Position(0)).current().start(), Instant::now());
+    let (mut follow, started) = (far.follow_shard(shard, Position(0)).current().start(), Instant::now());
     while follow.next().await.unwrap().is_some() {}
-    assert!(begun.elapsed() < 3 * mebibytes * ROUND_TRIP, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < 3 * mebibytes * ROUND_TRIP, "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_that_together_take_longer_than_a_try_are_sent_once() {
+async fn snapshots_that_together_exceed_the_attempt_timeout_are_sent_once() {
     const BYTES: usize = 400 * 1024;
     let (cluster, sent) = (MemoryCairn::new(), Arc::default());
     // 10 Mbit/s.
@@ -48,9 +48,9 @@ async fn snapshots_that_together_take_longer_than_a_try_are_sent_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_resumes_does_not_wait_behind_the_writes_that_it_has_given_up() {
+async fn resume_does_not_wait_behind_abandoned_writes() {
     let (cluster, sent) = (MemoryCairn::new(), Arc::default());
-    // It would carry them in sixteen seconds.
+    // The link would need 16 s to carry all the writes.
     let builder = cluster.builder().connector(slow_connector(&cluster, 16 * 1024, Arc::clone(&sent)));
     let mut writer = builder.deadline(Duration::from_secs(2)).build().unwrap().journal("a").unwrap().claim().await.unwrap();
     let mut last = None;
@@ -63,7 +63,8 @@ async fn a_writer_that_resumes_does_not_wait_behind_the_writes_that_it_has_given
     assert!(sent < 8 << 20, "{sent} bytes");
 }
 
-/// What becomes of writes of 256 KiB at these milliseconds, of which a link carries eight a second, and 32 may be in flight.
+/// Starts a 256 KiB write at each of `moments` (in ms), and returns the outcomes. The link carries eight writes per second, and
+/// 32 may be in flight.
 async fn outcomes_on_a_slow_link(moments: impl IntoIterator<Item = u64>) -> Vec<Result<WriteReply, Error>> {
     let cluster = MemoryCairn::new();
     let builder = cluster.builder().connector(slow_connector(&cluster, 16 * 1024, Arc::default()));
@@ -80,9 +81,9 @@ async fn outcomes_on_a_slow_link(moments: impl IntoIterator<Item = u64>) -> Vec<
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_more_is_written_than_the_link_carries_what_it_carries_is_acknowledged_and_the_rest_has_not_left() {
+async fn overload_acknowledges_what_the_link_carries_and_sheds_the_rest() {
     let outcomes = outcomes_on_a_slow_link((0..40_000).step_by(40)).await;
-    // Of the twelve seconds from the first deadline on.
+    // The writes started in the 12 s after the first deadline.
     let lasting = &outcomes[400..700];
     let stored = lasting.iter().filter(|outcome| outcome.is_ok()).count();
     let not_sent = lasting.iter().filter(|outcome| matches!(outcome, Err(Error::Unavailable { .. }))).count();
@@ -90,12 +91,12 @@ async fn where_more_is_written_than_the_link_carries_what_it_carries_is_acknowle
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_that_the_link_carries_within_the_deadline_is_stored_although_another_write_comes_late() {
+async fn burst_that_fits_the_deadline_is_stored_despite_one_late_write() {
     assert!(outcomes_on_a_slow_link([0; 104].into_iter().chain([8_100])).await.iter().all(Result::is_ok));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_try_has_its_time_on_a_link_that_buffers_seconds_of_it() {
+async fn attempt_gets_its_full_timeout_on_a_link_with_a_large_buffer() {
     let (cluster, sent) = (MemoryCairn::new(), Arc::default());
     // 1 Mbit/s.
     let builder = cluster.builder().connector(buffering_connector(&cluster, 1_000, 1 << 20, Arc::clone(&sent)));
@@ -108,13 +109,14 @@ async fn a_try_has_its_time_on_a_link_that_buffers_seconds_of_it() {
         .unwrap();
     assert!(sent.load(Ordering::Relaxed) < 3 << 20, "it is sent once");
 }
+
 #[tokio::test(start_paused = true)]
-async fn where_more_small_snapshots_are_saved_than_the_link_carries_writes_get_through_and_no_outcome_is_unknown() {
+async fn small_save_overload_does_not_block_writes_or_cause_unknown_outcomes() {
     let cluster = MemoryCairn::new();
     let builder = cluster.builder().connector(slow_connector(&cluster, 10_000, Arc::default()));
     let cairn = builder.deadline(Duration::from_secs(16)).connect().await.unwrap();
     let payload = Payload { bytes: vec![7; 15 * 1024].into(), ..Payload::default() };
-    // Of which the link carries two in five.
+    // The link can carry 40% of these.
     let saves = (0..4_000).map(|number| {
         let journal = cairn.journal(format!("saved-{number}")).unwrap();
         let snapshot = NewSnapshot { sequence_number: SequenceNumber(1), payload: payload.clone(), ..NewSnapshot::default() };
@@ -125,9 +127,9 @@ async fn where_more_small_snapshots_are_saved_than_the_link_carries_writes_get_t
     });
     let saves = try_join_all(saves.collect::<Vec<_>>());
     tokio::time::sleep(Duration::from_secs(19)).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     cairn.write(&first_write(0, Payload::default())).await.unwrap().all_stored().unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(5), "a write has taken {:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(5), "the write took {:?}", started.elapsed());
     let outcomes = saves.await.unwrap();
     let saved = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
     let not_sent = outcomes.iter().filter(|outcome| matches!(outcome, Err(Error::Unavailable { .. }))).count();

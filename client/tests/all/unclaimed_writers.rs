@@ -1,4 +1,4 @@
-//! Writers that no claim has told the highest number: their caller says it, and may be wrong.
+//! Writers created without a claim, whose highest sequence number comes from the caller and may be wrong.
 
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Error, SequenceNumber, WriterId};
@@ -6,13 +6,13 @@ use cairn_client::{Error, SequenceNumber, WriterId};
 use crate::common::{numbered, payloads};
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_assumes_a_wrong_number_stores_nothing_behind_its_refused_write() {
+async fn wrong_assumed_number_stores_nothing_after_the_rejected_write() {
     for name in ["importer", "another"] {
         let cairn = MemoryCairn::new().client();
         let journal = cairn.journal("account").unwrap();
         let mut first = journal.writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
         first.append("0").await.unwrap();
-        // The number that its second write expects is there, by somebody else's event.
+        // Another writer's event occupies the number that the second write expects.
         let mut behind = journal.writer(WriterId::new(name).unwrap(), None, SequenceNumber(0));
         let submitted = [behind.submit("x").await.unwrap(), behind.submit("y").await.unwrap()];
         for submitted in submitted {
@@ -24,7 +24,7 @@ async fn a_writer_that_assumes_a_wrong_number_stores_nothing_behind_its_refused_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_assumed_too_high_a_number_resumes_without_a_gap() {
+async fn writer_with_too_high_an_assumed_number_resumes_without_a_gap() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let mut earlier = journal.claim().await.unwrap();
     earlier.append("0").await.unwrap();
@@ -35,7 +35,7 @@ async fn a_writer_that_assumed_too_high_a_number_resumes_without_a_gap() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_write_that_is_only_recognised_does_not_prove_an_assumed_number_right() {
+async fn deduplicated_first_write_does_not_confirm_the_assumed_number() {
     let cairn = MemoryCairn::new().client();
     let importer = || cairn.journal("account").unwrap().writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
     let mut earlier = importer();
@@ -53,7 +53,7 @@ async fn a_first_write_that_is_only_recognised_does_not_prove_an_assumed_number_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_assumes_the_right_number_has_many_in_flight_after_its_first() {
+async fn correct_assumed_number_enables_pipelining_after_the_first_write() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();
     let mut writer = cairn.journal("account").unwrap().writer(WriterId::new("importer").unwrap(), None, SequenceNumber(0));
@@ -68,7 +68,7 @@ async fn a_writer_that_assumes_the_right_number_has_many_in_flight_after_its_fir
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_without_a_name_stores_nothing_behind_a_refused_write_however_often_it_was_right() {
+async fn anonymous_writer_never_stores_after_a_rejected_write() {
     let cairn = MemoryCairn::new().client();
     let nameless = |highest| cairn.journal("account").unwrap().writer(WriterId::default(), None, SequenceNumber(highest));
     let mut writer = nameless(0);
