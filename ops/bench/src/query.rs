@@ -188,7 +188,8 @@ async fn read_times(
         read = reading => read,
         _ = unread.wait_for(|journals| *journals == 0) => Ok(()),
         () = tokio::time::sleep_until(meter.end() + DRAIN_TIMEOUT) => {
-            Err(Error::Unavailable { message: format!("subscribers are still missing events {} s after the measurement ended", DRAIN_TIMEOUT.as_secs()) })
+            let message = format!("subscribers are still missing events {} s after the measurement", DRAIN_TIMEOUT.as_secs());
+            Err(Error::Unavailable { message })
         }
     }
 }
