@@ -154,7 +154,9 @@ impl Cluster {
     /// Under the same conditions as [`Cluster::begin`].
     pub async fn begin_for(&self, fault: Fault, lasts: Duration) -> NodeId {
         let hit = self.try_begin_for(fault, lasts).await;
-        hit.unwrap_or_else(|| panic!("cannot inject {fault:?}: it has no possible target, or an earlier membership change or file loss has not finished"))
+        hit.unwrap_or_else(|| {
+            panic!("cannot inject {fault:?}: it has no possible target, or a membership change or file loss is in progress")
+        })
     }
 
     /// Like [`Cluster::begin_for`], but returns `None` and changes nothing where that would panic.

@@ -212,7 +212,10 @@ impl Machine {
                     biased;
                     failed = node.failed() => ExitReason::Failed(failed.to_string()),
                     _ = asked_to_stop => match tokio::time::timeout(stop_max, node.shutdown()).await {
-                        Ok(()) => node.failed().now_or_never().map_or(ExitReason::Stopped, |failed| ExitReason::Failed(failed.to_string())),
+                        Ok(()) => node
+                            .failed()
+                            .now_or_never()
+                            .map_or(ExitReason::Stopped, |failed| ExitReason::Failed(failed.to_string())),
                         Err(_) => ExitReason::Failed(format!("shutdown did not finish within {stop_max:?}")),
                     },
                 }

@@ -179,7 +179,7 @@ impl Simulation {
         Run: FnOnce(Cluster) -> Running + Send + 'static,
         Running: Future<Output = ClientResult> + 'static,
     {
-        self.user_clients.user_clients.push(Box::new(move |cluster| run(cluster).boxed_local()));
+        self.user_clients.closures.push(Box::new(move |cluster| run(cluster).boxed_local()));
         self
     }
 
@@ -214,7 +214,7 @@ impl Simulation {
     fn plan(&self) -> Plan {
         let mut plan = Plan::draw_shaped(self.seed, self.nodes, Some(self.shards), self.spares);
         plan.places = self.places;
-        plan.load.clients = u16::try_from(self.user_clients.user_clients.len()).expect("the number of closures fits in u16");
+        plan.load.clients = u16::try_from(self.user_clients.closures.len()).expect("the number of closures fits in u16");
         if !self.swarm {
             plan.spares = self.spares;
             plan.fjall = false;

@@ -225,7 +225,7 @@ mod tests {
         let history = History::in_real_time();
         let recorder = Recorder::new(AUDITOR, history.clone(), None);
         let invented = ShardEvent { persistence_id: PersistenceId::new(FOLLOWED).unwrap(), stored: StoredEvent::default() };
-        let broken = || Err(Error::Unavailable { message: "nobody answers".to_owned() });
+        let broken = || Err(Error::Unavailable { message: "no node responded".to_owned() });
         for received in [vec![Ok(invented), broken()], vec![broken()]] {
             end_follow(&recorder, recorder.begin(FOLLOWED, Call::Follow { from: 1 }), received, 0, false);
         }

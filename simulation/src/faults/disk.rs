@@ -1,8 +1,8 @@
 //! Disk fault injection: latency, stalls, full disks, I/O errors, torn writes on power failure, and corruption at rest.
 //!
 //! The disk wraps [`MemoryFs`], which tracks what has been synced. Each call waits a random time before and after it takes
-//! effect, so a crash can land at any point in it. When several calls run in one tick, a [`CrashPoint`] places the crash between any
-//! two of them, and no later call takes effect.
+//! effect, so a crash can land at any point in it. When several calls run in one tick, a [`CrashPoint`] places the crash between
+//! any two of them, and no later call takes effect.
 //!
 //! Invariants:
 //! - Synced data survives a power failure. So does an arbitrary subset of the unsynced sectors, and the unsynced entries of an

@@ -8,7 +8,7 @@ use super::losses::reports_corruption;
 use super::{Violation, World};
 
 /// The error text of an injected flush failure.
-pub(super) const FAILED_FLUSH_TEXT: &str = "the power is off";
+pub(super) const FAILED_FLUSH_TEXT: &str = "simulated power loss";
 /// The error texts of all injected I/O failures.
 const FAILED_CALL_TEXTS: [&str; 2] = ["injected", FAILED_FLUSH_TEXT];
 /// The error text of a full disk. It does not always justify an exit: it may come from a peer, or from a call that must be

@@ -1,8 +1,8 @@
 //! R18: a node that finds its files corrupt, or belonging to another node, does not run. It does not vote, acknowledge or serve.
 //!
 //! Alagappan et al., "Protocol-aware recovery for consensus-based storage": a node that continues with a log shortened by
-//! corruption may vote for a candidate that lacks committed entries. `r18_no_write_after_io_error` covers the other half of R18, I/O
-//! errors.
+//! corruption may vote for a candidate that lacks committed entries. `r18_no_write_after_io_error` covers the other half of R18,
+//! I/O errors.
 
 use crate::fault::Loss;
 

@@ -26,7 +26,7 @@ pub(crate) type UserClosure = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static,
 #[derive(Default)]
 pub(crate) struct UserTest {
     /// The closures. If there are none, the built-in workload runs.
-    pub user_clients: Vec<UserClosure>,
+    pub closures: Vec<UserClosure>,
     /// Their time limit.
     pub time_max: Duration,
     /// Whether all faults are scripted by the user, so that each must find a target.
@@ -62,10 +62,10 @@ pub(super) struct UserClients {
 
 impl UserClients {
     pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, list: UserTest, ended: &Rc<Cell<u16>>) -> Self {
-        let UserTest { user_clients, time_max, is_scripted, written, tolerates_panics, tolerates_ineffective_faults, .. } = list;
+        let UserTest { closures, time_max, is_scripted, written, tolerates_panics, tolerates_ineffective_faults, .. } = list;
         let due = (is_scripted && !tolerates_ineffective_faults).then(BTreeSet::new);
-        let this = Self { count: user_clients.len(), time_max, is_scripted, tolerates_panics, due, written, ..Self::default() };
-        for (number, user_client) in (1..).zip(user_clients) {
+        let this = Self { count: closures.len(), time_max, is_scripted, tolerates_panics, due, written, ..Self::default() };
+        for (number, user_client) in (1..).zip(closures) {
             let cluster = Cluster::new(plan, number, this.requests.clone());
             let (failed, gone, ended) = (this.failed.clone(), this.gone.clone(), ended.clone());
             sim.client(client_host(number), async move {

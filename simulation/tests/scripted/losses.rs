@@ -57,14 +57,14 @@ fn node_with_foreign_files_does_not_start_until_its_own_are_restored() {
 fn node_with_a_flipped_bit_reports_it_and_is_replaced() {
     // The flipped bit is random, and not every bit matters.
     let mut reports = (1..=5).map(|seed| run_with_loss(seed, Loss::Flipped));
-    assert!(reports.any(|report| has_logged(&report, "damaged") && has_logged(&report, "changed: Replace")));
+    assert!(reports.any(|report| has_logged(&report, "is corrupt") && has_logged(&report, "changed: Replace")));
 }
 
 #[test]
 fn node_with_one_stale_file_reports_it_and_is_replaced() {
     // The file is random, and a stale high-water mark loses nothing.
     let mut reports = (1..=5).map(|seed| run_with_loss(seed, Loss::OldFile));
-    assert!(reports.any(|report| has_logged(&report, "damaged") && has_logged(&report, "changed: Replace")));
+    assert!(reports.any(|report| has_logged(&report, "is corrupt") && has_logged(&report, "changed: Replace")));
 }
 
 /// The final check of every run verifies that the node serves again and matches the others.

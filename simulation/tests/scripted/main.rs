@@ -366,7 +366,7 @@ fn leader_that_reaches_one_of_three_followers_steps_down() {
             assert_ne!(cluster.leader(0).await, leader, "only the third follower can commit");
             Ok(())
         });
-        assert!(has_logged(&report, "no quorum answers this leader"));
+        assert!(has_logged(&report, "no quorum responds to this leader"));
     }
 }
 

@@ -179,9 +179,9 @@ mod tests {
 
     #[test]
     fn owner_stores_nothing_after_a_takeover() {
-        let owned = || vec![claim(0, "owner", 1), write(2, "owner", Some(1), 9), write(4, "stranger", None, 10)];
+        let owned = || vec![claim(0, "owner", 1), write(2, "owner", Some(1), 9), write(4, "importer", None, 10)];
         assert!(holds(&owned()));
-        assert!(holds(&[owned(), vec![write(4, "stranger", None, 11)]].concat()));
+        assert!(holds(&[owned(), vec![write(4, "importer", None, 11)]].concat()));
         assert!(!holds(&[owned(), vec![write(4, "owner", Some(1), 11)]].concat()), "a write in flight is fenced too");
     }
 
@@ -216,7 +216,7 @@ mod tests {
         let call = Call::Claim { writer: None, recovers: false, former: None };
         let claim = Operation::of_test((0, 1), call, Some(Answer::Claimed { epoch: 1, highest: 0 }));
         assert!(holds(&[claim.clone(), write(2, "drawn", Some(1), 1), read(4, 1)]));
-        assert!(!holds(&[claim, write(2, "stranger", None, 1), read(4, 1)]), "a takeover raises the epoch");
+        assert!(!holds(&[claim, write(2, "importer", None, 1), read(4, 1)]), "a takeover raises the epoch");
     }
 
     /// Checks `later` after a second claim has superseded the first owner.

@@ -13,8 +13,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
                 let is_same = event.stamp == *stamp && event.position == position + offset as u64 && event.timestamp == timestamp;
                 if !is_same {
                     return Err(format!(
-                        "{persistence_id:?}: {stamp} was acknowledged to operation {} at {number} as {:?}, but operation {operation} \
-                         read {event:?} there",
+                        "{persistence_id:?}: {stamp} was acknowledged to operation {} at {number} as {:?}, but operation \
+                         {operation} read {event:?} there",
                         attempt.operation, attempt.fate
                     ));
                 }

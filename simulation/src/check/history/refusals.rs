@@ -204,7 +204,7 @@ mod tests {
             assert!(then(&[read(2, 0, 2)]) && !then(&[read(2, 0, 1)]), "{call:?}");
             assert!(then(&[claimed(2, resumption.clone(), 3)]) && !then(&[claimed(2, resumption.clone(), 2)]), "{call:?}");
         }
-        assert!(holds(&[claimed(0, claim("owner"), 1), refused(1, write("stranger", Some(1)), fenced()), read(2, 0, 1)]));
+        assert!(holds(&[claimed(0, claim("owner"), 1), refused(1, write("importer", Some(1)), fenced()), read(2, 0, 1)]));
     }
 
     #[test]
