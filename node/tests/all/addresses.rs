@@ -165,7 +165,7 @@ async fn copy_of_a_member_does_not_redirect_clients_to_the_original() {
     };
     let client = cairn_client::Cairn::builder().endpoints([client_address(9)]).connector(connector);
     let refused = client.deadline(Duration::from_secs(1)).connect().await.expect_err("the client rejects the copy");
-    assert!(refused.to_string().contains("may be a copy"), "{refused}");
+    assert!(refused.to_string().contains("may be running on a copied data directory"), "{refused}");
 
     cluster.admin(1).remove(v1::RemoveRequest { node_id: 3 }).await.expect("the others are a quorum");
     let is_removed = |status: &v1::StatusResponse| status.not_ready.iter().any(|reason| reason == "removed");

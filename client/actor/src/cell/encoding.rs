@@ -106,12 +106,12 @@ mod tests {
         {
             assert_eq!(admitted, "");
         }
-        assert_eq!(with(&tags(65)), "tags of an event: 65 is more than the limit of 64");
-        assert_eq!(with(&tag(257)), "bytes of a tag: 257 is more than the limit of 256");
+        assert_eq!(with(&tags(65)), "tags of an event: 65 exceeds the limit of 64");
+        assert_eq!(with(&tag(257)), "bytes of a tag: 257 exceeds the limit of 256");
         assert_eq!(with(&tag(0)), "tags: a tag is empty");
-        assert_eq!(with(&manifest(4097)), "bytes of a serializer manifest: 4097 is more than the limit of 4096");
-        assert_eq!(with(&adapter(4097)), "bytes of an adapter manifest: 4097 is more than the limit of 4096");
-        assert_eq!(with(&metadata(64 * 1024 + 1)), "bytes of metadata: 65537 is more than the limit of 65536");
+        assert_eq!(with(&manifest(4097)), "bytes of a serializer manifest: 4097 exceeds the limit of 4096");
+        assert_eq!(with(&adapter(4097)), "bytes of an adapter manifest: 4097 exceeds the limit of 4096");
+        assert_eq!(with(&metadata(64 * 1024 + 1)), "bytes of metadata: 65537 exceeds the limit of 65536");
         let too_many = vec![NewEvent::default(); ATOMIC_WRITE_EVENTS_MAX + 1];
         let refused = encode(&AsIs, &too_many, SequenceNumber(0));
         assert!(matches!(refused, Err(RejectedError::Invalid(Invalid::TooLarge { found: 10_001, .. }))));

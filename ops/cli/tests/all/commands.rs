@@ -289,7 +289,7 @@ fn endpoints_of_different_clusters_cause_a_warning_and_fail_the_check() {
     support::wait_for("both clusters respond", || {
         let listed = clusters[0].run(&["--endpoints", &both, "journal", "ls"]);
         assert_eq!(listed.code, 0, "the command uses one of the clusters: {listed:?}");
-        listed.err.contains("a node of another cluster answered").then_some(())
+        listed.err.contains("the node belongs to another cluster").then_some(())
     });
     let check = |endpoints: &str| clusters[0].run(&["--endpoints", endpoints, "cluster", "status", "--check"]);
     support::wait_for("the first cluster is healthy", || (check(&clusters[0].endpoints).code == 0).then_some(()));
