@@ -1,11 +1,21 @@
-# `just check` only reads, `just fix` rewrites.
-
+# Run everything that must pass before a change lands. Changes no file.
 check:
     .ci/run
 
+# Format the code and apply clippy's fixes.
 fix:
     cargo fmt --all
     cargo clippy --workspace --all-targets --fix --allow-dirty
 
+# Run the three-node failover demo.
 demo:
     cargo run --release -- demo
+
+# Check the public API and a rolling upgrade against release 0.1.0.
+compat:
+    ops/compat
+
+# Run the checks that are too slow for `check`.
+slow: compat
+    cargo simulate run --seeds 200
+    cargo simulate harness

@@ -7,6 +7,7 @@
 mod cut_flush;
 #[path = "../support/mod.rs"]
 mod support;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

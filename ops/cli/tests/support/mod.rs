@@ -24,7 +24,7 @@ pub fn cairn() -> Command {
 }
 
 /// A command for `program`, with all `CAIRN_*` variables removed.
-fn without_settings(program: &str) -> Command {
+pub fn without_settings(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CAIRN_") {
@@ -109,7 +109,12 @@ impl Cluster {
 
     /// Starts `cairn dev` in `dir`.
     pub fn dev(dir: &Path, more: &[&str]) -> Self {
-        let mut dev = cairn()
+        Self::dev_with(cairn(), dir, more)
+    }
+
+    /// Like [`Self::dev`], with another build of the binary.
+    pub fn dev_with(mut binary: Command, dir: &Path, more: &[&str]) -> Self {
+        let mut dev = binary
             .args(["dev", "--free-ports", "--dir"])
             .arg(dir)
             .args(more)
@@ -206,14 +211,19 @@ impl Cluster {
 
     /// Starts a node as the child of another program.
     pub fn start_node_under(&mut self, node: usize, program: &[&str]) {
-        let log =
-            std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(node)).expect("the directory is writable");
         let mut command = cairn();
         if let [program, arguments @ ..] = program {
             let binary = command.get_program().to_owned();
             command = without_settings(program);
             command.args(arguments).arg(binary);
         }
+        self.start_node_with(node, command);
+    }
+
+    /// Starts a node by appending the `node` subcommand to `command`.
+    pub fn start_node_with(&mut self, node: usize, mut command: Command) {
+        let log =
+            std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(node)).expect("the directory is writable");
         command.args(["node", "--config"]).arg(self.settings_file(node)).stderr(log);
         self.nodes[node - 1] = Some(command.spawn().expect("the binary runs"));
     }

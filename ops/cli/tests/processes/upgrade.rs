@@ -1,0 +1,141 @@
+//! Rolling upgrade and rollback between release 0.1.0 and this build, under load.
+//!
+//! These tests need the released binary in `RELEASED_CAIRN`. `just compat` builds it and runs them.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+
+use crate::support::{Cluster, RunResult, cairn, wait_for, without_settings};
+use crate::{ClusterDir, Load, serialize_tests};
+
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/sample.jsonl");
+const COUNTER: &str = "written-during-the-upgrade";
+
+#[derive(Clone, Copy)]
+enum Build {
+    Released,
+    Current,
+}
+
+impl Build {
+    fn command(self) -> Command {
+        match self {
+            Self::Released => {
+                without_settings(&std::env::var("RELEASED_CAIRN").expect("RELEASED_CAIRN is set: run `just compat`"))
+            }
+            Self::Current => cairn(),
+        }
+    }
+
+    fn version(self) -> &'static str {
+        match self {
+            Self::Released => "0.1.0",
+            Self::Current => env!("CARGO_PKG_VERSION"),
+        }
+    }
+
+    /// Runs this build as a client.
+    fn run(self, endpoints: &str, arguments: &[&str]) -> RunResult {
+        self.command().args(arguments).env("CAIRN_ENDPOINTS", endpoints).output().expect("the binary runs").into()
+    }
+}
+
+/// Three nodes that the released build has bootstrapped and runs.
+fn released_cluster(dir: &Path) -> Cluster {
+    let dev = Cluster::dev_with(Build::Released.command(), dir, &["--shards", "2"]);
+    let mut cluster = Cluster::not_started(dir, &dev.endpoints, 3);
+    assert_eq!(dev.stop(), 0);
+    (1..=3).for_each(|node| cluster.start_node_with(node, Build::Released.command()));
+    wait_until_healthy(&cluster);
+    cluster
+}
+
+fn wait_until_healthy(cluster: &Cluster) {
+    let check = || Build::Released.run(&cluster.endpoints, &["cluster", "status", "--check"]);
+    wait_for("the released client finds the cluster healthy", || (check().code == 0).then_some(()));
+}
+
+/// Restarts one node at a time with `build`, as `ops/docs/upgrades.md` describes, and requires progress at every step.
+fn roll(cluster: &mut Cluster, build: Build, wait_for_progress: impl Fn()) {
+    for node in 1..=3 {
+        wait_for_progress();
+        assert_eq!(cluster.stop_node(node), Some(0), "node {node} stops cleanly");
+        wait_for_progress();
+        cluster.start_node_with(node, build.command());
+        wait_until_healthy(cluster);
+        assert_eq!(cluster.ready()["nodes"][node - 1]["version"], build.version());
+        // The restarted node leads a shard, so both builds replicate to each other.
+        let transfer = ["cluster", "transfer-leader", "--shard", "0", "--to", &node.to_string()];
+        wait_for("the restarted node takes over", || {
+            (Build::Released.run(&cluster.endpoints, &transfer).code == 0).then_some(())
+        });
+    }
+    wait_for_progress();
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn client_history_stays_correct_through_a_rolling_upgrade_and_a_rollback() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    let load = Load::start(&cluster, 7);
+    for build in [Build::Current, Build::Released] {
+        roll(&mut cluster, build, || load.wait_for_progress(50));
+    }
+    load.judge(700);
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    let endpoints = cluster.endpoints.clone();
+    Build::Released.run(&endpoints, &["journal", "import", SAMPLE]).ok();
+    Build::Released.run(&endpoints, &["snapshot", "save", "Pigeon.App", "3", SAMPLE]).ok();
+    let imported = Build::Released.run(&endpoints, &["journal", "export"]).ok();
+    let sample = std::fs::read_to_string(SAMPLE).expect("the sample is readable");
+    assert_eq!(imported.lines().count(), sample.lines().count());
+
+    let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let writer = std::thread::Builder::new().spawn({
+        let (endpoints, acknowledged, stop) = (endpoints.clone(), Arc::clone(&acknowledged), Arc::clone(&stop));
+        move || append_until(&endpoints, &acknowledged, &stop)
+    });
+    roll(&mut cluster, Build::Current, || {
+        let goal = acknowledged.load(Ordering::Relaxed) + 20;
+        wait_for("the released client's writes succeed", || (acknowledged.load(Ordering::Relaxed) >= goal).then_some(()));
+    });
+    stop.store(true, Ordering::Relaxed);
+    writer.expect("a thread").join().expect("no write fails");
+
+    let written: Vec<_> =
+        (1..=acknowledged.load(Ordering::Relaxed)).map(|number| BASE64_STANDARD.encode(number.to_string())).collect();
+    for client in [Build::Released, Build::Current] {
+        for node in endpoints.split(',') {
+            let exported = client.run(&endpoints, &["journal", "export", "--from-node", node]).ok();
+            let (counter, rest): (Vec<_>, Vec<_>) = exported.lines().partition(|line| line.contains(COUNTER));
+            assert!(rest.into_iter().eq(imported.lines()), "{node} has the imported events");
+            let event = |line: &str| {
+                serde_json::from_str::<serde_json::Value>(line).expect("a line is JSON")["payload"]["base64"].clone()
+            };
+            assert_eq!(counter.into_iter().map(event).collect::<Vec<_>>(), written, "{node} has each acknowledged write once");
+        }
+        assert!(client.run(&endpoints, &["snapshot", "load", "Pigeon.App"]).ok() == sample, "the snapshot is intact");
+    }
+}
+
+/// Appends numbered events with the released client until `stop`. Every append must succeed.
+fn append_until(endpoints: &str, acknowledged: &AtomicU64, stop: &AtomicBool) {
+    while !stop.load(Ordering::Relaxed) {
+        let next = acknowledged.load(Ordering::Relaxed) + 1;
+        Build::Released.run(endpoints, &["journal", "append", COUNTER, &next.to_string()]).ok();
+        acknowledged.store(next, Ordering::Relaxed);
+    }
+}
