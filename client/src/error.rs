@@ -98,7 +98,7 @@ pub enum Error {
     },
     /// Data corruption: the node's stored data is corrupt, or a resumed stream found a shorter history than it had seen before it
     /// was interrupted.
-    #[error("damaged: {message}")]
+    #[error("data corruption: {message}")]
     Damaged {
         /// A human-readable description.
         message: String,
@@ -110,7 +110,7 @@ pub enum Error {
         message: String,
     },
     /// A cluster change was rejected because it is currently unsafe.
-    #[error("refused as unsafe: {message}")]
+    #[error("rejected as unsafe: {message}")]
     Unsafe {
         /// Why the change is unsafe.
         message: String,

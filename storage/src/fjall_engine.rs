@@ -150,7 +150,7 @@ impl Shared {
         }
         self.verify_marker.set();
         let reason = format!(
-            "{reason}; restart the node: it will verify every state store file and, if one is corrupt, fetch the state \
+            "{reason}; restart the node: it will verify every state store file and, if verification fails, fetch the state \
              store from another node if there is one"
         );
         EngineError::Failed { operation, reason }

@@ -50,6 +50,7 @@ impl fmt::Display for NotReady {
         match self {
             Self::Recovering(percent) => write!(f, "recovering {percent}%"),
             Self::WaitingForCluster => f.write_str("waiting_for_cluster"),
+            // CLIs of all versions compare the whole text of these two.
             Self::Removed => f.write_str("removed"),
             Self::Leaving(shard) => write!(f, "leaving (shard {shard})"),
             Self::NoLeader(shard) => write!(f, "no_leader (shard {shard})"),

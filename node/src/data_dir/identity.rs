@@ -29,7 +29,7 @@ const FILE_BYTES_MAX: usize = 4096;
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file cannot be read or written.
-    #[error("cannot access the identity file: {0}")]
+    #[error("cannot access the data directory or its identity file: {0}")]
     Io(#[from] io::Error),
     /// The file is corrupt, or missing from a directory that has been used.
     #[error("identity file {path} is corrupt: {reason}")]

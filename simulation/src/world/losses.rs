@@ -35,7 +35,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 const WATCHED: Duration = Duration::from_secs(4);
 
 /// Substrings of the errors with which a node reports corrupt files, an unsupported format version, or a stale copy.
-const NAMES_OF_DAMAGE: [&str; 5] = ["damaged", "format version", "has the header", "is corrupt", "older copy"];
+const NAMES_OF_DAMAGE: [&str; 4] = ["format version", "has the header", "is corrupt", "older copy"];
 
 /// A file loss in progress.
 pub(super) struct Losing {

@@ -2,6 +2,7 @@
 //!
 //! These tests need the released binary in `RELEASED_CAIRN`. `just compat` builds it and runs them.
 
+use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
-use crate::support::{Cluster, RunResult, cairn, wait_for, without_settings};
+use crate::support::{Cluster, Process, RunResult, cairn, wait_for, without_settings};
 use crate::{ClusterDir, Load, serialize_tests};
 
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/sample.jsonl");
@@ -103,6 +104,12 @@ fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
     let sample = std::fs::read_to_string(SAMPLE).expect("the sample is readable");
     assert_eq!(imported.lines().count(), sample.lines().count());
 
+    // One subscription of the released client lives through every restart.
+    let tailed = cluster.dir.join("tailed.jsonl");
+    let mut tail = Build::Released.command();
+    tail.args(["-o", "json", "journal", "tail", COUNTER]).env("CAIRN_ENDPOINTS", &endpoints);
+    let _tail = Process(tail.stdout(File::create(&tailed).expect("the directory is writable")).spawn().expect("the binary runs"));
+
     let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let writer = std::thread::Builder::new().spawn({
         let (endpoints, acknowledged, stop) = (endpoints.clone(), Arc::clone(&acknowledged), Arc::clone(&stop));
@@ -114,6 +121,16 @@ fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
     });
     stop.store(true, Ordering::Relaxed);
     writer.expect("a thread").join().expect("no write fails");
+
+    let numbers = wait_for("the subscription reaches the last event", || {
+        let text = std::fs::read_to_string(&tailed).expect("the file is readable");
+        let number = |line| serde_json::from_str::<serde_json::Value>(line).ok()?["sequence_number"].as_u64();
+        text.lines()
+            .map(number)
+            .collect::<Option<Vec<_>>>()
+            .filter(|numbers| numbers.last() == Some(&acknowledged.load(Ordering::Relaxed)))
+    });
+    assert!(numbers.into_iter().eq(1..=acknowledged.load(Ordering::Relaxed)), "the subscription has no gap or duplicate");
 
     let written: Vec<_> =
         (1..=acknowledged.load(Ordering::Relaxed)).map(|number| BASE64_STANDARD.encode(number.to_string())).collect();
