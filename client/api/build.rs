@@ -1,11 +1,15 @@
 //! Generates the wire types and services from `proto/`. Uses protox, so protoc is not required.
 
+use std::path::Path;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["common", "journal", "snapshot", "cluster"].map(|name| format!("cairn/v1/{name}.proto"));
+    let files = ["common", "journal", "snapshot", "streams", "cluster"].map(|name| format!("cairn/v1/{name}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed=proto/{file}");
     }
-    let descriptors = protox::compile(files, ["proto"])?;
+    let mut compiler = protox::Compiler::new(["proto"])?;
+    compiler.include_source_info(true).include_imports(true).open_files(files)?;
+    std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
     tonic_prost_build::configure()
         .bytes(".")
         .codec_path("crate::wire::bounded_codec::CountingCodec")
@@ -19,6 +23,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".cairn.v1.ReplayResponse", "crate::wire::replay_response::ReplayResponse")
         .extern_path(".cairn.v1.StoredEvent", "crate::wire::stored_event::StoredEvent")
         .extern_path(".cairn.v1.PipelineRequest", "crate::wire::pipeline::PipelineRequest")
-        .compile_fds(descriptors)?;
+        .compile_fds(compiler.file_descriptor_set())?;
     Ok(())
 }

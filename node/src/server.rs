@@ -7,6 +7,7 @@ use cairn_api::readiness::NotReady;
 use cairn_api::v1::cluster_server::ClusterServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
+use cairn_api::v1::streams_server::StreamsServer;
 use cairn_api::v1::{Failure, Reason};
 use cairn_api::{CLUSTER_ID_METADATA, MESSAGE_BYTES_MAX, SHARDS_METADATA};
 use tokio::sync::watch;
@@ -23,7 +24,7 @@ use crate::error::Failed;
 use crate::lifecycle::shutdown::Resources;
 use crate::network::{Acceptor, AcceptorSettings};
 use crate::rpc_error;
-use crate::service::{ClusterService, JournalService, SnapshotsService};
+use crate::service::{ClusterService, JournalService, SnapshotsService, StreamsService};
 use crate::settings::LimitSettings;
 use crate::shards::Core;
 
@@ -86,6 +87,11 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
         )
         .add_service(
             SnapshotsServer::new(SnapshotsService { core: Arc::clone(&core) })
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            StreamsServer::new(StreamsService { core: Arc::clone(&core) })
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )

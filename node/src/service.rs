@@ -19,14 +19,18 @@ mod inline_read;
 mod journal;
 mod membership;
 mod pipeline;
+mod read;
 mod recover;
 pub(crate) mod replay;
 mod snapshots;
 mod stream;
+mod streams;
+mod subscribe;
 
 pub(crate) use cluster::ClusterService;
 pub(crate) use journal::JournalService;
 pub(crate) use snapshots::SnapshotsService;
+pub(crate) use streams::StreamsService;
 
 /// Counts an RPC and converts its result to a gRPC response.
 fn respond<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -> Result<Response<T>, Status> {

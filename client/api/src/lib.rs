@@ -55,6 +55,18 @@ pub const CLUSTER_ID_METADATA: &str = "cairn-cluster-id";
 /// count may keep its id.
 pub const SHARDS_METADATA: &str = "cairn-shards";
 
+/// The gRPC metadata key that turns forwarding on (`true`) or off (`false`). With forwarding, a node relays commands to their
+/// shard's leader instead of failing with `NOT_LEADER`. It is on by default, unless the RPC has [`SHARDS_METADATA`], which marks a
+/// client that routes by itself.
+pub const FORWARD_METADATA: &str = "cairn-forward";
+
+/// The gRPC metadata key that asks `Cluster.Status` for the status of another member, by its node id in decimal. Version 0.1
+/// ignores it, so check `node_id` in the response.
+pub const STATUS_OF_METADATA: &str = "cairn-status-of";
+
+/// The schema as an encoded `google.protobuf.FileDescriptorSet`, with comments, for server reflection.
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// How often a node sends a progress message on an idle subscription.
 pub const FOLLOW_PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 

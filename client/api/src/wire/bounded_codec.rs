@@ -110,6 +110,7 @@ as_generated! {
     ListSnapshotsResponse, LoadRequest, LoadResponse, RecoverRequest, RecoverResponse, RemoveRequest,
     ReplaceRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, StatusRequest, StatusResponse,
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
+    ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse,
 }
 
 /// A protobuf codec that enforces [`MESSAGE_ELEMENTS_BYTES_MAX`] before decoding.

@@ -1,0 +1,36 @@
+//! The streams service: dispatches each RPC.
+
+use std::sync::Arc;
+
+use cairn_api::v1;
+use cairn_api::v1::streams_server::Streams;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::stream::ResponseStream;
+use super::{deadline, read, respond, subscribe};
+use crate::shards::Core;
+
+#[derive(Clone)]
+pub(crate) struct StreamsService {
+    pub core: Arc<Core>,
+}
+
+#[tonic::async_trait]
+impl Streams for StreamsService {
+    type ReadStream = ResponseStream<v1::ReadResponse>;
+    type SubscribeStream = ResponseStream<v1::SubscribeResponse>;
+
+    async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        let deadline = deadline(&self.core, request.metadata());
+        respond(&self.core, "Streams/Read", read::open(&self.core, request.into_inner(), deadline).await)
+    }
+
+    async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
+        let deadline = deadline(&self.core, request.metadata());
+        respond(&self.core, "Streams/Subscribe", subscribe::open(&self.core, request.into_inner(), deadline).await)
+    }
+
+    async fn save_snapshot(&self, _: Request<Streaming<v1::SaveSnapshotRequest>>) -> Result<Response<v1::SaveResponse>, Status> {
+        Err(Status::unimplemented("SaveSnapshot"))
+    }
+}

@@ -1,0 +1,17 @@
+//! `Streams.Subscribe`.
+
+use std::sync::Arc;
+
+use cairn_api::v1::{self, Failure, Reason};
+use tokio::time::Instant;
+
+use super::stream::ResponseStream;
+use crate::shards::Core;
+
+pub(super) async fn open(
+    _: &Arc<Core>,
+    _: v1::SubscribeRequest,
+    _: Instant,
+) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
+    Err(Failure::new(Reason::Invalid, "this node does not serve Subscribe yet"))
+}
