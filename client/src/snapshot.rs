@@ -3,6 +3,8 @@
 mod abort_upload;
 pub(crate) mod save_queue;
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::{HighestReply, SnapshotInfo, v1};
@@ -23,7 +25,7 @@ use crate::routing::router::Effect;
 use crate::snapshot::save_queue::SaveTicket;
 use crate::stream::download::{Incoming, Incomplete};
 use crate::transport::activity::ServerActivity;
-use crate::transport::node_channels::rpc_attempt;
+use crate::transport::node_channels::{Node, rpc_attempt};
 use crate::transport::pipeline::RequestKind;
 use abort_upload::UploadAbort;
 
@@ -213,9 +215,10 @@ impl Journal {
             criteria: Some(criteria.into()),
             freshness: Some(self.freshness().into()),
         };
-        let open = rpc_attempt(request, |node, request| async move {
-            Ok(node.snapshot_streams().load(request).await?.map(futures::StreamExt::boxed))
-        });
+        let open = |node: Arc<Node>| {
+            let request = node.request(request.clone());
+            async move { Ok(futures::StreamExt::boxed(node.snapshot_streams().load(request).await?.into_inner())) }
+        };
         let read = |incoming| receive(self, incoming);
         self.client().router().receive(&self.read_target(), Effect::Read, self.deadline(), open, read).await
     }

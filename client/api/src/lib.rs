@@ -64,6 +64,10 @@ pub const FORWARD_METADATA: &str = "cairn-forward";
 /// ignores it, so check `node_id` in the response.
 pub const STATUS_OF_METADATA: &str = "cairn-status-of";
 
+/// The gRPC metadata key for how long the caller waits for a stream to open, in the syntax of `grpc-timeout`. Unlike that header,
+/// it does not limit how long the stream lasts. Version 0.1 ignores it.
+pub const OPEN_TIMEOUT_METADATA: &str = "cairn-open-timeout";
+
 /// The schema as an encoded `google.protobuf.FileDescriptorSet`, with comments, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 

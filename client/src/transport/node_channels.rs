@@ -16,12 +16,12 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::{Reason, ShortAnswer};
+use cairn_api::{MESSAGE_BYTES_MAX, OPEN_TIMEOUT_METADATA};
 use futures::FutureExt;
 use futures::future::Map;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -152,8 +152,18 @@ impl Node {
         }
     }
 
-    /// Wraps `message` in a request that carries the attempt timeout.
+    /// Wraps `message` in a request that opens a stream. The router limits the opening to the attempt timeout. There is no
+    /// `grpc-timeout`, because a proxy would apply it to the whole stream.
     pub(crate) fn request<M>(&self, message: M) -> tonic::Request<M> {
+        let mut request = self.unary_request(message);
+        if let Some(timeout) = request.metadata_mut().remove("grpc-timeout") {
+            request.metadata_mut().insert(OPEN_TIMEOUT_METADATA, timeout);
+        }
+        request
+    }
+
+    /// Wraps `message` in a request that carries the attempt timeout.
+    fn unary_request<M>(&self, message: M) -> tonic::Request<M> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(self.attempt_timeout);
         request
@@ -206,13 +216,13 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// Builds the attempt closure for an RPC that sends `message`. The router calls it once per attempt, with any node.
+/// Builds the attempt closure for a unary RPC that sends `message`. The router calls it once per attempt, with any node.
 pub(crate) fn rpc_attempt<M: Clone, Reply, Sent: Future<Output = Result<tonic::Response<Reply>, tonic::Status>>>(
     message: M,
     send: impl Fn(Arc<Node>, tonic::Request<M>) -> Sent,
 ) -> impl Fn(Arc<Node>) -> RpcAttempt<Sent, Reply> {
     move |node| {
-        let request = node.request(message.clone());
+        let request = node.unary_request(message.clone());
         send(node, request).map(|reply| Ok(reply?.into_inner()))
     }
 }

@@ -6,6 +6,7 @@ mod common;
 mod deadlines;
 mod history_changes;
 mod inline_reads;
+mod proxies;
 mod reading;
 mod recovering;
 mod rejections;
