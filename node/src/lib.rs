@@ -1,8 +1,8 @@
 //! A Cairn node: assembles storage, Raft and the gRPC services.
 //!
 //! Start reading at [`Node::start`], which builds a node from [`Settings`] (plain data) and [`Components`] (injected
-//! dependencies). Production, embedded, test and simulated nodes differ only in their components. `proposer` batches commands for
-//! a shard, `service` implements the public API, and `rpc_error` maps errors for clients.
+//! dependencies). Production, embedded, test and simulated nodes differ only in their components. `service` implements the public
+//! API, and `dispatch` hands its commands to a shard's `proposer`, which batches them, or to `forwarding` if another node leads.
 //!
 //! Invariants
 //! - A fatal error is reported through [`Node::failed`]. A failed node is never repaired in place.
@@ -12,12 +12,15 @@ mod admission;
 mod clock;
 mod components;
 mod data_dir;
+mod dispatch;
 mod embedded;
 mod error;
+mod forwarding;
 mod health;
 mod lifecycle;
 mod network;
 mod node;
+mod outcome;
 mod proposer;
 mod rpc_error;
 mod server;
@@ -42,6 +45,13 @@ pub use settings::{
     Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
+
+// Public for the simulation, which injects bugs into forwarding.
+#[doc(hidden)]
+pub use {
+    forwarding::{Relay, Respond, WrapRelay},
+    outcome::Outcome,
+};
 
 // Names from 0.1.0, kept as aliases.
 pub use self::{CairnStateMachine as CairnRules, Components as Parts, StateMachine as Rules, TimeControl as Pace};

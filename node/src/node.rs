@@ -31,6 +31,7 @@ use crate::admission::{Admission, InFlight};
 use crate::components::Components;
 use crate::data_dir::{identity, log_dir, quarantine};
 use crate::error::{DigestError, Failed, StartError};
+use crate::forwarding::{Channels, CoreSlot, ShardRelay, WrapRelay};
 use crate::health::disk_space::{DiskState, LocalDisk};
 use crate::lifecycle::recovery_progress::Recovery;
 use crate::lifecycle::shutdown::{Resources, StartupGuard};
@@ -79,11 +80,17 @@ impl Node {
     /// See [`StartError`]. Everything already started is stopped again. If this future is dropped, that happens shortly
     /// afterwards.
     pub async fn start(settings: Settings, components: Components) -> Result<Self, StartError> {
+        Self::start_with_relay(settings, components, Arc::new(|relay| relay)).await
+    }
+
+    /// Like [`Self::start`], with each shard's relay wrapped.
+    #[doc(hidden)]
+    pub async fn start_with_relay(settings: Settings, components: Components, wrap: WrapRelay) -> Result<Self, StartError> {
         let resources = Arc::<Resources>::default();
         let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
         let unfinished = Arc::clone(&resources);
         let startup_guard = StartupGuard::new(async move { unfinished.end(Instant::now() + deadline).await });
-        let started = start_boxed(settings, components, resources).await;
+        let started = start_boxed(settings, components, wrap, resources).await;
         match &started {
             Ok(_) => startup_guard.forget(),
             // Frees the ports and unlocks the directory before returning, unless the disk is stalled.
@@ -260,12 +267,18 @@ impl Inner {
 fn start_boxed(
     settings: Settings,
     components: Components,
+    wrap: WrapRelay,
     resources: Arc<Resources>,
 ) -> BoxFuture<'static, Result<Node, StartError>> {
-    Box::pin(start(settings, components, resources))
+    Box::pin(start(settings, components, wrap, resources))
 }
 
-async fn start(settings: Settings, components: Components, resources: Arc<Resources>) -> Result<Node, StartError> {
+async fn start(
+    settings: Settings,
+    components: Components,
+    wrap: WrapRelay,
+    resources: Arc<Resources>,
+) -> Result<Node, StartError> {
     let started = Instant::now();
     let problems: Vec<_> = settings.validate().into_iter().chain(components.problem_with(&settings)).collect();
     if !problems.is_empty() {
@@ -291,7 +304,9 @@ async fn start(settings: Settings, components: Components, resources: Arc<Resour
             stop.clone().cancelled_owned(),
         ));
     }
-    let peers = Peers::new(identity, Arc::new(NetworkConnector(peer_network)));
+    let connector = Arc::new(NetworkConnector(peer_network));
+    let peers = Peers::new(identity, connector.clone());
+    let core_slot = CoreSlot::default();
     let recovery = Recovery::default();
     let (state, disk) = watch::channel(DiskState::default());
     let local_disk = LocalDisk {
@@ -312,13 +327,18 @@ async fn start(settings: Settings, components: Components, resources: Arc<Resour
         addresses: &addresses,
         recovery: &recovery,
         disk: &local_disk,
+        core: &core_slot,
     };
     let opening = startup::open(opening, ports.peer, random);
     let groups = recovery.report_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
+    let forwarding = Channels::new(Arc::clone(&peers), connector);
+    let relay =
+        |group| wrap(Arc::new(ShardRelay::new(group, Arc::clone(&forwarding), settings.request_deadline(), stop.clone())));
     let core = Arc::new(Core {
-        shards: startup::shards(&groups, &settings, &components, &metrics, &resources),
+        shards: startup::shards(&groups, &settings, &components, &metrics, &resources, relay),
+        forwarding,
         admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
         pipelined: Arc::default(),
         replays: PermitPool::new(settings.limits.replays_max),
@@ -341,6 +361,7 @@ async fn start(settings: Settings, components: Components, resources: Arc<Resour
         started,
         settings,
     });
+    core_slot.get_or_init(|| Arc::downgrade(&core));
     let background = Background {
         core: &core,
         components: &components,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
-use cairn_machine::{Reply, SequenceNumber};
+use cairn_machine::SequenceNumber;
 use cairn_raft::{MembersError, NodeInfo, ProposeError, ReadError};
 use cairn_storage::StoreError;
 use tonic::{Code, Status};
@@ -33,12 +33,6 @@ pub(crate) fn from_propose_error(error: ProposeError) -> Failure {
         ProposeError::Stopped => stopping(),
         ProposeError::Overloaded => Failure::overloaded("proposals", RETRY_SOON),
     }
-}
-
-/// A reply that does not match its command. This is a bug, and the command may have been applied.
-pub(crate) fn unexpected(reply: &Reply) -> Failure {
-    tracing::error!(?reply, "the reply type does not match the command");
-    Failure::unknown("the node produced a reply of the wrong type")
 }
 
 /// Maps a read that did not reach the requested freshness.

@@ -1,4 +1,4 @@
-//! The gRPC server of the client port (public services, HTTP/2 limits, health checks), and helpers shared with the peer port.
+//! The gRPC server of the client port (public services, HTTP/2 limits, health checks, reflection), and helpers shared with the peer port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,6 @@ use tonic::body::Body;
 use tonic::service::{Interceptor, InterceptorLayer};
 use tonic::transport::Server;
 use tonic::{Request, Status};
-use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
 use tower::util::MapResponseLayer;
 
 use crate::error::Failed;
@@ -27,6 +25,7 @@ use crate::rpc_error;
 use crate::service::{ClusterService, JournalService, SnapshotsService, StreamsService};
 use crate::settings::LimitSettings;
 use crate::shards::Core;
+use crate::telemetry::grpc_health;
 
 /// HTTP/2 flow-control windows per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -62,7 +61,7 @@ fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
 pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, resources: &Resources) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let stopping = core.stopping.clone();
-    resources.track(report_health(reporter, readiness, core.stopping.clone()));
+    resources.track(grpc_health::report(reporter, readiness, core.stopping.clone()));
     let limits = &core.settings.limits;
     let mut server = Server::builder()
         .max_concurrent_streams(Some(streams_per_connection_max(limits)))
@@ -80,6 +79,9 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
         .layer(MapResponseLayer::new(with_reason));
     let router = server
         .add_service(health)
+        // Many tools know only the older version of the protocol.
+        .add_service(reflection().build_v1().expect("the schema is valid"))
+        .add_service(reflection().build_v1alpha().expect("the schema is valid"))
         .add_service(
             JournalServer::new(JournalService { core: Arc::clone(&core) })
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -98,6 +100,12 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
         .add_service(ClusterServer::new(ClusterService::new(core)).max_decoding_message_size(MESSAGE_BYTES_MAX));
     let serving = router.serve_with_incoming_shutdown(port.into_stream(), stopping.clone().cancelled_owned());
     resources.track(keep_serving("client", serving, stopping, resources.failed.clone()));
+}
+
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(cairn_api::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
 /// Serves a port until `stop`. An earlier exit is fatal to the node.
@@ -140,21 +148,5 @@ fn with_reason(response: http::Response<Body>) -> http::Response<Body> {
     match refused.as_ref().and_then(rpc_error::from_decode_status) {
         Some(failure) => Status::from(failure).into_http(),
         None => response,
-    }
-}
-
-/// Mirrors readiness into gRPC health, under the empty service name (the whole server).
-async fn report_health(reporter: HealthReporter, mut readiness: watch::Receiver<Vec<NotReady>>, stopping: CancellationToken) {
-    loop {
-        let status = if readiness.borrow_and_update().is_empty() { ServingStatus::Serving } else { ServingStatus::NotServing };
-        reporter.set_service_status("", status).await;
-        tokio::select! {
-            biased;
-            () = stopping.cancelled() => {
-                reporter.set_service_status("", ServingStatus::NotServing).await;
-                return;
-            }
-            changed = readiness.changed() => if changed.is_err() { return },
-        }
     }
 }

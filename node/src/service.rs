@@ -6,11 +6,13 @@
 use std::time::Duration;
 
 use cairn_api::v1::Failure;
-use cairn_machine::{Command, Invalid, Reply};
+use cairn_machine::{Command, Invalid};
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
+use crate::dispatch::Routing;
+use crate::outcome::Outcome;
 use crate::shards::Core;
 
 mod cluster;
@@ -27,7 +29,7 @@ mod stream;
 mod streams;
 mod subscribe;
 
-pub(crate) use cluster::ClusterService;
+pub(crate) use cluster::{ClusterService, status as cluster_status};
 pub(crate) use journal::JournalService;
 pub(crate) use snapshots::SnapshotsService;
 pub(crate) use streams::StreamsService;
@@ -47,33 +49,29 @@ fn respond<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) ->
     }
 }
 
-/// Handles an RPC that is a single command. `wrap` builds the command, and `read` converts its reply.
+/// Handles an RPC that is a single command, which `wrap` builds.
 async fn command<Message, Parsed, Output>(
     core: &Core,
     method: &'static str,
     request: Request<Message>,
     wrap: impl FnOnce(Parsed) -> Command,
-    read: impl FnOnce(Reply) -> Result<Output, Failure>,
 ) -> Result<Response<Output>, Status>
 where
     Parsed: TryFrom<Message, Error = Invalid>,
+    Output: TryFrom<Outcome, Error = Failure>,
 {
-    let deadline = deadline(core, request.metadata());
-    let outcome = async {
-        let command = wrap(Parsed::try_from(request.into_inner())?);
-        read(core.command(command, deadline).await?)
-    };
+    let (deadline, routing) = (deadline(core, request.metadata()), Routing::of(request.metadata()));
+    let outcome = async { core.execute(wrap(Parsed::try_from(request.into_inner())?), routing?, deadline).await };
     respond(core, method, outcome.await)
 }
 
-/// The request's deadline: the earlier of the caller's and the node's.
+/// The deadline of a request, or of opening a stream: the earlier of the caller's and the node's.
 ///
 /// The caller's is shortened by 5%, so that the error still reaches it.
 fn deadline(core: &Core, metadata: &MetadataMap) -> Instant {
-    let own = core.settings.request_deadline();
-    let callers = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value.to_str().ok()?));
-    let left = callers.map_or(own, |callers| own.min(callers - callers / 20));
-    Instant::now() + left
+    let callers = ["grpc-timeout", "cairn-open-timeout"].map(|key| parse_timeout(metadata.get(key)?.to_str().ok()?));
+    let callers = callers.into_iter().flatten().map(|timeout| timeout - timeout / 20);
+    Instant::now() + callers.fold(core.settings.request_deadline(), Duration::min)
 }
 
 /// Parses a `grpc-timeout` value: at most eight digits and a unit.

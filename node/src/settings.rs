@@ -99,7 +99,7 @@ pub struct ListenSettings {
     pub client: String,
     /// The `host:port` for other nodes (gRPC). Default: 127.0.0.1:7201.
     pub peer: String,
-    /// The `host:port` for `/livez`, `/readyz` and `/metrics` (HTTP), or empty to disable. Default: 127.0.0.1:7301.
+    /// The `host:port` for `/livez`, `/readyz`, `/serving` and `/metrics` (HTTP), or empty to disable. Default: 127.0.0.1:7301.
     pub http: String,
 }
 

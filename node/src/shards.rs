@@ -1,4 +1,4 @@
-//! State shared by all services of a node: its shards and limits, and the paths by which commands and reads reach a shard.
+//! State shared by all services of a node: its shards and limits, and the path by which reads reach a shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_api::readiness::NotReady;
 use cairn_api::v1::{Failure, HighestResponse, Reason};
 use cairn_api::{Freshness, HighestReply, ReadHighest};
-use cairn_machine::{Command, Head, PersistenceId, Position, Refusal, Reply, SequenceNumber, ShardId, Slice, TooMany};
+use cairn_machine::{Head, PersistenceId, Position, SequenceNumber, ShardId, Slice};
 use cairn_raft::{Group, GroupStatus, Groups, Identity, NodeInfo, Peers};
 use cairn_storage::ShardStore;
 use tokio::sync::watch;
@@ -18,9 +18,10 @@ use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::admission::{Admission, InFlight};
 use crate::clock::Clock;
+use crate::forwarding::{Channels, Relay};
 use crate::health::disk_space::DiskState;
-use crate::proposer::{CommandPermits, Proposer, Submission};
-use crate::rpc_error::{self, RETRY_LATER, RETRY_SOON};
+use crate::proposer::Proposer;
+use crate::rpc_error::{self, RETRY_LATER};
 use crate::settings::Settings;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Process;
@@ -37,6 +38,7 @@ pub(crate) struct Shard {
     pub id: ShardId,
     pub group: Group,
     pub proposer: Proposer,
+    pub relay: Arc<dyn Relay>,
 }
 
 /// What a read waits for. Only reads that wait for the same thing are batched: the quorum may be gone, and a quorum that confirms
@@ -72,6 +74,7 @@ pub(crate) struct Core {
     /// This node with its currently configured addresses.
     pub own: NodeInfo,
     pub peers: Arc<Peers>,
+    pub forwarding: Arc<Channels>,
     pub groups: Arc<Groups>,
     pub shards: Vec<Shard>,
     pub admission: Arc<Admission>,
@@ -130,6 +133,12 @@ impl Shard {
         }
     }
 
+    /// Waits until the commands that this node has forwarded have reached the leader, or never can.
+    pub(crate) async fn flush_forwarded(&self, deadline: Instant) -> Result<(), Failure> {
+        let flushed = tokio::time::timeout_at(deadline, self.relay.flush()).await;
+        flushed.map_err(|_| Failure::new(Reason::Unavailable, "timed out waiting for forwarded commands to reach the leader"))?
+    }
+
     /// Fails while this node waits to join the shard, because its empty state says nothing about any journal.
     pub(crate) fn check_is_replica(&self) -> Result<(), Failure> {
         if self.group.is_initialized() {
@@ -179,43 +188,6 @@ fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// Checks commands for a shard that this node leads.
-pub(crate) struct Gate<'a> {
-    core: &'a Core,
-    shard: &'a Shard,
-    /// The error for commands that need disk space, if the shard is read-only.
-    no_space: Option<Failure>,
-}
-
-impl Gate<'_> {
-    /// Checks that a command is within its limits and that the disk and the shard have space for it. Deletions and claims need
-    /// almost none and are how a full disk is freed, so they are always allowed.
-    pub(crate) fn check_command(&self, command: &Command) -> Result<(), Failure> {
-        // A committed command must be applied, so limits are enforced here and never later.
-        command.check()?;
-        let grows = match command {
-            Command::Write(write) => !write.atomic_writes.is_empty(),
-            Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
-            Command::Claim(_)
-            | Command::WithdrawUpload(_)
-            | Command::DeleteTo(_)
-            | Command::DeleteSnapshot(_)
-            | Command::DeleteSnapshots(_) => false,
-        };
-        if grows && let Some(failure) = &self.no_space {
-            return Err(failure.clone());
-        }
-        // The state machine would reject it too, but only after each attempt had written the whole chunk to the log.
-        if let Command::SnapshotChunk(chunk) = command
-            && chunk.index == 0
-            && !self.shard.store().takes_upload(chunk.save_id, self.core.clock.now())
-        {
-            return Err(Refusal::TooMany { what: TooMany::Uploads }.into());
-        }
-        Ok(())
-    }
-}
-
 impl Core {
     /// The shard that owns a journal.
     pub(crate) fn shard_of(&self, persistence_id: &PersistenceId) -> &Shard {
@@ -235,46 +207,14 @@ impl Core {
         self.shards.iter().map(|shard| shard.group.status()).collect()
     }
 
-    /// Rejects commands early if this node is not the leader. Raft checks again.
-    pub(crate) fn may_propose(&self, shard: &Shard) -> Result<(), Failure> {
-        if shard.group.is_leader() {
-            return Ok(());
-        }
-        Err(match shard.group.leader_elsewhere() {
-            None if self.stopping.is_cancelled() => rpc_error::stopping(),
-            leader => rpc_error::not_leader(leader),
-        })
-    }
-
-    /// Checks leadership and disk space once for commands that arrived together. Otherwise a node that became leader or writable
-    /// between two of them would store the second without the first.
-    pub(crate) fn gate<'a>(&'a self, shard: &'a Shard) -> Result<Gate<'a>, Failure> {
-        // Leadership first, so that a node that transferred it because of a full disk redirects to the new leader.
-        self.may_propose(shard)?;
-        let no_space = self.disk.borrow().refusal(&shard.group, self.identity.node_id).map(|failure| {
-            let retry_after_millis = self.settings.disk.check_interval_ms;
-            self.busy(std::slice::from_ref(shard), Failure { retry_after_millis, ..failure })
-        });
-        Ok(Gate { core: self, shard, no_space })
-    }
-
-    /// Admits commands for a shard, unless the node's in-flight limits are reached.
-    pub(crate) fn admit(&self, shard: &Shard, commands: usize, bytes: usize) -> Result<CommandPermits, Failure> {
-        let Some(admitted) = self.admission.admit(commands, bytes) else {
-            self.metrics.overloaded.inc_by(commands as u64);
-            return Err(self.full(std::slice::from_ref(shard), "commands awaiting a response", RETRY_SOON));
-        };
-        Ok(CommandPermits { admitted, pending_proposal: shard.group.take_in() })
-    }
-
     /// The error for a limit that has been reached.
-    fn full(&self, shards: &[Shard], what: &str, retry_after: Duration) -> Failure {
+    pub(crate) fn full(&self, shards: &[Shard], what: &str, retry_after: Duration) -> Failure {
         self.busy(shards, Failure::overloaded(what, retry_after))
     }
 
     /// Returns the retryable `failure`, or "no leader" if one of the shards has lost its leader. This node may be busy because
     /// its disk is stalled while another node leads, and a client that is asked to retry here would not look for it.
-    fn busy(&self, shards: &[Shard], failure: Failure) -> Failure {
+    pub(crate) fn busy(&self, shards: &[Shard], failure: Failure) -> Failure {
         if shards.iter().any(|shard| self.has_lost_leader(shard)) { rpc_error::not_leader(None) } else { failure }
     }
 
@@ -352,20 +292,6 @@ impl Core {
             replays: limits.replays_max - self.replays.free(),
             short_reads: limits.replays_max - self.short_reads.free(),
             follows: limits.follows_max - self.follows.free(),
-        }
-    }
-
-    /// Proposes one command and waits for its reply.
-    pub(crate) async fn command(&self, command: Command, deadline: Instant) -> Result<Reply, Failure> {
-        let shard = self.shard_of(command.persistence_id());
-        self.gate(shard)?.check_command(&command)?;
-        let bytes = command.encoded_len();
-        let (submission, response) = Submission::of_one(command, bytes, self.admit(shard, 1, bytes)?);
-        shard.proposer.submit(submission);
-        match tokio::time::timeout_at(deadline, response).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(Failure::unknown("the node is stopping")),
-            Err(_) => Err(Failure::unknown("the command timed out waiting for its reply")),
         }
     }
 

@@ -22,6 +22,7 @@ use tracing::Instrument;
 use crate::components::{BLOCKING_THREADS, Components};
 use crate::data_dir::{log_dir, peer_hints, quarantine, store_dir};
 use crate::error::{Failed, StartError};
+use crate::forwarding::{self, CoreSlot, Relay};
 use crate::health::disk_space::LocalDisk;
 use crate::lifecycle::recovery_progress::Recovery;
 use crate::lifecycle::shutdown::Resources;
@@ -53,6 +54,7 @@ pub(crate) struct Opening<'a> {
     pub addresses: &'a Addresses,
     pub recovery: &'a Recovery,
     pub disk: &'a LocalDisk,
+    pub core: &'a CoreSlot,
 }
 
 /// Opens the node's storage and shards, seeded from `random`. The peer port is served early, because a node that lost its state
@@ -81,7 +83,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
     let groups = Arc::clone(resources.groups.get_or_init(|| Arc::new(Groups::new(card(&opening), &logs))));
     opening.disk.poll(&groups).await;
-    serve_peers(peer_port, &groups, resources);
+    serve_peers(peer_port, &groups, opening.core, resources);
     release_log_pins(settings, &log, &groups, resources);
 
     // A cold read by position can take seconds, so one thread is reserved for the lookups that writes wait for.
@@ -261,19 +263,21 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
     if set == listen && set.ends_with(":0") { real.to_owned() } else { set.to_owned() }
 }
 
-fn serve_peers(port: Acceptor, groups: &Arc<Groups>, resources: &Resources) {
+fn serve_peers(port: Acceptor, groups: &Arc<Groups>, core: &CoreSlot, resources: &Resources) {
     let service = PeerService::new(Arc::clone(groups));
-    let serving = service.serve(port.into_stream(), resources.stop.clone().cancelled_owned());
+    let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
+    let serving = service.serve_with(forwarding, port.into_stream(), resources.stop.clone().cancelled_owned());
     resources.track(server::keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
 }
 
-/// Starts a proposer for each shard. Returns the shards in id order.
+/// Starts a proposer and a relay for each shard. Returns the shards in id order.
 pub(crate) fn shards(
     groups: &Groups,
     settings: &Settings,
     components: &Components,
     metrics: &Metrics,
     resources: &Resources,
+    relay: impl Fn(Group) -> Arc<dyn Relay>,
 ) -> Vec<Shard> {
     let proposer_settings =
         ProposerSettings { in_flight_max: settings.limits.proposals_in_flight_max, deadline: settings.request_deadline() };
@@ -286,7 +290,7 @@ pub(crate) fn shards(
             let (proposer, task) =
                 Proposer::start(target, Arc::clone(&components.clock), metrics, proposer_settings, resources.stop.clone());
             resources.track(task);
-            Shard { id: group.shard(), group, proposer }
+            Shard { id: group.shard(), relay: relay(group.clone()), group, proposer }
         })
         .collect();
     // Shards are indexed by id.

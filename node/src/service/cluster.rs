@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_api::STATUS_OF_METADATA;
 use cairn_api::readiness::NotReady;
-use cairn_api::v1;
 use cairn_api::v1::cluster_server::Cluster;
+use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::NodeId;
 use cairn_raft::GroupStatus;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{membership, respond};
@@ -28,8 +30,12 @@ impl ClusterService {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        respond(&self.core, "Cluster/Status", Ok(status(&self.core)))
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        let outcome = match request.metadata().get(STATUS_OF_METADATA) {
+            None => Ok(status(&self.core)),
+            Some(node_id) => status_of(&self.core, node_id).await,
+        };
+        respond(&self.core, "Cluster/Status", outcome)
     }
 
     async fn add(&self, request: Request<v1::AddRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
@@ -56,8 +62,22 @@ impl Cluster for ClusterService {
     }
 }
 
+/// A member's view of the cluster, for a client that cannot reach it.
+async fn status_of(core: &Core, node_id: &AsciiMetadataValue) -> Result<v1::StatusResponse, Failure> {
+    let node_id = node_id.to_str().ok().and_then(|text| text.parse().ok()).map(NodeId);
+    let node_id =
+        node_id.ok_or_else(|| Failure::new(Reason::Invalid, format!("metadata {STATUS_OF_METADATA}: must be a node id")))?;
+    if node_id == core.own.node_id {
+        return Ok(status(core));
+    }
+    let member = core.statuses().iter().find_map(|status| status.members.get(node_id).cloned());
+    let member =
+        member.ok_or_else(|| Failure::new(Reason::NotFound, format!("node {node_id} is not a member of the cluster")))?;
+    core.forwarding.status_of(&member).await
+}
+
 /// This node's local view of the cluster.
-fn status(core: &Core) -> v1::StatusResponse {
+pub(crate) fn status(core: &Core) -> v1::StatusResponse {
     let statuses = core.statuses();
     let mut nodes = nodes(&statuses);
     // Clients connect to this address. A sole voter may have a different port than at bootstrap, and keeps serving while its

@@ -14,13 +14,14 @@
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, ShortAnswer};
-use cairn_api::{Freshness, Recover, Replay, SHORT_ANSWER_BYTES_MAX, TooLong, reply};
+use cairn_api::{Freshness, Recover, Replay, SHORT_ANSWER_BYTES_MAX, TooLong};
 use cairn_machine::{Head, PersistenceId, SequenceNumber};
 use cairn_storage::store::Watermarks;
 use tokio::time::{Instant, timeout};
 
 use super::stream::{End, Outlet};
 use super::{recover, replay};
+use crate::dispatch::Routing;
 use crate::shards::{Awaits, Core, Shard};
 
 /// Timeout for the state store, applied before and again after contacting the quorum. Compared with such a wait, a separate RPC
@@ -49,15 +50,23 @@ impl InlineRead {
         }
     }
 
-    pub(super) async fn execute(self, core: &Core, shard: &Shard, deadline: Instant) -> Result<ShortAnswer, Failure> {
+    pub(super) async fn execute(
+        self,
+        core: &Core,
+        shard: &Shard,
+        mut routing: Routing,
+        deadline: Instant,
+    ) -> Result<ShortAnswer, Failure> {
         let mut response = ShortAnswer::default();
+        if self.awaits() == Awaits::Commit {
+            routing = recover::prepare_claim(core, shard, routing, deadline).await?;
+        }
         let Ok(Some(head)) = timeout(STORE_WAIT_MAX, self.head_if_small(shard)).await else { return Ok(response.declined()) };
         let claimed = match &self {
             Self::Recover(recover @ Recover { writer: Some(writer), .. }) => {
-                core.may_propose(shard)?;
-                match recover::claim_once(core, recover, writer, &head, deadline).await? {
-                    Err(refusal) if recover::is_overtaken(&refusal) => return Ok(response.declined()),
-                    claimed => Some(reply::answer(claimed)?),
+                match recover::claim_once(core, recover, writer, &head, routing, deadline).await {
+                    Err(failure) if recover::is_overtaken(&failure) => return Ok(response.declined()),
+                    claimed => Some(claimed?),
                 }
             }
             _ => shard.freshen(self.awaits(), deadline).await.map(|()| None)?,

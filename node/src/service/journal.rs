@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use cairn_api::reply::{answer, write_response};
 use cairn_api::v1::journal_server::Journal;
 use cairn_api::v1::{self, Failure};
-use cairn_api::{Freshness, List, Listing, MESSAGE_BYTES_MAX, ReadHighest, Recover, Replay};
-use cairn_machine::{Command, PersistenceId, Reply};
+use cairn_api::{Freshness, List, Listing, MESSAGE_BYTES_MAX, ReadHighest, Replay};
+use cairn_machine::{Command, PersistenceId};
 use futures::future::try_join_all;
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::stream::ResponseStream;
 use super::{command, deadline, follow, pipeline, recover, replay, respond};
-use crate::rpc_error::{self, unexpected};
+use crate::dispatch::Routing;
+use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
 /// A listing page ends once it reaches this size, to stay within gRPC's default limit of 4 MiB.
@@ -36,23 +36,16 @@ impl Journal for JournalService {
     type FollowShardStream = ResponseStream<v1::FollowShardResponse>;
 
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> Result<Response<Self::PipelineStream>, Status> {
-        respond(&self.core, "Journal/Pipeline", Ok(pipeline::open(&self.core, request.into_inner())))
+        let routing = Routing::of(request.metadata());
+        respond(&self.core, "Journal/Pipeline", routing.map(|routing| pipeline::open(&self.core, request.into_inner(), routing)))
     }
 
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteResponse>, Status> {
-        command(&self.core, "Journal/Write", request, Command::Write, |reply| match reply {
-            Reply::Write(reply) => write_response(reply),
-            other => Err(unexpected(&other)),
-        })
-        .await
+        command(&self.core, "Journal/Write", request, Command::Write).await
     }
 
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimResponse>, Status> {
-        command(&self.core, "Journal/Claim", request, Command::Claim, |reply| match reply {
-            Reply::Claim(reply) => answer(reply),
-            other => Err(unexpected(&other)),
-        })
-        .await
+        command(&self.core, "Journal/Claim", request, Command::Claim).await
     }
 
     async fn highest(&self, request: Request<v1::HighestRequest>) -> Result<Response<v1::HighestResponse>, Status> {
@@ -81,12 +74,9 @@ impl Journal for JournalService {
     }
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<Self::RecoverStream>, Status> {
-        let deadline = deadline(&self.core, request.metadata());
-        let outcome = match Recover::try_from(request.into_inner()) {
-            Ok(read) => recover::open(&self.core, read, deadline).await,
-            Err(invalid) => Err(invalid.into()),
-        };
-        respond(&self.core, "Journal/Recover", outcome)
+        let (deadline, routing) = (deadline(&self.core, request.metadata()), Routing::of(request.metadata()));
+        let outcome = async { recover::open(&self.core, request.into_inner().try_into()?, routing?, deadline).await };
+        respond(&self.core, "Journal/Recover", outcome.await)
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
@@ -102,11 +92,7 @@ impl Journal for JournalService {
     }
 
     async fn delete_to(&self, request: Request<v1::DeleteToRequest>) -> Result<Response<v1::DeleteToResponse>, Status> {
-        command(&self.core, "Journal/DeleteTo", request, Command::DeleteTo, |reply| match reply {
-            Reply::DeleteTo(reply) => answer(reply),
-            other => Err(unexpected(&other)),
-        })
-        .await
+        command(&self.core, "Journal/DeleteTo", request, Command::DeleteTo).await
     }
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {

@@ -4,7 +4,8 @@
 //! are ready together are sent in one message.
 //!
 //! Invariants
-//! - Commands for one shard are submitted in arrival order.
+//! - Commands for one shard are submitted or forwarded in arrival order. A read that waits for earlier writes also waits for
+//!   those that are still on their way to the leader.
 //! - Each request gets one response. Reading pauses while `pipeline_requests_max` requests, plus at most one message, are
 //!   outstanding. A write counts once per atomic write, because its response has an outcome for each. A message with too many
 //!   requests ends the stream after all earlier ones have their responses.
@@ -19,10 +20,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use cairn_api::reply::{answer, write_response};
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
 use cairn_api::{Freshness, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
-use cairn_machine::{Claim, Command, Invalid, Reply, ShardId, Write};
+use cairn_machine::{Claim, Command, Invalid, ShardId, Write};
 use futures::StreamExt;
 use futures::future::join_all;
 use tokio::sync::{mpsc, oneshot};
@@ -33,14 +33,14 @@ use super::inline_read::InlineRead;
 use super::stream::ResponseStream;
 use crate::admission::pipeline_window::Window;
 use crate::admission::stream_permits::{Permit, PermitPool};
-use crate::proposer::{Item, Responses, Submission, Ticket};
-use crate::rpc_error::{from_decode_status, unexpected};
+use crate::dispatch::{self, OUTCOMES_MAX, Routing};
+use crate::outcome::Outcome;
+use crate::proposer::{Item, Responses, Ticket};
+use crate::rpc_error::from_decode_status;
 use crate::shards::{Awaits, Core, Shard};
 
 /// Limit on responses per message.
 const RESPONSES_MAX: usize = 1024;
-/// Limit on atomic write outcomes per message. Each may carry an error text.
-const OUTCOMES_MAX: usize = 4096;
 /// Limit on bytes of inline read responses per message.
 const INLINE_BYTES_MAX: usize = 2 * cairn_api::SHORT_ANSWER_BYTES_MAX;
 /// Inline reads of one message and shard are returned in groups of this size, so that their callers send the next reads together
@@ -55,13 +55,18 @@ type Kind = pipeline_request::request::Kind;
 type ResponseKind = pipeline_response::response::Kind;
 
 /// Opens a pipeline.
-pub(super) fn open(core: &Arc<Core>, requests: Streaming<v1::PipelineRequest>) -> ResponseStream<v1::PipelineResponse> {
+pub(super) fn open(
+    core: &Arc<Core>,
+    requests: Streaming<v1::PipelineRequest>,
+    routing: Routing,
+) -> ResponseStream<v1::PipelineResponse> {
     let (responses, from_proposers) = mpsc::unbounded_channel();
     let (reads, read) = mpsc::unbounded_channel();
     let window = Arc::new(Window::within(&core.pipelined));
     let (end, ended) = oneshot::channel();
     let waiting_reads = PermitPool::new(core.settings.limits.pipeline_requests_max);
-    let inbound = Inbound { core: Arc::clone(core), requests, responses, reads, window: Arc::clone(&window), waiting_reads };
+    let inbound =
+        Inbound { core: Arc::clone(core), routing, requests, responses, reads, window: Arc::clone(&window), waiting_reads };
     tokio::spawn(async move {
         // The client may be gone.
         if let Err(failure) = inbound.run().await {
@@ -77,7 +82,7 @@ pub(super) fn open(core: &Arc<Core>, requests: Streaming<v1::PipelineRequest>) -
     Box::pin(responses.chain(end))
 }
 
-/// Responses to reads, and to requests rejected before they reached a shard.
+/// Responses that do not come from a proposer: to reads, forwarded commands, and requests rejected before they reached a shard.
 type Ready = Vec<ReadyResponse>;
 
 /// A response that has not been sent yet.
@@ -97,6 +102,7 @@ impl ReadyResponse {
 /// The half of a pipeline that reads requests.
 struct Inbound {
     core: Arc<Core>,
+    routing: Routing,
     requests: Streaming<v1::PipelineRequest>,
     responses: mpsc::UnboundedSender<Responses>,
     reads: mpsc::UnboundedSender<Ready>,
@@ -209,12 +215,7 @@ impl Inbound {
             None => return Err(Failure::new(Reason::Invalid, "kind: missing or unknown to this node")),
         };
         let shard = self.core.shard_of(command.persistence_id());
-        let outcomes = match &command {
-            Command::Write(write) => write.atomic_writes.len().max(1),
-            _ => 1,
-        };
-        let item = Item { ticket: Ticket { request_id, outcomes }, bytes: command.encoded_len(), command };
-        sorted.commands.entry(shard.id).or_default().push_back(item);
+        sorted.commands.entry(shard.id).or_default().push_back(dispatch::item(request_id, command));
         Ok(())
     }
 
@@ -252,12 +253,13 @@ impl Inbound {
     }
 
     fn read_inline(&self, shard: ShardId, reads: InlineReads) {
-        let core = Arc::clone(&self.core);
+        let (core, routing) = (Arc::clone(&self.core), self.routing);
         self.spawn_reads(async move {
             let (core, shard) = (&*core, &core.shards[usize::from(shard.0)]);
             let deadline = Instant::now() + core.settings.request_deadline();
             let reading_all = reads.into_iter().map(|(request_id, read, permit)| async move {
-                let kind = read.execute(core, shard, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
+                let kind =
+                    read.execute(core, shard, routing, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
                 if matches!(&kind, ResponseKind::Short(short) if short.is_declined()) {
                     core.metrics.short_reads_declined.inc();
                 }
@@ -269,9 +271,17 @@ impl Inbound {
 
     fn read(&self, shard: ShardId, awaits: Awaits, reads: Vec<(u64, ReadHighest)>) {
         let core = Arc::clone(&self.core);
+        let needs_flush = self.routing == Routing::Forward && awaits == Awaits::Commit;
         self.spawn_reads(async move {
             let shard = &core.shards[usize::from(shard.0)];
-            let fresh = shard.freshen(awaits, Instant::now() + core.settings.request_deadline()).await;
+            let deadline = Instant::now() + core.settings.request_deadline();
+            let fresh = async {
+                if needs_flush {
+                    shard.flush_forwarded(deadline).await?;
+                }
+                shard.freshen(awaits, deadline).await
+            };
+            let fresh = fresh.await;
             let mut ready = Vec::with_capacity(reads.len());
             for (request_id, read) in reads {
                 ready.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), highest(shard, &read, &fresh).await));
@@ -305,25 +315,14 @@ impl Inbound {
         });
     }
 
-    fn submit(&self, shard: &Shard, mut items: VecDeque<Item>) {
-        let gate = match self.core.gate(shard) {
-            Ok(gate) => gate,
-            Err(failure) => return self.reject(&items, failure),
-        };
-        items.retain(|item| gate.check_command(&item.command).map_err(|failure| self.reject([item], failure)).is_ok());
-        if items.is_empty() {
-            return;
+    fn submit(&self, shard: &Shard, items: VecDeque<Item>) {
+        if !self.routing.forwards(shard) {
+            return self.core.submit(shard, items, None, &self.responses);
         }
-        match self.core.admit(shard, items.len(), items.iter().map(|item| item.bytes).sum()) {
-            Ok(permits) => shard.proposer.submit(Submission::of_stream(items, permits, self.responses.clone())),
-            Err(failure) => self.reject(&items, failure),
-        }
-    }
-
-    fn reject<'a>(&self, items: impl IntoIterator<Item = &'a Item>, failure: Failure) {
-        let tickets = items.into_iter().map(|item| item.ticket).collect();
+        let ready = self.reads.clone();
         // The client may be gone.
-        let _ = self.responses.send(Responses { tickets, outcome: Err(failure) });
+        self.core
+            .forward(shard, items, move |ticket, outcome| drop(ready.send(vec![ReadyResponse::new(ticket, kind_of(outcome))])));
     }
 }
 
@@ -401,27 +400,17 @@ impl Outbound {
 
 /// Splits a proposer's responses by request.
 fn split_responses(responses: Responses, ready: &mut VecDeque<ReadyResponse>) {
-    match responses.outcome {
-        Ok(replies) => {
-            let kinds = replies.into_iter().map(|reply| kind_of(reply).unwrap_or_else(ResponseKind::Failure));
-            ready.extend(responses.tickets.into_iter().zip(kinds).map(|(ticket, kind)| ReadyResponse::new(ticket, kind)));
-        }
-        Err(failure) => {
-            ready.extend(
-                responses.tickets.into_iter().map(|ticket| ReadyResponse::new(ticket, ResponseKind::Failure(failure.clone()))),
-            );
-        }
-    }
+    dispatch::for_each_outcome(responses, |ticket, outcome| ready.push_back(ReadyResponse::new(ticket, kind_of(outcome))));
 }
 
-fn kind_of(reply: Reply) -> Result<ResponseKind, Failure> {
-    match reply {
-        Reply::Write(reply) => Ok(ResponseKind::Write(write_response(reply)?)),
-        Reply::Claim(reply) => Ok(ResponseKind::Claim(answer(reply)?)),
-        Reply::DeleteTo(reply) => Ok(ResponseKind::DeleteTo(answer(reply)?)),
-        Reply::SaveSnapshot(reply) => Ok(ResponseKind::Save(answer(reply)?)),
-        Reply::DeleteSnapshots(reply) => Ok(ResponseKind::DeleteSnapshots(answer(reply)?)),
-        other @ (Reply::SnapshotChunk(_) | Reply::WithdrawUpload) => Err(unexpected(&other)),
+fn kind_of(outcome: Outcome) -> ResponseKind {
+    match outcome {
+        Outcome::Write(response) => ResponseKind::Write(response),
+        Outcome::Claim(response) => ResponseKind::Claim(response),
+        Outcome::DeleteTo(response) => ResponseKind::DeleteTo(response),
+        Outcome::Save(response) => ResponseKind::Save(response),
+        Outcome::DeleteSnapshots(response) => ResponseKind::DeleteSnapshots(response),
+        Outcome::Failure(_) | Outcome::Upload(_) | Outcome::Withdraw(_) => ResponseKind::Failure(outcome.into_failure()),
     }
 }
 

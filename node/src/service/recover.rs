@@ -6,16 +6,16 @@
 use std::sync::Arc;
 
 use cairn_api::SnapshotInfo;
-use cairn_api::reply::answer;
-use cairn_api::v1::{self, Failure, recover_response};
-use cairn_machine::{Claim, ClaimReply, Command, Head, PersistenceId, Refusal, Reply, SequenceNumber, SnapshotRecord, WriterId};
+use cairn_api::v1::{self, Failure, Reason, recover_response};
+use cairn_machine::{Claim, Command, Head, PersistenceId, SequenceNumber, SnapshotRecord, WriterId};
 use cairn_storage::store::Watermarks;
 use tokio::time::Instant;
 
 use super::replay::{self, Range};
 use super::snapshots;
 use super::stream::{End, Outlet, ResponseStream, produce};
-use crate::rpc_error::{self, RETRY_SOON, unexpected};
+use crate::dispatch::Routing;
+use crate::rpc_error::{self, RETRY_SOON};
 use crate::shards::{Core, Shard};
 
 /// Attempts for a claim that races with others.
@@ -23,33 +23,45 @@ const CLAIM_ATTEMPTS_MAX: usize = 5;
 
 type Kind = recover_response::Kind;
 
-/// Opens a recovery. On return, any claim has been granted and the replica is up to date.
+/// A granted claim.
+pub(super) struct Claimed {
+    response: v1::ClaimResponse,
+    /// The deadline for catching up with the claim, if it may have been forwarded. On a leader, a claim's reply implies that all
+    /// earlier entries are applied.
+    catch_up_by: Option<Instant>,
+}
+
+/// Opens a recovery. On return, any claim has been granted.
 pub(super) async fn open(
     core: &Arc<Core>,
     recover: cairn_api::Recover,
+    routing: Routing,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::RecoverResponse>, Failure> {
     let shard = core.shard_of(&recover.persistence_id).clone();
     let permit = core.replay_permit(&shard)?;
-    // A claim's reply implies that all earlier entries are applied on this leader. Without a claim, a read barrier is needed.
     let claimed = match &recover.writer {
-        Some(writer) => Some(claim(core, &shard, &recover, writer, deadline).await?),
+        Some(writer) => Some(claim(core, &shard, &recover, writer, routing, deadline).await?),
         None => shard.barrier(deadline).await.map(|()| None)?,
     };
     let shared = Arc::clone(core);
     Ok(produce(core, permit, |mut sink| async move { send(&shared, &shard, recover, claimed, &mut sink).await }))
 }
 
-/// Sends all messages of a recovery. The replica must be up to date.
+/// Sends all messages of a recovery. Without a claim, the replica must be up to date.
 pub(super) async fn send(
     core: &Core,
     shard: &Shard,
     recover: cairn_api::Recover,
-    claimed: Option<v1::ClaimResponse>,
+    claimed: Option<Claimed>,
     outlet: &mut impl Outlet<v1::RecoverResponse>,
 ) -> Result<(), End> {
-    if let Some(claimed) = claimed {
+    if let Some(Claimed { response: claimed, catch_up_by }) = claimed {
+        // Sent first, because a failure without it would imply that nothing was claimed.
         outlet.put(response(Kind::Claimed(claimed))).await?;
+        if let Some(deadline) = catch_up_by {
+            shard.barrier(deadline).await?;
+        }
     }
     let StartingPoint { snapshot, state } = starting_point(shard, &recover).await?;
     let from = from(snapshot.as_ref());
@@ -67,24 +79,32 @@ async fn claim(
     shard: &Shard,
     recover: &cairn_api::Recover,
     writer: &WriterId,
+    routing: Routing,
     deadline: Instant,
-) -> Result<v1::ClaimResponse, Failure> {
-    core.may_propose(shard)?;
+) -> Result<Claimed, Failure> {
     let mut attempts = 0;
     loop {
         attempts += 1;
-        // A stale head only costs a retry: the state machine checks its epoch, and its reply implies that the newer head is
-        // applied here.
+        let routing = prepare_claim(core, shard, routing, deadline).await?;
+        // A stale head only costs a retry: the state machine checks its epoch.
         let head = shard.head(&recover.persistence_id).await?;
-        match claim_once(core, recover, writer, &head, deadline).await? {
-            Err(refusal) if is_overtaken(&refusal) && attempts < CLAIM_ATTEMPTS_MAX => {}
+        match claim_once(core, recover, writer, &head, routing, deadline).await {
+            Err(failure) if is_overtaken(&failure) && attempts < CLAIM_ATTEMPTS_MAX => {}
             // Retryable, because this claim or a delayed earlier one may still be granted. A refusal would rule that out.
-            Err(refusal) if is_overtaken(&refusal) && recover.former_epoch.is_none() => {
+            Err(failure) if is_overtaken(&failure) && recover.former_epoch.is_none() => {
                 return Err(Failure::overloaded("claims of this journal", RETRY_SOON));
             }
-            reply => return answer(reply),
+            claimed => return claimed,
         }
     }
+}
+
+/// Decides whether the next claim is forwarded. If so, catches up first, so that the claim starts from a current head.
+pub(super) async fn prepare_claim(core: &Core, shard: &Shard, routing: Routing, deadline: Instant) -> Result<Routing, Failure> {
+    if routing.forwards(shard) {
+        return core.barrier_of_member(shard, deadline).await.map(|()| Routing::Forward);
+    }
+    core.may_propose(shard).map(|()| Routing::Redirect)
 }
 
 /// Claims the journal from the owner in `head`, but not from any later owner.
@@ -93,19 +113,18 @@ pub(super) async fn claim_once(
     recover: &cairn_api::Recover,
     writer: &WriterId,
     head: &Head,
+    routing: Routing,
     deadline: Instant,
-) -> Result<Result<ClaimReply, Refusal>, Failure> {
+) -> Result<Claimed, Failure> {
     let epoch_read = head.epoch_to_claim(writer, recover.former_epoch)?;
     let claim = Claim { persistence_id: recover.persistence_id.clone(), writer: writer.clone(), epoch_read };
-    match core.command(Command::Claim(claim), deadline).await? {
-        Reply::Claim(reply) => Ok(reply),
-        other => Err(unexpected(&other)),
-    }
+    let response = core.execute(Command::Claim(claim), routing, deadline).await?;
+    Ok(Claimed { response, catch_up_by: (routing == Routing::Forward).then_some(deadline) })
 }
 
 /// Whether other claims were applied since the head was read, so that its epoch is outdated or no longer remembered.
-pub(super) fn is_overtaken(refusal: &Refusal) -> bool {
-    matches!(refusal, Refusal::EpochMoved { .. } | Refusal::Forgotten)
+pub(super) fn is_overtaken(failure: &Failure) -> bool {
+    matches!(failure.reason(), Reason::EpochMoved | Reason::Forgotten)
 }
 
 /// The starting point of a recovery.

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_api::reply::answer;
 use cairn_api::v1::snapshots_server::Snapshots;
 use cairn_api::v1::{self, Failure, load_response};
 use cairn_api::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
-use cairn_machine::{Command, Reply, SnapshotRecord};
+use cairn_machine::{Command, SnapshotRecord};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::stream::{End, Outlet, ResponseStream, produce};
 use super::{command, deadline, respond};
-use crate::rpc_error::{self, unexpected};
+use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
 /// Snapshots read per page of a listing: a few MiB if all have the maximum metadata.
@@ -29,28 +28,16 @@ impl Snapshots for SnapshotsService {
     type LoadStream = ResponseStream<v1::LoadResponse>;
 
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadResponse>, Status> {
-        command(&self.core, "Snapshots/Upload", request, Command::SnapshotChunk, |reply| match reply {
-            Reply::SnapshotChunk(reply) => answer(reply),
-            other => Err(unexpected(&other)),
-        })
-        .await
+        command(&self.core, "Snapshots/Upload", request, Command::SnapshotChunk).await
     }
 
     async fn withdraw(&self, request: Request<v1::WithdrawRequest>) -> Result<Response<v1::WithdrawResponse>, Status> {
-        command(&self.core, "Snapshots/Withdraw", request, Command::WithdrawUpload, |reply| match reply {
-            Reply::WithdrawUpload => Ok(v1::WithdrawResponse {}),
-            other => Err(unexpected(&other)),
-        })
-        .await
+        command(&self.core, "Snapshots/Withdraw", request, Command::WithdrawUpload).await
     }
 
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {
         let wrap = |save| Command::SaveSnapshot(Box::new(save));
-        command(&self.core, "Snapshots/Save", request, wrap, |reply| match reply {
-            Reply::SaveSnapshot(reply) => answer(reply),
-            other => Err(unexpected(&other)),
-        })
-        .await
+        command(&self.core, "Snapshots/Save", request, wrap).await
     }
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
@@ -66,21 +53,14 @@ impl Snapshots for SnapshotsService {
     }
 
     async fn delete(&self, request: Request<v1::DeleteSnapshotRequest>) -> Result<Response<v1::DeleteSnapshotsResponse>, Status> {
-        command(&self.core, "Snapshots/Delete", request, Command::DeleteSnapshot, deleted).await
+        command(&self.core, "Snapshots/Delete", request, Command::DeleteSnapshot).await
     }
 
     async fn delete_matching(
         &self,
         request: Request<v1::DeleteSnapshotsRequest>,
     ) -> Result<Response<v1::DeleteSnapshotsResponse>, Status> {
-        command(&self.core, "Snapshots/DeleteMatching", request, Command::DeleteSnapshots, deleted).await
-    }
-}
-
-fn deleted(reply: Reply) -> Result<v1::DeleteSnapshotsResponse, Failure> {
-    match reply {
-        Reply::DeleteSnapshots(reply) => answer(reply),
-        other => Err(unexpected(&other)),
+        command(&self.core, "Snapshots/DeleteMatching", request, Command::DeleteSnapshots).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! The HTTP port: `/livez`, `/readyz` with its reasons, and `/metrics`.
+//! The HTTP port: `/livez`, `/readyz` and `/serving` with their reasons, and `/metrics`.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::watch;
 
 use crate::network::Acceptor;
+use crate::telemetry::grpc_health::prevents_serving;
 use crate::telemetry::metrics::Metrics;
 
 #[derive(Clone)]
@@ -35,6 +36,7 @@ pub(crate) async fn serve(
     let routes = Router::new()
         .route("/livez", get(live))
         .route("/readyz", get(ready))
+        .route("/serving", get(serving))
         .route("/metrics", get(metrics_text))
         .with_state(HttpState { metrics, readiness });
     let routes = TowerToHyperService::new(routes);
@@ -63,7 +65,16 @@ async fn live() -> &'static str {
 }
 
 async fn ready(State(state): State<HttpState>) -> impl IntoResponse {
-    let reasons = state.readiness.borrow().clone();
+    probe(&state, |_| true)
+}
+
+async fn serving(State(state): State<HttpState>) -> impl IntoResponse {
+    probe(&state, prevents_serving)
+}
+
+/// Fails with the readiness reasons that count for a probe.
+fn probe(state: &HttpState, counts: impl Fn(&NotReady) -> bool) -> (StatusCode, String) {
+    let reasons: Vec<_> = state.readiness.borrow().iter().filter(|reason| counts(reason)).cloned().collect();
     if reasons.is_empty() {
         return (StatusCode::OK, "ok\n".to_owned());
     }

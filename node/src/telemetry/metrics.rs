@@ -22,6 +22,7 @@ pub(crate) struct Metrics {
     replication_lag: GaugeVec,
     requests: IntCounterVec,
     pub overloaded: IntCounter,
+    pub forwarded: IntCounter,
     pub replayed_events: IntCounter,
     pub short_reads: IntCounter,
     pub short_reads_declined: IntCounter,
@@ -76,6 +77,7 @@ impl Metrics {
             replication_lag: node.register(GaugeVec::new(lag, &["shard", "node"])),
             requests: node.register(IntCounterVec::new(requests, &["method", "code"])),
             overloaded,
+            forwarded: node.counter("cairn_forwarded_commands_total", "Commands that this node forwarded to a shard's leader."),
             replayed_events: node.counter("cairn_replayed_events_total", "Events sent to readers."),
             short_reads: node.counter(
                 "cairn_short_reads_total",

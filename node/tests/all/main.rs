@@ -11,6 +11,8 @@ mod bad_input;
 mod divergence;
 mod embedding;
 mod follows;
+mod forwarding;
+mod grpc_conventions;
 mod inline_reads;
 mod interrupted_changes;
 mod introspection;

@@ -6,8 +6,9 @@ use cairn_api::v1::{self, pipeline_request, pipeline_response};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::common::Cluster;
+use crate::common::{Cluster, unforwarded};
 
+type Requests = ReceiverStream<v1::PipelineRequest>;
 pub type Kind = pipeline_request::request::Kind;
 pub type ResponseKind = pipeline_response::response::Kind;
 
@@ -23,9 +24,19 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
+    /// Opens a pipeline without forwarding.
     pub async fn open(cluster: &Cluster, id: u64) -> Self {
+        Self::open_as(cluster, id, unforwarded).await
+    }
+
+    /// Opens a pipeline without metadata, as a thin client does.
+    pub async fn forwarded(cluster: &Cluster, id: u64) -> Self {
+        Self::open_as(cluster, id, tonic::Request::new).await
+    }
+
+    async fn open_as(cluster: &Cluster, id: u64, wrap: fn(Requests) -> tonic::Request<Requests>) -> Self {
         let (requests, receiver) = mpsc::channel(1024);
-        let responses = cluster.journal(id).pipeline(ReceiverStream::new(receiver)).await.expect("opens").into_inner();
+        let responses = cluster.journal(id).pipeline(wrap(ReceiverStream::new(receiver))).await.expect("opens").into_inner();
         Self { requests, responses, ready: BTreeMap::new() }
     }
 

@@ -87,17 +87,6 @@ async fn upload_over_the_limit_is_rejected_before_it_is_proposed() {
 }
 
 #[tokio::test]
-async fn follower_redirects_to_the_leader() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
-    let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
-    let status = cluster.journal(follower).write(write_request("account-1", 1, b"one")).await.expect_err("is refused");
-    let failure = v1::Failure::from_status(&status).expect("a failure");
-    assert_eq!(failure.reason(), Reason::NotLeader);
-    let expected = v1::Member { node_id: leader, client_address: common::client_address(leader) };
-    assert_eq!(failure.leader.as_deref(), Some(&expected));
-}
-
-#[tokio::test]
 async fn strong_reads_on_a_follower_see_every_acknowledged_write() {
     let cluster = Cluster::of_founders(3, 1).await;
     let follower = cluster.follower(0).await;

@@ -471,6 +471,18 @@ pub fn timed<T>(message: T) -> tonic::Request<T> {
     request
 }
 
+/// A request with one metadata entry.
+pub fn with_metadata<T>(message: T, key: &'static str, value: &str) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert(key, value.parse().expect("is legal in metadata"));
+    request
+}
+
+/// A request of a client that routes by itself.
+pub fn unforwarded<T>(message: T) -> tonic::Request<T> {
+    with_metadata(message, cairn_api::FORWARD_METADATA, "false")
+}
+
 /// Whether a failure is transient, so that the request is retried.
 pub fn is_transient(status: &tonic::Status) -> bool {
     use v1::Reason;

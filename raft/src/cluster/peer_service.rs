@@ -14,6 +14,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use cairn_machine::NodeId;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderError};
@@ -21,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
@@ -74,6 +76,24 @@ impl PeerService {
         IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
         E: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
+        self.serve_with(Routes::default(), incoming, stop).await
+    }
+
+    /// Like [`Self::serve`], with further services on the same port. They must [check their callers](Self::caller).
+    ///
+    /// # Errors
+    /// Returns the transport's error.
+    pub async fn serve_with<I, IO, E>(
+        self,
+        routes: Routes,
+        incoming: I,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), tonic::transport::Error>
+    where
+        I: Stream<Item = Result<IO, E>>,
+        IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
         let service = PeerServer::new(self)
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
@@ -87,9 +107,17 @@ impl PeerService {
             .max_frame_size(Some(PEER_FRAME_BYTES))
             .http2_keepalive_interval(Some(PEER_KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(PEER_KEEPALIVE_TIMEOUT))
-            .add_service(service)
+            .add_routes(routes.add_service(service))
             .serve_with_incoming_shutdown(incoming, stop)
             .await
+    }
+
+    /// The node that sent an RPC built by [`Peers::request_to`](crate::Peers::request_to).
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the RPC is from another cluster, from a wiped member, or for another node.
+    pub fn caller(&self, metadata: &MetadataMap) -> Result<NodeId, Status> {
+        Ok(self.admit(metadata)?.node_id)
     }
 
     /// Checks that the RPC is addressed to this node and may be served. Returns the caller.

@@ -296,6 +296,11 @@ impl Peers {
         request(&self.identity, message, to)
     }
 
+    /// Builds a request for [another service](crate::PeerService::serve_with) on a member's peer port.
+    pub fn request_to<T>(&self, node: &NodeInfo, message: T) -> Request<T> {
+        self.request(message, Some(Party::from(node)))
+    }
+
     /// The stream that carries all shards' heartbeats to one peer.
     pub(crate) fn heartbeat_stream(&self, node: &NodeInfo) -> Result<HeartbeatStream, Status> {
         let link = self.link(&node.peer_address)?;

@@ -1,0 +1,20 @@
+//! Generates the forwarding service of the peer port. Its messages are Rust types, because they embed those of `cairn-api`.
+
+use tonic_build::manual::{Builder, Method, MethodBuilder, Service};
+
+fn method(name: &str, route: &str, input: &str, output: &str) -> MethodBuilder {
+    let codec = "cairn_api::wire::bounded_codec::CountingCodec";
+    Method::builder().name(name).route_name(route).input_type(input).output_type(output).codec_path(codec)
+}
+
+fn main() {
+    println!("cargo:rerun-if-changed=build.rs");
+    let forward = method("forward", "Forward", "super::ForwardRequest", "super::ForwardResponse");
+    let status = method("status", "Status", "cairn_api::v1::StatusRequest", "cairn_api::v1::StatusResponse");
+    let service = Service::builder()
+        .package("cairn.peer.v1")
+        .name("Forwarding")
+        .method(forward.client_streaming().server_streaming().build())
+        .method(status.build());
+    Builder::new().build_transport(false).compile(&[service.build()]);
+}

@@ -1,0 +1,70 @@
+//! Forwarding connections: one per peer, apart from Raft's, so that client traffic never delays a heartbeat or an append.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_api::v1::{Failure, Reason, StatusRequest, StatusResponse};
+use cairn_raft::{NodeInfo, PeerConnector, Peers};
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::wire::{ForwardingClient, MESSAGE_BYTES_MAX};
+
+/// Timeout for connecting and receiving the response headers.
+const OPEN_MAX: Duration = Duration::from_secs(2);
+
+/// The forwarding connections of a node, by peer address.
+pub(crate) struct Channels {
+    peers: Arc<Peers>,
+    connector: Arc<dyn PeerConnector>,
+    channels: Mutex<BTreeMap<String, Channel>>,
+}
+
+impl Channels {
+    pub(crate) fn new(peers: Arc<Peers>, connector: Arc<dyn PeerConnector>) -> Arc<Self> {
+        Arc::new(Self { peers, connector, channels: Mutex::default() })
+    }
+
+    /// Another member's view of the cluster.
+    pub(crate) async fn status_of(&self, node: &NodeInfo) -> Result<StatusResponse, Failure> {
+        let status = self.call(node, StatusRequest {}, |mut client, request| async move { client.status(request).await });
+        status.await.map_err(|status| {
+            let why = match status.code() {
+                tonic::Code::Unimplemented => "it runs a version without forwarding, so ask it directly",
+                _ => status.message(),
+            };
+            Failure::new(Reason::Unavailable, format!("cannot get the status of node {} from its peer port: {why}", node.node_id))
+        })
+    }
+
+    /// Starts an RPC. After a failure the next one uses a new connection, because this one may lead to the wrong node or nowhere.
+    pub(super) async fn call<M, R, Sent: Future<Output = Result<Response<R>, Status>>>(
+        &self,
+        node: &NodeInfo,
+        message: M,
+        send: impl FnOnce(ForwardingClient<Channel>, Request<M>) -> Sent,
+    ) -> Result<R, Status> {
+        let client = ForwardingClient::new(self.channel(&node.peer_address)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let response = tokio::time::timeout(OPEN_MAX, send(client, self.peers.request_to(node, message))).await;
+        let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node did not respond in time")));
+        if response.as_ref().is_err_and(|status| Failure::from_status(status).is_none()) {
+            self.lock().remove(&node.peer_address);
+        }
+        response.map(Response::into_inner)
+    }
+
+    fn channel(&self, address: &str) -> Result<Channel, Status> {
+        let mut channels = self.lock();
+        if let Some(channel) = channels.get(address) {
+            return Ok(channel.clone());
+        }
+        let channel = self.connector.channel(address).map_err(Status::invalid_argument)?;
+        channels.insert(address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
