@@ -1,27 +1,38 @@
 //! Error mapping: domain errors to gRPC codes and reasons, and their encoding in a gRPC status.
 //!
 //! A status carries a `google.rpc.Status` with up to three details: [`v1::Failure`] with all fields, `google.rpc.ErrorInfo` with
-//! the reason's name for generic tools, and `google.rpc.RetryInfo` if a retry delay is suggested.
+//! the reason's name for generic tools, and `google.rpc.RetryInfo` if a retry delay is suggested. Plain trailers repeat the
+//! reason, whether the attempt may have been applied and whether to retry, for clients that do not decode details.
 //!
 //! Invariants
 //! - Every reason maps to exactly one code, enforced by an exhaustive match.
 //! - Only reasons for which [`v1::Reason::is_not_applied`] is true guarantee that the command had no effect. A status without a
 //!   `Failure` detail guarantees nothing.
+//! - A status fits in the 8 KiB of trailers that gRPC clients accept by default.
 
 use std::time::Duration;
 
 use cairn_machine::{Invalid, NodeId, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch};
 use prost::{Message, Name};
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::pb;
 
 use crate::event::writer_id;
 use crate::number::signed;
-use crate::v1::{self, Failure, Member, Reason};
+use crate::v1::{self, Applied, Failure, Member, Reason, Retry};
+
+/// The trailer with the reason's name, such as `NO_LEADER`.
+pub const REASON_TRAILER: &str = "cairn-reason";
+/// The trailer that says whether the attempt may have been applied: `no` or `maybe`.
+pub const APPLIED_TRAILER: &str = "cairn-applied";
+/// The trailer that says whether to send the identical request again: `yes` or `no`.
+pub const RETRY_TRAILER: &str = "cairn-retry";
 
 /// The `domain` field of [`pb::ErrorInfo`].
 const ERROR_DOMAIN: &str = "cairn";
-/// Maximum length of a failure message. It is sent twice in the HTTP/2 trailers, whose size is limited.
+/// Maximum length of a failure message. The trailers hold it three times: percent-encoded, which can triple its size, and twice
+/// in Base64. That is at most 5.7 KiB.
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// Retry delay when a shard has too many uploads. Uploads take seconds, and each attempt sends a full chunk.
 const UPLOADS_RETRY_AFTER_MILLIS: u64 = 1_000;
@@ -59,18 +70,39 @@ impl Reason {
             Self::Gone | Self::NotFound | Self::Unsafe => true,
         }
     }
+
+    /// Whether an attempt that fails for this reason may have been applied.
+    fn applied(self) -> Applied {
+        // `Forgotten` leaves only earlier attempts in doubt.
+        if self.is_not_applied() || self == Self::Forgotten { Applied::No } else { Applied::Maybe }
+    }
+
+    /// Whether the identical request may succeed later or on another node.
+    fn retry(self) -> Retry {
+        match self {
+            Self::NotLeader | Self::NoLeader | Self::Overloaded | Self::Unavailable | Self::Behind | Self::Unknown => Retry::Yes,
+            Self::Conflict | Self::Fenced | Self::EpochMoved | Self::Forgotten | Self::Overtaken | Self::UploadIncomplete => {
+                Retry::No
+            }
+            // The conversion from `Refusal` makes an exception for upload slots.
+            Self::TooMany => Retry::No,
+            Self::Invalid | Self::TooLarge | Self::ReadOnly | Self::Unsafe => Retry::No,
+            Self::Gone | Self::Damaged | Self::NotFound | Self::Unspecified => Retry::No,
+        }
+    }
+
+    /// The name in the schema, without its prefix.
+    fn short_name(self) -> &'static str {
+        self.as_str_name().trim_start_matches("REASON_")
+    }
 }
 
 impl Failure {
     /// Creates a failure with a human-readable message, truncated to 1024 bytes.
     #[must_use]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
-        let mut message = message.into();
-        if message.len() > MESSAGE_BYTES_MAX {
-            let end = (0..=MESSAGE_BYTES_MAX).rev().find(|end| message.is_char_boundary(*end)).unwrap_or(0);
-            message.truncate(end);
-        }
-        Self { reason: reason.into(), message, ..Self::default() }
+        let (applied, retry) = (reason.applied().into(), reason.retry().into());
+        Self { reason: reason.into(), message: truncated(message.into()), applied, retry, ..Self::default() }
     }
 
     /// This node does not lead the shard. `leader` is the leader's id and client address, if known.
@@ -137,6 +169,24 @@ impl Failure {
         let detail = details.iter().find(|detail| detail.type_url == Self::type_url())?;
         Self::decode(detail.value.as_slice()).ok()
     }
+
+    fn plain_trailers(&self) -> MetadataMap {
+        let applied = if self.applied() == Applied::No { "no" } else { "maybe" };
+        let retry = if self.retry() == Retry::Yes { "yes" } else { "no" };
+        let mut trailers = MetadataMap::new();
+        for (key, value) in [(REASON_TRAILER, self.reason().short_name()), (APPLIED_TRAILER, applied), (RETRY_TRAILER, retry)] {
+            trailers.insert(key, MetadataValue::from_static(value));
+        }
+        trailers
+    }
+}
+
+fn truncated(mut message: String) -> String {
+    if message.len() > MESSAGE_BYTES_MAX {
+        let end = (0..=MESSAGE_BYTES_MAX).rev().find(|end| message.is_char_boundary(*end)).unwrap_or(0);
+        message.truncate(end);
+    }
+    message
 }
 
 impl Name for Failure {
@@ -150,10 +200,12 @@ impl Name for Failure {
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
+        // The message may have been replaced since the failure was created.
+        let failure = Failure { message: truncated(failure.message), ..failure };
         let code = code_of(failure.reason());
         let any = |type_url: &str, value: Vec<u8>| prost_types::Any { type_url: type_url.to_owned(), value };
         let info = pb::ErrorInfo {
-            reason: failure.reason().as_str_name().trim_start_matches("REASON_").to_owned(),
+            reason: failure.reason().short_name().to_owned(),
             domain: ERROR_DOMAIN.to_owned(),
             metadata: Default::default(),
         };
@@ -166,9 +218,10 @@ impl From<Failure> for Status {
             let retry = pb::RetryInfo { retry_delay };
             details.push(any("type.googleapis.com/google.rpc.RetryInfo", retry.encode_to_vec()));
         }
-        // The message is not repeated here because the size of trailers is limited.
-        let encoded = pb::Status { code: code.into(), message: String::new(), details }.encode_to_vec();
-        Self::with_details(code, failure.message, encoded.into())
+        // Python's `grpc_status` rejects details whose code or message differs from the status.
+        let encoded = pb::Status { code: code.into(), message: failure.message.clone(), details }.encode_to_vec();
+        let trailers = failure.plain_trailers();
+        Self::with_details_and_metadata(code, failure.message, encoded.into(), trailers)
     }
 }
 
@@ -208,9 +261,11 @@ impl From<Refusal> for Failure {
                 writer_id: writer.as_str().to_owned(),
                 ..Self::new(Reason::EpochMoved, format!("epoch mismatch: the journal is at epoch {epoch} (writer {writer:?})"))
             },
-            Refusal::Forgotten => {
-                Self::new(Reason::Forgotten, "the outcome of an earlier attempt is unknown, and this attempt was not applied")
-            }
+            Refusal::Forgotten => Self::new(
+                Reason::Forgotten,
+                "the outcome of an earlier attempt is unknown, and this attempt was not applied: the events were permanently \
+                 deleted, or `saves_read` or `epoch_read` is too old",
+            ),
             Refusal::Overtaken { saves } => Self {
                 saves: signed(saves.0),
                 ..Self::new(
@@ -237,7 +292,8 @@ impl From<Refusal> for Failure {
                     }
                     TooMany::SnapshotBytes => (v1::TooMany::SnapshotBytes, "the snapshot exceeds the size limit", 0),
                 };
-                Self { too_many: what.into(), retry_after_millis, ..Self::new(Reason::TooMany, message) }
+                let retry = if what == v1::TooMany::Uploads { Retry::Yes } else { Retry::No };
+                Self { too_many: what.into(), retry: retry.into(), retry_after_millis, ..Self::new(Reason::TooMany, message) }
             }
             Refusal::Invalid(invalid) => invalid.into(),
             // `Refusal` is non-exhaustive. A variant without a wire reason still means that this attempt was not applied.

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use cairn_api::code_of;
-use cairn_api::v1::{Failure, Reason};
+use cairn_api::failure::{APPLIED_TRAILER, REASON_TRAILER, RETRY_TRAILER};
+use cairn_api::v1::{Applied, Failure, OverLimit, Reason, Retry};
 use cairn_machine::{NodeId, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch, WriterId};
 use prost::Message;
 use tonic::{Code, Status};
-use tonic_types::StatusExt;
+use tonic_types::{StatusExt, pb};
 
 fn reasons() -> Vec<Reason> {
     (-1..1_000).filter_map(|number| Reason::try_from(number).ok()).collect()
@@ -101,25 +102,86 @@ fn foreign_status_is_not_a_failure() {
     assert_eq!(Failure::from_status(&Status::with_details(Code::Aborted, "", foreign.into())), None);
 }
 
+/// The status as a client receives it, and the size of its trailers as HTTP/2 counts it.
+fn sent(failure: Failure) -> (Status, usize) {
+    let response = Status::from(failure).into_http::<()>();
+    let size = response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum();
+    (Status::from_header_map(response.headers()).unwrap(), size)
+}
+
+fn plain_trailers(failure: Failure) -> [String; 3] {
+    let (status, _) = sent(failure);
+    [REASON_TRAILER, APPLIED_TRAILER, RETRY_TRAILER].map(|key| status.metadata().get(key).unwrap().to_str().unwrap().to_owned())
+}
+
 #[test]
-fn the_largest_failure_fits_into_trailers() {
+fn the_largest_failure_fits_into_trailers_and_its_details_repeat_the_status() {
     let writer = WriterId::new("ü".repeat(64)).unwrap();
-    let mut failure =
-        Failure::from(Refusal::Conflict { highest: SequenceNumber::MAX, writer, epoch: WriterEpoch(u64::MAX >> 1) });
-    failure.message = Failure::new(Reason::Conflict, "ü".repeat(10_000)).message;
-    assert!(failure.message.len() <= 1_024);
-    failure.retry_after_millis = u64::MAX >> 1;
-    let headers = Status::from(failure).to_http_size();
-    assert!(headers < 8 * 1024, "{headers} bytes of trailers");
+    let largest = Failure {
+        retry_after_millis: u64::MAX >> 1,
+        leader: Failure::not_leader(Some((NodeId(u64::MAX), format!("{}:65535", "h".repeat(253))))).leader,
+        over_limit: Some(Box::new(OverLimit { what: "w".repeat(64), found: u64::MAX, limit: u64::MAX })),
+        ..Refusal::Conflict { highest: SequenceNumber::MAX, writer, epoch: WriterEpoch(u64::MAX >> 1) }.into()
+    };
+    for text in ["a", "ü", "€", "🪨", "%20", " ", "\n", "\0"] {
+        let (status, size) = sent(Failure { message: text.repeat(10_000), ..largest.clone() });
+        assert!(size < 8 * 1024 - 256, "{text:?}: {size} bytes of trailers leave no room for those of a proxy");
+        assert!(status.message().len() > 1_020, "{text:?}");
+        let details = pb::Status::decode(status.details()).unwrap();
+        assert_eq!((details.code, details.message.as_str()), (status.code().into(), status.message()));
+    }
 }
 
-trait HttpSize {
-    fn to_http_size(self) -> usize;
+#[test]
+fn plain_trailers_repeat_the_fields() {
+    for failure in reasons().into_iter().map(|reason| Failure::new(reason, "")).chain(refusals().into_iter().map(Failure::from)) {
+        let fields = [failure.reason().as_str_name(), failure.applied().as_str_name(), failure.retry().as_str_name()];
+        let [reason, applied, retry] = plain_trailers(failure).map(|value| value.to_uppercase());
+        assert_eq!([format!("REASON_{reason}"), format!("APPLIED_{applied}"), format!("RETRY_{retry}")], fields);
+    }
 }
 
-impl HttpSize for Status {
-    fn to_http_size(self) -> usize {
-        let headers = self.into_http::<()>();
-        headers.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
+#[test]
+fn failure_of_version_0_1_promises_nothing() {
+    let old = Failure::decode(&[0x08, Reason::Unknown as u8][..]).unwrap();
+    assert_eq!((old.reason(), old.applied(), old.retry()), (Reason::Unknown, Applied::Unspecified, Retry::Unspecified));
+}
+
+#[test]
+fn of_the_refusals_only_too_many_uploads_is_retried() {
+    for refusal in refusals() {
+        let retry = if refusal == (Refusal::TooMany { what: TooMany::Uploads }) { Retry::Yes } else { Retry::No };
+        let failure = Failure::from(refusal);
+        assert_eq!((failure.applied(), failure.retry()), (Applied::No, retry), "{failure:?}");
+    }
+}
+
+/// The name of a code in the gRPC specification, such as `DATA_LOSS`.
+fn code_name(code: Code) -> String {
+    let with_separator = |letter: char| letter.is_uppercase().then_some('_').into_iter().chain(letter.to_uppercase());
+    format!("{code:?}").chars().flat_map(with_separator).skip(1).collect()
+}
+
+#[test]
+fn table_in_the_manual_matches_the_code() {
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../ops/docs/api.md")).unwrap();
+    let rows = manual.lines().skip_while(|line| !line.starts_with("| Reason |")).take_while(|line| line.starts_with('|')).skip(2);
+    let found: Vec<Vec<&str>> = rows.map(|row| row.split('|').skip(1).take(4).map(str::trim).collect()).collect();
+    let row = |reason| {
+        let [name, applied, retry] = plain_trailers(Failure::new(reason, ""));
+        vec![name, code_name(code_of(reason)), applied, retry]
+    };
+    let expected: Vec<_> = reasons().into_iter().filter(|reason| *reason != Reason::Unspecified).map(row).collect();
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn codes_in_the_schema_comment_match_the_code() {
+    let schema = include_str!("../../proto/cairn/v1/common.proto");
+    for reason in reasons().into_iter().filter(|reason| *reason != Reason::Unspecified) {
+        let start = format!("// - {}: ", code_name(code_of(reason)));
+        let listed = schema.lines().find_map(|line| line.strip_prefix(&start)).unwrap_or_default();
+        let mut names = listed.trim_end_matches('.').split(", ");
+        assert!(names.any(|name| format!("REASON_{name}") == reason.as_str_name()), "{reason:?} is not in {listed:?}");
     }
 }
