@@ -15,7 +15,11 @@ demo:
 compat:
     ops/compat
 
+# Fuzz the hand-written wire decoders against generated code.
+fuzz seconds="600":
+    client/api/fuzz/run {{seconds}}
+
 # Run the checks that are too slow for `check`.
-slow: compat
+slow: compat (fuzz "60")
     cargo simulate run --seeds 200
     cargo simulate harness

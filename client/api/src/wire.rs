@@ -1,4 +1,6 @@
-//! Hand-written protobuf encoding for the hot paths, tested against generated code.
+//! Hand-written protobuf encoding for the hot paths, tested against generated code and fuzzed against it by `client/api/fuzz`.
+//!
+//! Unlike generated code, a decoder may validate a value as it reads it, even if a later occurrence of the field replaces it.
 
 pub mod bounded_codec;
 pub mod event;

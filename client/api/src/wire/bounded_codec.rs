@@ -7,7 +7,7 @@
 use std::marker::PhantomData;
 
 use bytes::{Buf, BufMut, Bytes};
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -173,10 +173,19 @@ impl<Received: ServiceMessage> Decoder for CountingDecoder<Received> {
 
 fn read<Received: ServiceMessage>(bytes: Bytes) -> Result<Received, Status> {
     if (bytes.len() / ELEMENT_WIRE_BYTES_MIN).saturating_mul(const { largest(Received::ELEMENTS) }) > MESSAGE_ELEMENTS_BYTES_MAX {
-        let mut budget = MESSAGE_ELEMENTS_BYTES_MAX;
-        count(&bytes, Received::ELEMENTS, &mut budget)?;
+        elements_bytes::<Received>(&bytes)?;
     }
     Received::take(bytes).map_err(|error| malformed(&error))
+}
+
+/// The memory that decoding `message` takes for its [elements](ServiceMessage::ELEMENTS), excluding their contents.
+///
+/// # Errors
+/// If the message is malformed, or the result would exceed [`MESSAGE_ELEMENTS_BYTES_MAX`].
+pub fn elements_bytes<Received: ServiceMessage>(message: &[u8]) -> Result<usize, Status> {
+    let mut budget = MESSAGE_ELEMENTS_BYTES_MAX;
+    count(message, Received::ELEMENTS, &mut budget)?;
+    Ok(MESSAGE_ELEMENTS_BYTES_MAX - budget)
 }
 
 pub(crate) fn malformed(error: &DecodeError) -> Status {
@@ -198,27 +207,20 @@ const fn larger(one: usize, other: usize) -> usize {
 fn count(mut message: &[u8], repeated: &[Repeated], budget: &mut usize) -> Result<(), Status> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).map_err(|error| malformed(&error))?;
-        let len = match wire_type {
-            WireType::Varint => {
-                decode_varint(&mut message).map_err(|error| malformed(&error))?;
-                0
-            }
-            WireType::SixtyFourBit => 8,
-            WireType::ThirtyTwoBit => 4,
-            WireType::LengthDelimited => decode_varint(&mut message).map_err(|error| malformed(&error))?,
-            // The schema has no groups and prost skips them, so their contents never become elements.
-            WireType::StartGroup | WireType::EndGroup => 0,
-        };
+        if wire_type != WireType::LengthDelimited {
+            // This skips a whole group, as prost does, so its contents never become elements.
+            skip_field(wire_type, field, &mut message, DecodeContext::default()).map_err(|error| malformed(&error))?;
+            continue;
+        }
+        let len = decode_varint(&mut message).map_err(|error| malformed(&error))?;
         let contents = usize::try_from(len).ok().and_then(|len| message.split_at_checked(len));
         let Some((contents, rest)) = contents else { return Err(Status::internal("the message is truncated inside a field")) };
         message = rest;
         let Some(found) = repeated.iter().find(|repeated| repeated.field == field) else { continue };
-        if wire_type == WireType::LengthDelimited {
-            *budget = budget.checked_sub(found.bytes).ok_or_else(too_many)?;
-            // Only recurse into messages with counted fields. A string cannot be parsed as a message.
-            if !found.inside.is_empty() {
-                count(contents, found.inside, budget)?;
-            }
+        *budget = budget.checked_sub(found.bytes).ok_or_else(too_many)?;
+        // Only recurse into messages with counted fields. A string cannot be parsed as a message.
+        if !found.inside.is_empty() {
+            count(contents, found.inside, budget)?;
         }
     }
     Ok(())

@@ -46,12 +46,13 @@ pub(crate) fn raw_write_len(write: &StoredWrite, include_writer: bool) -> usize 
 
 /// The event count that a raw write declares, or 1 if it is missing or invalid.
 pub(crate) fn declared_count(mut fields: &[u8]) -> usize {
+    let mut declared = 1;
     while let Ok(field) = field(&mut fields) {
         if let Field::Number(COUNT, count) = field {
-            return u32::try_from(count).map_or(1, |count| count.max(1) as usize);
+            declared = count;
         }
     }
-    1
+    u32::try_from(declared).map_or(1, |count| count.max(1) as usize)
 }
 
 /// Decodes a raw write from `fields`, a subslice of `message`, and appends its events. `writer` holds the previous write's writer
@@ -78,6 +79,9 @@ pub(crate) fn take_raw_write(
     }
     if first.0 == 0 || count == 0 {
         return Err(BODY_MISMATCH);
+    }
+    if first_position.to_wire().checked_add(i64::from(count - 1)).is_none() {
+        return Err(Invalid::Field { field: "position", reason: "the positions of a raw write exceed the maximum" });
     }
     let mut decoder = StoredEvents::of_body(message.slice_ref(body), count, first, first_position, timestamp, writer.clone());
     for _ in 0..count {

@@ -11,7 +11,7 @@ use cairn_machine::{Invalid, PersistenceId, StoredEvent};
 use crate::event::persistence_id;
 use crate::v1::Beginning;
 use crate::wire::event::{Field, MALFORMED, bytes_len, field, length_delimited_len, put_bytes, put_length};
-use crate::wire::stored_event::{put_stored, stored_len, take_stored};
+use crate::wire::stored_event::{NO_EVENT, merge_stored, put_stored, stored_len};
 
 // Field numbers of `cairn.v1.ShardEvent`.
 const PERSISTENCE_ID: u32 = 1;
@@ -48,18 +48,19 @@ impl FollowShardResponse {
 }
 
 fn decode(message: &Bytes) -> Result<(PersistenceId, StoredEvent), Invalid> {
-    let (mut rest, mut name, mut fields) = (&message[..], &[][..], &[][..]);
+    let (mut rest, mut id, mut stored, mut has_event) = (&message[..], None, StoredEvent::default(), false);
     while !rest.is_empty() {
         match field(&mut rest)? {
-            Field::Bytes(PERSISTENCE_ID, bytes) => name = bytes,
-            Field::Bytes(EVENT, bytes) => fields = bytes,
+            Field::Bytes(PERSISTENCE_ID, bytes) => id = Some(persistence_id(bytes)?),
+            Field::Bytes(EVENT, bytes) => has_event |= merge_stored(&mut stored, message, bytes)?,
             Field::Number(PERSISTENCE_ID | EVENT, _) | Field::Other(PERSISTENCE_ID | EVENT) => return Err(MALFORMED),
             Field::Number(..) | Field::Bytes(..) | Field::Other(_) => {}
         }
     }
-    let mut stored = StoredEvent::default();
-    take_stored(&mut stored, message, fields)?;
-    Ok((persistence_id(name)?, stored))
+    if !has_event {
+        return Err(NO_EVENT);
+    }
+    Ok((id.map_or_else(|| persistence_id(""), Ok)?, stored))
 }
 
 /// Encodes the events of a [`FollowShardResponse`] into one contiguous buffer.

@@ -30,7 +30,7 @@ pub struct StoredEvent {
     problem: Option<Box<Invalid>>,
 }
 
-const NO_EVENT: Invalid = Invalid::Field { field: "event", reason: "missing" };
+pub(crate) const NO_EVENT: Invalid = Invalid::Field { field: "event", reason: "missing" };
 
 /// Required by the generated messages that contain events. The position identifies an event within its shard.
 impl std::hash::Hash for StoredEvent {
@@ -95,14 +95,20 @@ fn envelope_len(stored: &Stored) -> usize {
 }
 
 /// Decodes `fields`, a subslice of `message`, into `stored`, which must be empty.
-pub(crate) fn take_stored(stored: &mut Stored, message: &Bytes, mut fields: &[u8]) -> Result<(), Invalid> {
+pub(crate) fn take_stored(stored: &mut Stored, message: &Bytes, fields: &[u8]) -> Result<(), Invalid> {
+    if merge_stored(stored, message, fields)? { Ok(()) } else { Err(NO_EVENT) }
+}
+
+/// Merges one occurrence of the message into `stored`, and returns whether it has the `event` field.
+#[inline]
+pub(crate) fn merge_stored(stored: &mut Stored, message: &Bytes, mut fields: &[u8]) -> Result<bool, Invalid> {
     let mut has_event = false;
     while !fields.is_empty() {
         let field = field(&mut fields)?;
         has_event |= matches!(field, Field::Bytes(EVENT, _));
         take_field(stored, message, field)?;
     }
-    if has_event { Ok(()) } else { Err(NO_EVENT) }
+    Ok(has_event)
 }
 
 #[inline]

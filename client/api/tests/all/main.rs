@@ -5,3 +5,4 @@ mod failures;
 mod limits;
 mod raw_write;
 mod stored_event;
+mod unusual_encodings;
