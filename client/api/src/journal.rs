@@ -305,7 +305,7 @@ impl TryFrom<v1::FollowShardRequest> for FollowShard {
     }
 }
 
-fn slices(min: Option<u32>, max: Option<u32>) -> Result<Option<(u16, u16)>, Invalid> {
+pub(crate) fn slices(min: Option<u32>, max: Option<u32>) -> Result<Option<(u16, u16)>, Invalid> {
     let (min, max) = match (min, max) {
         (None, None) => return Ok(None),
         (Some(min), Some(max)) => (min, max),

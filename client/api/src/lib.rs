@@ -19,10 +19,13 @@ pub mod failure;
 pub mod journal;
 mod net;
 mod number;
+mod offset;
+mod read;
 pub mod readiness;
 pub mod reply;
 pub mod snapshot;
 mod status;
+mod subscribe;
 pub mod wire;
 pub mod write;
 
@@ -31,7 +34,10 @@ pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
 pub use net::tcp::connect_tcp;
 pub use number::sequence_number;
+pub use offset::Offset;
+pub use read::{Count, Read};
 pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
+pub use subscribe::{Subscribe, SubscribeCursor};
 pub use wire::inline_response::{SHORT_ANSWER_BYTES_MAX, TooLong};
 
 // Names from 0.1.0, kept as aliases.

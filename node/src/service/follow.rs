@@ -28,16 +28,16 @@ use crate::shards::{Core, Shard};
 
 /// Event and byte limits of a shard page. They are larger than a replay's, because each page looks up its journals' heads again
 /// and may read shard or tag rows that do not fit.
-const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
-const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
+pub(super) const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
+pub(super) const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
 /// Divided by the number of unread pages to size the next page. A stalled subscriber holds a few pages, possibly from when there
 /// were fewer. 8,192 such subscribers hold less than 2 GiB, unless single events exceed their page size.
 const PAGES_BYTES_TARGET: usize = 128 * 1024 * 1024;
 /// Pause after a shard poll that matched nothing. Otherwise a thousand subscribers of rare events would each poll at every
 /// commit.
-const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a poll that sent events. Otherwise every entry of a busy shard would be one message per subscriber.
-const POLL_PAUSE: Duration = Duration::from_millis(1);
+pub(super) const POLL_PAUSE: Duration = Duration::from_millis(1);
 /// Interval between progress messages while idle.
 const PROGRESS_INTERVAL: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL;
 
@@ -86,7 +86,7 @@ async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::Fol
 
 /// When a subscriber is owed a progress message.
 #[derive(Clone, Copy)]
-enum Due {
+pub(super) enum Due {
     /// It has not yet been notified that it is caught up, which tells a reconnecting client that the stream works. The opening
     /// barrier has already shown that the replica is in contact with the leader.
     Now,
@@ -105,7 +105,7 @@ impl Due {
 }
 
 /// Waits until progress is due, then confirms that this replica still receives commits.
-async fn confirm_leader_contact(shard: &Shard, due: Due) -> Result<(), Failure> {
+pub(super) async fn confirm_leader_contact(shard: &Shard, due: Due) -> Result<(), Failure> {
     let Due::At(due) = due else { return Ok(()) };
     tokio::time::sleep_until(due).await;
     let applied = shard.store().applied();
@@ -122,13 +122,13 @@ async fn confirm_leader_contact(shard: &Shard, due: Due) -> Result<(), Failure> 
 }
 
 /// The next progress time. It is aligned across the node, so that one read index serves all subscribers of a shard.
-fn next_progress(started: Instant, now: Instant) -> Instant {
+pub(super) fn next_progress(started: Instant, now: Instant) -> Instant {
     let periods = now.duration_since(started).as_millis() / PROGRESS_INTERVAL.as_millis() + 1;
     started + PROGRESS_INTERVAL * u32::try_from(periods).expect("a node does not run for centuries")
 }
 
 /// The byte limit of the next page, which shrinks as unread pages accumulate.
-fn page_bytes(target: usize, unread: usize) -> usize {
+pub(super) fn page_bytes(target: usize, unread: usize) -> usize {
     target.min(PAGES_BYTES_TARGET / unread)
 }
 

@@ -3,6 +3,7 @@
 //! No lock or view is held between pages. Memory is read before the engine, so data that a flush moves in between is seen in both
 //! and deduplicated, and never missed.
 
+mod backward;
 mod beginnings;
 mod events;
 mod journals;
@@ -28,6 +29,9 @@ use crate::read_progress::ReadsProgress;
 
 /// Approximate wire size of the numbers, timestamp and writer id of an event or an atomic write.
 const OVERHEAD_BYTES: usize = 64;
+/// How far the last of several events may take a page beyond its byte limit. A larger event starts the next page, so that a
+/// receiver that accepts each event also accepts each page. Some excess is allowed because such an event is read twice.
+const EXCESS_BYTES_MAX: usize = 1024 * 1024;
 
 impl ShardStore {
     /// A journal's head, or `None` if the persistence id is unknown.
@@ -128,6 +132,11 @@ fn weight(event: &StoredEvent) -> usize {
     let tags: usize = event.event.tags.iter().map(String::len).sum();
     let payload = &event.event.payload;
     OVERHEAD_BYTES + payload.bytes.len() + payload.manifest.len() + event.event.adapter_manifest.len() + metadata + tags
+}
+
+/// Whether an event of `weight` bytes is too large to join a page that has `bytes` so far. An empty page takes any event.
+fn overflows(bytes: usize, weight: usize, bytes_max: usize) -> bool {
+    bytes > 0 && bytes + weight > bytes_max.saturating_add(EXCESS_BYTES_MAX)
 }
 
 fn after(number: SequenceNumber) -> SequenceNumber {

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use cairn_machine::{Head, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
 
 use super::queue::Size;
-use super::{OVERHEAD_BYTES, after, weight};
+use super::{OVERHEAD_BYTES, after, overflows, weight};
 use crate::engine::{Scan, Table};
 use crate::keys::chunk;
 use crate::store::apply::read_head;
 use crate::store::{Inner, ShardStore, StoreError};
 
 /// Row limit of one chunk scan.
-const CHUNK_ROWS: usize = 64;
+pub(super) const CHUNK_ROWS: usize = 64;
 /// Byte limit of one chunk scan.
-const CHUNK_BYTES: usize = 1024 * 1024;
+pub(super) const CHUNK_BYTES: usize = 1024 * 1024;
 /// A replay with at most this many events left counts as a small read.
-const SMALL_EVENTS_MAX: u64 = 256;
+pub(super) const SMALL_EVENTS_MAX: u64 = 256;
 /// The maximum number of events that a page preallocates for.
 const EVENTS_EXPECTED_MAX: usize = 512;
 
@@ -36,7 +36,7 @@ pub struct Replay {
     /// splitting a write.
     pub events_max: usize,
     /// The page ends with the event that reaches this many bytes, or with the raw write that does. A raw write is never larger
-    /// than this limit.
+    /// than this limit. An event that would exceed it by more than 1 MiB gets a page of its own.
     pub bytes_max: usize,
     /// Whether to include logically deleted events, marked as deleted.
     pub include_deleted: bool,
@@ -74,7 +74,7 @@ impl Watermarks {
 pub struct ReplayPage<Events = Vec<StoredEvent>> {
     /// The events, in order.
     pub events: Events,
-    /// Where the next page starts, or `None` if the replay has reached `to` or the captured highest sequence number.
+    /// Where the next page starts, or `None` if the replay has reached the end of its range or of the captured state.
     pub next: Option<SequenceNumber>,
     /// Whether the page ends in the middle of an atomic write.
     pub is_cut: bool,
@@ -113,36 +113,43 @@ impl ShardStore {
                 Err(StoreError::Damaged { what }) => what,
                 outcome => return outcome.map_err(|error| inner.note(error)),
             };
-            // A gap caused by a concurrent permanent deletion is not corruption. Each retry requires another deletion.
-            let head = inner.head(persistence_id).await.map_err(|error| inner.note(error))?;
-            if head.is_none_or(|head| head.removed_to <= removed_to) {
-                let what = format!("journal {persistence_id:?}: {what}");
-                return Err(inner.note(StoreError::damaged(what)));
-            }
+            inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.note(error))?;
         }
     }
 }
 
 /// A consistent copy of the in-memory part of a replay.
-struct Memory {
-    head: Option<Head>,
-    writes: Vec<StoredWrite>,
+pub(super) struct Memory {
+    pub head: Option<Head>,
+    pub writes: Vec<StoredWrite>,
     /// Sequence numbers up to this one are in the engine. `None` means that all are.
-    previous: Option<SequenceNumber>,
-    table: Arc<dyn Table>,
+    pub previous: Option<SequenceNumber>,
+    pub table: Arc<dyn Table>,
 }
 
 impl Inner {
-    /// Sets `removed_to` to the deletion watermark that this attempt saw.
-    async fn read_events<Events: ReplaySink + Send + 'static>(
+    /// A gap is not corruption if a permanent deletion went beyond `removed_to` during the read. The read is then retried, and
+    /// each retry requires another deletion.
+    pub(super) async fn explain_gap(
         &self,
-        memory: Memory,
+        persistence_id: &PersistenceId,
+        removed_to: SequenceNumber,
+        what: &str,
+    ) -> Result<(), StoreError> {
+        match self.head(persistence_id).await? {
+            Some(head) if head.removed_to > removed_to => Ok(()),
+            _ => Err(StoreError::damaged(format!("journal {persistence_id:?}: {what}"))),
+        }
+    }
+
+    /// The head that belongs to `memory`. Fails if the journal is shorter than when the replay started.
+    pub(super) async fn replay_head(
+        &self,
+        memory: &mut Memory,
         persistence_id: &PersistenceId,
         replay: Replay,
-        expecting: fn(usize) -> Events,
-        removed_to: &mut SequenceNumber,
-    ) -> Result<ReplayPage<Events>, StoreError> {
-        let head = match memory.head {
+    ) -> Result<Option<Head>, StoreError> {
+        let head = match memory.head.take() {
             Some(head) => Some(head),
             // Read the head from the engine. Memory may have received newer writes by now, which `memory` does not contain.
             None => {
@@ -153,7 +160,19 @@ impl Inner {
         if replay.captured.is_some_and(|captured| captured.highest > head.as_ref().map(|head| head.highest).unwrap_or_default()) {
             return Err(StoreError::Replaced);
         }
-        let Some(head) = head else {
+        Ok(head)
+    }
+
+    /// Sets `removed_to` to the deletion watermark that this attempt saw.
+    async fn read_events<Events: ReplaySink + Send + 'static>(
+        &self,
+        mut memory: Memory,
+        persistence_id: &PersistenceId,
+        replay: Replay,
+        expecting: fn(usize) -> Events,
+        removed_to: &mut SequenceNumber,
+    ) -> Result<ReplayPage<Events>, StoreError> {
+        let Some(head) = self.replay_head(&mut memory, persistence_id, replay).await? else {
             let watermarks = replay.captured.unwrap_or_default();
             return Ok(ReplayPage { events: expecting(0), next: None, is_cut: false, watermarks });
         };
@@ -241,7 +260,7 @@ fn scan(
 }
 
 /// The first sequence number that a replay returns.
-fn start(replay: Replay, watermarks: Watermarks) -> SequenceNumber {
+pub(super) fn start(replay: Replay, watermarks: Watermarks) -> SequenceNumber {
     replay.from.max(after(watermarks.hidden_to(replay.include_deleted)))
 }
 
@@ -362,12 +381,13 @@ impl<Events: ReplaySink> Page<Events> {
             if event.event.sequence_number > self.end {
                 break;
             }
-            if self.is_full() {
+            let weight = weight(event);
+            if self.is_full() || overflows(self.bytes, weight, self.replay.bytes_max) {
                 self.next = Some(event.event.sequence_number);
                 self.is_cut = event.event.sequence_number > write.first;
                 break;
             }
-            self.bytes += weight(event);
+            self.bytes += weight;
             self.count += 1;
             self.events.put_event(event);
         }

@@ -20,7 +20,7 @@ use cairn_machine::{PersistenceId, Position, StoredEvent};
 use super::queue::Size;
 use crate::store::{Inner, ShardStore, StoreError};
 use index::{Index, STEP_POSITIONS, STEP_ROWS};
-use lookup::{Finder, bytes_in_memory, find_in_memory, keep_slices, name_in_memory};
+use lookup::{Finder, bytes_in_memory, find_in_memory, keep_prefix, keep_slices, name_in_memory};
 use page::Page;
 
 /// A page ends after examining this many index entries, or [`STEP_POSITIONS`] positions. In a fully deleted range it is empty but
@@ -38,7 +38,8 @@ pub struct PositionsRead {
     pub to: Position,
     /// The maximum number of events.
     pub events_max: usize,
-    /// The page ends with the event that reaches this many bytes.
+    /// The page ends with the event that reaches this many bytes. An event that would exceed the limit by more than 1 MiB gets a
+    /// page of its own.
     pub bytes_max: usize,
     /// Whether to include logically deleted events, marked as deleted.
     pub include_deleted: bool,
@@ -103,7 +104,7 @@ impl ShardStore {
     /// # Errors
     /// [`StoreError::Damaged`] if an event is missing, or [`StoreError::Broken`].
     pub async fn read_positions(&self, read: PositionsRead) -> Result<PositionsPage, StoreError> {
-        self.read_collected(None, read).await
+        self.read_matching(None, "", read).await
     }
 
     /// Reads one page of the shard's events that have `tag`.
@@ -111,11 +112,17 @@ impl ShardStore {
     /// # Errors
     /// As for [`ShardStore::read_positions`].
     pub async fn read_tag(&self, tag: &str, read: PositionsRead) -> Result<PositionsPage, StoreError> {
-        self.read_collected(Some(tag), read).await
+        self.read_matching(Some(tag), "", read).await
     }
 
-    async fn read_collected(&self, tag: Option<&str>, read: PositionsRead) -> Result<PositionsPage, StoreError> {
-        let PositionsPage { events: Collected(events), next, is_at_end, is_cut } = self.read_positions_into(tag, read).await?;
+    /// Reads one page of the events that have `tag`, if one is given, and whose persistence id starts with `prefix`. As with
+    /// slices, only the persistence id of other journals is read.
+    ///
+    /// # Errors
+    /// As for [`ShardStore::read_positions`].
+    pub async fn read_matching(&self, tag: Option<&str>, prefix: &str, read: PositionsRead) -> Result<PositionsPage, StoreError> {
+        let PositionsPage { events: Collected(events), next, is_at_end, is_cut } =
+            self.read_matching_into(tag, prefix, read).await?;
         Ok(PositionsPage { events, next, is_at_end, is_cut })
     }
 
@@ -128,12 +135,21 @@ impl ShardStore {
         tag: Option<&str>,
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, StoreError> {
-        if let Some(page) = self.inner.read_newest(Index::of(tag), read).map_err(|error| self.inner.note(error))? {
+        self.read_matching_into(tag, "", read).await
+    }
+
+    async fn read_matching_into<Events: PositionedEvents>(
+        &self,
+        tag: Option<&str>,
+        prefix: &str,
+        read: PositionsRead,
+    ) -> Result<PositionsPage<Events>, StoreError> {
+        if let Some(page) = self.inner.read_newest(Index::of(tag), prefix, read).map_err(|error| self.inner.note(error))? {
             return Ok(page);
         }
         let older = self.inner.of_one_generation(|| {
-            let (inner, tag) = (Arc::clone(&self.inner), tag.map(str::to_owned));
-            self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), read))
+            let (inner, tag, prefix) = (Arc::clone(&self.inner), tag.map(str::to_owned), prefix.to_owned());
+            self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), &prefix, read))
         });
         older.await.map_err(|error| self.inner.note(error))
     }
@@ -145,6 +161,7 @@ impl Inner {
     fn read_newest<Events: PositionedEvents>(
         &self,
         index: Index<'_>,
+        prefix: &str,
         read: PositionsRead,
     ) -> Result<Option<PositionsPage<Events>>, StoreError> {
         let state = self.state();
@@ -154,7 +171,9 @@ impl Inner {
         if step.wanted.first().is_some_and(|first| end.0 - first.position.0 > STEP_ROWS as u64) {
             return Ok(None);
         }
-        keep_slices(&state.caches, &mut step.wanted, read.slices, |journal| name_in_memory(&state, journal))?;
+        let name_of = |journal| name_in_memory(&state, journal);
+        keep_slices(&state.caches, &mut step.wanted, read.slices, name_of)?;
+        keep_prefix(&mut step.wanted, prefix, name_of)?;
         if bytes_in_memory(&state, &step.wanted) > INLINE_BYTES_MAX {
             return Ok(None);
         }
@@ -166,6 +185,7 @@ impl Inner {
     fn read_older<Events: PositionedEvents>(
         &self,
         index: Index<'_>,
+        prefix: &str,
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, StoreError> {
         let (table, caches, end, generation) = {
@@ -179,9 +199,9 @@ impl Inner {
             let mut step = index.step(self, &*table, page.next())?;
             examined += step.wanted.len();
             step.wanted.retain(|wanted| !wanted.is_removed());
-            keep_slices(&caches, &mut step.wanted, read.slices, |journal| {
-                finder.name(journal).inspect(|_| self.reads.record_lookup())
-            })?;
+            let name_of = |journal| finder.name(journal).inspect(|_| self.reads.record_lookup());
+            keep_slices(&caches, &mut step.wanted, read.slices, name_of)?;
+            keep_prefix(&mut step.wanted, prefix, name_of)?;
             page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.record_lookup()))?;
             // The caller retries after an install, and in a different history this loop might never reach the page's end.
             if self.state().generation != generation {
@@ -250,7 +270,7 @@ mod tests {
         world.write("a", &[event(3, &["small"])]).await;
         let is_read_inline = |from| {
             let read = PositionsRead { from: Position(from), ..PositionsRead::ALL };
-            world.store().inner.read_newest::<Collected>(Index::Tag("small"), read).expect("reads").is_some()
+            world.store().inner.read_newest::<Collected>(Index::Tag("small"), "", read).expect("reads").is_some()
         };
         assert_eq!([2, 3].map(is_read_inline), [false, true]);
     }
@@ -265,8 +285,11 @@ mod tests {
         world.append("a", 1).await;
         for _in_memory_and_in_the_engine in 0..2 {
             let read = async |tag, events_max| {
-                let page =
-                    world.store().read_collected(tag, PositionsRead { events_max, ..PositionsRead::ALL }).await.expect("reads");
+                let page = world
+                    .store()
+                    .read_matching(tag, "", PositionsRead { events_max, ..PositionsRead::ALL })
+                    .await
+                    .expect("reads");
                 (page.events.len(), page.is_cut.then_some(page.next.0))
             };
             assert_eq!(read(None, 3).await, (3, Some(4)));
@@ -275,6 +298,42 @@ mod tests {
             assert_eq!(read(Some("odd"), STEP_ROWS).await, (STEP_ROWS, Some(count - 1)));
             assert_eq!(read(Some("odd"), tagged).await, (tagged, None), "the rest of the write is untagged");
             world.flush().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn large_event_starts_a_page_and_cuts_only_its_own_write() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut large = event(2, &[]);
+        large.payload.bytes = vec![7; 2 << 20].into();
+        world.append("a", 1).await;
+        world.write("a", &[large.clone()]).await;
+        world.write("b", &[event(1, &[]), large]).await;
+        for _in_memory_and_in_the_engine in 0..2 {
+            for (from, expected) in [(1, (1, 2, false)), (2, (1, 3, false)), (3, (1, 4, true)), (4, (1, 5, false))] {
+                let read = PositionsRead { from: Position(from), bytes_max: 1_000, ..PositionsRead::ALL };
+                let page = world.store().read_positions(read).await.expect("reads");
+                assert_eq!((page.events.len(), page.next.0, page.is_cut), expected, "from {from}");
+            }
+            world.flush().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn prefix_selects_journals_without_reading_the_writes_of_others() {
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        for name in ["order|1", "cart|1", "cart", "cart|2"] {
+            world.write(name, &[event(1, &["red"]), event(2, &[])]).await;
+        }
+        for _in_memory_and_in_the_engine in 0..2 {
+            for (tag, expected) in [(None, &[3, 4, 7, 8][..]), (Some("red"), &[3, 7])] {
+                let page = world.store().read_matching(tag, "cart|", PositionsRead::ALL).await.expect("reads");
+                assert_eq!(Vec::from_iter(page.events.iter().map(|found| found.event.position.0)), expected);
+            }
+            if world.chunk_beginnings().is_empty() {
+                world.flush().await;
+                world.lose_row(crate::keys::Family::Chunk, 0);
+            }
         }
     }
 

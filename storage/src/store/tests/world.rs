@@ -359,6 +359,18 @@ async fn replay_into<Events: ReplaySink + Into<Vec<StoredEvent>> + Send + 'stati
     }
 }
 
+async fn replay_backward(store: &ShardStore, persistence_id: &PersistenceId, mut replay: Replay) -> Vec<StoredEvent> {
+    let mut found = Vec::new();
+    loop {
+        let page = store.read_events_backward(persistence_id, replay).await.expect("reads");
+        assert!(page.events.len() <= replay.events_max);
+        found.extend(page.events);
+        let Some(next) = page.next else { return found };
+        assert!(next < replay.to, "pagination advances");
+        replay = Replay { to: next, captured: Some(page.watermarks), ..replay };
+    }
+}
+
 async fn check_replay(store: &ShardStore, model: &MemoryStore, persistence_id: &PersistenceId) {
     let highest = model.highest(persistence_id);
     for include_deleted in [false, true] {
@@ -376,6 +388,8 @@ async fn check_replay(store: &ShardStore, model: &MemoryStore, persistence_id: &
                 assert_eq!(found, expected.expect("decodes"), "{persistence_id:?} {replay:?}");
                 let apart = replay_into(store, persistence_id, replay, Vec::with_capacity).await;
                 assert_eq!(apart, found, "{persistence_id:?} {replay:?}");
+                let backward = replay_backward(store, persistence_id, replay).await;
+                assert!(backward.iter().rev().eq(&found), "backward: {persistence_id:?} {replay:?}");
             }
         }
     }

@@ -54,6 +54,23 @@ pub(super) fn keep_slices(
     Ok(())
 }
 
+/// Keeps the entries whose persistence ids start with `prefix`.
+pub(super) fn keep_prefix(
+    wanted: &mut Vec<WriteRef>,
+    prefix: &str,
+    name_of: impl Fn(JournalId) -> Result<PersistenceId, StoreError>,
+) -> Result<(), StoreError> {
+    if prefix.is_empty() {
+        return Ok(());
+    }
+    for writes in std::mem::take(wanted).chunk_by(|one, other| one.journal == other.journal) {
+        if name_of(writes[0].journal)?.as_bytes().starts_with(prefix.as_bytes()) {
+            wanted.extend_from_slice(writes);
+        }
+    }
+    Ok(())
+}
+
 /// The persistence id of a journal that has a write in memory.
 pub(super) fn name_in_memory(state: &State, journal: JournalId) -> Result<PersistenceId, StoreError> {
     state.journal(journal).map(|(persistence_id, _)| persistence_id.clone()).ok_or_else(|| missing_name(journal))

@@ -10,7 +10,7 @@ use super::lookup::{Found, missing};
 use super::{PositionedEvents, PositionsPage, PositionsRead};
 use crate::keys::position::WriteRef;
 use crate::store::StoreError;
-use crate::store::read::weight;
+use crate::store::read::{overflows, weight};
 
 /// A page ends after reading this many bytes of writes, however few it returns, because other reads wait for its thread.
 const FOUND_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -28,6 +28,8 @@ pub(super) struct Page<'a, Events> {
     count: usize,
     bytes: usize,
     found_bytes: usize,
+    /// Whether the event at `next` did not fit.
+    is_full: bool,
     is_cut: bool,
 }
 
@@ -37,7 +39,7 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
         let next = read.from.max(Position(1));
         let end = shard_end.min(Position(read.to.0.saturating_add(1))).max(next);
         let (current, events) = Default::default();
-        Self { index, read, next, end, current, events, count: 0, bytes: 0, found_bytes: 0, is_cut: false }
+        Self { index, read, next, end, current, events, count: 0, bytes: 0, found_bytes: 0, is_full: false, is_cut: false }
     }
 
     pub(super) fn next(&self) -> Position {
@@ -46,6 +48,7 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
 
     pub(super) fn is_done(&self) -> bool {
         self.next == self.end
+            || self.is_full
             || self.count >= self.read.events_max
             || self.bytes >= self.read.bytes_max.max(1)
             || self.found_bytes >= FOUND_BYTES_MAX
@@ -74,7 +77,7 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
                 self.take_write(&found, &step.wanted[row..])?;
                 self.found_bytes += found.write.body.len();
             }
-            if self.is_cut {
+            if self.is_full {
                 return Ok(());
             }
         }
@@ -96,6 +99,7 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
         let (end, mut rows) = (write.end().min(self.end), rows.iter().peekable());
         // Within a write, sequence numbers increase at least as fast as positions.
         let from = SequenceNumber(wanted.first.0.saturating_add(self.next.0 - wanted.position.0));
+        let count_before = self.count;
         let mut reading = found.write.read_from(from, found.watermarks.deleted_to)?;
         while reading.next_into(&mut self.current)? {
             if self.current.position != self.next {
@@ -108,23 +112,25 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
                 return Err(missing(row.journal, row.first));
             }
             self.take_event(found);
-            if self.is_cut || self.next == end {
+            self.is_cut = self.is_full && self.count > count_before;
+            if self.is_full || self.next == end {
                 return Ok(());
             }
         }
         Err(missing(wanted.journal, wanted.first))
     }
 
-    /// Emits or skips the current event. Marks the page as cut if the event does not fit.
+    /// Emits or skips the current event. Marks the page as full if the event does not fit.
     fn take_event(&mut self, found: &Found) {
         let event = &self.current.event;
         if event.sequence_number > found.watermarks.hidden_to(self.read.include_deleted) && self.index.has(event) {
-            if self.is_done() {
-                self.is_cut = true;
+            let weight = weight(&self.current) + found.persistence_id.as_bytes().len();
+            if self.is_done() || overflows(self.bytes, weight, self.read.bytes_max) {
+                self.is_full = true;
                 return;
             }
             self.count += 1;
-            self.bytes += weight(&self.current) + found.persistence_id.as_bytes().len();
+            self.bytes += weight;
             self.events.extend(Some((&found.persistence_id, &self.current)));
         }
         self.next.0 += 1;

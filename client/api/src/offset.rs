@@ -1,0 +1,157 @@
+//! The offset of `Streams.Subscribe`: a position in every shard of one cluster.
+//!
+//! Clients store offsets, so every later release must read this encoding:
+//!
+//! | Bytes | Contents |
+//! |---|---|
+//! | 1 | The version, 1 |
+//! | 16 | The cluster id |
+//! | 1 | The shard count |
+//! | 1 | The shard that is read next |
+//! | 1 to 9 each | The position in each shard, as a protobuf varint |
+
+use bytes::{Buf, BufMut, Bytes};
+use cairn_machine::limits::SHARDS_MAX;
+use cairn_machine::{Invalid, Position, ShardId};
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
+use uuid::Uuid;
+
+const VERSION: u8 = 1;
+/// The bytes before the positions.
+const HEADER_BYTES: usize = 19;
+
+const MALFORMED: Invalid = Invalid::Field {
+    field: "offset",
+    reason: "malformed; pass the bytes of an offset that Subscribe returned, or none to read from the start",
+};
+const UNKNOWN_VERSION: Invalid = Invalid::Field {
+    field: "offset",
+    reason: "unknown format; pass the bytes of an offset that Subscribe returned, or upgrade if a newer version returned it",
+};
+
+/// The point at which a subscription resumes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offset {
+    cluster_id: Uuid,
+    pub(crate) next_shard: ShardId,
+    pub(crate) positions: Vec<Position>,
+}
+
+impl Offset {
+    /// The offset after the given position of each shard, in shard order. Position 0 is before the first event.
+    ///
+    /// # Panics
+    /// If no cluster can have that many shards.
+    #[must_use]
+    pub fn new(cluster_id: Uuid, positions: Vec<Position>) -> Self {
+        assert!(is_shard_count(positions.len()), "no cluster has {} shards", positions.len());
+        Self { cluster_id, next_shard: ShardId(0), positions }
+    }
+
+    /// The cluster that assigned the positions.
+    #[must_use]
+    pub fn cluster_id(&self) -> Uuid {
+        self.cluster_id
+    }
+
+    /// The last position that was delivered or skipped in each shard of the cluster, in shard order.
+    #[must_use]
+    pub fn positions(&self) -> &[Position] {
+        &self.positions
+    }
+
+    /// The shard that is read next. If the offset is inside an atomic write, this is the shard of that write.
+    #[must_use]
+    pub fn next_shard(&self) -> ShardId {
+        self.next_shard
+    }
+
+    /// The length of the encoding.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        HEADER_BYTES + self.positions.iter().map(|position| encoded_len_varint(position.0)).sum::<usize>()
+    }
+
+    /// Encodes the offset.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        let mut bytes = Vec::with_capacity(self.encoded_len());
+        self.put(&mut bytes);
+        bytes.into()
+    }
+
+    pub(crate) fn put(&self, out: &mut impl BufMut) {
+        out.put_u8(VERSION);
+        out.put_slice(self.cluster_id.as_bytes());
+        // Neither exceeds `SHARDS_MAX`.
+        out.put_slice(&[self.positions.len() as u8, self.next_shard.0 as u8]);
+        self.positions.iter().for_each(|position| encode_varint(position.0, out));
+    }
+
+    /// Decodes an offset.
+    ///
+    /// # Errors
+    /// [`Invalid::Field`] if the bytes are malformed or have an unknown version.
+    pub fn from_bytes(mut bytes: &[u8]) -> Result<Self, Invalid> {
+        if bytes.first().is_some_and(|version| *version != VERSION) {
+            return Err(UNKNOWN_VERSION);
+        }
+        let mut header = bytes.split_off(..HEADER_BYTES).ok_or(MALFORMED)?;
+        header.advance(1);
+        let (cluster_id, shards, next_shard) = (Uuid::from_u128(header.get_u128()), header.get_u8(), header.get_u8());
+        if !is_shard_count(shards.into()) || next_shard >= shards {
+            return Err(MALFORMED);
+        }
+        let position = |_| decode_varint(&mut bytes).ok().filter(|number| i64::try_from(*number).is_ok()).map(Position);
+        let positions = (0..shards).map(position).collect::<Option<_>>().filter(|_| bytes.is_empty()).ok_or(MALFORMED)?;
+        Ok(Self { cluster_id, next_shard: ShardId(next_shard.into()), positions })
+    }
+}
+
+fn is_shard_count(shards: usize) -> bool {
+    shards.is_power_of_two() && shards <= usize::from(SHARDS_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn encoding_is_stable() {
+        let offset = Offset { next_shard: ShardId(1), ..Offset::new(Uuid::from_u128(0xCA1), vec![Position(5), Position(300)]) };
+        let bytes = [1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x0c, 0xa1, 2, 1, 5, 0xac, 2];
+        assert_eq!(offset.to_bytes(), bytes[..]);
+        assert_eq!(Offset::from_bytes(&bytes), Ok(offset));
+    }
+
+    #[test]
+    fn largest_offset_of_16_shards_fits_255_characters_of_base64() {
+        let offset = Offset::new(Uuid::max(), vec![Position(i64::MAX.cast_unsigned()); 16]);
+        assert_eq!(offset.to_bytes().len(), 163);
+    }
+
+    proptest! {
+        #[test]
+        fn only_the_exact_encoding_decodes(
+            cluster_id: u128,
+            positions in (0..7_u32).prop_flat_map(|power| prop::collection::vec((0..=i64::MAX, 0..63_u32), 1_usize << power)),
+        ) {
+            let positions = positions.into_iter().map(|(number, shift)| Position((number >> shift).cast_unsigned()));
+            let offset = Offset::new(Uuid::from_u128(cluster_id), positions.collect());
+            let bytes = offset.to_bytes();
+            prop_assert_eq!(bytes.len(), offset.encoded_len());
+            prop_assert_eq!(Offset::from_bytes(&bytes), Ok(offset));
+            prop_assert!((0..bytes.len()).all(|cut| Offset::from_bytes(&bytes[..cut]).is_err()));
+            prop_assert!(Offset::from_bytes(&[&bytes[..], &[0]].concat()).is_err());
+        }
+
+        #[test]
+        fn decoded_offset_names_one_of_its_shards(bytes in prop::collection::vec(0_u8..3, 18..23)) {
+            if let Ok(offset) = Offset::from_bytes(&bytes) {
+                prop_assert!(usize::from(offset.next_shard().0) < offset.positions().len());
+            }
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Paginated replay of one journal, newest event first.
+//!
+//! The read follows the chain of writes: each names the last sequence number of the one before it. Gaps in the numbers and
+//! deleted events therefore cost nothing, and a missing write is detected as in a forward replay.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use cairn_machine::{JournalId, PersistenceId, SequenceNumber, StoredEvent, StoredWrite};
+
+use super::events::{CHUNK_BYTES, CHUNK_ROWS, Memory, SMALL_EVENTS_MAX, start};
+use super::queue::Size;
+use super::{Replay, ReplayPage, Watermarks, after, overflows, weight};
+use crate::engine::{Scan, Table};
+use crate::keys::chunk;
+use crate::store::apply::read_chunk;
+use crate::store::{Inner, ShardStore, StoreError};
+
+impl ShardStore {
+    /// Reads one page of a journal's events, from `replay.to` down to `replay.from`. The page's `next` is the `to` of the next
+    /// page. A page may be empty although more follow.
+    ///
+    /// # Errors
+    /// As for [`ShardStore::read_events`]. A permanent deletion fails the read only when the read reaches it.
+    pub async fn read_events_backward(&self, persistence_id: &PersistenceId, replay: Replay) -> Result<ReplayPage, StoreError> {
+        let inner = &*self.inner;
+        loop {
+            let mut removed_to = SequenceNumber(0);
+            let what = match inner.read_backward(persistence_id, replay, &mut removed_to).await {
+                Err(StoreError::Damaged { what }) => what,
+                outcome => return outcome.map_err(|error| inner.note(error)),
+            };
+            inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.note(error))?;
+        }
+    }
+}
+
+impl Inner {
+    /// Sets `removed_to` to the deletion watermark that this attempt saw.
+    async fn read_backward(
+        &self,
+        persistence_id: &PersistenceId,
+        replay: Replay,
+        removed_to: &mut SequenceNumber,
+    ) -> Result<ReplayPage, StoreError> {
+        let mut memory = self.backward_memory(persistence_id, replay);
+        let head = self.replay_head(&mut memory, persistence_id, replay).await?.unwrap_or_default();
+        *removed_to = head.removed_to;
+        let mut page = Page::new(replay, replay.captured.unwrap_or_else(|| Watermarks::from(&head)), head.removed_to);
+        if page.wanted < page.start || replay.events_max == 0 {
+            return Ok(ReplayPage { next: None, ..page.finish() });
+        }
+        if page.wanted < page.stored_from {
+            return Err(StoreError::Gone { removed_to: head.removed_to });
+        }
+        page.extend(&memory.writes)?;
+        // If the limits truncated the in-memory part, the next page continues in memory.
+        if !page.is_done() && memory.previous.is_none_or(|engine_to| page.wanted <= engine_to) {
+            let (table, journal) = (memory.table, head.journal);
+            page = self.reads.run(page.size(), move || scan(&*table, journal, &mut page).map(|()| page)).await?;
+        }
+        Ok(page.finish())
+    }
+
+    /// Copies the newest writes that the page may need, newest first.
+    fn backward_memory(&self, persistence_id: &PersistenceId, replay: Replay) -> Memory {
+        let state = self.state();
+        let head = state.head(persistence_id).cloned();
+        let mut memory = Memory { head, writes: Vec::new(), previous: None, table: Arc::clone(&state.table) };
+        let Some(head) = &memory.head else { return memory };
+        memory.previous = state.previous(head.journal);
+        let to = replay.to.min(replay.captured.map_or(head.highest, |captured| captured.highest));
+        let mut bytes = 0;
+        for memtable in state.memtables() {
+            let writes = memtable.writes_from(head.journal, replay.from);
+            for write in writes[..writes.partition_point(|write| write.previous < to)].iter().rev() {
+                if memory.writes.len() > replay.events_max || bytes > replay.bytes_max {
+                    return memory;
+                }
+                bytes += write.body.len();
+                memory.writes.push(write.clone());
+            }
+        }
+        memory
+    }
+}
+
+/// Fills the page from the engine.
+fn scan(table: &dyn Table, journal: JournalId, page: &mut Page) -> Result<(), StoreError> {
+    // The first chunk may end above the wanted number. Each further one ends with it.
+    page.extend(read_chunk(table, journal, page.wanted)?.ok_or_else(|| page.missing())?.iter().rev())?;
+    // Starting here avoids the tombstones of deleted chunks.
+    let start = chunk::from(journal, page.stored_from);
+    while !page.is_done() {
+        let (wanted, end) = (page.wanted, chunk::wholly_up_to(journal, page.wanted));
+        let rows_max = CHUNK_ROWS.min(page.events_left());
+        for (_, value) in table.scan(Scan::descending(&start, &end, rows_max, CHUNK_BYTES.min(page.bytes_left())))? {
+            page.extend(chunk::decode(&value)?.iter().rev())?;
+        }
+        if page.wanted == wanted && !page.is_done() {
+            return Err(page.missing());
+        }
+    }
+    Ok(())
+}
+
+/// A page under construction.
+struct Page {
+    replay: Replay,
+    watermarks: Watermarks,
+    /// The lowest sequence number to return.
+    start: SequenceNumber,
+    /// Like `start`, but above any permanent deletion since the first page.
+    stored_from: SequenceNumber,
+    /// All events above this number have been returned.
+    wanted: SequenceNumber,
+    events: Vec<StoredEvent>,
+    bytes: usize,
+    /// Whether the event at `wanted` did not fit.
+    is_full: bool,
+    is_cut: bool,
+}
+
+impl Page {
+    fn new(replay: Replay, watermarks: Watermarks, removed_to: SequenceNumber) -> Self {
+        let (start, wanted) = (start(replay, watermarks), replay.to.min(watermarks.highest));
+        let stored_from = start.max(after(removed_to));
+        Self { replay, watermarks, start, stored_from, wanted, events: Vec::new(), bytes: 0, is_full: false, is_cut: false }
+    }
+
+    fn size(&self) -> Size {
+        let left = (self.events_left() as u64).min(self.wanted.0 - self.start.0);
+        if left < SMALL_EVENTS_MAX { Size::Small } else { Size::Large }
+    }
+
+    fn events_left(&self) -> usize {
+        self.replay.events_max - self.events.len()
+    }
+
+    fn bytes_left(&self) -> usize {
+        self.replay.bytes_max.max(1).saturating_sub(self.bytes)
+    }
+
+    fn is_done(&self) -> bool {
+        self.wanted < self.stored_from || self.is_full || self.events_left() == 0 || self.bytes_left() == 0
+    }
+
+    fn missing(&self) -> StoreError {
+        StoreError::damaged(format!("the write at or before {} is missing", self.wanted))
+    }
+
+    /// Adds writes, given newest first, until the page is done.
+    fn extend<'a>(&mut self, writes: impl IntoIterator<Item = &'a StoredWrite>) -> Result<(), StoreError> {
+        for write in writes {
+            if self.is_done() {
+                break;
+            }
+            if write.last < self.wanted {
+                return Err(self.missing());
+            }
+            if write.previous < self.wanted {
+                self.take_events(write)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn take_events(&mut self, write: &StoredWrite) -> Result<(), StoreError> {
+        let count_before = self.events.len();
+        for event in self.candidates(write)?.iter().rev() {
+            self.wanted = event.event.sequence_number;
+            let weight = weight(event);
+            if self.is_done() || overflows(self.bytes, weight, self.replay.bytes_max) {
+                (self.is_full, self.is_cut) = (true, self.events.len() > count_before);
+                return Ok(());
+            }
+            self.bytes += weight;
+            self.events.push(event.detached());
+        }
+        self.wanted = write.previous;
+        Ok(())
+    }
+
+    /// The newest wanted events of a write: as many as can fit and one more, oldest first. A write can only be decoded forward.
+    fn candidates(&self, write: &StoredWrite) -> Result<VecDeque<StoredEvent>, StoreError> {
+        let (mut newest, mut bytes) = (VecDeque::new(), 0);
+        for event in write.events_from(self.start, self.watermarks.deleted_to) {
+            let event = event?;
+            if event.event.sequence_number > self.wanted {
+                break;
+            }
+            bytes += weight(&event);
+            newest.push_back(event);
+            // The oldest is not needed if the page is full before the second oldest.
+            while newest.len() > 2
+                && (newest.len() - 2 >= self.events_left()
+                    || bytes - weight(&newest[0]) - weight(&newest[1]) >= self.bytes_left())
+            {
+                bytes -= weight(&newest[0]);
+                newest.pop_front();
+            }
+        }
+        Ok(newest)
+    }
+
+    fn finish(self) -> ReplayPage {
+        let next = (self.wanted >= self.start).then_some(self.wanted);
+        ReplayPage { events: self.events, next, is_cut: self.is_cut, watermarks: self.watermarks }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::Family;
+    use crate::store::tests::world::{Place, World, delete, event, id, replay_from, small};
+
+    /// The numbers of a page's events, and where the next page starts.
+    async fn read(world: &World, replay: Replay) -> Result<(Vec<u64>, Option<u64>), StoreError> {
+        let page = world.store().read_events_backward(&id("a"), replay).await?;
+        Ok((page.events.iter().map(|stored| stored.event.sequence_number.0).collect(), page.next.map(|next| next.0)))
+    }
+
+    /// Four chunks of five events, and five events in memory.
+    async fn world_of_chunks(place: Place) -> World {
+        let mut world = World::new(place, small(usize::MAX)).await;
+        for _ in 0..4 {
+            world.append("a", 5).await;
+            world.flush().await;
+        }
+        world.append("a", 5).await;
+        world
+    }
+
+    #[tokio::test]
+    async fn missing_chunk_is_corruption_only_for_reads_that_reach_it() {
+        for which in 0..4 {
+            let world = world_of_chunks(Place::memory()).await;
+            world.lose_row(Family::Chunk, which);
+            let lost_to = 5 * (which as u64 + 1);
+            for to in [lost_to - 2, lost_to, lost_to + 1, 25] {
+                let outcome = read(&world, Replay { to: SequenceNumber(to), ..replay_from(1) }).await;
+                assert!(matches!(outcome, Err(StoreError::Damaged { .. })), "chunk {which}, to {to}: {outcome:?}");
+            }
+            let newer = read(&world, Replay { events_max: 25 - lost_to as usize, ..replay_from(1) }).await;
+            assert_eq!(newer, Ok(((lost_to + 1..=25).rev().collect(), Some(lost_to))));
+        }
+    }
+
+    #[tokio::test]
+    async fn permanent_deletion_fails_the_read_when_it_is_reached() {
+        let mut world = world_of_chunks(Place::fjall()).await;
+        let captured = Some(world.store().read_events_backward(&id("a"), replay_from(1)).await.expect("reads").watermarks);
+        world.apply(vec![delete("a", 12, true)]).await;
+        for _before_and_after_gc in 0..2 {
+            let replay = Replay { captured, ..replay_from(1) };
+            assert_eq!(read(&world, replay).await, Ok(((13..=25).rev().collect(), Some(12))));
+            let gone = StoreError::Gone { removed_to: SequenceNumber(12) };
+            assert_eq!(read(&world, Replay { to: SequenceNumber(12), ..replay }).await, Err(gone));
+            assert_eq!(read(&world, replay_from(1)).await, Ok(((13..=25).rev().collect(), None)));
+            world.flush().await;
+            world.reclaimed().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn long_write_with_gaps_is_split_into_pages() {
+        const GAP: u64 = 1 << 50;
+        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        world.append("a", 1).await;
+        world.write("a", &Vec::from_iter((1..=100).map(|number| event(number * GAP, &[])))).await;
+        for _in_memory_and_in_the_engine in 0..2 {
+            let replay = |to, events_max, bytes_max| Replay { to: SequenceNumber(to), events_max, bytes_max, ..replay_from(1) };
+            assert_eq!(read(&world, replay(50 * GAP + 7, 2, 1_000)).await, Ok((vec![50 * GAP, 49 * GAP], Some(48 * GAP))));
+            assert_eq!(read(&world, replay(50 * GAP, 9, 1)).await, Ok((vec![50 * GAP], Some(49 * GAP))));
+            assert_eq!(read(&world, replay(GAP - 1, 9, 1_000_000)).await, Ok((vec![1], None)));
+            world.flush().await;
+        }
+    }
+}
