@@ -6,6 +6,8 @@
 //! - [`Journal`] is a handle to one journal and its snapshots.
 //! - [`JournalWriter`] appends events, with many writes in flight.
 //! - [`Replay`] reads stored events, and [`Follow`] subscribes to new ones.
+//! - [`Read`] reads a journal backward, or its last events.
+//! - [`Subscription`] streams the events of all journals, with one offset to resume from.
 //! - [`memory`] provides an in-memory cluster for unit tests.
 //!
 //! `examples/hello.rs` is a complete program in ten lines.
@@ -36,13 +38,16 @@ mod journal;
 mod limits;
 mod listing;
 pub mod memory;
+mod read;
 mod recover;
 mod replay;
 mod routing;
 mod snapshot;
 mod stream;
+mod subscribe;
 mod timer;
 mod transport;
+mod unsupported;
 mod write;
 mod writer;
 
@@ -61,11 +66,13 @@ pub use journal::{Deletion, Journal};
 pub use transport::connector::{Connecting, Connector, Io};
 // For the actor crate, whose streams make their own reads.
 pub use listing::Journals;
+pub use read::{Read, ReadRequest};
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
 pub use snapshot::{NewSnapshot, Snapshot, Transfer};
 #[doc(hidden)]
 pub use stream::resumable::attended;
+pub use subscribe::{SubscribeRequest, SubscribedEvent, Subscription, SubscriptionOffset};
 #[doc(hidden)]
 pub use timer::lazy::LazyTimer;
 pub use transport::activity::ServerActivity;

@@ -25,6 +25,7 @@ mod journal_service;
 mod network;
 mod responses;
 mod snapshot_service;
+mod streams_service;
 mod world;
 
 use std::sync::Arc;

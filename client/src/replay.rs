@@ -109,7 +109,7 @@ impl ReplayRequest {
 }
 
 /// Converts a range into inclusive bounds, clamped to valid sequence numbers.
-fn bounds(numbers: &impl RangeBounds<u64>) -> (SequenceNumber, SequenceNumber) {
+pub(crate) fn bounds(numbers: &impl RangeBounds<u64>) -> (SequenceNumber, SequenceNumber) {
     let from = match numbers.start_bound() {
         Bound::Included(from) => *from,
         Bound::Excluded(before) => before.saturating_add(1),

@@ -317,40 +317,40 @@ fn highest_of(world: &World, persistence_id: &PersistenceId) -> HighestReply {
     world.with_store(persistence_id, |store| highest_in(store, persistence_id))
 }
 
-fn highest_in(store: &MemoryStore, persistence_id: &PersistenceId) -> HighestReply {
+pub(super) fn highest_in(store: &MemoryStore, persistence_id: &PersistenceId) -> HighestReply {
     store.journal(persistence_id).map(HighestReply::from).unwrap_or_default()
 }
 
 /// Only a cluster with a leader can confirm that there are no new events.
-fn progress<M>(world: &World, message: M) -> Result<M, Status> {
+pub(super) fn progress<M>(world: &World, message: M) -> Result<M, Status> {
     world.check_freshness(Freshness::Strong)?;
     Ok(message)
 }
 
-fn damaged(error: &cairn_machine::DecodeError) -> Status {
+pub(super) fn damaged(error: &cairn_machine::DecodeError) -> Status {
     Failure::new(Reason::Damaged, error.to_string()).into()
 }
 
 /// What an idle subscription waits for.
-struct Wait {
+pub(super) struct Wait {
     /// Signals a change to any journal.
-    changes: watch::Receiver<u64>,
+    pub(super) changes: watch::Receiver<u64>,
     /// When the next progress message is due: immediately at first, then one interval after the last message.
     due: Instant,
 }
 
 impl Wait {
-    fn new(world: &World) -> Self {
+    pub(super) fn new(world: &World) -> Self {
         Self { changes: world.changes(), due: Instant::now() }
     }
 
     /// Restarts the progress interval after a message.
-    fn renewed(self) -> Self {
+    pub(super) fn renewed(self) -> Self {
         Self { due: Instant::now() + FOLLOW_PROGRESS_INTERVAL, ..self }
     }
 
     /// Returns `true` on a change, `false` when a progress message is due, and `None` if the cluster was dropped.
-    async fn is_changed(&mut self) -> Option<bool> {
+    pub(super) async fn is_changed(&mut self) -> Option<bool> {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(self.due) => Some(false),

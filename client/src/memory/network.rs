@@ -7,12 +7,14 @@ use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::cluster_server::ClusterServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
+use cairn_api::v1::streams_server::StreamsServer;
 use tokio::io::DuplexStream;
 use tonic::transport::Server;
 
 use super::cluster_service::ClusterService;
 use super::journal_service::JournalService;
 use super::snapshot_service::SnapshotService;
+use super::streams_service::StreamsService;
 use super::world::World;
 use crate::transport::connector::{Connecting, Io};
 
@@ -43,11 +45,13 @@ async fn relay(mut client: DuplexStream, mut server: DuplexStream) {
 async fn serve(world: Arc<World>, node: u16, connection: DuplexStream) {
     let journal = JournalService { world: world.clone(), node };
     let snapshots = SnapshotService { world: world.clone(), node };
+    let streams = StreamsService { world: world.clone() };
     let cluster = ClusterService { world, node };
     let one = futures::stream::iter([Ok::<_, io::Error>(connection)]);
     let served = Server::builder()
         .add_service(JournalServer::new(journal).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(SnapshotsServer::new(snapshots).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(StreamsServer::new(streams))
         .add_service(ClusterServer::new(cluster))
         .serve_with_incoming(one)
         .await;

@@ -13,7 +13,7 @@ use super::world::{RequestError, StreamEnd, World};
 
 /// Maximum number of events in one message.
 pub(super) const MESSAGE_EVENTS_MAX: usize = 256;
-/// A message ends with the event that reaches this size. Even with the largest event, it stays well below the receiver's limit.
+/// Maximum size of the events in a message that has more than one.
 const MESSAGE_BYTES_TARGET: usize = 1024 * 1024;
 /// Snapshot bytes per message.
 const MESSAGE_BYTES: usize = 256 * 1024;
@@ -65,15 +65,20 @@ pub(super) async fn unary_response<T>(answer: Result<T, RequestError>) -> Result
 
 /// Truncates `events` to fit one message. Returns `true` if none was removed.
 pub(super) fn cut<T>(events: &mut Vec<T>, stored: impl Fn(&T) -> &StoredEvent) -> bool {
-    let mut bytes = 0;
-    let past_target = events.iter().position(|event| {
-        bytes += event_len(&stored(event).event);
-        bytes >= MESSAGE_BYTES_TARGET
-    });
-    let kept = past_target.map_or(events.len(), |last| last + 1);
+    let kept = fitting(events.iter().map(stored));
     let is_whole = kept == events.len();
     events.truncate(kept);
     is_whole
+}
+
+/// How many of `events` fit one message. The first always does.
+pub(super) fn fitting<'a>(events: impl Iterator<Item = &'a StoredEvent>) -> usize {
+    let mut bytes = 0;
+    let fits = |(index, stored): &(usize, &StoredEvent)| {
+        bytes += event_len(&stored.event);
+        *index == 0 || bytes <= MESSAGE_BYTES_TARGET
+    };
+    events.enumerate().take_while(fits).count()
 }
 
 /// Splits a snapshot into message-sized pieces.

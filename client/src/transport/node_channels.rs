@@ -20,6 +20,7 @@ use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
+use cairn_api::v1::streams_client::StreamsClient;
 use cairn_api::v1::{Reason, ShortAnswer};
 use cairn_api::{MESSAGE_BYTES_MAX, OPEN_TIMEOUT_METADATA};
 use futures::FutureExt;
@@ -185,6 +186,17 @@ impl Node {
     pub(crate) fn wide_follows(&self) -> Option<(JournalClient<Calls>, OwnedSemaphorePermit)> {
         let permit = self.wide_follow_permits.clone().try_acquire_owned().ok()?;
         Some((JournalClient::new(self.wide_follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), permit))
+    }
+
+    pub(crate) fn reads(&self) -> StreamsClient<Calls> {
+        StreamsClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns a client for a subscription to all shards. Hold the permit, if there is one, for the lifetime of the stream.
+    pub(crate) fn subscriptions(&self) -> (StreamsClient<Calls>, Option<OwnedSemaphorePermit>) {
+        let permit = self.wide_follow_permits.clone().try_acquire_owned().ok();
+        let calls = if permit.is_some() { &self.wide_follows } else { &self.follows };
+        (StreamsClient::new(calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), permit)
     }
 
     pub(crate) fn snapshots(&self) -> SnapshotsClient<Calls> {

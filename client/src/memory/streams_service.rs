@@ -1,0 +1,148 @@
+//! The in-memory `Streams` service.
+
+use std::sync::Arc;
+
+use cairn_api::v1::streams_server::Streams;
+use cairn_api::v1::{self, Failure, Reason};
+use cairn_api::{Count, FollowShard, Freshness, HighestReply, Read, Subscribe, SubscribeCursor};
+use cairn_machine::{DecodeError, MemoryStore, StoredEvent};
+use tonic::{Request, Response, Status, Streaming};
+use uuid::Uuid;
+
+use super::following::{newest_position, shard_page};
+use super::journal_service::{Wait, damaged, highest_in, progress};
+use super::responses::{MESSAGE_EVENTS_MAX, Messages, fitting, until_broken};
+use super::world::World;
+
+/// The cluster id in offsets. All in-memory clusters have the same one.
+const CLUSTER_ID: Uuid = Uuid::from_bytes(*b"cairn in memory.");
+
+pub(super) struct StreamsService {
+    pub(super) world: Arc<World>,
+}
+
+#[tonic::async_trait]
+impl Streams for StreamsService {
+    type ReadStream = Messages<v1::ReadResponse>;
+    type SubscribeStream = Messages<v1::SubscribeResponse>;
+
+    async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        let read = Read::try_from(request.into_inner()).map_err(Failure::from)?;
+        self.world.check_freshness_of(&read.persistence_id, read.freshness)?;
+        let (state, events) =
+            self.world.with_store(&read.persistence_id, |store| (highest_in(store, &read.persistence_id), select(store, &read)));
+        let events = events.map_err(|error| damaged(&error))?.into_iter();
+        let mut reading = Reading { world: self.world.clone(), read, state: Some(state), events };
+        Ok(Response::new(until_broken(&self.world, futures::stream::iter(std::iter::from_fn(move || reading.next_message())))))
+    }
+
+    async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
+        let subscribe = Subscribe::try_from(request.into_inner()).map_err(Failure::from)?;
+        self.world.check_freshness(Freshness::Strong)?;
+        let newest: Vec<_> = self.world.lock().shards.iter().map(newest_position).collect();
+        let shards = subscribe.shards(newest.len() as u16).len();
+        let cursor = SubscribeCursor::new(&subscribe, CLUSTER_ID, newest)?;
+        let start = (Subscriber { world: self.world.clone(), subscribe, cursor, shards }, Wait::new(&self.world));
+        let messages = futures::stream::unfold(Some(start), |subscribed| async move {
+            let (mut subscriber, mut wait) = subscribed?;
+            let message = subscriber.next_message(&mut wait).await?;
+            let continues = message.as_ref().is_ok_and(|message| !(message.caught_up && subscriber.subscribe.current));
+            Some((message, continues.then(|| (subscriber, wait.renewed()))))
+        });
+        Ok(Response::new(until_broken(&self.world, messages)))
+    }
+
+    async fn save_snapshot(&self, _: Request<Streaming<v1::SaveSnapshotRequest>>) -> Result<Response<v1::SaveResponse>, Status> {
+        Err(Status::unimplemented("an in-memory cluster saves snapshots only through the Snapshots service"))
+    }
+}
+
+/// All events of a read, in the order of delivery.
+fn select(store: &MemoryStore, read: &Read) -> Result<Vec<StoredEvent>, DecodeError> {
+    let events_max = usize::try_from(read.count.events_max()).unwrap_or(usize::MAX);
+    let takes_newest = read.backward || matches!(read.count, Count::Last(_));
+    let replay = if read.include_deleted { MemoryStore::replay_with_deleted } else { MemoryStore::replay };
+    let mut events = replay(store, &read.persistence_id, read.min, read.max, if takes_newest { usize::MAX } else { events_max })?;
+    events.drain(..events.len().saturating_sub(events_max));
+    if read.backward {
+        events.reverse();
+    }
+    Ok(events)
+}
+
+/// Produces the messages of a read.
+struct Reading {
+    world: Arc<World>,
+    read: Read,
+    /// The journal state, until it is sent.
+    state: Option<HighestReply>,
+    events: std::vec::IntoIter<StoredEvent>,
+}
+
+impl Reading {
+    fn next_message(&mut self) -> Option<Result<v1::ReadResponse, Status>> {
+        if self.state.is_none() && self.events.as_slice().is_empty() {
+            return None;
+        }
+        let count = fitting(self.events.as_slice().iter().take(MESSAGE_EVENTS_MAX));
+        let events: Vec<_> = self.events.by_ref().take(count).collect();
+        let persistence_id = &self.read.persistence_id;
+        let removed_to = self.world.with_store(persistence_id, |store| highest_in(store, persistence_id).removed_to);
+        if events.iter().any(|stored| stored.event.sequence_number <= removed_to) {
+            return Some(Err(Failure::new(Reason::Gone, "the events were permanently deleted during the read").into()));
+        }
+        let state = self.state.take().map(|HighestReply { highest, deleted_to, removed_to, .. }| v1::ReplayEnd {
+            highest: highest.to_wire(),
+            deleted_to: deleted_to.to_wire(),
+            removed_to: removed_to.to_wire(),
+        });
+        Some(Ok(v1::ReadResponse { events: events.into_iter().map(Into::into).collect(), state }))
+    }
+}
+
+/// Produces the messages of a subscription.
+struct Subscriber {
+    world: Arc<World>,
+    subscribe: Subscribe,
+    cursor: SubscribeCursor,
+    /// The number of shards that are read.
+    shards: usize,
+}
+
+impl Subscriber {
+    /// Returns `None` if the cluster was dropped.
+    async fn next_message(&mut self, wait: &mut Wait) -> Option<Result<v1::SubscribeResponse, Status>> {
+        loop {
+            wait.changes.mark_unchanged();
+            if let Some(message) = self.next_events().transpose() {
+                return Some(message);
+            }
+            if self.subscribe.current {
+                return Some(Ok(self.cursor.progress()));
+            }
+            if !wait.is_changed().await? {
+                return Some(progress(&self.world, self.cursor.progress()));
+            }
+        }
+    }
+
+    /// Returns the next matching events, or `None` if no shard has any.
+    fn next_events(&mut self) -> Result<Option<v1::SubscribeResponse>, Status> {
+        let mut idle_shards = 0;
+        while idle_shards < self.shards {
+            let Subscribe { current, tag, slices, prefix, .. } = self.subscribe.clone();
+            let (shard, after) = (self.cursor.shard(), self.cursor.position());
+            let mut follow = FollowShard { shard, after, tag, slices, current, beginnings: false };
+            let state_to = current.then(|| self.cursor.opened_at());
+            let page = self.world.with_shard(shard, |store| shard_page(store, &mut follow, &prefix, state_to))?;
+            let page = page.map_err(|error| damaged(&error))?;
+            idle_shards = if page.is_none() { idle_shards + 1 } else { 0 };
+            let (events, continues_at) = page.unwrap_or_default();
+            let message = self.cursor.advance(events, follow.after, continues_at.is_some());
+            if !message.events.is_empty() {
+                return Ok(Some(message));
+            }
+        }
+        Ok(None)
+    }
+}

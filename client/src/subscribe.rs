@@ -1,0 +1,254 @@
+//! Subscribe: streams the events of all shards, with one offset to resume from.
+
+mod offset;
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::event::persistence_id;
+use cairn_api::{Offset, v1};
+use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+
+use crate::cairn::Cairn;
+use crate::error::Error;
+use crate::limits::FOLLOW_IDLE_TIMEOUT;
+use crate::routing::attempt::Failed;
+use crate::routing::router::Target;
+use crate::stream::resumable::{Cursor, Messages, ResumableStream, stream_of};
+use crate::transport::node_channels::Node;
+use crate::unsupported::open_failure;
+pub use offset::SubscriptionOffset;
+
+impl Cairn {
+    /// Prepares a subscription to the events of all journals: first the stored events, then new ones.
+    ///
+    /// The stream fails with [`Error::Invalid`] on a node of version 0.1.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), cairn_client::Error> {
+    /// # let cairn = cairn_client::memory::MemoryCairn::new().client();
+    /// let mut cart = cairn.journal("cart|1")?.claim().await?;
+    /// cart.append("created").await?;
+    ///
+    /// let mut carts = cairn.subscribe().prefix("cart|").current().start();
+    /// while let Some(event) = carts.next().await? {
+    ///     println!("{}: {:?}", event.persistence_id, event.stored.event.payload);
+    /// }
+    /// let saved = carts.offset().to_string();
+    ///
+    /// cart.append("checked out").await?;
+    /// let mut carts = cairn.subscribe().prefix("cart|").after(saved.parse()?).start();
+    /// assert_eq!(carts.next().await?.unwrap().stored.event.payload.bytes, "checked out");
+    /// # Ok(()) }
+    /// ```
+    pub fn subscribe(&self) -> SubscribeRequest {
+        let (client, target, request) = (self.clone(), Target::Any, v1::SubscribeRequest::default());
+        SubscribeRequest { client, target, request, tag: None, after: SubscriptionOffset::START }
+    }
+}
+
+/// A builder for a subscription to all shards. Returned by [`Cairn::subscribe`]. An event must match every filter that is set.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is read until `start` is called"]
+pub struct SubscribeRequest {
+    client: Cairn,
+    target: Target,
+    /// All but the tag and the offset.
+    request: v1::SubscribeRequest,
+    tag: Option<String>,
+    after: SubscriptionOffset,
+}
+
+impl SubscribeRequest {
+    /// Resumes after an offset. Use the filters that it was received with, because it also passes events that did not match.
+    ///
+    /// An offset of another cluster, or one that is ahead of this cluster, makes the stream fail with [`Error::Invalid`].
+    pub fn after(mut self, offset: SubscriptionOffset) -> Self {
+        self.after = offset;
+        self
+    }
+
+    /// Selects only the events with this tag, replacing any tag set earlier.
+    ///
+    /// An empty tag makes the stream fail with [`Error::Invalid`].
+    pub fn tag(mut self, tag: impl Into<String>) -> Self {
+        self.tag = Some(tag.into());
+        self
+    }
+
+    /// Selects only the events of journals in the slices `first..=last`.
+    pub fn slices(mut self, first: u16, last: u16) -> Self {
+        (self.request.slice_min, self.request.slice_max) = (Some(first.into()), Some(last.into()));
+        self
+    }
+
+    /// Selects only the events of journals whose persistence id starts with `prefix`.
+    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.request.persistence_id_prefix = prefix.into();
+        self
+    }
+
+    /// Ends the stream after the events that were stored when it was opened, instead of waiting for new ones. After a connection
+    /// failure, it also includes the events that were stored until it reconnected.
+    pub fn current(mut self) -> Self {
+        self.request.current = true;
+        self
+    }
+
+    /// Reads only from the node at `address` (`host:port`).
+    pub fn at(mut self, address: impl Into<String>) -> Self {
+        self.target = Target::Address(address.into());
+        self
+    }
+
+    /// Creates the stream. It connects when it is first polled.
+    #[must_use]
+    pub fn start(self) -> Subscription {
+        let cursor = SubscriptionCursor { released_to: self.after.clone(), rest: self, held: Vec::new(), is_done: false };
+        Subscription { inner: ResumableStream::new(cursor) }
+    }
+}
+
+/// An item of a [`Subscription`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SubscribedEvent {
+    /// The persistence id of the journal.
+    pub persistence_id: PersistenceId,
+    /// The event.
+    pub stored: StoredEvent,
+    /// The offset that resumes after this event.
+    pub offset: SubscriptionOffset,
+}
+
+impl SubscribedEvent {
+    fn read(wire: v1::SubscribedEvent) -> Result<Self, Invalid> {
+        let (stored, offset) = (wire.event.unwrap_or_default().try_into()?, SubscriptionOffset::received(&wire.offset));
+        Ok(Self { persistence_id: persistence_id(wire.persistence_id)?, stored, offset })
+    }
+
+    fn is_of_one_write(&self, other: &Self) -> bool {
+        self.stored.write_first == other.stored.write_first && self.persistence_id == other.persistence_id
+    }
+}
+
+/// A subscription to the events of all shards. Returned by [`SubscribeRequest::start`].
+///
+/// The events of one journal arrive in order, each once. There is no order between shards, but no event comes between those of an
+/// atomic write. Events that are deleted before they are read are skipped. Like [`Follow`](crate::Follow), it resumes
+/// automatically on any node, and holds back an atomic write until its last event has arrived.
+#[derive(derive_more::Debug)]
+#[debug("Subscription {{ .. }}")]
+pub struct Subscription {
+    inner: ResumableStream<SubscriptionCursor>,
+}
+
+stream_of!(Subscription, SubscribedEvent);
+
+impl Subscription {
+    /// Returns the offset after the delivered events. While the stream is polled, it also advances past skipped events. Pass it to
+    /// [`SubscribeRequest::after`] to resume the subscription.
+    #[must_use]
+    pub fn offset(&self) -> &SubscriptionOffset {
+        self.inner.mark()
+    }
+}
+
+struct SubscriptionCursor {
+    /// The request for what follows the last message.
+    rest: SubscribeRequest,
+    /// The received events of an unfinished atomic write.
+    held: Vec<SubscribedEvent>,
+    /// The offset before `held`.
+    released_to: SubscriptionOffset,
+    is_done: bool,
+}
+
+impl SubscriptionCursor {
+    /// Whether `next` is the event that the last message announced. If not, the held events were deleted with it.
+    fn is_continued_by(&self, next: Option<&SubscribedEvent>) -> Result<bool, Invalid> {
+        let Some((last, next)) = self.held.last().zip(next) else { return Ok(false) };
+        let offset = Offset::from_bytes(self.rest.after.as_bytes())?;
+        let awaited = Position(offset.positions()[usize::from(offset.next_shard().0)].0 + 1);
+        Ok(last.is_of_one_write(next) && next.stored.position == awaited)
+    }
+}
+
+impl Cursor for SubscriptionCursor {
+    type Message = v1::SubscribeResponse;
+    type Item = SubscribedEvent;
+    type Mark = SubscriptionOffset;
+
+    fn client(&self) -> &Cairn {
+        &self.rest.client
+    }
+
+    fn target(&self) -> Target {
+        self.rest.target.clone()
+    }
+
+    fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<v1::SubscribeResponse>, Failed>> {
+        let SubscribeRequest { request, tag, after, .. } = &self.rest;
+        if tag.as_deref() == Some("") {
+            // On the wire, an empty tag means all events.
+            let empty = Invalid::Field { field: "tag", reason: "must not be empty" };
+            return Box::pin(ready(Err(Failed::Responded(Box::new(empty.into())))));
+        }
+        let (tag, offset) = (tag.clone().unwrap_or_default(), Bytes::copy_from_slice(after.as_bytes()));
+        let request = v1::SubscribeRequest { tag, offset, ..request.clone() };
+        Box::pin(async move {
+            let (mut subscriptions, permit) = node.subscriptions();
+            let opened = subscriptions.subscribe(node.request(request)).await;
+            let hold_permit = move |message| {
+                let _permit = &permit;
+                message
+            };
+            Ok(opened.map_err(|status| open_failure(&node, "Subscribe", status))?.into_inner().map(hold_permit).boxed())
+        })
+    }
+
+    fn take(&mut self, message: v1::SubscribeResponse) -> Result<Vec<SubscribedEvent>, Error> {
+        if message.offset.is_empty() {
+            return Err(Error::protocol("a message of a subscription has no offset"));
+        }
+        let events = message.events.into_iter().map(SubscribedEvent::read).collect::<Result<Vec<_>, _>>();
+        let mut events = events.map_err(Error::unreadable)?;
+        if self.is_continued_by(events.first()).map_err(Error::unreadable)? {
+            self.held.append(&mut events);
+            std::mem::swap(&mut self.held, &mut events);
+        }
+        self.held.clear();
+        self.rest.after = SubscriptionOffset::received(&message.offset);
+        self.is_done = message.caught_up && self.rest.request.current;
+        match events.last().filter(|_| message.write_continues) {
+            None => self.released_to = self.rest.after.clone(),
+            Some(last) => match events.partition_point(|event| !event.is_of_one_write(last)) {
+                0 => std::mem::swap(&mut self.held, &mut events),
+                begin => (self.released_to, self.held) = (events[begin - 1].offset.clone(), events.split_off(begin)),
+            },
+        }
+        Ok(events)
+    }
+
+    fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    fn mark(&self) -> SubscriptionOffset {
+        self.released_to.clone()
+    }
+
+    fn mark_after(event: &SubscribedEvent) -> Option<SubscriptionOffset> {
+        Some(event.offset.clone())
+    }
+
+    fn idle_timeout(&self) -> Duration {
+        FOLLOW_IDLE_TIMEOUT
+    }
+}
