@@ -20,8 +20,8 @@ use crate::transport::node_channels::Node;
 use crate::unsupported::open_failure;
 
 impl Journal {
-    /// Prepares a read of the events in a range of sequence numbers. Unlike [`Journal::replay`], it can run backward and select the
-    /// newest events. Replay is faster for a plain forward read.
+    /// Prepares a read of the events in a range of sequence numbers. Unlike [`Journal::replay`], it can run backward and select
+    /// the newest events. Replay is faster for a plain forward read.
     ///
     /// The stream fails with [`Error::Invalid`] on a node of version 0.1.
     ///

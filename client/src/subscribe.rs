@@ -152,8 +152,8 @@ pub struct Subscription {
 stream_of!(Subscription, SubscribedEvent);
 
 impl Subscription {
-    /// Returns the offset after the delivered events. While the stream is polled, it also advances past skipped events. Pass it to
-    /// [`SubscribeRequest::after`] to resume the subscription.
+    /// Returns the offset after the delivered events. While the stream is polled, it also advances past skipped events. Pass it
+    /// to [`SubscribeRequest::after`] to resume the subscription.
     #[must_use]
     pub fn offset(&self) -> &SubscriptionOffset {
         self.inner.mark()

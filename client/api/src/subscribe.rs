@@ -96,7 +96,7 @@ impl SubscribeCursor {
         if let Some(shard) = shards.clone().find(|shard| offset.positions[*shard] > newest[*shard]) {
             let (found, newest) = (offset.positions[shard], newest[shard]);
             return Err(invalid(format!(
-                "it is at position {found} of shard {shard}, which ends at {newest}, so the cluster may have been restored or recreated"
+                "it is at position {found} of shard {shard}, which ends at {newest}; the cluster may have been restored"
             )));
         }
         if !shards.contains(&usize::from(offset.next_shard.0)) {
