@@ -18,6 +18,7 @@ mod error;
 mod forwarding;
 mod health;
 mod lifecycle;
+mod memory;
 mod network;
 mod node;
 mod outcome;
@@ -41,8 +42,8 @@ pub use error::{DigestError, Failed, StartError};
 pub use network::{Addresses, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
 pub use node::{Node, ShardDigest};
 pub use settings::{
-    AdvertiseSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, NodeSettings,
-    Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings,
+    AdvertiseSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings,
+    NodeSettings, Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
 

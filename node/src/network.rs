@@ -12,7 +12,7 @@ pub(crate) mod connector;
 mod in_process;
 mod tls;
 
-pub(crate) use acceptor::{Acceptor, AcceptorSettings};
+pub(crate) use acceptor::{Acceptor, AcceptorSettings, Connection};
 pub use in_process::DuplexNetwork;
 pub(crate) use tls::TlsNetwork;
 

@@ -9,7 +9,7 @@
 //! the groups, close the WAL. Each step has a timeout.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
@@ -37,6 +37,7 @@ use crate::lifecycle::recovery_progress::Recovery;
 use crate::lifecycle::shutdown::{Resources, StartupGuard};
 use crate::lifecycle::startup;
 use crate::lifecycle::tasks::Background;
+use crate::memory::Budget;
 use crate::network::connector::{CONNECT_MAX, NetworkConnector};
 use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, TlsNetwork};
 use crate::server;
@@ -333,13 +334,18 @@ async fn start(
     let groups = recovery.report_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
+    let command_bytes_max = settings.limits.in_flight_bytes_max.min(Budget::command_bytes(settings.memory.buffer_bytes_max));
+    // A sequence of its own, so that requests do not change what the rest of the node draws.
+    let request_random = StdRng::from_seed(components.seed.map(|byte| !byte));
     let forwarding = Channels::new(Arc::clone(&peers), connector);
     let relay =
         |group| wrap(Arc::new(ShardRelay::new(group, Arc::clone(&forwarding), settings.request_deadline(), stop.clone())));
     let core = Arc::new(Core {
         shards: startup::shards(&groups, &settings, &components, &metrics, &resources, relay),
         forwarding,
-        admission: Admission::new(settings.limits.in_flight_commands_max, settings.limits.in_flight_bytes_max),
+        admission: Admission::new(settings.limits.in_flight_commands_max, command_bytes_max),
+        memory: Budget::new(settings.memory.buffer_bytes_max, &metrics),
+        random: Mutex::new(request_random),
         pipelined: Arc::default(),
         replays: PermitPool::new(settings.limits.replays_max),
         short_reads: PermitPool::new(settings.limits.replays_max),

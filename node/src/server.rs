@@ -10,6 +10,7 @@ use cairn_api::v1::snapshots_server::SnapshotsServer;
 use cairn_api::v1::streams_server::StreamsServer;
 use cairn_api::v1::{Failure, Reason};
 use cairn_api::{CLUSTER_ID_METADATA, MESSAGE_BYTES_MAX, SHARDS_METADATA};
+use futures::TryStreamExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -20,6 +21,7 @@ use tower::util::MapResponseLayer;
 
 use crate::error::Failed;
 use crate::lifecycle::shutdown::Resources;
+use crate::memory::{BudgetLayer, MeteredConnection};
 use crate::network::{Acceptor, AcceptorSettings};
 use crate::rpc_error;
 use crate::service::{ClusterService, JournalService, SnapshotsService, StreamsService};
@@ -34,6 +36,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const FRAME_BYTES: u32 = 64 * 1024;
 /// Concurrent RPCs and pipelines per connection, in addition to subscriptions and replays.
 const CALLS_PER_CONNECTION_MAX: usize = 1024;
+/// Limit on a reflection request, which holds one name.
+const REFLECTION_BYTES_MAX: usize = 4 * 1024;
 /// Limit on streams reset because of client errors. Beyond it the connection is closed.
 const RESET_STREAMS_MAX: usize = 64;
 /// Lower bound on the write timeout, which is otherwise the keepalive interval plus its timeout.
@@ -60,7 +64,7 @@ fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
 /// Serves the client port until the node's streams have ended.
 pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, resources: &Resources) {
     let (reporter, health) = tonic_health::server::health_reporter();
-    let stopping = core.stopping.clone();
+    let (stopping, budget) = (core.stopping.clone(), Arc::clone(&core.memory));
     resources.track(grpc_health::report(reporter, readiness, core.stopping.clone()));
     let limits = &core.settings.limits;
     let mut server = Server::builder()
@@ -76,12 +80,13 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
         .initial_connection_window_size(Some(CONNECTION_WINDOW_BYTES))
         .max_frame_size(Some(FRAME_BYTES))
         .layer(InterceptorLayer::new(for_this_cluster(&core)))
+        .layer(BudgetLayer)
         .layer(MapResponseLayer::new(with_reason));
     let router = server
         .add_service(health)
         // Many tools know only the older version of the protocol.
-        .add_service(reflection().build_v1().expect("the schema is valid"))
-        .add_service(reflection().build_v1alpha().expect("the schema is valid"))
+        .add_service(reflection().build_v1().expect("the schema is valid").max_decoding_message_size(REFLECTION_BYTES_MAX))
+        .add_service(reflection().build_v1alpha().expect("the schema is valid").max_decoding_message_size(REFLECTION_BYTES_MAX))
         .add_service(
             JournalServer::new(JournalService { core: Arc::clone(&core) })
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -98,7 +103,8 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(ClusterServer::new(ClusterService::new(core)).max_decoding_message_size(MESSAGE_BYTES_MAX));
-    let serving = router.serve_with_incoming_shutdown(port.into_stream(), stopping.clone().cancelled_owned());
+    let connections = port.into_stream().map_ok(move |connection| MeteredConnection::new(connection, &budget));
+    let serving = router.serve_with_incoming_shutdown(connections, stopping.clone().cancelled_owned());
     resources.track(keep_serving("client", serving, stopping, resources.failed.clone()));
 }
 

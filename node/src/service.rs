@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use cairn_api::OPEN_TIMEOUT_METADATA;
 use cairn_api::v1::Failure;
 use cairn_machine::{Command, Invalid};
 use tokio::time::Instant;
@@ -12,6 +13,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use crate::dispatch::Routing;
+use crate::memory::{ResponseStream, framed_response};
 use crate::outcome::Outcome;
 use crate::shards::Core;
 
@@ -24,6 +26,7 @@ mod pipeline;
 mod read;
 mod recover;
 pub(crate) mod replay;
+mod save_snapshot;
 mod snapshots;
 mod stream;
 mod streams;
@@ -49,6 +52,18 @@ fn respond<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) ->
     }
 }
 
+/// The stream type that generated code sees. It is empty, because the [memory budget](crate::memory) frames the real stream.
+type Framed<T> = futures::stream::Empty<Result<T, Status>>;
+
+/// Like [`respond`], for a server stream.
+fn respond_with_stream<T>(
+    core: &Core,
+    method: &'static str,
+    outcome: Result<ResponseStream<T>, Failure>,
+) -> Result<Response<Framed<T>>, Status> {
+    Ok(framed_response(respond(core, method, outcome)?.into_inner()))
+}
+
 /// Handles an RPC that is a single command, which `wrap` builds.
 async fn command<Message, Parsed, Output>(
     core: &Core,
@@ -69,7 +84,7 @@ where
 ///
 /// The caller's is shortened by 5%, so that the error still reaches it.
 fn deadline(core: &Core, metadata: &MetadataMap) -> Instant {
-    let callers = ["grpc-timeout", "cairn-open-timeout"].map(|key| parse_timeout(metadata.get(key)?.to_str().ok()?));
+    let callers = ["grpc-timeout", OPEN_TIMEOUT_METADATA].map(|key| parse_timeout(metadata.get(key)?.to_str().ok()?));
     let callers = callers.into_iter().flatten().map(|timeout| timeout - timeout / 20);
     Instant::now() + callers.fold(core.settings.request_deadline(), Duration::min)
 }

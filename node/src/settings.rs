@@ -36,6 +36,8 @@ pub struct Settings {
     pub data_dir: Option<PathBuf>,
     /// Resource limits for clients.
     pub limits: LimitSettings,
+    /// The memory budget for clients.
+    pub memory: MemorySettings,
     /// Raft timing and log retention.
     pub raft: RaftSettings,
     /// The WAL and the state store.
@@ -120,7 +122,8 @@ pub struct LimitSettings {
     /// Commands in flight on the node. The same limit applies separately to highest-sequence-number reads that wait for a
     /// sequence number. Default: 65536.
     pub in_flight_commands_max: usize,
-    /// Total size of the commands in flight on the node, in bytes. Default: 256 MiB.
+    /// Total size of the commands in flight on the node, in bytes. A quarter of `memory.buffer_bytes_max`
+    /// applies if that is less. Default: 256 MiB.
     pub in_flight_bytes_max: usize,
     /// Outstanding requests per pipeline, counting each atomic write. At the limit, the node stops reading from the pipeline.
     /// Default: 8192.
@@ -149,6 +152,17 @@ pub struct LimitSettings {
     /// How long a client may leave a stream unread before it is closed, in milliseconds. After 10 s it can be evicted earlier,
     /// when another request hits the limit for streams of its kind. Default: 300000.
     pub stalled_reader_ms: u64,
+}
+
+/// The memory budget for clients.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct MemorySettings {
+    /// Total size of the request and response buffers of all client calls, in bytes: a quarter for requests being received, a
+    /// quarter for commands in flight, and half for responses. Requests beyond it are rejected with a retry delay, and readers
+    /// wait their turn. At least 64 MiB. Default: 256 MiB.
+    pub buffer_bytes_max: usize,
 }
 
 /// Raft timing and log retention. Intervals and timeouts are at most one hour.
@@ -255,6 +269,7 @@ impl Default for Settings {
             advertise: AdvertiseSettings::default(),
             data_dir: None,
             limits: LimitSettings::default(),
+            memory: MemorySettings::default(),
             raft: RaftSettings::default(),
             storage: StorageSettings::default(),
             disk: DiskSettings::default(),
@@ -307,6 +322,12 @@ impl Default for LimitSettings {
             keepalive_timeout_ms: 10_000,
             stalled_reader_ms: 300_000,
         }
+    }
+}
+
+impl Default for MemorySettings {
+    fn default() -> Self {
+        Self { buffer_bytes_max: 256 * 1024 * 1024 }
     }
 }
 

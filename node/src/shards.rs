@@ -1,6 +1,6 @@
 //! State shared by all services of a node: its shards and limits, and the path by which reads reach a shard.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
@@ -9,6 +9,7 @@ use cairn_api::{Freshness, HighestReply, ReadHighest};
 use cairn_machine::{Head, PersistenceId, Position, SequenceNumber, ShardId, Slice};
 use cairn_raft::{Group, GroupStatus, Groups, Identity, NodeInfo, Peers};
 use cairn_storage::ShardStore;
+use rand::rngs::StdRng;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,7 @@ use crate::admission::{Admission, InFlight};
 use crate::clock::Clock;
 use crate::forwarding::{Channels, Relay};
 use crate::health::disk_space::DiskState;
+use crate::memory::Budget;
 use crate::proposer::Proposer;
 use crate::rpc_error::{self, RETRY_LATER};
 use crate::settings::Settings;
@@ -78,6 +80,9 @@ pub(crate) struct Core {
     pub groups: Arc<Groups>,
     pub shards: Vec<Shard>,
     pub admission: Arc<Admission>,
+    pub memory: Arc<Budget>,
+    /// For the ids of streamed snapshot saves.
+    pub random: Mutex<StdRng>,
     pub pipelined: Arc<Pipelined>,
     pub metrics: Metrics,
     pub replays: PermitPool,

@@ -1,6 +1,6 @@
 //! Concurrency limits for replays, subscriptions and waiting reads.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -8,8 +8,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 pub(crate) struct PermitPool {
     free: Arc<Semaphore>,
     wanted: Arc<Notify>,
-    /// Its reference count is the number of unread messages, plus one.
-    unread: Arc<()>,
 }
 
 /// A permit for one stream, released on drop.
@@ -17,12 +15,11 @@ pub(crate) struct Permit {
     _permit: OwnedSemaphorePermit,
     /// Notified when a request finds no permit.
     pub wanted: Arc<Notify>,
-    pub unread: Weak<()>,
 }
 
 impl PermitPool {
     pub(crate) fn new(max: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(max)), wanted: Arc::default(), unread: Arc::default() }
+        Self { free: Arc::new(Semaphore::new(max)), wanted: Arc::default() }
     }
 
     /// Takes a permit. If none is free, signals one stalled reader to release its permit for a later request.
@@ -31,7 +28,7 @@ impl PermitPool {
             self.wanted.notify_one();
             return None;
         };
-        Some(Permit { _permit: permit, wanted: Arc::clone(&self.wanted), unread: Arc::downgrade(&self.unread) })
+        Some(Permit { _permit: permit, wanted: Arc::clone(&self.wanted) })
     }
 
     pub(crate) fn free(&self) -> usize {

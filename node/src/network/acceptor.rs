@@ -145,6 +145,7 @@ pub(crate) struct Connection {
     /// `None` until the handshake completes.
     _permit: Option<OwnedSemaphorePermit>,
     handshake: Option<Handshake>,
+    abort_token: CancellationToken,
     abort: Pin<Box<WaitForCancellationFutureOwned>>,
     stall_max: Duration,
     /// The timeout of a pending write.
@@ -160,9 +161,14 @@ struct Handshake {
 impl Connection {
     fn new(io: Io, pending: Arc<PendingConnection>, settings: &AcceptorSettings) -> Self {
         let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + settings.handshake_deadline));
-        let abort = Box::pin(pending.abort.clone().cancelled_owned());
+        let (abort_token, abort) = (pending.abort.clone(), Box::pin(pending.abort.clone().cancelled_owned()));
         let handshake = Some(Handshake { bytes_missing: PREFACE_BYTES, deadline, pending });
-        Self { io, _permit: None, handshake, abort, stall_max: settings.stall_max, stalled: None }
+        Self { io, _permit: None, handshake, abort_token, abort, stall_max: settings.stall_max, stalled: None }
+    }
+
+    /// A token that aborts this connection.
+    pub(crate) fn abort_token(&self) -> CancellationToken {
+        self.abort_token.clone()
     }
 
     /// Like [`Self::unless_aborted`], and also times out a stalled write.

@@ -22,7 +22,7 @@ use cairn_storage::store::{PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
 use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
-use super::stream::{End, ResponseStream, Sink, produce};
+use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -30,9 +30,6 @@ use crate::shards::{Core, Shard};
 /// and may read shard or tag rows that do not fit.
 pub(super) const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
 pub(super) const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
-/// Divided by the number of unread pages to size the next page. A stalled subscriber holds a few pages, possibly from when there
-/// were fewer. 8,192 such subscribers hold less than 2 GiB, unless single events exceed their page size.
-const PAGES_BYTES_TARGET: usize = 128 * 1024 * 1024;
 /// Pause after a shard poll that matched nothing. Otherwise a thousand subscribers of rare events would each poll at every
 /// commit.
 pub(super) const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(20);
@@ -51,7 +48,7 @@ pub(crate) async fn open(
     let permit = core.follow_permit(&shard)?;
     shard.barrier(deadline).await?;
     let shared = Arc::clone(core);
-    Ok(produce(core, permit, |sink| async move {
+    Ok(produce(core, permit, move |sink| async move {
         let stopping = shared.stopping.clone();
         tokio::select! {
             biased;
@@ -127,11 +124,6 @@ pub(super) fn next_progress(started: Instant, now: Instant) -> Instant {
     started + PROGRESS_INTERVAL * u32::try_from(periods).expect("a node does not run for centuries")
 }
 
-/// The byte limit of the next page, which shrinks as unread pages accumulate.
-pub(super) fn page_bytes(target: usize, unread: usize) -> usize {
-    target.min(PAGES_BYTES_TARGET / unread)
-}
-
 /// Sends the stored events after `followed_to`, and returns the sequence number reached.
 async fn journal_pages(
     core: &Core,
@@ -142,11 +134,13 @@ async fn journal_pages(
 ) -> Result<SequenceNumber, End> {
     loop {
         core.read_budgets.follows.wait().await;
+        let bytes_max = sink.page_bytes(PAGE_BYTES_TARGET);
+        let _memory = sink.reserve(PAGE_MEMORY_BYTES).await?;
         let read = PageRead {
             from: SequenceNumber(followed_to.0 + 1),
             to: SequenceNumber::MAX,
             events_max: PAGE_EVENTS_MAX,
-            bytes_max: page_bytes(PAGE_BYTES_TARGET, sink.unread()),
+            bytes_max,
             include_deleted: false,
             // Each page reads the current state, so events deleted ahead of the subscriber are skipped without an error.
             captured: None,
@@ -184,7 +178,7 @@ pub(crate) async fn open_shard(
     shard.barrier(deadline).await?;
     let end = follow.end(shard.newest_position())?;
     let shared = Arc::clone(core);
-    Ok(produce(core, permit, |sink| async move {
+    Ok(produce(core, permit, move |sink| async move {
         let stopping = shared.stopping.clone();
         let due = Due::Now;
         let mut cursor = Cursor { core: &shared, shard: &shard, follow: &follow, end, followed_to: follow.after, due };
@@ -245,7 +239,10 @@ impl Cursor<'_> {
                 return Ok(());
             }
             self.core.read_budgets.follows.wait().await;
-            let (content, next, is_at_end) = self.page(page_bytes(SHARD_PAGE_BYTES_TARGET, sink.unread())).await?;
+            let bytes_max = sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
+            let memory = sink.reserve(PAGE_MEMORY_BYTES).await?;
+            let (content, next, is_at_end) = self.page(bytes_max).await?;
+            drop(memory);
             let is_empty_page = content.events.is_empty() && content.beginnings.is_empty();
             let reached = Position(next.0.saturating_sub(1));
             // Charges for filtered events too, because they may have been scanned.
@@ -305,10 +302,11 @@ mod tests {
             let (core, shard) = (Arc::clone(node.core()), node.core().shards[0].clone());
             let follow = FollowShard { shard: shard.id, after: Position(0), tag: None, slices: None, current: true, beginnings };
             let permit = core.follow_permit(&shard).expect("is free");
-            let mut responses = produce(node.core(), permit, |sink| async move {
+            let mut responses = produce(node.core(), permit, move |sink| async move {
                 let (end, followed_to, due) = (Some(Position(1)), follow.after, Due::next(&core));
                 Cursor { core: &core, shard: &shard, follow: &follow, end, followed_to, due }.run(&sink).await
-            });
+            })
+            .messages();
             let failed = loop {
                 match responses.next().await.expect("it fails") {
                     Ok(response) => assert!(!response.end, "must not be reported as complete"),
@@ -318,13 +316,6 @@ mod tests {
             assert_eq!(failed.reason(), Reason::Damaged, "{failed:?}");
         }
         node.shutdown().await;
-    }
-
-    #[test]
-    fn unread_pages_of_stalled_subscribers_are_bounded_in_total() {
-        // Each subscriber has two buffered pages and one waiting to be sent.
-        let bytes: usize = (1..=3 * 8_192).map(|unread| page_bytes(SHARD_PAGE_BYTES_TARGET, unread)).sum();
-        assert!(bytes < 6 * PAGES_BYTES_TARGET, "{bytes} bytes");
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::stream::{End, Outlet};
 use super::{recover, replay};
 use crate::dispatch::Routing;
+use crate::memory::{Account, Reservation};
 use crate::shards::{Awaits, Core, Shard};
 
 /// Timeout for the state store, applied before and again after contacting the quorum. Compared with such a wait, a separate RPC
@@ -54,6 +55,7 @@ impl InlineRead {
         self,
         core: &Core,
         shard: &Shard,
+        account: &Account,
         mut routing: Routing,
         deadline: Instant,
     ) -> Result<ShortAnswer, Failure> {
@@ -72,10 +74,11 @@ impl InlineRead {
             _ => shard.freshen(self.awaits(), deadline).await.map(|()| None)?,
         };
         response.claimed = claimed.is_some();
+        let mut outlet = Inline { response: &mut response, account };
         let sending = async {
             match self {
-                Self::Replay(replay) => replay::events(core, shard, replay.into(), &mut response, |events| events).await,
-                Self::Recover(recover) => recover::send(core, shard, recover, claimed, &mut response).await,
+                Self::Replay(replay) => replay::events(core, shard, replay.into(), &mut outlet, |events| events).await,
+                Self::Recover(recover) => recover::send(core, shard, recover, claimed, &mut outlet).await,
             }
         };
         let is_complete = matches!(timeout(STORE_WAIT_MAX, sending).await, Ok(Ok(())));
@@ -113,8 +116,23 @@ impl InlineRead {
     }
 }
 
-impl<M: prost::Message> Outlet<M> for ShortAnswer {
+/// Collects the messages of an inline read.
+struct Inline<'a> {
+    response: &'a mut ShortAnswer,
+    account: &'a Account,
+}
+
+impl<M: prost::Message> Outlet<M> for Inline<'_> {
+    async fn reserve(&self, bytes: usize) -> Result<Reservation, End> {
+        Ok(self.account.reserve_response(bytes).await)
+    }
+
+    /// Smaller pages would save nothing, because the response holds them all.
+    fn page_bytes(&self, target: usize) -> usize {
+        target
+    }
+
     async fn put(&mut self, message: M) -> Result<(), End> {
-        self.push(&message).map_err(|TooLong| End::Gone)
+        self.response.push(&message).map_err(|TooLong| End::Gone)
     }
 }

@@ -10,9 +10,9 @@ use futures::future::try_join_all;
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::stream::ResponseStream;
-use super::{command, deadline, follow, pipeline, recover, replay, respond};
+use super::{Framed, command, deadline, follow, pipeline, recover, replay, respond, respond_with_stream};
 use crate::dispatch::Routing;
+use crate::memory::{Account, account_of, requests_of};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -29,15 +29,19 @@ pub(crate) struct JournalService {
 
 #[tonic::async_trait]
 impl Journal for JournalService {
-    type PipelineStream = ResponseStream<v1::PipelineResponse>;
-    type ReplayStream = ResponseStream<v1::ReplayResponse>;
-    type RecoverStream = ResponseStream<v1::RecoverResponse>;
-    type FollowStream = ResponseStream<v1::FollowResponse>;
-    type FollowShardStream = ResponseStream<v1::FollowShardResponse>;
+    type PipelineStream = Framed<v1::PipelineResponse>;
+    type ReplayStream = Framed<v1::ReplayResponse>;
+    type RecoverStream = Framed<v1::RecoverResponse>;
+    type FollowStream = Framed<v1::FollowResponse>;
+    type FollowShardStream = Framed<v1::FollowShardResponse>;
 
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> Result<Response<Self::PipelineStream>, Status> {
         let routing = Routing::of(request.metadata());
-        respond(&self.core, "Journal/Pipeline", routing.map(|routing| pipeline::open(&self.core, request.into_inner(), routing)))
+        respond_with_stream(
+            &self.core,
+            "Journal/Pipeline",
+            routing.map(|routing| pipeline::open(&self.core, requests_of(&request), routing)),
+        )
     }
 
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteResponse>, Status> {
@@ -70,25 +74,25 @@ impl Journal for JournalService {
             Ok(read) => replay::open(&self.core, read, deadline).await,
             Err(invalid) => Err(invalid.into()),
         };
-        respond(&self.core, "Journal/Replay", outcome)
+        respond_with_stream(&self.core, "Journal/Replay", outcome)
     }
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<Self::RecoverStream>, Status> {
         let (deadline, routing) = (deadline(&self.core, request.metadata()), Routing::of(request.metadata()));
         let outcome = async { recover::open(&self.core, request.into_inner().try_into()?, routing?, deadline).await };
-        respond(&self.core, "Journal/Recover", outcome.await)
+        respond_with_stream(&self.core, "Journal/Recover", outcome.await)
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { follow::open(&self.core, request.into_inner().try_into()?, deadline).await };
-        respond(&self.core, "Journal/Follow", outcome.await)
+        respond_with_stream(&self.core, "Journal/Follow", outcome.await)
     }
 
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { follow::open_shard(&self.core, request.into_inner().try_into()?, deadline).await };
-        respond(&self.core, "Journal/FollowShard", outcome.await)
+        respond_with_stream(&self.core, "Journal/FollowShard", outcome.await)
     }
 
     async fn delete_to(&self, request: Request<v1::DeleteToRequest>) -> Result<Response<v1::DeleteToResponse>, Status> {
@@ -97,13 +101,14 @@ impl Journal for JournalService {
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let outcome = async { list(&self.core, request.into_inner().try_into()?, deadline).await };
+        let account = account_of(&request);
+        let outcome = async { list(&self.core, &account, request.into_inner().try_into()?, deadline).await };
         respond(&self.core, "Journal/List", outcome.await)
     }
 }
 
 /// Lists one page across all shards in bytewise order, by merging a page from each shard.
-async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result<v1::ListResponse, Failure> {
+async fn list(core: &Core, account: &Account, list: List, deadline: tokio::time::Instant) -> Result<v1::ListResponse, Failure> {
     let _permit = core.list_request_permit()?;
     if list.freshness == Freshness::Local {
         // A node that was added to only some shards may hold the only surviving data.
@@ -112,6 +117,7 @@ async fn list(core: &Core, list: List, deadline: tokio::time::Instant) -> Result
         try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
     }
     let after = (!list.after.is_empty()).then(|| PersistenceId::new(list.after)).transpose()?;
+    let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let _listing = core.read_budgets.listing_permit(deadline).await?;
     let limit = list.limit as usize;
     let shard_limit = limit.min(2 * limit / core.shards.len() + SHARD_JOURNALS_SPARE);

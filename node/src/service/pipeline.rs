@@ -27,16 +27,15 @@ use futures::StreamExt;
 use futures::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::inline_read::InlineRead;
-use super::stream::ResponseStream;
 use crate::admission::pipeline_window::Window;
 use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::dispatch::{self, OUTCOMES_MAX, Routing};
+use crate::memory::{Charge, Requests, ResponseStream};
 use crate::outcome::Outcome;
 use crate::proposer::{Item, Responses, Ticket};
-use crate::rpc_error::from_decode_status;
 use crate::shards::{Awaits, Core, Shard};
 
 /// Limit on responses per message.
@@ -55,11 +54,7 @@ type Kind = pipeline_request::request::Kind;
 type ResponseKind = pipeline_response::response::Kind;
 
 /// Opens a pipeline.
-pub(super) fn open(
-    core: &Arc<Core>,
-    requests: Streaming<v1::PipelineRequest>,
-    routing: Routing,
-) -> ResponseStream<v1::PipelineResponse> {
+pub(super) fn open(core: &Arc<Core>, requests: Requests, routing: Routing) -> ResponseStream<v1::PipelineResponse> {
     let (responses, from_proposers) = mpsc::unbounded_channel();
     let (reads, read) = mpsc::unbounded_channel();
     let window = Arc::new(Window::within(&core.pipelined));
@@ -74,12 +69,11 @@ pub(super) fn open(
         }
     });
     let outbound = Outbound { from_proposers, read, window, ready: VecDeque::new() };
-    let responses = futures::stream::unfold(outbound, |mut outbound| async move {
-        let response = outbound.next().await?;
-        Some((Ok(response), outbound))
-    });
     let end = futures::stream::once(ended).filter_map(async |end| end.ok().map(|failure: Failure| Err(Status::from(failure))));
-    Box::pin(responses.chain(end))
+    ResponseStream::new(|account| {
+        let responses = futures::stream::unfold(outbound, |mut outbound| async move { Some((outbound.next().await?, outbound)) });
+        responses.map(move |response| Ok(account.frame(&response))).chain(end).boxed()
+    })
 }
 
 /// Responses that do not come from a proposer: to reads, forwarded commands, and requests rejected before they reached a shard.
@@ -90,12 +84,12 @@ struct ReadyResponse {
     ticket: Ticket,
     kind: ResponseKind,
     /// Held by an inline read.
-    _permit: Option<Permit>,
+    _held: Option<(Permit, Charge)>,
 }
 
 impl ReadyResponse {
     fn new(ticket: Ticket, kind: ResponseKind) -> Self {
-        Self { ticket, kind, _permit: None }
+        Self { ticket, kind, _held: None }
     }
 }
 
@@ -103,7 +97,7 @@ impl ReadyResponse {
 struct Inbound {
     core: Arc<Core>,
     routing: Routing,
-    requests: Streaming<v1::PipelineRequest>,
+    requests: Requests,
     responses: mpsc::UnboundedSender<Responses>,
     reads: mpsc::UnboundedSender<Ready>,
     window: Arc<Window>,
@@ -154,15 +148,11 @@ impl Inbound {
                 () = self.core.stopping.cancelled() => return Ok(()),
                 message = async {
                     self.window.wait_below(requests_max, of_node_max).await;
-                    self.requests.message().await
+                    self.requests.next::<v1::PipelineRequest>().await
                 } => message,
             };
-            let message = match message {
-                Ok(Some(message)) => message,
-                Ok(None) => return Ok(()),
-                // A broken stream cannot carry an error.
-                Err(status) => return from_decode_status(&status).map_or(Ok(()), Err),
-            };
+            // Once they are dispatched, the commands count toward the limits of admission.
+            let Some((message, _held)) = message? else { return Ok(()) };
             let found = message.requests.len();
             if found > PIPELINE_MESSAGE_REQUESTS_MAX {
                 let (found, limit) = (found as u64, PIPELINE_MESSAGE_REQUESTS_MAX as u64);
@@ -253,17 +243,18 @@ impl Inbound {
     }
 
     fn read_inline(&self, shard: ShardId, reads: InlineReads) {
-        let (core, routing) = (Arc::clone(&self.core), self.routing);
+        let (core, account, routing) = (Arc::clone(&self.core), self.requests.account().clone(), self.routing);
         self.spawn_reads(async move {
-            let (core, shard) = (&*core, &core.shards[usize::from(shard.0)]);
+            let (core, account, shard) = (&*core, &account, &core.shards[usize::from(shard.0)]);
             let deadline = Instant::now() + core.settings.request_deadline();
             let reading_all = reads.into_iter().map(|(request_id, read, permit)| async move {
-                let kind =
-                    read.execute(core, shard, routing, deadline).await.map_or_else(ResponseKind::Failure, ResponseKind::Short);
+                let read = read.execute(core, shard, account, routing, deadline).await;
+                let held = Some((permit, account.charge(read.as_ref().map_or(0, v1::ShortAnswer::bytes))));
+                let kind = read.map_or_else(ResponseKind::Failure, ResponseKind::Short);
                 if matches!(&kind, ResponseKind::Short(short) if short.is_declined()) {
                     core.metrics.short_reads_declined.inc();
                 }
-                ReadyResponse { ticket: Ticket::of_one_outcome(request_id), kind, _permit: Some(permit) }
+                ReadyResponse { ticket: Ticket::of_one_outcome(request_id), kind, _held: held }
             });
             join_all(reading_all).await
         });

@@ -13,7 +13,7 @@ use cairn_storage::store::{Replay as PageRead, Watermarks};
 use tokio::time::Instant;
 
 use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
-use super::stream::{End, ResponseStream, Sink, produce};
+use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce};
 use crate::rpc_error;
 use crate::shards::Core;
 
@@ -95,11 +95,13 @@ impl Reader<'_> {
     async fn page(&mut self, rest: &mut Rest) -> Result<Vec<StoredEvent>, End> {
         let budget = &self.core.read_budgets.replays;
         budget.wait().await;
+        let bytes_max = self.sink.page_bytes(PAGE_BYTES_TARGET);
+        let _memory = self.sink.reserve(PAGE_MEMORY_BYTES).await?;
         let read = PageRead {
             from: rest.min,
             to: rest.max,
             events_max: usize::try_from(rest.events_max).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX),
-            bytes_max: PAGE_BYTES_TARGET,
+            bytes_max,
             include_deleted: self.read.include_deleted,
             captured: self.state,
         };

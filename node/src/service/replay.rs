@@ -11,7 +11,7 @@ use cairn_machine::{PersistenceId, SequenceNumber};
 use cairn_storage::store::{Replay as PageRead, Watermarks};
 use tokio::time::Instant;
 
-use super::stream::{End, Outlet, ResponseStream, produce};
+use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, produce};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -68,11 +68,13 @@ pub(super) async fn events<T>(
     let expecting = if range.whole_writes { v1::EncodedEvents::expecting_whole_writes } else { v1::EncodedEvents::expecting };
     loop {
         core.read_budgets.replays.wait().await;
+        let bytes_max = outlet.page_bytes(PAGE_BYTES_TARGET);
+        let _memory = outlet.reserve(PAGE_MEMORY_BYTES).await?;
         let read = PageRead {
             from,
             to: range.to,
             events_max: usize::try_from(left).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX),
-            bytes_max: PAGE_BYTES_TARGET,
+            bytes_max,
             include_deleted: range.include_deleted,
             captured,
         };

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_api::v1::snapshots_server::Snapshots;
 use cairn_api::v1::{self, Failure, load_response};
-use cairn_api::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
+use cairn_api::{ListSnapshots, LoadSnapshot, MESSAGE_BYTES_MAX, SnapshotInfo, SnapshotList};
+use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use cairn_machine::{Command, SnapshotRecord};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::stream::{End, Outlet, ResponseStream, produce};
-use super::{command, deadline, respond};
+use super::{Framed, command, deadline, respond, respond_with_stream};
+use crate::memory::{Account, account_of};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -25,7 +27,7 @@ pub(crate) struct SnapshotsService {
 
 #[tonic::async_trait]
 impl Snapshots for SnapshotsService {
-    type LoadStream = ResponseStream<v1::LoadResponse>;
+    type LoadStream = Framed<v1::LoadResponse>;
 
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadResponse>, Status> {
         command(&self.core, "Snapshots/Upload", request, Command::SnapshotChunk).await
@@ -43,12 +45,13 @@ impl Snapshots for SnapshotsService {
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = async { load(&self.core, request.into_inner().try_into()?, deadline).await };
-        respond(&self.core, "Snapshots/Load", outcome.await)
+        respond_with_stream(&self.core, "Snapshots/Load", outcome.await)
     }
 
     async fn list(&self, request: Request<v1::ListSnapshotsRequest>) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let outcome = async { list(&self.core, request.into_inner().try_into()?, deadline).await };
+        let account = account_of(&request);
+        let outcome = async { list(&self.core, &account, request.into_inner().try_into()?, deadline).await };
         respond(&self.core, "Snapshots/List", outcome.await)
     }
 
@@ -89,6 +92,7 @@ pub(super) async fn send_bytes<T>(
     wrap: impl Fn(Bytes) -> T,
 ) -> Result<(), End> {
     for index in 0..record.chunks {
+        let _memory = outlet.reserve(SNAPSHOT_CHUNK_BYTES_MAX).await?;
         let bytes =
             shard.store().read_snapshot_chunk(record, index).await.map_err(|error| rpc_error::from_store_error(&error))?;
         outlet.put(wrap(bytes)).await?;
@@ -96,9 +100,15 @@ pub(super) async fn send_bytes<T>(
     Ok(())
 }
 
-async fn list(core: &Core, list: ListSnapshots, deadline: Instant) -> Result<v1::ListSnapshotsResponse, Failure> {
+async fn list(
+    core: &Core,
+    account: &Account,
+    list: ListSnapshots,
+    deadline: Instant,
+) -> Result<v1::ListSnapshotsResponse, Failure> {
     let shard = core.shard_of(&list.persistence_id);
     let _permit = core.fresh_replay_permit(&list.persistence_id, list.freshness, deadline).await?;
+    let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let _listing = core.read_budgets.listing_permit(deadline).await?;
     let mut listed = SnapshotList::default();
     let mut from = Some(list.criteria.sequence_number_min);

@@ -1,15 +1,20 @@
 //! Server streams with back-pressure: a task produces messages and the connection consumes them. A reader that stalls for too
 //! long loses its stream.
 
-use std::sync::Arc;
+use std::marker::PhantomData;
 use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_api::v1::Failure;
-use futures::{FutureExt, Stream, StreamExt};
+use cairn_api::wire::bounded_codec::ServiceMessage;
+use cairn_machine::limits::ATOMIC_WRITE_BYTES_MAX;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::admission::stream_permits::Permit;
+pub(super) use crate::memory::ResponseStream;
+use crate::memory::{Account, Frames, Reservation};
 use crate::rpc_error::RETRY_SOON;
 use crate::shards::Core;
 
@@ -19,17 +24,16 @@ const READY_MAX: usize = 2;
 /// A reader that has stalled for this long is evicted as soon as another request finds no permit.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The response of a streaming RPC.
-pub(crate) type ResponseStream<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// A message, and its share of the unread count.
-type Ready<T> = (T, Option<Arc<()>>);
+/// The most memory that reading a page of events takes: a page may consist of one event of the largest size.
+pub(super) const PAGE_MEMORY_BYTES: usize = ATOMIC_WRITE_BYTES_MAX + 256 * 1024;
 
 /// A producer's end of a stream. Holds the stream's permit.
 pub(crate) struct Sink<T> {
-    messages: mpsc::Sender<Ready<T>>,
+    frames: mpsc::Sender<Bytes>,
+    account: Account,
     stalled: Duration,
     permit: Permit,
+    message: PhantomData<fn(T)>,
 }
 
 /// Why a producer stopped early.
@@ -48,25 +52,43 @@ impl From<Failure> for End {
 
 /// The destination of a response's messages: a stream, or an [inline read](super::inline_read).
 pub(crate) trait Outlet<T>: Send {
+    /// Waits until the reader and the memory budget have room for a message of at most `bytes`. Hold the result while the message
+    /// is read, and do not wait between dropping it and sending the message.
+    fn reserve(&self, bytes: usize) -> impl Future<Output = Result<Reservation, End>> + Send;
+
+    /// The size to aim for in the next page: `target`, or less while memory is short. Call it before [`Self::reserve`].
+    fn page_bytes(&self, target: usize) -> usize;
+
     /// Sends the next message.
     fn put(&mut self, message: T) -> impl Future<Output = Result<(), End>> + Send;
 }
 
-impl<T: Send> Outlet<T> for Sink<T> {
+impl<T: ServiceMessage> Outlet<T> for Sink<T> {
+    async fn reserve(&self, bytes: usize) -> Result<Reservation, End> {
+        let slots = if self.account.is_tight() { READY_MAX } else { 1 };
+        drop(self.wait_for_reader(self.frames.reserve_many(slots)).await?);
+        Ok(self.account.reserve_response(bytes).await)
+    }
+
+    fn page_bytes(&self, target: usize) -> usize {
+        self.account.page_bytes(target)
+    }
+
     async fn put(&mut self, message: T) -> Result<(), End> {
         self.send(message).await
     }
 }
 
-impl<T> Sink<T> {
-    /// The number of unread messages in all streams of this kind, plus one.
-    pub(crate) fn unread(&self) -> usize {
-        self.permit.unread.strong_count().max(1)
-    }
-
+impl<T: ServiceMessage> Sink<T> {
     /// Sends a message, waiting for buffer space.
     pub(crate) async fn send(&self, message: T) -> Result<(), End> {
-        let ready = (message, self.permit.unread.upgrade());
+        let frame = self.account.frame(&message);
+        drop(message);
+        self.wait_for_reader(self.frames.send(frame)).await
+    }
+
+    /// Waits for buffer space, unless the reader is gone or has stalled.
+    async fn wait_for_reader<R, Closed>(&self, space: impl Future<Output = Result<R, Closed>>) -> Result<R, End> {
         let evicted = async {
             tokio::time::sleep(EVICTABLE_AFTER).await;
             // Discards a signal from before this reader could be evicted. A caller that still needs a permit will retry.
@@ -75,7 +97,7 @@ impl<T> Sink<T> {
         };
         tokio::select! {
             biased;
-            sent = self.messages.send(ready) => sent.map_err(|_| End::Gone),
+            space = space => space.map_err(|_| End::Gone),
             // The client resumes from its position when it reads again.
             _ = tokio::time::timeout(self.stalled, evicted) => {
                 Err(End::Failed(Failure::overloaded("unread responses", RETRY_SOON)))
@@ -84,11 +106,11 @@ impl<T> Sink<T> {
     }
 }
 
-/// Spawns a producer and returns its stream. Dropping the stream stops the producer and releases its permit.
+/// The stream of a producer, which runs in a task of its own. Dropping the stream stops the producer and releases its permit.
 pub(crate) fn produce<T, F, Fut>(core: &Core, permit: Permit, producer: F) -> ResponseStream<T>
 where
     T: Send + 'static,
-    F: FnOnce(Sink<T>) -> Fut,
+    F: FnOnce(Sink<T>) -> Fut + Send + 'static,
     Fut: Future<Output = Result<(), End>> + Send + 'static,
 {
     produce_with_timeout(Duration::from_millis(core.settings.limits.stalled_reader_ms), permit, producer)
@@ -98,12 +120,21 @@ where
 fn produce_with_timeout<T, F, Fut>(stalled: Duration, permit: Permit, producer: F) -> ResponseStream<T>
 where
     T: Send + 'static,
-    F: FnOnce(Sink<T>) -> Fut,
+    F: FnOnce(Sink<T>) -> Fut + Send + 'static,
     Fut: Future<Output = Result<(), End>> + Send + 'static,
 {
-    let (messages, ready) = mpsc::channel(READY_MAX);
-    let sink = Sink { messages: messages.clone(), stalled, permit };
-    let work = producer(sink);
+    ResponseStream::new(move |account| {
+        let (frames, ready) = mpsc::channel(READY_MAX);
+        let work = producer(Sink { frames: frames.clone(), account, stalled, permit, message: PhantomData });
+        spawn(work, frames, ready)
+    })
+}
+
+fn spawn(
+    work: impl Future<Output = Result<(), End>> + Send + 'static,
+    messages: mpsc::Sender<Bytes>,
+    ready: mpsc::Receiver<Bytes>,
+) -> Frames {
     let (end, ended) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
         let outcome = tokio::select! {
@@ -117,7 +148,7 @@ where
             Ok(()) | Err(End::Gone) => Ok(()),
         });
     });
-    let messages = tokio_stream::wrappers::ReceiverStream::new(ready).map(|(message, _unread)| Ok(message));
+    let messages = tokio_stream::wrappers::ReceiverStream::new(ready).map(Ok);
     // No status means that the producer panicked, which must not look like a complete stream.
     let end = futures::stream::once(ended)
         .filter_map(async |end| end.unwrap_or_else(|_| Err(Status::internal("the response stream was aborted"))).err().map(Err));
@@ -126,18 +157,20 @@ where
 
 #[cfg(test)]
 mod tests {
+    use cairn_api::v1::UploadResponse;
+
     use super::*;
     use crate::admission::stream_permits::PermitPool;
 
     #[tokio::test]
     async fn stream_fails_if_its_producer_panics() {
         let permit = PermitPool::new(1).take().expect("is free");
-        let responses = produce_with_timeout(Duration::from_secs(1), permit, |sink: Sink<u8>| async move {
-            sink.send(1).await?;
+        let responses = produce_with_timeout(Duration::from_secs(1), permit, |sink: Sink<UploadResponse>| async move {
+            sink.send(1.into()).await?;
             panic!("in the middle")
         });
-        let responses: Vec<_> = responses.collect().await;
-        assert!(matches!(&responses[..], [Ok(1), Err(status)] if status.code() == tonic::Code::Internal), "{responses:?}");
+        let responses: Vec<_> = responses.messages().collect().await;
+        assert!(matches!(&responses[..], [Ok(_), Err(status)] if status.code() == tonic::Code::Internal), "{responses:?}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -145,11 +178,12 @@ mod tests {
         let permits = PermitPool::new(2);
         let _unread = [(); 2].map(|()| {
             let permit = permits.take().expect("is free");
-            produce_with_timeout(EVICTABLE_AFTER * 10, permit, |sink: Sink<u8>| async move {
+            produce_with_timeout(EVICTABLE_AFTER * 10, permit, |sink: Sink<UploadResponse>| async move {
                 loop {
-                    sink.send(1).await?;
+                    sink.send(1.into()).await?;
                 }
             })
+            .messages()
         });
         assert!(permits.take().is_none());
         tokio::time::sleep(EVICTABLE_AFTER * 2).await;

@@ -6,8 +6,9 @@ use cairn_api::v1;
 use cairn_api::v1::streams_server::Streams;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::stream::ResponseStream;
-use super::{deadline, read, respond, subscribe};
+use super::{Framed, deadline, read, respond, respond_with_stream, save_snapshot, subscribe};
+use crate::dispatch::Routing;
+use crate::memory::requests_of;
 use crate::shards::Core;
 
 #[derive(Clone)]
@@ -17,20 +18,25 @@ pub(crate) struct StreamsService {
 
 #[tonic::async_trait]
 impl Streams for StreamsService {
-    type ReadStream = ResponseStream<v1::ReadResponse>;
-    type SubscribeStream = ResponseStream<v1::SubscribeResponse>;
+    type ReadStream = Framed<v1::ReadResponse>;
+    type SubscribeStream = Framed<v1::SubscribeResponse>;
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        respond(&self.core, "Streams/Read", read::open(&self.core, request.into_inner(), deadline).await)
+        respond_with_stream(&self.core, "Streams/Read", read::open(&self.core, request.into_inner(), deadline).await)
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        respond(&self.core, "Streams/Subscribe", subscribe::open(&self.core, request.into_inner(), deadline).await)
+        respond_with_stream(&self.core, "Streams/Subscribe", subscribe::open(&self.core, request.into_inner(), deadline).await)
     }
 
-    async fn save_snapshot(&self, _: Request<Streaming<v1::SaveSnapshotRequest>>) -> Result<Response<v1::SaveResponse>, Status> {
-        Err(Status::unimplemented("SaveSnapshot"))
+    async fn save_snapshot(
+        &self,
+        request: Request<Streaming<v1::SaveSnapshotRequest>>,
+    ) -> Result<Response<v1::SaveResponse>, Status> {
+        let (requests, routing) = (requests_of(&request), Routing::of(request.metadata()));
+        let outcome = async { save_snapshot::save(&self.core, requests, routing?).await };
+        respond(&self.core, "Streams/SaveSnapshot", outcome.await)
     }
 }

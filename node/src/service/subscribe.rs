@@ -19,9 +19,8 @@ use tokio::time::Instant;
 
 use super::follow::{
     Due, EMPTY_POLL_PAUSE, POLL_PAUSE, SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX, confirm_leader_contact, next_progress,
-    page_bytes,
 };
-use super::stream::{End, ResponseStream, Sink, produce};
+use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -137,7 +136,8 @@ impl Subscriber<'_> {
         let budget = &self.core.read_budgets.follows;
         budget.wait().await;
         let (position, opened_at) = (self.cursor.position(), self.cursor.opened_at());
-        let bytes_max = page_bytes(SHARD_PAGE_BYTES_TARGET, self.sink.unread());
+        let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
+        let _memory = self.sink.reserve(PAGE_MEMORY_BYTES).await?;
         // The store does not count what a message adds to each event. That gets the same limit again.
         let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
         let Subscribe { current, tag, slices, prefix, .. } = &self.subscribe;

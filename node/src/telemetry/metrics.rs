@@ -5,7 +5,7 @@
 
 use cairn_machine::ShardId;
 use prometheus::core::Collector;
-use prometheus::{Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts, Registry, TextEncoder};
+use prometheus::{Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder};
 use tokio::time::Instant;
 
 /// Histogram buckets for durations, in seconds.
@@ -28,6 +28,8 @@ pub(crate) struct Metrics {
     pub short_reads_declined: IntCounter,
     pub in_flight_commands: Gauge,
     pub in_flight_bytes: Gauge,
+    pub request_buffer_bytes: IntGauge,
+    pub response_buffer_bytes: IntGauge,
     pub sync_duration: Histogram,
     pub sync_bytes: IntCounter,
     pub recovery_duration: Gauge,
@@ -89,6 +91,9 @@ impl Metrics {
             ),
             in_flight_commands: node.gauge("cairn_in_flight_commands", "Commands awaiting a response."),
             in_flight_bytes: node.gauge("cairn_in_flight_bytes", "Total size of the commands awaiting a response."),
+            request_buffer_bytes: node.int_gauge("cairn_request_buffer_bytes", "Memory of the requests being received."),
+            response_buffer_bytes: node
+                .int_gauge("cairn_response_buffer_bytes", "Memory of the responses being read or awaiting sending."),
             sync_duration: node.histogram("cairn_sync_duration_seconds", "Latency of a WAL fsync.", &DURATION_BUCKETS),
             sync_bytes: node.counter("cairn_sync_bytes_total", "Bytes written to the WAL."),
             recovery_duration: node
@@ -187,6 +192,10 @@ impl Registrar<'_> {
 
     fn gauge(&self, name: &str, help: &str) -> Gauge {
         self.register(Gauge::with_opts(self.options(name, help)))
+    }
+
+    fn int_gauge(&self, name: &str, help: &str) -> IntGauge {
+        self.register(IntGauge::with_opts(self.options(name, help)))
     }
 
     fn histogram(&self, name: &str, help: &str, buckets: &[f64]) -> Histogram {

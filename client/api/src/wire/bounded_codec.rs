@@ -171,7 +171,11 @@ impl<Received: ServiceMessage> Decoder for CountingDecoder<Received> {
     }
 }
 
-fn read<Received: ServiceMessage>(bytes: Bytes) -> Result<Received, Status> {
+/// Decodes a message, without its gRPC prefix.
+///
+/// # Errors
+/// If it is malformed, or would take too much memory.
+pub fn read<Received: ServiceMessage>(bytes: Bytes) -> Result<Received, Status> {
     if (bytes.len() / ELEMENT_WIRE_BYTES_MIN).saturating_mul(const { largest(Received::ELEMENTS) }) > MESSAGE_ELEMENTS_BYTES_MAX {
         elements_bytes::<Received>(&bytes)?;
     }
