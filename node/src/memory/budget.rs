@@ -14,7 +14,7 @@ use crate::telemetry::metrics::Metrics;
 
 /// Larger requests leave an eighth of their share free, so that they cannot block small ones.
 const SMALL_REQUEST_BYTES: usize = 64 * 1024;
-/// A page takes at most this fraction of the free memory, so that thousands of paused streams fit.
+/// While memory is tight, a page takes at most this fraction of the free memory, so that thousands of paused streams fit.
 const PAGES_PER_FREE_BYTES: usize = 256;
 const PAGE_BYTES_MIN: usize = 4 * 1024;
 /// A connection is stalled if it has had this many bytes queued for [`STALL_MAX`], and has not read as many. Keepalive pings and
@@ -28,6 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Budget {
     requests: Arc<Pool>,
     responses: Arc<Pool>,
+    /// The part of `responses` that waits for clients, not for the state store.
+    unsent: AtomicUsize,
     watchlist: Mutex<Watchlist>,
 }
 
@@ -52,7 +54,6 @@ struct Connection {
     budget: Arc<Budget>,
     requests: Arc<Pool>,
     responses: Arc<Pool>,
-    /// The part of `responses` that waits for the client, not for the state store.
     unsent: AtomicUsize,
     written: AtomicU64,
     close: CancellationToken,
@@ -75,6 +76,7 @@ impl Budget {
         Arc::new(Self {
             requests: Pool::new(bytes / 4, Some(metrics.request_buffer_bytes.clone())),
             responses: Pool::new(bytes / 2, Some(metrics.response_buffer_bytes.clone())),
+            unsent: AtomicUsize::new(0),
             watchlist: Mutex::default(),
         })
     }
@@ -171,33 +173,40 @@ impl Account {
 
     /// Charges a response that already exists. It never waits, so that a write is acknowledged however many readers there are.
     pub(crate) fn charge(&self, bytes: usize) -> Charge {
-        let pools = self.response_pools();
+        let pools = [&self.0.responses, &self.0.budget.responses];
         let reservation = Reservation { _leases: pools.map(|pool| pool.force(bytes)) };
         self.0.unsent.fetch_add(bytes, Ordering::Relaxed);
+        self.0.budget.unsent.fetch_add(bytes, Ordering::Relaxed);
         if pools.iter().any(|pool| pool.used() > pool.limit()) {
             self.0.budget.close_stalled();
         }
         Charge { _reservation: reservation, account: self.clone(), bytes }
     }
 
-    /// The size to aim for in the next page: `target`, or less as unsent responses accumulate. A quarter of each pool is left for
-    /// minimal pages and for reading.
+    /// The size to aim for in the next page: `target`, or less while memory is tight. A quarter of each pool is left for minimal
+    /// pages and for reading.
     pub(crate) fn page_bytes(&self, target: usize) -> usize {
-        let free = self.response_pools().map(|pool| (pool.limit() / 4 * 3).saturating_sub(pool.used()));
-        (free[0].min(free[1]) / PAGES_PER_FREE_BYTES).clamp(PAGE_BYTES_MIN.min(target), target)
+        if !self.is_tight() {
+            return target;
+        }
+        let free = self.unsent().map(|(unsent, limit)| (limit / 4 * 3).saturating_sub(unsent));
+        (free[0].min(free[1]) / PAGES_PER_FREE_BYTES).max(PAGE_BYTES_MIN).min(target)
     }
 
-    /// Whether streams should stop reading ahead.
+    /// Whether so many responses are unsent that streams should use small pages and not read ahead.
     pub(crate) fn is_tight(&self) -> bool {
-        self.response_pools().iter().any(|pool| pool.used() > pool.limit() / 2)
+        self.unsent().iter().any(|(unsent, limit)| *unsent > limit / 4)
+    }
+
+    /// The unsent bytes and the limit, of the connection and of the node.
+    fn unsent(&self) -> [(usize, usize); 2] {
+        let (own, node) = (&self.0, &self.0.budget);
+        [(&own.unsent, &own.responses), (&node.unsent, &node.responses)]
+            .map(|(unsent, pool)| (unsent.load(Ordering::Relaxed), pool.limit()))
     }
 
     pub(super) fn count_written(&self, bytes: usize) {
         self.0.written.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    fn response_pools(&self) -> [&Arc<Pool>; 2] {
-        [&self.0.responses, &self.0.budget.responses]
     }
 
     /// An account on a budget of its own.
@@ -210,6 +219,7 @@ impl Account {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.account.0.unsent.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.account.0.budget.unsent.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -134,8 +134,8 @@ async fn journal_pages(
 ) -> Result<SequenceNumber, End> {
     loop {
         core.read_budgets.follows.wait().await;
-        let bytes_max = sink.page_bytes(PAGE_BYTES_TARGET);
         let _memory = sink.reserve(PAGE_MEMORY_BYTES).await?;
+        let bytes_max = sink.page_bytes(PAGE_BYTES_TARGET);
         let read = PageRead {
             from: SequenceNumber(followed_to.0 + 1),
             to: SequenceNumber::MAX,
@@ -239,8 +239,8 @@ impl Cursor<'_> {
                 return Ok(());
             }
             self.core.read_budgets.follows.wait().await;
-            let bytes_max = sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
             let memory = sink.reserve(PAGE_MEMORY_BYTES).await?;
+            let bytes_max = sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
             let (content, next, is_at_end) = self.page(bytes_max).await?;
             drop(memory);
             let is_empty_page = content.events.is_empty() && content.beginnings.is_empty();

@@ -95,8 +95,8 @@ impl Reader<'_> {
     async fn page(&mut self, rest: &mut Rest) -> Result<Vec<StoredEvent>, End> {
         let budget = &self.core.read_budgets.replays;
         budget.wait().await;
-        let bytes_max = self.sink.page_bytes(PAGE_BYTES_TARGET);
         let _memory = self.sink.reserve(PAGE_MEMORY_BYTES).await?;
+        let bytes_max = self.sink.page_bytes(PAGE_BYTES_TARGET);
         let read = PageRead {
             from: rest.min,
             to: rest.max,

@@ -68,8 +68,8 @@ pub(super) async fn events<T>(
     let expecting = if range.whole_writes { v1::EncodedEvents::expecting_whole_writes } else { v1::EncodedEvents::expecting };
     loop {
         core.read_budgets.replays.wait().await;
-        let bytes_max = outlet.page_bytes(PAGE_BYTES_TARGET);
         let _memory = outlet.reserve(PAGE_MEMORY_BYTES).await?;
+        let bytes_max = outlet.page_bytes(PAGE_BYTES_TARGET);
         let read = PageRead {
             from,
             to: range.to,

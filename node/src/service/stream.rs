@@ -56,7 +56,7 @@ pub(crate) trait Outlet<T>: Send {
     /// is read, and do not wait between dropping it and sending the message.
     fn reserve(&self, bytes: usize) -> impl Future<Output = Result<Reservation, End>> + Send;
 
-    /// The size to aim for in the next page: `target`, or less while memory is short. Call it before [`Self::reserve`].
+    /// The size to aim for in the next page: `target`, or less while memory is short.
     fn page_bytes(&self, target: usize) -> usize;
 
     /// Sends the next message.

@@ -136,8 +136,8 @@ impl Subscriber<'_> {
         let budget = &self.core.read_budgets.follows;
         budget.wait().await;
         let (position, opened_at) = (self.cursor.position(), self.cursor.opened_at());
-        let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
         let _memory = self.sink.reserve(PAGE_MEMORY_BYTES).await?;
+        let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
         // The store does not count what a message adds to each event. That gets the same limit again.
         let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
         let Subscribe { current, tag, slices, prefix, .. } = &self.subscribe;
