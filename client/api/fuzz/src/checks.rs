@@ -12,7 +12,7 @@ use cairn_api::v1::{self, pipeline_request::request::Kind};
 use cairn_api::wire::bounded_codec::{ServiceMessage, elements_bytes};
 use cairn_api::wire::event::{atomic_write_len, encode_event, take_events};
 use cairn_api::wire::field_numbers::EVENTS;
-use cairn_machine::{Invalid, StoredEvent, Write};
+use cairn_machine::{AtomicWrite, Invalid, StoredEvent, Write};
 use prost::{DecodeError, Message};
 
 use crate::reference::{self, generated};
@@ -98,8 +98,9 @@ fn assert_same_write(write: &Write, expected: &generated::WriteRequest) {
     assert_eq!((write.persistence_id.as_str(), write.writer.as_str()), (&*expected.persistence_id, &*expected.writer_id));
     assert_eq!(write.epoch.map(|epoch| epoch.0.cast_signed()), expected.epoch);
     assert_eq!(write.after.map(|after| after.0.cast_signed()), expected.after);
-    let events = write.atomic_writes.iter().map(|write| write.events().collect::<Result<Vec<_>, _>>().ok());
-    assert_eq!(Vec::from_iter(events), Vec::from_iter(expected.atomic_writes.iter().map(reference::events)));
+    // Compared in the stored encoding, in which tags are a set.
+    let stored = |wire| AtomicWrite::new(&reference::events(wire)?).ok();
+    assert_eq!(Some(&write.atomic_writes), expected.atomic_writes.iter().map(stored).collect::<Option<Vec<_>>>().as_ref());
 }
 
 pub fn pipeline_response(bytes: &Bytes) {
