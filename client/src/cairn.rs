@@ -362,6 +362,10 @@ impl Builder {
     }
 
     /// Sets the `host:port` client addresses through which the cluster is discovered.
+    ///
+    /// Calls go directly to the addresses that the shard leaders advertise. While a leader is unreachable there, they go to an
+    /// endpoint, which relays them. An endpoint can therefore be a tunnel, a mapped port or a load balancer. Nodes of version 0.1
+    /// do not relay.
     #[must_use]
     pub fn endpoints<A: Into<String>>(mut self, endpoints: impl IntoIterator<Item = A>) -> Self {
         self.endpoints = endpoints.into_iter().map(Into::into).collect();

@@ -74,6 +74,23 @@ impl Cluster {
         router.call(&self.target, Effect::Read, self.client.deadline(), attempt).await
     }
 
+    /// Returns the view of `member`, which the node that receives the request fetches over its peer connection. This works even
+    /// if the client cannot reach that member.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Unavailable`] if the member does not respond before the deadline, or the node runs version 0.1.
+    /// - [`Error::NotFound`] if there is no such member.
+    pub async fn status_of(&self, member: NodeId) -> Result<StatusResponse, Error> {
+        let attempt = |node: Arc<Node>| async move { node.status_of(member).await };
+        let status = self.client.router().call(&self.target, Effect::Read, self.client.deadline(), attempt).await?;
+        if status.node_id != member.0 {
+            let (id, version) = (status.node_id, status.version);
+            return Err(Error::Unavailable { message: format!("node {id} (version {version}) does not relay status requests") });
+        }
+        Ok(status)
+    }
+
     /// Adds a node that is waiting to join, and returns once it is a voter in every shard.
     ///
     /// Calling this again resumes an interrupted change.

@@ -40,6 +40,16 @@ pub(crate) const RETRIES_UNSENT_QUICK_MAX: u32 = 50;
 pub(crate) const LEADER_SUSPECTED: Duration = RETRY_DELAY_MAX.saturating_mul(RETRY_DELAY_ASKED_FACTOR + 1);
 /// Minimum interval between reconnects to an address that seems to have resolved to the wrong node.
 pub(crate) const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// How long a leader's address gets to respond for the first time before the client tries to reach that leader through an
+/// endpoint.
+pub(crate) const RELAY_AFTER: Duration = Duration::from_millis(200);
+/// Minimum interval between the probes of one leader.
+pub(crate) const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Minimum interval between reconnects to a failing relay. It differs from [`RECONNECT_INTERVAL_MIN`], so that a round-robin load
+/// balancer does not see a repeating sequence of connections and assign each to the same node as before.
+pub(crate) const RELAY_RECONNECT_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// Replaces [`MEMBERS_INTERVAL`] while calls are relayed, to notice that an advertised address works again.
+pub(crate) const RELAYED_MEMBERS_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between the starts of leader discovery rounds.
 pub(crate) const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// How often membership is refreshed while nothing fails. All known members may be replaced one by one.

@@ -22,6 +22,7 @@ use crate::journal::Journal;
 use crate::routing::attempt::Failed;
 use crate::routing::retry::Retry;
 use crate::routing::router::Target;
+use crate::routing::shard_map::Route;
 use crate::timer::shared::WaitTimer;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::{AttemptResult, Pipeline, RequestKind, ResponseHandler, Submission, Waiter};
@@ -72,7 +73,7 @@ struct Core {
 
 struct State {
     window: Window,
-    /// The node and pipeline that writes use until one fails.
+    /// The node and pipeline that writes use until one fails, or until a relay is no longer needed.
     route: Option<(Arc<Node>, Pipeline)>,
     /// The task that resends the window. It may have ended with its runtime.
     recovering: Option<JoinHandle<()>>,
@@ -429,7 +430,11 @@ impl Core {
     }
 
     fn send(self: &Arc<Self>, state: &mut State, ticket: u64, body: Bytes) {
-        let Some((_, pipeline)) = &state.route else { return state.window.hold() };
+        let Some((node, pipeline)) = &state.route else { return state.window.hold() };
+        // Leave a relay only after the writes in flight have their responses, so that this one cannot overtake them.
+        if node.is_relay() && self.journal.client().router().route(&self.target) == Some(Route::Direct) {
+            return state.window.hold();
+        }
         let waiter = Waiter { handler: self.clone(), ticket };
         match pipeline.submit(Submission { kind: RequestKind::Write, body: body.into(), waiter }) {
             Ok(()) => state.window.sent(ticket),

@@ -62,6 +62,16 @@ impl Failed {
         }
     }
 
+    /// Whether the node may be down, stopping or cut off from the others, so that another node may do better.
+    pub(crate) fn is_fault_of_node(&self) -> bool {
+        match self {
+            Self::NotSent(_) | Self::Lost(_) => true,
+            Self::Responded(failure) => {
+                matches!(failure.reason(), Reason::NotLeader | Reason::NoLeader | Reason::Unavailable | Reason::Behind)
+            }
+        }
+    }
+
     /// Returns the server's failure if it is not retryable.
     pub(crate) fn final_failure(&self) -> Option<&Failure> {
         match self {

@@ -54,7 +54,7 @@ impl Request {
         let first = async move {
             let tried = match failed {
                 Some(failed) => Err(failed),
-                None => router.wait_while_leader(&self.target, node.address(), self.deadline, reply).await,
+                None => router.wait_for_node(&self.target, &node, self.deadline, reply).await,
             };
             tried.inspect_err(|failed| router.note(&self.target, node.address(), failed))
         };

@@ -2,13 +2,17 @@
 //! its deadline expires.
 //!
 //! A discovery round requests the status of every known address and updates the shard map. Concurrent callers share one round.
+//!
+//! A leader that does not respond at its advertised address is reached through an endpoint: see [`fallback`].
+
+mod fallback;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason, StatusRequest, StatusResponse};
-use cairn_machine::{ShardId, Slice};
+use cairn_machine::{NodeId, ShardId, Slice};
 use futures::future::Shared;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -22,16 +26,17 @@ use uuid::Uuid;
 use crate::error::Error;
 use crate::limits::{
     FOLLOW_IDLE_TIMEOUT, LEADER_CHECK_AFTER, LEADER_CHECK_INTERVAL_MIN, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN,
-    REFRESH_INTERVAL_MIN, STATUS_GRACE, STATUS_TIMEOUT,
+    REFRESH_INTERVAL_MIN, RELAYED_MEMBERS_INTERVAL, STATUS_GRACE, STATUS_TIMEOUT,
 };
 use crate::routing::attempt::Failed;
 use crate::routing::retry::Retry;
-use crate::routing::shard_map::ShardMap;
+use crate::routing::shard_map::{Route, ShardMap};
 use crate::timer::deadline_in;
 use crate::transport::activity::ServerActivity;
-use crate::transport::connector::{Address, Connector};
+use crate::transport::connector::{Address, Connector, Headers};
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::IsDeposed;
+use fallback::Fallback;
 
 /// Which node can serve a call.
 #[derive(Clone, Debug)]
@@ -63,6 +68,7 @@ pub(crate) struct Router {
     random: Mutex<StdRng>,
     map: Mutex<ShardMap>,
     nodes: Mutex<BTreeMap<String, Arc<Node>>>,
+    fallback: Mutex<Fallback>,
     /// The latest discovery round and its start time.
     refreshing: Mutex<Option<(Refreshing, Instant)>>,
     /// The last error in discovery, for use in error messages.
@@ -74,16 +80,21 @@ pub(crate) struct Router {
     member_refresh: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-fn is_over(round: &Refreshing) -> bool {
+fn is_over<T: Clone>(round: &Shared<oneshot::Receiver<T>>) -> bool {
     // Not `peek`, which only sees a result that a caller has polled to completion.
     round.clone().now_or_never().is_some()
 }
 
 async fn refresh_members_periodically(router: Weak<Router>) {
+    let mut waited = Duration::ZERO;
     loop {
-        tokio::time::sleep(MEMBERS_INTERVAL).await;
+        tokio::time::sleep(RELAYED_MEMBERS_INTERVAL).await;
+        waited += RELAYED_MEMBERS_INTERVAL;
         let Some(router) = router.upgrade() else { return };
-        drop(router.refresh());
+        if waited >= MEMBERS_INTERVAL || router.map().is_relaying() {
+            waited = Duration::ZERO;
+            drop(router.refresh());
+        }
     }
 }
 
@@ -138,6 +149,7 @@ impl Router {
             random: Mutex::new(StdRng::seed_from_u64(seed)),
             map: Mutex::new(ShardMap::new(endpoints)),
             nodes: Mutex::default(),
+            fallback: Mutex::default(),
             refreshing: Mutex::default(),
             obstacle: Mutex::default(),
             late_responses: Semaphore::new(1),
@@ -199,7 +211,7 @@ impl Router {
         let mut attempt = std::pin::pin!(attempt(node.clone()));
         let tried = match tokio::time::timeout_at(leader_check_at(deadline), &mut attempt).await {
             Ok(tried) => tried,
-            Err(_) => self.wait_while_leader(target, node.address(), deadline, attempt).await,
+            Err(_) => self.wait_for_node(target, &node, deadline, attempt).await,
         };
         tried.inspect_err(|failed| self.note(target, node.address(), failed))
     }
@@ -224,8 +236,21 @@ impl Router {
         if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.deadline_error(*may_be_applied)) }
     }
 
-    /// Keeps waiting for a [slow](leader_check_at) attempt, until the deadline expires or another node becomes leader.
-    pub(crate) async fn wait_while_leader<T>(
+    /// Keeps waiting for a [slow](leader_check_at) attempt on `node`.
+    pub(crate) async fn wait_for_node<T>(
+        self: &Arc<Self>,
+        target: &Target,
+        node: &Node,
+        deadline: Instant,
+        attempt: impl Future<Output = Result<T, Failed>> + Unpin,
+    ) -> Result<T, Failed> {
+        // It does not matter to a relay which node leads.
+        let target = if node.is_relay() { &Target::Any } else { target };
+        self.wait_while_leader(target, node.address(), deadline, attempt).await
+    }
+
+    /// Waits for `attempt` until the deadline expires or another node becomes leader.
+    async fn wait_while_leader<T>(
         self: &Arc<Self>,
         target: &Target,
         address: &str,
@@ -264,17 +289,22 @@ impl Router {
         if let Some(node) = self.connected(target) {
             return Ok(node);
         }
-        if let Some(address) = self.address_of(target) {
-            return self.node(&address);
+        // An advertised address may drop packets. A round moves `Target::Any` to one that responds.
+        let is_doubtful = |address: &str| matches!(target, Target::Any) && !self.map().is_trusted(address);
+        if self.address_of(target).is_none_or(|address| is_doubtful(&address)) {
+            self.check_exists(target)?;
+            // A suspected leader may be running, but unreachable at its address.
+            drop(self.probe_leader(target));
+            if tokio::time::timeout_at(deadline, self.refresh()).await.is_err() {
+                return Err(self.not_located(target, "no response from the cluster"));
+            }
+            self.check_exists(target)?;
         }
-        self.check_exists(target)?;
-        if tokio::time::timeout_at(deadline, self.refresh()).await.is_err() {
-            return Err(self.not_located(target, "no response from the cluster"));
-        }
-        self.check_exists(target)?;
-        match self.address_of(target) {
-            Some(address) => self.node(&address),
-            None => Err(self.not_located(target, "the shard has no reachable leader")),
+        match (self.address_of(target), target) {
+            (Some(address), Target::Any | Target::Address(_)) => self.node(&address),
+            // Boxed, because every call's future would otherwise have room for this rare step.
+            (Some(address), _) => Box::pin(self.reach_leader(target, &address, deadline)).await,
+            (None, _) => Err(self.not_located(target, "the shard has no reachable leader")),
         }
     }
 
@@ -282,10 +312,10 @@ impl Router {
     /// error, because the round ends before its request times out.
     fn not_located(&self, target: &Target, what: &str) -> Failed {
         let (obstacle, map) = (self.obstacle(what), self.map());
-        Failed::NotSent(match shard_of(&map, target).and_then(|shard| map.last_leader(shard)) {
-            Some(address) => format!("{obstacle}; the last known leader is at {address}"),
-            None => obstacle,
-        })
+        let leader = shard_of(&map, target).and_then(|shard| map.last_leader_id(shard).zip(map.last_leader(shard)));
+        let Some((id, address)) = leader else { return Failed::NotSent(obstacle) };
+        let why = self.fallback().failure_of(id).map(|why| format!(": {why}")).unwrap_or_default();
+        Failed::NotSent(format!("{obstacle}; the last known leader is at {address}{why}"))
     }
 
     /// Fails immediately for a shard that does not exist. The number of shards never changes.
@@ -299,11 +329,15 @@ impl Router {
         }
     }
 
-    /// The fast path: returns the shard's leader if it is known and has usable channels.
+    /// The fast path: returns the shard's leader, or the relay to it, if it is known and has usable channels.
     pub(crate) fn connected(&self, target: &Target) -> Option<Arc<Node>> {
         let map = self.map();
-        let address = map.leader(shard_of(&map, target)?, Instant::now)?;
-        self.usable(address)
+        let shard = shard_of(&map, target)?;
+        let address = map.leader(shard, Instant::now)?;
+        match map.route(shard)? {
+            Route::Direct => self.usable(address),
+            Route::Relayed => self.fallback().usable_relay(),
+        }
     }
 
     fn usable(&self, address: &str) -> Option<Arc<Node>> {
@@ -324,12 +358,18 @@ impl Router {
         let mut map = self.map();
         if let Target::Any = target {
             map.skip_address(address);
+            if failed.is_fault_of_node() && map.may_be_load_balancer(address) {
+                self.reconnect(address);
+            }
         }
         let Some(shard) = shard_of(&map, target) else { return };
+        if map.route(shard) == Some(Route::Relayed) && map.is_endpoint(address) {
+            return self.note_relayed(&mut map, shard, address, failed);
+        }
         match failed {
             Failed::Responded(failure) => match (&failure.leader, failure.reason()) {
                 (Some(leader), _) if !leader.client_address.is_empty() && leader.client_address != address => {
-                    map.hint(shard, &leader.client_address);
+                    map.hint(shard, NodeId(leader.node_id), &leader.client_address);
                 }
                 // A node other than the leader responded at the leader's address, possibly on this connection only.
                 (Some(leader), Reason::NotLeader) if leader.client_address == address => {
@@ -392,7 +432,11 @@ impl Router {
 
     /// Runs one discovery round, and drops `ended` once enough nodes have responded.
     async fn run_discovery_round(self: &Arc<Self>, ended: oneshot::Sender<()>) {
-        let addresses = self.map().addresses();
+        self.reconnect_load_balancers();
+        let (addresses, mut endpoints_left) = {
+            let map = self.map();
+            (map.addresses(), map.endpoints().len())
+        };
         let query = |address: String| async move {
             let status = tokio::time::timeout(STATUS_TIMEOUT, self.status_of(&address)).await;
             (status.unwrap_or_else(|_| Err(Failed::Lost(format!("the status request to {address} timed out")))), address)
@@ -406,6 +450,11 @@ impl Router {
         let mut awaited = self.map().any();
         while let Ok(Some((status, address))) = tokio::time::timeout_at(round_deadline, queries.next()).await {
             awaited.take_if(|awaited| *awaited == address);
+            endpoints_left -= usize::from(self.map().is_endpoint(&address));
+            // If the endpoints failed, try them again soon. The advertised addresses may never respond.
+            if endpoints_left == 0 && self.map().is_relaying() {
+                round_deadline = round_deadline.min(Instant::now() + STATUS_GRACE);
+            }
             let outcome = match status {
                 Ok(status) => {
                     // An unresponsive node must not delay what the others have reported.
@@ -437,15 +486,15 @@ impl Router {
         // Collect late responses. The nearby nodes may be partitioned from the rest, which may be too far away to respond within
         // a round.
         if let Ok(_permit) = self.late_responses.try_acquire() {
-            while let Some((status, _)) = queries.next().await {
+            while let Some((status, address)) = queries.next().await {
                 // A rejected status was already reported, or will be by a round in which it arrives in time.
-                drop(status.map(|status| self.map().learn(&status)));
+                drop(status.map(|status| self.map().learn_from(&address, &status)));
             }
         }
     }
 
     fn learn(&self, address: &str, status: &StatusResponse) -> Result<(), String> {
-        self.map().learn(status).map_err(|reason| {
+        self.map().learn_from(address, status).map_err(|reason| {
             // A node that is waiting to join needs no warning. Another cluster rejects later calls, which carry this cluster's
             // id.
             if !status.nodes.is_empty() {
@@ -517,8 +566,14 @@ impl Router {
             (map.cluster(), map.addresses(), map.is_advertised(address))
         };
         let named = Address { host_and_port: address.to_owned(), is_advertised };
-        let node = Node::new(&named, &self.connector, &cluster, self.attempt_timeout, self.is_deposed(address))
-            .map_err(|error| Failed::NotSent(error.to_string()))?;
+        let node = Node::new(
+            &named,
+            &self.connector,
+            &Headers { cluster, forward: false },
+            self.attempt_timeout,
+            self.is_deposed(address),
+        )
+        .map_err(|error| Failed::NotSent(error.to_string()))?;
         let mut nodes = self.nodes();
         // Drop the connections to nodes that have left the cluster.
         nodes.retain(|kept, node| node.is_usable() && (known.contains(kept) || kept == address));
@@ -551,7 +606,7 @@ impl Router {
         uuid::Builder::from_random_bytes(bytes).into_uuid()
     }
 
-    /// Lock order: `map` before `nodes`.
+    /// Lock order: `map` before `nodes` or `fallback`.
     fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Node>>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use cairn_api::v1::StatusResponse;
-use cairn_machine::{SLICES, ShardId, Slice};
+use cairn_machine::{NodeId, SLICES, ShardId, Slice};
 use tokio::time::Instant;
 
 use crate::limits::{LEADER_SUSPECTED, REFRESH_ADDRESSES_MAX};
@@ -27,21 +27,41 @@ pub(crate) struct ShardMap {
     leaders: Vec<Option<Leader>>,
     /// Index of the address used for `Target::Any`.
     any: usize,
+    /// How each member last responded. Absent if it never has.
+    routes: BTreeMap<NodeId, Route>,
+}
+
+/// How calls reach a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// At its advertised address.
+    Direct,
+    /// Through an endpoint.
+    Relayed,
 }
 
 #[derive(Clone, Debug)]
 struct Leader {
+    id: NodeId,
     address: String,
-    /// The leader's node id, if it reported this address itself. A sole member that has moved is not at the address that other
-    /// nodes have for it.
-    named_by: Option<u64>,
+    /// Whether the leader reported this address itself. A sole member that has moved is not at the address that other nodes have
+    /// for it.
+    is_self_reported: bool,
     term: u64,
     suspected_until: Option<Instant>,
 }
 
 impl ShardMap {
     pub(crate) fn new(endpoints: Vec<String>) -> Self {
-        Self { endpoints, members: BTreeMap::new(), members_at: 0, cluster: OfCluster::default(), leaders: Vec::new(), any: 0 }
+        Self {
+            endpoints,
+            members: BTreeMap::new(),
+            members_at: 0,
+            cluster: OfCluster::default(),
+            leaders: Vec::new(),
+            any: 0,
+            routes: BTreeMap::new(),
+        }
     }
 
     /// The cluster identity that is attached to requests.
@@ -69,6 +89,50 @@ impl ShardMap {
     /// The address of a shard's last known leader, even if it is suspected.
     pub(crate) fn last_leader(&self, shard: ShardId) -> Option<&str> {
         Some(&self.leaders.get(usize::from(shard.0))?.as_ref()?.address)
+    }
+
+    /// The node id of a shard's last known leader.
+    pub(crate) fn last_leader_id(&self, shard: ShardId) -> Option<NodeId> {
+        Some(self.leaders.get(usize::from(shard.0))?.as_ref()?.id)
+    }
+
+    /// The route to a shard's last known leader.
+    pub(crate) fn route(&self, shard: ShardId) -> Option<Route> {
+        self.route_to(self.last_leader_id(shard)?)
+    }
+
+    pub(crate) fn route_to(&self, member: NodeId) -> Option<Route> {
+        self.routes.get(&member).copied()
+    }
+
+    pub(crate) fn set_route(&mut self, member: NodeId, route: Route) {
+        if self.routes.insert(member, route).unwrap_or(Route::Direct) != route {
+            tracing::info!(node_id = member.0, ?route, "the route to a node changed");
+        }
+    }
+
+    /// Whether any member is reached through an endpoint.
+    pub(crate) fn is_relaying(&self) -> bool {
+        self.routes.values().any(|route| *route == Route::Relayed)
+    }
+
+    /// Whether `address` is an endpoint, or its member has responded there.
+    pub(crate) fn is_trusted(&self, address: &str) -> bool {
+        let mut there = self.members.iter().filter(|(_, advertised)| *advertised == address);
+        self.is_endpoint(address) || there.any(|(id, _)| self.route_to(NodeId(*id)) == Some(Route::Direct))
+    }
+
+    pub(crate) fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    pub(crate) fn is_endpoint(&self, address: &str) -> bool {
+        self.endpoints.iter().any(|endpoint| endpoint == address)
+    }
+
+    /// Whether `address` is an endpoint that no member advertises. Its next connection may lead to another node.
+    pub(crate) fn may_be_load_balancer(&self, address: &str) -> bool {
+        self.is_endpoint(address) && !self.members.values().any(|advertised| advertised == address)
     }
 
     /// Whether every shard is led by a node other than the one at `address`.
@@ -133,28 +197,38 @@ impl ShardMap {
         if !members.is_empty() && committed >= self.members_at {
             self.members_at = committed;
             self.members.clone_from(&members);
+            self.routes.retain(|id, _| members.contains_key(&id.0));
         }
         for shard in &status.shard_states {
             let address = members.get(&shard.leader).cloned();
             let (Some(slot), Some(address)) = (self.leaders.get_mut(shard.shard as usize), address) else { continue };
-            let named_by = Some(shard.leader).filter(|leader| *leader == status.node_id);
-            let is_same = |known: &Leader| known.address == address || known.named_by == Some(shard.leader);
+            let (id, is_self_reported) = (NodeId(shard.leader), shard.leader == status.node_id);
+            let is_same = |known: &Leader| known.id == id && (known.address == address || known.is_self_reported);
             match slot {
                 Some(known) if known.term > shard.term => {}
                 // Other nodes' reports may be stale, so they do not clear a suspicion. Only the leader's own status does.
-                Some(known) if known.term == shard.term && named_by.is_none() && is_same(known) => {}
-                _ => *slot = Some(Leader { address, named_by, term: shard.term, suspected_until: None }),
+                Some(known) if known.term == shard.term && !is_self_reported && is_same(known) => {}
+                _ => *slot = Some(Leader { id, address, is_self_reported, term: shard.term, suspected_until: None }),
             }
         }
         Ok(())
     }
 
+    /// Like [`Self::learn`], for a status that came from `address`.
+    pub(crate) fn learn_from(&mut self, address: &str, status: &StatusResponse) -> Result<(), String> {
+        self.learn(status)?;
+        if status.nodes.iter().any(|node| node.node_id == status.node_id && node.client_address == address) {
+            self.set_route(NodeId(status.node_id), Route::Direct);
+        }
+        Ok(())
+    }
+
     /// Applies a leader hint.
-    pub(crate) fn hint(&mut self, shard: ShardId, address: &str) {
+    pub(crate) fn hint(&mut self, shard: ShardId, id: NodeId, address: &str) {
         let Some(slot) = self.leaders.get_mut(usize::from(shard.0)) else { return };
         // A hint has no term, so the next status with the same or a later term overrides it.
         let term = slot.as_ref().map_or(0, |known| known.term);
-        *slot = Some(Leader { address: address.to_owned(), named_by: None, term, suspected_until: None });
+        *slot = Some(Leader { id, address: address.to_owned(), is_self_reported: false, term, suspected_until: None });
     }
 
     /// Marks the leader as suspected for [`LEADER_SUSPECTED`] after it failed to serve the shard.
@@ -249,7 +323,7 @@ mod tests {
     async fn hint_applies_immediately_and_a_later_term_overrides_it() {
         let mut map = ShardMap::new(vec!["node-1:1".to_owned()]);
         map.learn(&status(1, 1, 7)).unwrap();
-        map.hint(ShardId(0), "node-3:1");
+        map.hint(ShardId(0), NodeId(3), "node-3:1");
         assert_eq!(leader(&map), Some("node-3:1"));
         map.learn(&status(2, 2, 9)).unwrap();
         assert_eq!(leader(&map), Some("node-2:1"));

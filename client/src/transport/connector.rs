@@ -7,7 +7,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_api::{CLUSTER_ID_METADATA, SHARDS_METADATA};
+use cairn_api::{CLUSTER_ID_METADATA, FORWARD_METADATA, SHARDS_METADATA};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
@@ -47,9 +47,9 @@ where
 }
 
 /// A gRPC channel to one address.
-pub(crate) type Calls = InterceptedService<Channel, OfCluster>;
+pub(crate) type Calls = InterceptedService<Channel, Headers>;
 
-/// Attaches the cluster's identity to each request, once it is known. If an address is reassigned to another cluster, that
+/// The cluster's identity, which each request carries once it is known. If an address is reassigned to another cluster, that
 /// cluster rejects the request, so data never crosses between clusters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OfCluster(pub(crate) Arc<OnceLock<KnownCluster>>);
@@ -61,9 +61,20 @@ pub(crate) struct KnownCluster {
     pub(crate) shards: u16,
 }
 
-impl Interceptor for OfCluster {
+/// The metadata of every request on a channel.
+#[derive(Clone, Debug)]
+pub(crate) struct Headers {
+    pub(crate) cluster: OfCluster,
+    /// Asks the node to relay commands to their leaders.
+    pub(crate) forward: bool,
+}
+
+impl Interceptor for Headers {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let Some(KnownCluster { id, shards }) = self.0.get() else { return Ok(request) };
+        if self.forward {
+            request.metadata_mut().insert(FORWARD_METADATA, AsciiMetadataValue::from_static("true"));
+        }
+        let Some(KnownCluster { id, shards }) = self.cluster.0.get() else { return Ok(request) };
         if let Ok(id) = AsciiMetadataValue::try_from(id) {
             request.metadata_mut().insert(CLUSTER_ID_METADATA, id);
         }

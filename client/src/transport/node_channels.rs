@@ -21,8 +21,9 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::streams_client::StreamsClient;
-use cairn_api::v1::{Reason, ShortAnswer};
-use cairn_api::{MESSAGE_BYTES_MAX, OPEN_TIMEOUT_METADATA};
+use cairn_api::v1::{Reason, ShortAnswer, StatusRequest, StatusResponse};
+use cairn_api::{MESSAGE_BYTES_MAX, OPEN_TIMEOUT_METADATA, STATUS_OF_METADATA};
+use cairn_machine::NodeId;
 use futures::FutureExt;
 use futures::future::Map;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -37,7 +38,7 @@ use crate::limits::{
     KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, KEEP_ALIVE_TIMEOUT_MAX, STREAM_WINDOW_BYTES, WIDE_FOLLOWS_MAX,
 };
 use crate::routing::attempt::Failed;
-use crate::transport::connector::{Address, Calls, Connector, OfCluster, connect};
+use crate::transport::connector::{Address, Calls, Connector, Headers, connect};
 use crate::transport::pipeline::{AttemptResult, IsDeposed, Pipeline, RequestKind};
 use crate::transport::read_limiter::ReadLimiter;
 
@@ -54,6 +55,7 @@ fn keep_alive_timeout(attempt_timeout: Duration) -> Duration {
 /// The connections to one node.
 pub(crate) struct Node {
     address: String,
+    is_relay: bool,
     created_at: Instant,
     calls: Calls,
     streams: Calls,
@@ -73,7 +75,7 @@ impl Node {
     pub(crate) fn new(
         address: &Address,
         connector: &Arc<dyn Connector>,
-        cluster: &OfCluster,
+        headers: &Headers,
         attempt_timeout: Duration,
         is_deposed: IsDeposed,
     ) -> Result<Arc<Self>, Error> {
@@ -94,10 +96,11 @@ impl Node {
             let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
                 connect(connector.clone(), address.clone(), CONNECT_TIMEOUT)
             }));
-            InterceptedService::new(channel, cluster.clone())
+            InterceptedService::new(channel, headers.clone())
         };
         Ok(Arc::new(Self {
             address: host_and_port.clone(),
+            is_relay: headers.forward,
             created_at: Instant::now(),
             calls: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             streams: channel(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
@@ -124,6 +127,18 @@ impl Node {
 
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Whether the node forwards commands on these connections, and so need not lead any shard.
+    pub(crate) fn is_relay(&self) -> bool {
+        self.is_relay
+    }
+
+    /// Requests the status of `member` through this node. Version 0.1 returns its own instead.
+    pub(crate) async fn status_of(&self, member: NodeId) -> Result<StatusResponse, Failed> {
+        let mut request = self.unary_request(StatusRequest {});
+        request.metadata_mut().insert(STATUS_OF_METADATA, member.0.into());
+        Ok(self.cluster().status(request).await?.into_inner())
     }
 
     /// Runs a non-blocking `action` on the command pipeline, opening a new one if there is none or it has closed.

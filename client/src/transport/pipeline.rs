@@ -10,7 +10,7 @@
 //! - A request that is canceled while queued is not sent. On a slow connection it would only delay the others.
 //! - A request's timeout starts when it is sent.
 //! - A command waits for an unresponsive node only while that node may be a leader. If the other nodes report that it leads no
-//!   shard, its pipeline closes.
+//!   shard, its pipeline closes. This does not apply to a relay.
 
 mod body;
 mod caller;

@@ -326,14 +326,15 @@ async fn connection_error_names_the_address_and_the_cause() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_error_says_that_the_cluster_advertised_the_address() {
-    let cluster = MemoryCairn::new();
-    let (nodes, advertised) = (cluster.clone(), cluster.addresses()[0].clone());
+    // The endpoint leads to a follower that cannot relay.
+    let cluster = MemoryCairn::with_nodes(2);
+    let (nodes, advertised, follower) = (cluster.clone(), cluster.addresses()[0].clone(), cluster.addresses()[1].clone());
     let expected = format!("cannot connect to {advertised}, which the cluster advertises: ");
     let connector =
-        move |address: String| nodes.connect(if address == "forwarded:1" { advertised.clone() } else { "lost:1".into() });
+        move |address: String| nodes.connect(if address == "forwarded:1" { follower.clone() } else { "lost:1".into() });
     let cairn = cluster.builder().endpoints(["forwarded:1"]).connector(connector).connect().await.unwrap();
     let error = cairn.journal("account").unwrap().highest().await.unwrap_err();
-    assert!(error.to_string().contains(&expected), "{error}");
+    assert!(error.to_string().contains(&expected) && error.to_string().contains("no endpoint can relay"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

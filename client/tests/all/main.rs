@@ -4,6 +4,7 @@ mod admission;
 mod cluster;
 mod common;
 mod deadlines;
+mod fallback;
 mod history_changes;
 mod inline_reads;
 mod old_server;

@@ -460,8 +460,10 @@ async fn any_endpoint_is_enough_to_discover_the_cluster() {
 
 #[tokio::test]
 async fn address_without_a_listener_is_unavailable() {
-    // Not an ephemeral port, which another process might be using.
-    let builder = Cairn::builder().endpoints(["127.0.0.1:1"]).deadline(Duration::from_millis(100));
+    // A bound socket that does not listen keeps the port from other processes, and refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let builder = Cairn::builder().endpoints([socket.local_addr().unwrap().to_string()]).deadline(Duration::from_millis(100));
     assert!(matches!(builder.connect().await, Err(Error::Unavailable { .. })));
     for endpoint in ["", "localhost", "http://127.0.0.1:7101", "127.0.0.1:7101/x"] {
         assert!(matches!(Cairn::builder().endpoints([endpoint]).build(), Err(Error::Invalid { .. })), "{endpoint:?}");

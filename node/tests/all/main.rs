@@ -19,6 +19,7 @@ mod introspection;
 mod membership;
 mod memory_budget;
 mod message_size;
+mod one_address;
 mod operating;
 mod other_cluster;
 mod pipeline;

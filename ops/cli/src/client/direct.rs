@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_api::Freshness;
 use cairn_api::v1::StatusResponse;
 use cairn_client::{Cairn, Error};
+use cairn_machine::NodeId;
 
 use crate::client::source::Source;
 
@@ -38,6 +39,14 @@ impl NodeClient {
     /// If the node is unreachable or returns an error.
     pub async fn status(&self) -> Result<StatusResponse, Error> {
         self.cairn.cluster().at(self.address.as_str()).status().await
+    }
+
+    /// Fetches another member's status through this node.
+    ///
+    /// # Errors
+    /// If either node is unreachable or returns an error.
+    pub async fn status_of(&self, member: NodeId) -> Result<StatusResponse, Error> {
+        self.cairn.cluster().status_of(member).await
     }
 
     /// A read source for this node's replicas.

@@ -313,7 +313,8 @@ fn endpoints_allow_spaces_and_an_invalid_one_is_always_reported() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
     let status = |endpoints: String| cluster.run(&["--endpoints", &endpoints, "cluster", "status"]);
-    status(format!("127.0.0.1:1, {}", cluster.endpoints)).ok();
+    let unused = cairn_bench::free_ports(1).expect("a free port")[0];
+    status(format!("127.0.0.1:{unused}, {}", cluster.endpoints)).ok();
     let wrong = status(format!("{},nonsense", cluster.endpoints));
     assert!(wrong.code == 3 && wrong.err.contains("nonsense"), "{wrong:?}");
 }

@@ -5,6 +5,8 @@
 //! A test that lacks a privilege or a tool is skipped and recorded: see [`support::skip`].
 
 mod cut_flush;
+mod haproxy;
+mod one_address;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrade;

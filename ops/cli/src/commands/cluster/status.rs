@@ -1,4 +1,5 @@
-//! `cairn cluster status`: queries every node directly, so that disagreements between nodes are visible.
+//! `cairn cluster status`: queries every node, so that disagreements between nodes are visible. A node that does not respond at
+//! its advertised address is queried through an endpoint.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -7,8 +8,9 @@ use anyhow::anyhow;
 use bytesize::ByteSize;
 use cairn_api::v1::{Node, Shard, StatusResponse};
 use cairn_client::Error;
-use futures::future::join_all;
-use futures::{Stream, StreamExt, stream};
+use cairn_machine::NodeId;
+use futures::future::{join_all, select_ok};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use serde::Serialize;
 
 use crate::client::direct::NodeClient;
@@ -19,6 +21,11 @@ use crate::output::{Format, Row, eprint_line, line};
 /// The per-node timeout is the deadline divided by this, so that an unreachable node does not delay the report. Only
 /// `cluster status` scales it with a longer `--deadline`; other callers use the default deadline.
 const NODE_DIVISOR: u32 = 20;
+/// How long a node gets to respond at its advertised address before it is also queried through an endpoint.
+const RELAY_AFTER: Duration = Duration::from_millis(200);
+
+/// An endpoint and its status.
+type Response = (NodeClient, StatusResponse);
 
 /// The cluster status, merged from all nodes.
 #[derive(Serialize)]
@@ -128,12 +135,12 @@ impl Row for ShardView {
 /// different clusters.
 pub async fn run(check: bool, options: &GlobalOptions) -> anyhow::Result<()> {
     let deadline = options.deadline.min(options.part_of_deadline(NODE_DIVISOR));
-    let (mut first, all) =
+    let ((mut endpoint, mut first), all) =
         if check { every_status(options, deadline).await? } else { (any_status(options, deadline).await?, Vec::new()) };
     check_same_cluster(&all)?;
     // A wiped sole initial member bootstraps again and reports itself as the whole cluster.
-    if let Some((_, other)) = all.into_iter().find(|(_, other)| first.nodes.len() == 1 && disowns(other, &first)) {
-        first = other;
+    if let Some(other) = all.into_iter().find(|(_, other)| first.nodes.len() == 1 && disowns(other, &first)) {
+        (endpoint, first) = other;
     }
     if first.nodes.is_empty() {
         eprint_line(format_args!(
@@ -141,19 +148,20 @@ pub async fn run(check: bool, options: &GlobalOptions) -> anyhow::Result<()> {
             first.node_id
         ));
     }
-    let view = view(&first, deadline).await;
+    let view = view(&endpoint, &first, deadline).await;
     let printed = view.print(options);
     // The check's result takes precedence, because a broken pipe (as with `head`) exits with 0.
     view.verdict(check).and(printed)
 }
 
 /// A different, healthy cluster may have taken over the address of a node that is down.
-fn check_same_cluster(responses: &[(&str, StatusResponse)]) -> anyhow::Result<()> {
+fn check_same_cluster(responses: &[Response]) -> anyhow::Result<()> {
     let members: Vec<_> = responses.iter().filter(|(_, status)| !status.nodes.is_empty()).collect();
     if members.iter().all(|(_, status)| status.cluster_id == members[0].1.cluster_id) {
         return Ok(());
     }
-    let places: Vec<_> = members.iter().map(|(address, status)| format!("{address} is in {}", status.cluster_id)).collect();
+    let places: Vec<_> =
+        members.iter().map(|(endpoint, status)| format!("{} is in {}", endpoint.address(), status.cluster_id)).collect();
     Err(anyhow!(ExitError::new(Exit::Unavailable, format!("the endpoints belong to different clusters: {}", places.join(", ")))))
 }
 
@@ -205,18 +213,18 @@ impl ClusterView {
 pub async fn shards(options: &GlobalOptions) -> Vec<ShardView> {
     let deadline = node_deadline(options);
     match any_status(options, deadline).await {
-        Ok(first) => view(&first, deadline).await.shards,
+        Ok((endpoint, first)) => view(&endpoint, &first, deadline).await.shards,
         Err(_) => Vec::new(),
     }
 }
 
-/// Each member's status, or the reason why it is unavailable.
+/// Each member's status at its advertised address, or the reason why it is unavailable.
 ///
 /// # Errors
 /// If no endpoint responds.
 pub async fn members(options: &GlobalOptions) -> anyhow::Result<Vec<(Node, Result<StatusResponse, String>)>> {
     let deadline = node_deadline(options);
-    Ok(query_members(&any_status(options, deadline).await?, deadline).await)
+    Ok(query_members(&any_status(options, deadline).await?.1, None, deadline).await)
 }
 
 fn node_deadline(options: &GlobalOptions) -> Duration {
@@ -224,23 +232,20 @@ fn node_deadline(options: &GlobalOptions) -> Duration {
 }
 
 /// The status of the [first member](first_member_status) among the endpoints. Queries them in order, each with `deadline`.
-async fn any_status(options: &GlobalOptions, deadline: Duration) -> anyhow::Result<StatusResponse> {
-    first_member_status(options, stream::iter(&clients(options, deadline)?).then(NodeClient::status)).await
+async fn any_status(options: &GlobalOptions, deadline: Duration) -> anyhow::Result<Response> {
+    first_member_status(options, stream::iter(clients(options, deadline)?).then(response_of)).await
 }
 
 /// Like [`any_status`], but queries all endpoints concurrently and also returns every response.
-async fn every_status(
-    options: &GlobalOptions,
-    deadline: Duration,
-) -> anyhow::Result<(StatusResponse, Vec<(&str, StatusResponse)>)> {
-    let responses = join_all(clients(options, deadline)?.iter().map(NodeClient::status)).await;
-    let all = options
-        .endpoints
-        .iter()
-        .zip(&responses)
-        .filter_map(|(address, response)| Some((address.as_str(), response.clone().ok()?)));
-    let all = all.collect();
+async fn every_status(options: &GlobalOptions, deadline: Duration) -> anyhow::Result<(Response, Vec<Response>)> {
+    let responses = join_all(clients(options, deadline)?.into_iter().map(response_of)).await;
+    let all = responses.iter().flatten().cloned().collect();
     Ok((first_member_status(options, stream::iter(responses)).await?, all))
+}
+
+async fn response_of(endpoint: NodeClient) -> Result<Response, Error> {
+    let status = endpoint.status().await?;
+    Ok((endpoint, status))
 }
 
 /// Validates all endpoints up front. Otherwise an invalid one would be reported only when those before it are down.
@@ -251,19 +256,19 @@ fn clients(options: &GlobalOptions, deadline: Duration) -> anyhow::Result<Vec<No
 /// The first response from a cluster member, or else the first response.
 async fn first_member_status(
     options: &GlobalOptions,
-    responses: impl Stream<Item = Result<StatusResponse, Error>>,
-) -> anyhow::Result<StatusResponse> {
+    responses: impl Stream<Item = Result<Response, Error>>,
+) -> anyhow::Result<Response> {
     let (mut responses, mut failures, mut waiting) = (pin!(responses), Vec::new(), None);
     while let Some(response) = responses.next().await {
         match response {
             // A node that has not joined yet knows no members.
-            Ok(status) if status.nodes.is_empty() => waiting = waiting.or(Some(status)),
-            Ok(status) => return Ok(status),
+            Ok(response) if response.1.nodes.is_empty() => waiting = waiting.or(Some(response)),
+            Ok(response) => return Ok(response),
             Err(error) => failures.push(failure_reason(error)),
         }
     }
-    if let Some(status) = waiting {
-        return Ok(status);
+    if let Some(response) = waiting {
+        return Ok(response);
     }
     let message = format!("no response from {}: {}", options.cluster(), failures.join("; "));
     Err(anyhow!(ExitError::new(Exit::Unavailable, message)))
@@ -277,13 +282,13 @@ fn failure_reason(error: Error) -> String {
     }
 }
 
-async fn view(first: &StatusResponse, deadline: Duration) -> ClusterView {
-    let mut responses = query_members(first, deadline).await;
+async fn view(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration) -> ClusterView {
+    let mut responses = query_members(first, Some(endpoint), deadline).await;
     let newest = responses.iter().filter_map(|(_, status)| status.as_ref().ok()).max_by_key(|status| status.committed_in_all());
     if let Some(newest) =
         newest.filter(|newest| newest.committed_in_all() > first.committed_in_all() && newest.nodes != first.nodes)
     {
-        responses = query_members(newest, deadline).await;
+        responses = query_members(newest, Some(endpoint), deadline).await;
     }
     responses.iter_mut().filter_map(|(_, status)| status.as_mut().ok()).for_each(|status| merge_not_ready(first, status));
     let statuses: Vec<&StatusResponse> = responses.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
@@ -300,19 +305,35 @@ fn merge_not_ready(endpoint: &StatusResponse, member: &mut StatusResponse) {
     }
 }
 
-/// Queries every member listed in `known`. The result is sorted by node id.
-async fn query_members(known: &StatusResponse, deadline: Duration) -> Vec<(Node, Result<StatusResponse, String>)> {
-    let mut responses = join_all(known.nodes.iter().map(|node| query(node, &known.cluster_id, deadline))).await;
+/// Queries every member listed in `known`, through `relay` if necessary. The result is sorted by node id.
+async fn query_members(
+    known: &StatusResponse,
+    relay: Option<&NodeClient>,
+    deadline: Duration,
+) -> Vec<(Node, Result<StatusResponse, String>)> {
+    let query = async |node: &Node| (node.clone(), query(node, &known.cluster_id, relay, deadline).await);
+    let mut responses = join_all(known.nodes.iter().map(query)).await;
     responses.sort_by_key(|(node, _)| node.node_id);
     responses
 }
 
-async fn query(node: &Node, cluster_id: &str, deadline: Duration) -> (Node, Result<StatusResponse, String>) {
-    let status = match NodeClient::new(&node.client_address, deadline) {
-        Ok(client) => client.status().await.map_err(failure_reason),
-        Err(error) => Err(error.to_string()),
+/// If both routes fail, the error is that of the advertised address.
+async fn query(node: &Node, cluster_id: &str, relay: Option<&NodeClient>, deadline: Duration) -> Result<StatusResponse, String> {
+    let direct = async {
+        let client = NodeClient::new(&node.client_address, deadline).map_err(|error| error.to_string())?;
+        verify_member(cluster_id, node, client.status().await.map_err(failure_reason)?)
     };
-    (node.clone(), status.and_then(|status| verify_member(cluster_id, node, status)))
+    let Some(relay) = relay else { return direct.await };
+    let direct = direct.shared();
+    let relayed = async {
+        drop(tokio::time::timeout(RELAY_AFTER, direct.clone()).await);
+        match relay.status_of(NodeId(node.node_id)).await {
+            Ok(status) => verify_member(cluster_id, node, status),
+            Err(error) => Err(failure_reason(error)),
+        }
+    };
+    let first = select_ok([direct.clone().boxed(), relayed.boxed()]).await.map(|(status, _)| status);
+    if first.is_ok() { first } else { direct.await }
 }
 
 /// Checks that `status` came from `member`. A dead node's address may now belong to its replacement or to another cluster.
