@@ -4,3 +4,4 @@ pub(crate) mod final_reads;
 pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod invariants;
+pub(crate) mod pipelines;

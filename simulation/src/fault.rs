@@ -276,6 +276,20 @@ pub enum Fault {
         /// The number of flushes that succeed first.
         flushes: u64,
     },
+    /// Commands that other nodes forward to the node are delayed until the fault ends. Meanwhile leadership moves to other nodes,
+    /// and returns to this one after about 1.5 s.
+    LateForwarding {
+        /// The target node.
+        who: Who,
+    },
+    /// The node reads the requests of its peers late, but the responses to its own requests on time. A follower then learns a
+    /// read index before it has the entries.
+    LateAppends {
+        /// The target node.
+        who: Who,
+        /// The maximum delay.
+        delay_max: Duration,
+    },
 }
 
 impl Fault {
@@ -303,6 +317,8 @@ impl Fault {
             | Self::Reset { who, .. }
             | Self::LostAnswers { who }
             | Self::LateDelivery { who }
+            | Self::LateForwarding { who }
+            | Self::LateAppends { who, .. }
             | Self::Spikes { who, .. }
             | Self::DiesIn { who, .. }
             | Self::DiesInFlush { who, .. } => Some(who),
@@ -364,6 +380,8 @@ impl Fault {
             Self::Reset { .. } => "reset",
             Self::LostAnswers { .. } => "lost answers",
             Self::LateDelivery { .. } => "late delivery",
+            Self::LateForwarding { .. } => "late forwarding",
+            Self::LateAppends { .. } => "late appends",
             Self::Spikes { .. } => "latency spikes",
             Self::DiesIn { access: Access::Read, .. } => "death in a read",
             Self::DiesIn { access: Access::Write, .. } => "death in a write",

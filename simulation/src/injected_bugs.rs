@@ -14,14 +14,16 @@ mod client;
 mod engine;
 mod files;
 mod log;
+mod read_index;
 mod reads;
+mod relay;
 mod state_machine;
 mod time_control;
 mod wire;
 
 use std::sync::Arc;
 
-use cairn_node::{Components, LimitSettings, Settings};
+use cairn_node::{Components, LimitSettings, Settings, WrapRelay};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use client::{freshness, reported_outcome, shows};
@@ -206,6 +208,14 @@ bugs! {
         "A client sends a local read instead of one with a minimum sequence number.",
     UnknownIsRefused "unknown-called-refused" ["J6" "J9" "J10" "S4"]
         "An unknown outcome is reported as a rejection.",
+    ReadIndexOneLess "read-index-one-less" ["J1" "J5" "J6" "J8"]
+        "A linearizable read at a follower waits for one entry less than its read index.",
+    RelayResends "relay-resends" ["F1" "F2"]
+        "A relay forwards a command again after an unknown outcome.",
+    RelayTermIgnored "relay-term-ignored" ["F2" "F3"]
+        "A leader proposes commands that were forwarded to it in an earlier term.",
+    HighestNotFlushed "highest-not-flushed" ["F3"]
+        "A relay reads the highest sequence number without waiting for the writes that it has forwarded.",
 }
 
 impl Bug {
@@ -236,12 +246,19 @@ impl BugInjector {
         }
     }
 
+    /// Wraps the relays of a node.
+    pub(crate) fn wrap_relay(&self) -> WrapRelay {
+        let bug = self.bug;
+        Arc::new(move |real| relay::wrap(bug, real))
+    }
+
     /// Wraps the component that the bug affects, and leaves the others unchanged.
     pub(crate) fn wrap(&self, node: u64, components: Components) -> Components {
         let bug = self.bug;
         let clock = components.clock.clone();
         let components = reads::wrap(bug, node, components);
         Components {
+            network: read_index::wrap(bug, components.network),
             rules: state_machine::wrap(bug, node, clock, components.rules),
             engine: engine::wrap(bug, components.engine, self.undo_log.clone()),
             fs: files::wrap_reading(bug, components.fs),

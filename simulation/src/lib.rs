@@ -27,6 +27,7 @@ mod external;
 mod fault;
 mod faults;
 mod fjall;
+mod gateway;
 mod history;
 mod injected_bugs;
 mod machine;

@@ -202,7 +202,11 @@ impl Machine {
     pub async fn live(self) {
         let (settings, components) = self.begin_incarnation();
         let stop_max = Duration::from_millis(settings.shutdown_deadline_ms) + STOP_OVERDUE_MAX;
-        let ended = match Node::start(settings, components).await {
+        let started = match &self.inner.injector {
+            None => Node::start(settings, components).await,
+            Some(injector) => Node::start_with_relay(settings, components, injector.wrap_relay()).await,
+        };
+        let ended = match started {
             Err(error) => ExitReason::NotStarted(error.to_string()),
             Ok(node) => {
                 let (stop, asked_to_stop) = oneshot::channel();

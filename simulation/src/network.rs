@@ -28,6 +28,9 @@ pub const PEER_PORT: u16 = 7201;
 const SILENCE: Duration = Duration::from_millis(500);
 /// How long a connection stays open after a late delivery, so that the node can process the requests.
 const LINGER: Duration = Duration::from_millis(300);
+/// The gap between the chunks of a forwarding connection that was held. Without it, the relay's cancellation of the stream would
+/// arrive together with the commands, and the node would discard them.
+const TRICKLE_GAP: Duration = Duration::from_millis(1);
 
 /// One machine's network. Clones share their fault state.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +62,10 @@ struct Wires {
     holds: u64,
     /// Whether requests are currently being held.
     is_holding: bool,
+    /// Whether forwarded commands are currently being held.
+    is_holding_forwarded: bool,
+    /// If set, connections accepted from peers are read only at this interval.
+    peer_delay: Option<Duration>,
 }
 
 impl SimulatedNetwork {
@@ -95,6 +102,19 @@ impl SimulatedNetwork {
         state.wake_readers();
     }
 
+    /// Starts or stops holding the requests on connections that carry forwarded commands. Their senders notice only the delay.
+    pub fn hold_forwarded(&self, holds: bool) {
+        let mut state = self.lock();
+        if std::mem::replace(&mut state.wires.is_holding_forwarded, holds) {
+            state.wake_readers();
+        }
+    }
+
+    /// Delays requests from peers by up to `delay`, or no longer if it is `None`.
+    pub fn delay_peer_requests(&self, delay: Option<Duration>) {
+        self.lock().wires.peer_delay = delay;
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -113,6 +133,8 @@ impl SimulatedNetwork {
             silence: None,
             is_shut: false,
             lingers: None,
+            is_trickling: false,
+            read_pause: None,
             tapped: self.tap.as_ref().filter(|_| end == End::AcceptedFromPeer).map(PeerTap::accepted),
         }
     }
@@ -186,6 +208,10 @@ struct Wire {
     is_shut: bool,
     /// Timer that keeps this end open after the sender has closed it.
     lingers: Option<Pin<Box<Sleep>>>,
+    /// Whether forwarded commands were held, and are not all delivered yet.
+    is_trickling: bool,
+    /// Timer until the next read.
+    read_pause: Option<Pin<Box<Sleep>>>,
     /// The tap's decoder, for a peer connection.
     tapped: Option<PeerConnection>,
 }
@@ -210,6 +236,27 @@ impl Wire {
     /// Whether this connection is subject to a late delivery: reads are delayed and writes are dropped.
     fn is_late(&self) -> bool {
         self.end != End::Opened && self.wires().holds > self.before.holds
+    }
+
+    /// Reads a chunk, subject to the faults that delay requests from peers.
+    fn poll_read_paced(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let wires = self.wires();
+        if wires.is_holding_forwarded && self.tapped.as_ref().is_some_and(PeerConnection::is_forwarding) {
+            self.is_trickling = true;
+            return Poll::Pending;
+        }
+        if let Some(pause) = &mut self.read_pause {
+            ready!(pause.as_mut().poll(context));
+        }
+        let read = self.stream()?.poll_read(context, buffer);
+        self.is_trickling &= read.is_ready();
+        let pause = match read {
+            Poll::Ready(_) => self.is_trickling.then_some(TRICKLE_GAP),
+            // The next chunk wakes this reader, which then waits for the rest of the pause.
+            Poll::Pending => wires.peer_delay.filter(|_| self.end == End::AcceptedFromPeer),
+        };
+        self.read_pause = pause.map(|pause| Box::pin(tokio::time::sleep(pause)));
+        read
     }
 
     /// Reads the held bytes once they are released. Delays the end of the stream, which would cancel the pending requests.
@@ -255,7 +302,7 @@ impl AsyncRead for Wire {
         if self.is_late() {
             ready!(self.poll_read_late(context, buffer))?;
         } else {
-            ready!(self.stream()?.poll_read(context, buffer))?;
+            ready!(self.poll_read_paced(context, buffer))?;
             if let Some(tapped) = &mut self.tapped {
                 tapped.on_request_bytes(&buffer.filled()[before..]);
             }

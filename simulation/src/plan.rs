@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fault::{Cut, Fault, NEARLY_FULL_BYTES, Scheduled, Who};
 use crate::faults::disk::DiskSpeed;
+use crate::gateway::Gateway;
 use crate::injected_bugs::Bug;
 use crate::rng::SimRng;
 use kinds::{KINDS, Kind};
@@ -161,10 +162,39 @@ impl Plan {
             load,
             bug: None,
         };
+        if plan.probes_one_node() && rng.stream("mute leader").chance(0.2) {
+            // No client reaches this leader, but the other nodes do and keep following it.
+            plan.remainder = vec![Fault::LostAnswers { who: Who::Leader(0) }];
+        }
         plan.faults = draw_faults(&rng, &plan);
         plan.faults.extend(draw_damaged_logs(&mut rng.stream("damaged logs"), nodes));
+        plan.faults.extend(draw_late_forwarding(&mut rng.stream("late forwarding"), &plan));
+        plan.faults.extend(draw_late_appends(&mut rng.stream("late appends")));
         plan.faults.sort_by_key(|scheduled| scheduled.at);
         plan
+    }
+
+    /// The gateway of a workload client. In half of the runs, every second client has one.
+    pub(crate) fn gateway_of(&self, client: u16) -> Option<Gateway> {
+        let mut rng = SimRng::new(self.seed).stream("gateways");
+        let has_one = rng.chance(0.5) && client.is_multiple_of(2);
+        let mut rng = rng.stream(&client.to_string());
+        let choices = [Gateway::To(rng.number(1, self.nodes)), Gateway::Balancing { nodes: self.nodes }];
+        has_one.then(|| *rng.pick(&choices))
+    }
+
+    /// Whether the client that probes a healed quorum reaches only one node. It does in half of the runs, and always if
+    /// a node's responses are lost, because a client that can connect to the leader does not ask for forwarding.
+    pub(crate) fn probes_one_node(&self) -> bool {
+        let loses_responses = self.remainder.iter().any(|fault| matches!(fault, Fault::LostAnswers { .. }));
+        loses_responses || SimRng::new(self.seed).stream("probes one node").chance(0.5)
+    }
+
+    /// Whether the first client's host also runs the thin client. It does in half of the runs, and always if forwarded commands
+    /// are delayed.
+    pub(crate) fn has_thin_client(&self) -> bool {
+        let is_needed = self.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::LateForwarding { .. }));
+        self.nodes > 1 && self.load.clients > 0 && (is_needed || SimRng::new(self.seed).stream("has thin client").chance(0.5))
     }
 }
 
@@ -266,6 +296,27 @@ fn draw_damaged_logs(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
     damaged.map(|who| Scheduled { at, lasts, fault: Fault::DamagedLog { who, is_cut: rng.chance(0.3) } }).collect()
 }
 
+/// Delays forwarded commands across two leader changes, in runs whose thin client can observe the result. The delay is long
+/// enough for the leader to return, and too short for a relay to give up on its connection.
+fn draw_late_forwarding(rng: &mut SimRng, plan: &Plan) -> Vec<Scheduled> {
+    let count = if plan.has_thin_client() { rng.number(1, 4) } else { 0 };
+    let draw = |_| Scheduled {
+        at: rng.time(FAULTS_FROM + FAULTS_FOR / 3, FAULTS_FROM + FAULTS_FOR * 9 / 10),
+        lasts: rng.time(Duration::from_secs(2), Duration::from_secs(3)),
+        fault: Fault::LateForwarding { who: Who::Leader(0) },
+    };
+    (0..count).map(draw).collect()
+}
+
+/// In half of the runs, lets a follower lag for long enough that some write is read back from it. Otherwise a commit nearly
+/// always reaches a follower before the read index that covers it.
+fn draw_late_appends(rng: &mut SimRng) -> Option<Scheduled> {
+    let at = rng.time(FAULTS_FROM + FAULTS_FOR / 3, FAULTS_FROM + FAULTS_FOR * 3 / 4);
+    let lasts = rng.time(Duration::from_secs(4), Duration::from_secs(12));
+    let delay_max = rng.time(Duration::from_millis(50), Duration::from_millis(300));
+    rng.chance(0.5).then_some(Scheduled { at, lasts, fault: Fault::LateAppends { who: Who::Follower(0), delay_max } })
+}
+
 /// Generates faults that leave a connected quorum: a partial partition, or any faults on a minority of the nodes.
 fn draw_remainder(rng: &mut SimRng, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
     let shard = u16::try_from(rng.number(0, u64::from(shards) - 1)).expect("the number is small");
@@ -317,6 +368,15 @@ mod tests {
         let hits_disks = |plan: &&Plan| plan.faults.iter().any(|scheduled| scheduled.fault.is_of_disk());
         let count = plans.iter().filter(hits_disks).count();
         assert!(count >= 40, "{count} of 200");
+    }
+
+    #[test]
+    fn each_kind_of_client_that_needs_forwarding_is_in_a_good_share_of_the_plans() {
+        let count = |has: fn(&Plan) -> bool| (1..=200).map(Plan::draw).filter(has).count();
+        assert!(count(|plan| matches!(plan.gateway_of(2), Some(Gateway::To(_)))) >= 30);
+        assert!(count(|plan| matches!(plan.gateway_of(2), Some(Gateway::Balancing { .. }))) >= 30);
+        assert!((70..=130).contains(&count(Plan::has_thin_client)));
+        assert!((70..=130).contains(&count(Plan::probes_one_node)));
     }
 
     #[test]

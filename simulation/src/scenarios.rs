@@ -17,6 +17,7 @@ mod hung_before_sending;
 mod hung_follower;
 mod hung_stop;
 mod hung_tables;
+mod late_forwarding;
 mod leader_isolated;
 mod old_files;
 mod one_follower;
@@ -65,6 +66,7 @@ pub const ALL: &[Scenario] = &[
     paused_start::SCENARIO,
     old_files::SCENARIO,
     broken_replays::SCENARIO,
+    late_forwarding::SCENARIO,
 ];
 
 /// A fault with its start time and duration in seconds.

@@ -45,6 +45,7 @@ const MARKS: &[(&str, &str)] = &[
     ("stopped in order", "ended: Stopped"),
     ("some out of action while a quorum served", "nodes that stay faulty"),
     ("clients made way for the witness", "stopping the other clients"),
+    ("witness served through one node", "the probe client reaches only"),
     ("checked as linearizable", "linearizable: "),
     ("beginning checked as linearizable", "linearizable prefix: "),
     ("not decided in time", "linearizability undecided: "),

@@ -2,7 +2,8 @@
 //! operation.
 //!
 //! Each client runs several concurrent sessions, most of which share its connections. A session repeatedly picks a random
-//! activity: own a journal and write to it, write without a claim, read, delete, save and load snapshots, or follow.
+//! activity: own a journal and write to it, write without a claim, read, delete, save and load snapshots, or follow. The
+//! [`thin`] client is separate, and uses the gRPC API directly.
 
 pub(crate) mod actor_state;
 mod owner;
@@ -10,6 +11,7 @@ pub(crate) mod payload;
 mod read;
 pub(crate) mod recorder;
 mod snapshots;
+pub(crate) mod thin;
 mod unclaimed;
 
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use cairn_client::Cairn;
-use cairn_machine::{PersistenceId, SequenceNumber, WriterId};
+use cairn_machine::{PersistenceId, SequenceNumber, ShardId, Slice, WriterId};
 
 use crate::faults::delayed_request::Gate;
 use crate::history::History;
@@ -121,6 +123,12 @@ pub fn journals(count: usize) -> Vec<PersistenceId> {
     names.take(count.max(1)).map(|name| PersistenceId::new(name).expect("valid persistence id")).collect()
 }
 
+/// The first journal in `shard` whose name is `prefix` followed by a number.
+pub(crate) fn journal_in(prefix: &str, shard: ShardId, shards: u16) -> PersistenceId {
+    let mut names = (0..).map(|number: u32| PersistenceId::new(format!("{prefix}{number}")).expect("valid persistence id"));
+    names.find(|name| Slice::of(name).shard(shards) == shard).expect("every shard has journals")
+}
+
 impl Session {
     async fn run(mut self) {
         while !self.until.is_over() {
@@ -184,6 +192,6 @@ impl Session {
 
     /// Picks a node to read from, or `None` for any.
     pub(crate) fn pick_node(&mut self) -> Option<u64> {
-        self.rng.chance(0.4).then(|| self.rng.number(1, self.nodes))
+        self.rng.chance(0.4).then(|| self.rng.number(1, self.nodes)).filter(|_| self.site.reaches_every_node())
     }
 }

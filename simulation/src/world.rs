@@ -28,6 +28,7 @@ use std::time::Duration;
 use cairn_machine::ShardId;
 use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
 use cairn_node::{FounderSettings, GroupStatus, InFlight, Role, Settings};
+use futures::future::OptionFuture;
 use tokio::sync::oneshot;
 use turmoil::Sim;
 
@@ -46,7 +47,7 @@ use crate::rng::SimRng;
 use crate::site::Site;
 use crate::trace::{Chronicled, Detail, LogCapture};
 use crate::watchdog::{self, Heartbeat};
-use crate::workload::{self, Until};
+use crate::workload::{self, Until, thin};
 
 use faults::{Active, Rolling};
 use losses::Losing;
@@ -92,7 +93,8 @@ pub struct Report {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The property's name:
-    /// - J1 to J15 (journals), S1 to S7 (snapshots), R1 to R18 (Raft and replicas), L1 to L3 (liveness), or H1 (a vacuous run).
+    /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
+    ///   (liveness), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows` or `freshness`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.
@@ -224,7 +226,10 @@ impl World {
         for client in 1..=clients {
             let (plan, history, until, ended) = (plan.clone(), history.clone(), until.clone(), ended.clone());
             sim.client(client_host(client), async move {
-                workload::run(client, &plan, &Site::World, history, until).await;
+                let site = plan.gateway_of(client).map_or(Site::World, Site::Behind);
+                let thin =
+                    OptionFuture::from((client == 1 && plan.has_thin_client()).then(|| thin::run(&plan, &history, &until)));
+                futures::join!(workload::run(client, &plan, &site, history.clone(), until.clone()), thin);
                 ended.set(ended.get() + 1);
                 Ok(())
             });

@@ -58,8 +58,7 @@ pub(crate) fn is_quorum_probe(operation: &Operation) -> bool {
 
 /// A journal in this shard that no other client writes to.
 pub(crate) fn journal_in(shard: ShardId, shards: u16) -> PersistenceId {
-    let mut names = (0..).map(|number: u32| PersistenceId::new(format!("{PROBE_PREFIX}{number}")).expect("valid persistence id"));
-    names.find(|name| Slice::of(name).shard(shards) == shard).expect("every shard has journals")
+    workload::journal_in(PROBE_PREFIX, shard, shards)
 }
 
 /// Reads the first [`READ_MAX`] journals from every member, and the full contents of each shard from one.
@@ -142,7 +141,7 @@ async fn follow(cairn: &Cairn, recorder: &Recorder, shard: u16) {
 fn wake_timeout(site: &Site) -> Duration {
     match site {
         // Shorter than the progress interval, at which the node polls again even without a wake-up.
-        Site::World => FOLLOW_PROGRESS_INTERVAL / 2,
+        Site::World | Site::Behind(_) => FOLLOW_PROGRESS_INTERVAL / 2,
         // Real machines stall. This is still shorter than the idle timeout after which a client reopens the stream.
         Site::Outside(_) => FOLLOW_PROGRESS_INTERVAL * 2,
     }

@@ -50,6 +50,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cairn_machine::ShardId;
 use cairn_node::{AppliedEntry, AppliedObserver, EntryId, GroupStatus, InFlight, LimitSettings};
 
+use crate::check::pipelines::LoggedWrites;
+
 pub(crate) use acknowledgements::{PeerConnection, PeerTap};
 use applied::{Applied, AppliedEntries};
 use checkpoints::Checkpoints;
@@ -104,6 +106,8 @@ struct Known {
     hashes: r16_same_bytes::Hashes,
     /// Applied entries and their results.
     applied: AppliedEntries,
+    /// The thin client's writes in those entries.
+    thin_writes: LoggedWrites,
     /// The highest index applied on any node.
     applied_to: BTreeMap<ShardId, u64>,
     /// Ballots whose leader was observed.
@@ -220,9 +224,15 @@ impl InvariantChecker {
         durability_checks.map(|mark| marks.get(mark).copied().unwrap_or_default()).into_iter().min().unwrap_or_default()
     }
 
+    /// The thin client's writes that any node has applied.
+    pub(crate) fn thin_writes(&self) -> LoggedWrites {
+        self.lock().thin_writes.clone()
+    }
+
     /// Coverage counters for situations that nodes do not log.
     pub(crate) fn marks(&self) -> BTreeMap<&'static str, u64> {
-        self.lock().marks.clone()
+        let known = self.lock();
+        known.marks.clone().into_iter().chain([("thin write forwarded", known.thin_writes.forwarded())]).collect()
     }
 
     fn check(&self, check: impl FnOnce(&mut Known) -> Checked) {
@@ -369,7 +379,10 @@ impl AppliedObserver for Observer {
     fn applied(&self, entry: &AppliedEntry<'_>) {
         self.checker.check(|known| {
             let now = Applied::new(self.node, entry, known.greatest_ballot(entry.shard));
-            let first = *known.applied.entry((entry.shard, entry.entry.index)).or_insert(now);
+            let first = *known.applied.entry((entry.shard, entry.entry.index)).or_insert_with(|| {
+                known.thin_writes.add(entry);
+                now
+            });
             let reached = known.applied_to.entry(entry.shard).or_default();
             *reached = (*reached).max(entry.entry.index);
             r04_state_machine_safety::applied(&first, &now)?;

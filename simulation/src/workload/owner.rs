@@ -6,13 +6,17 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::recorder::{self, stored};
-use super::{Session, snapshots};
+use super::{Session, read, snapshots};
 use crate::history::{Answer, Call, Fresh, Numbered};
 use crate::workload::actor_state::Fold;
 use crate::workload::payload::Stamp;
 
 /// Maximum number of atomic writes in a burst.
 const BURST_MAX: usize = 12;
+/// Probability that an owner reads its writes back instead of pipelining them.
+const READ_BACK_CHANCE: f64 = 0.2;
+/// Maximum number of writes that are read back in a row.
+const READ_BACKS_MAX: usize = 4;
 /// How far a deletion's bound may exceed the highest sequence number.
 const BEYOND_MAX: u64 = 4;
 /// Probability that a failed owner recovers like a restarted actor, rather than resuming.
@@ -62,7 +66,8 @@ pub(super) async fn run(session: &mut Session) {
             return;
         }
         let is_usable = match *session.rng.weighted(&[(6, "burst"), (2, "several"), (1, "delete"), (1, "snapshot")]) {
-            "burst" => burst(session, &mut owner).await,
+            "burst" if session.rng.aside("read back").chance(READ_BACK_CHANCE) => write_and_read_back(session, &mut owner).await,
+            "burst" => burst(session, &mut owner, BURST_MAX).await,
             "several" => several(session, &mut owner).await,
             "delete" => {
                 delete(session, &owner.writer).await;
@@ -144,7 +149,7 @@ async fn recover_as(
     };
     // The replay continues from the snapshot, so its state may be as old as the start of the recovery.
     let replaying = session.recorder.begin_at(began, persistence_id.as_str(), call);
-    let whole = super::read::collect(session, persistence_id, replaying, recovered.events).await;
+    let whole = read::collect(session, persistence_id, replaying, recovered.events).await;
     if let Some((events, end)) = whole.filter(|(_, end)| end.deleted_to.0 <= begin) {
         let fold = after.and_then(|snapshot| snapshot.stamp.fold).unwrap_or(Fold::since(begin));
         owner.state = State { fold, up_to: begin };
@@ -154,13 +159,28 @@ async fn recover_as(
     Ok(owner)
 }
 
-/// Pipelines several atomic writes. Returns false if the writer has failed.
-async fn burst(session: &mut Session, owner: &mut Owner) -> bool {
+/// Alternates between one atomic write and a read at every node, so that a lagging follower lacks exactly the entry that the read
+/// must wait for. Returns false if the writer has failed.
+async fn write_and_read_back(session: &mut Session, owner: &mut Owner) -> bool {
+    for _ in 0..session.rng.count(1, READ_BACKS_MAX) {
+        if session.until.is_over() {
+            break;
+        }
+        if !burst(session, owner, 1).await {
+            return false;
+        }
+        read::read_back(session, owner.writer.persistence_id()).await;
+    }
+    true
+}
+
+/// Pipelines up to `writes_max` atomic writes. Returns false if the writer has failed.
+async fn burst(session: &mut Session, owner: &mut Owner, writes_max: usize) -> bool {
     let Owner { writer, state } = owner;
     let mut submitted_all = Vec::new();
     let mut in_flight = FuturesUnordered::new();
     let mut is_usable = true;
-    for _ in 0..session.rng.count(1, BURST_MAX) {
+    for _ in 0..session.rng.count(1, writes_max) {
         let count = if session.rng.chance(0.7) { 1 } else { session.rng.count(2, 6) };
         let (events, numbered) = make(session, writer, count);
         submitted_all.extend_from_slice(&numbered);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_client::{Error, Freshness, Journal, Position, Replay, ReplayEnd, ShardEvent, ShardId};
 use cairn_machine::{PersistenceId, SLICES, SequenceNumber};
+use futures::future::join_all;
 
 use super::Session;
 use super::recorder::{self, outcome_of, read_followed};
@@ -14,6 +15,8 @@ use crate::workload::payload::any_tag;
 
 /// A subscriber stops after receiving nothing for this long.
 const FOLLOW_IDLE_MAX: Duration = Duration::from_secs(3);
+/// Deadline for reading a write back. It is short, so that a node that is down does not hold up the writer.
+const READ_BACK_DEADLINE: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(session: &mut Session) {
     let persistence_id = session.pick_journal();
@@ -36,6 +39,23 @@ pub(super) async fn run(session: &mut Session) {
         // The result is recorded in the history.
         let _ = session.recorder.highest(&journal, fresh, node).await;
     }
+}
+
+/// Reads the highest sequence number at every node, right after a write was acknowledged.
+pub(super) async fn read_back(session: &mut Session, persistence_id: &PersistenceId) {
+    // The checkers treat an operation that starts at the instant at which another ends as concurrent with it.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    // The two kinds of linearizable reads use separate read index rounds.
+    let (waits_for_admitted, session) = (session.rng.chance(0.3), &*session);
+    let read_at = |node| async move {
+        let journal = journal(session, persistence_id, Fresh::Strong, node).with_deadline(READ_BACK_DEADLINE);
+        let call = Call::Highest { fresh: Fresh::Strong, node };
+        let reading = async { if waits_for_admitted { journal.highest().await } else { journal.highest_acknowledged().await } };
+        // The result is recorded in the history.
+        let _ = session.recorder.highest_by(persistence_id, call, reading).await;
+    };
+    let nodes = if session.site.reaches_every_node() { (1..=session.nodes).map(Some).collect() } else { vec![None] };
+    join_all(nodes.into_iter().map(read_at)).await;
 }
 
 /// Looks a journal up in a listing, and records that as a linearizable read of its highest sequence number. Unlike such a read, a

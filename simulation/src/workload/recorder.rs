@@ -81,13 +81,7 @@ impl Recorder {
     ) -> Result<HighestReply, Error> {
         let id = self.begin(persistence_id.as_str(), call);
         let outcome = reading.await;
-        let answer = outcome.as_ref().map(|reply| Answer::Highest {
-            highest: reply.highest.0,
-            deleted_to: reply.deleted_to.0,
-            epoch: reply.epoch.0,
-            saves: reply.saves.0,
-        });
-        self.end(id, answer.map_err(Clone::clone));
+        self.end(id, outcome.as_ref().map(highest).map_err(Clone::clone));
         outcome
     }
 
@@ -124,6 +118,11 @@ impl Recorder {
             }
         }
     }
+}
+
+/// The response to a read of the highest sequence number.
+pub(crate) fn highest(reply: &HighestReply) -> Answer {
+    Answer::Highest { highest: reply.highest.0, deleted_to: reply.deleted_to.0, epoch: reply.epoch.0, saves: reply.saves.0 }
 }
 
 /// The response to a claim.

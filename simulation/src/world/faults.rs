@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem::discriminant;
 use std::time::Duration;
 
+use cairn_machine::NodeId;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::fault::{Cut, Fault, INDEFINITE, Scheduled, Who};
@@ -181,6 +182,7 @@ impl World {
             Fault::RollingRestart => self.rolling = Rolling { nodes: self.present().into(), has_taken_effect: false },
             Fault::Reset { bytes_sent_max, .. } => machine.network().reset_all(bytes_sent_max),
             Fault::LateDelivery { .. } => machine.network().hold_requests(),
+            Fault::LateForwarding { .. } => drop(self.operator.ask(Order::MoveAwayAndBack(NodeId(machine.id())))),
             Fault::DiesIn { .. } => machine.disk().set_crash_point(crash_point_of(fault)),
             Fault::DiesInFlush { flushes, .. } => {
                 if let Backend::Memory(tables) = machine.tables() {
@@ -191,7 +193,7 @@ impl World {
             Fault::Remove { .. } | Fault::Replace { .. } | Fault::Loss { .. } => {}
             // `set_state` applies these to the machine,
             Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
-            Fault::ClockRate { .. } | Fault::LostAnswers { .. } => {}
+            Fault::ClockRate { .. } | Fault::LostAnswers { .. } | Fault::LateAppends { .. } => {}
             // and `set_links` applies these to the links.
             Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
             Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
@@ -376,6 +378,7 @@ impl World {
             Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
             Fault::ClockRate { .. } | Fault::LostAnswers { .. } | Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
             Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
+            Fault::LateForwarding { .. } | Fault::LateAppends { .. } => {}
         }
     }
 
@@ -385,15 +388,16 @@ impl World {
         self.active.iter().filter(move |active| active.node == id).map(|active| active.fault)
     }
 
-    /// Applies the active faults to a machine's disk, clock and responses. If two conflict, the later one wins.
+    /// Applies the active faults to a machine's disk, clock and connections. If two conflict, the later one wins.
     fn set_state(&self, machine: &Machine) {
-        let (mut speed, mut rate) = (self.plan.disk_speed, None);
+        let (mut speed, mut rate, mut peer_delay) = (self.plan.disk_speed, None, None);
         for fault in self.faults_of(machine) {
             match fault {
                 Fault::SlowDisk { sync_max, .. } => {
                     speed = DiskSpeed { sync_max, sync_min: sync_max / 4, access_max: sync_max / 10 }
                 }
                 Fault::ClockRate { thousandths, .. } => rate = Some(thousandths),
+                Fault::LateAppends { delay_max, .. } => peer_delay = Some(delay_max),
                 _ => {}
             }
         }
@@ -406,6 +410,8 @@ impl World {
             machine.pace().resume();
         }
         machine.network().lose_responses(self.faults_of(machine).any(|fault| matches!(fault, Fault::LostAnswers { .. })));
+        machine.network().delay_peer_requests(peer_delay);
+        machine.network().hold_forwarded(self.faults_of(machine).any(|fault| matches!(fault, Fault::LateForwarding { .. })));
     }
 
     fn find(&self, fault: Fault) -> Option<Machine> {
@@ -448,6 +454,14 @@ impl World {
         let (host, links) = (machine.host(), self.cut_links(|_| true));
         let is_lost = |id: &u64| links.is_cut(&host, &host_name(*id)) && !self.active.iter().any(|active| active.cuts_off(*id));
         self.roster.is_settled() && self.present().into_iter().filter(is_lost).count() > self.minority()
+    }
+
+    /// Whether a node has no fault of its own, and has a link to every node that is not cut off.
+    pub(super) fn can_relay(&self, node: u64) -> bool {
+        let (machine, links) = (self.machine(node), self.cut_links(|_| true));
+        !self.is_out(&machine)
+            && self.faults_of(&machine).all(|fault| matches!(fault, Fault::Partition { cut: Cut::Bridge, .. }))
+            && !self.reached().any(|other| links.is_cut(&machine.host(), &host_name(other)))
     }
 
     /// The links that are cut by partitions, or by flapping faults for which `is_down` holds.

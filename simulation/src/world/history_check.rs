@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use crate::check::history::{self, linearizable};
 use crate::check::index::Evidence;
+use crate::check::pipelines;
 use crate::history::{Call, Operation};
 use crate::rng::SimRng;
+use crate::workload::thin;
 
 use super::vacuity_check::Happened;
 use super::{Report, Violation, World};
@@ -23,7 +25,8 @@ impl World {
         let evidence = Evidence::new(&operations, self.plan.shards);
         history::check_all(&evidence).map_err(|(property, what)| self.violation(property, what))?;
         self.check_linearizability_sample(&evidence)?;
-        history::check_served(&operations)
+        pipelines::check_all(&operations, &self.checker.thin_writes())
+            .and_then(|()| history::check_served(&operations))
             .and_then(|()| history::check_deadlines(&operations, &self.plan.load, LATE_MAX))
             .map_err(|(property, what)| self.violation(property, what))?;
         self.check_not_vacuous(&operations, fired)
@@ -49,7 +52,8 @@ impl World {
     fn check_not_vacuous(&self, operations: &[Operation], fired: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
         let worked_for = if self.plan.load.clients > 0 { self.plan.faults_end } else { Duration::ZERO };
         let (planned, durability_checks) = (&self.plan.faults, self.checker.checked());
-        match (Happened { operations, worked_for, planned, fired, durability_checks }).why_vacuous() {
+        let forwarded = self.plan.has_thin_client().then(|| self.checker.thin_writes().forwarded());
+        match (Happened { operations, worked_for, planned, fired, durability_checks, forwarded }).why_vacuous() {
             Some(why) => Err(self.violation("H1", format!("vacuous run: {why}"))),
             None => Ok(()),
         }
@@ -60,7 +64,8 @@ impl World {
 /// check.
 fn sample<'a>(evidence: &Evidence<'a>, rng: &mut SimRng) -> Vec<&'a str> {
     let contended = contended(evidence.operations);
-    let journals = evidence.journals.keys().copied().filter(|name| !name.is_empty());
+    // The thin client's journals are many, and each has a single short-lived writer.
+    let journals = evidence.journals.keys().copied().filter(|name| !name.is_empty() && !name.starts_with(thin::JOURNAL_PREFIX));
     let (mut first, mut others): (Vec<&str>, Vec<&str>) = journals.partition(|name| contended.contains(name));
     let draw = || {
         let from = if first.is_empty() { &mut others } else { &mut first };

@@ -8,10 +8,12 @@
 //! Every shard must then serve writes and reads within a time limit, while the other clients keep working. A majority must also
 //! apply everything committed, under one leader. R14 checks that their states agree.
 //!
-//! Two things are not guaranteed:
-//! - Fairness on an overloaded node. If nodes admit one command at a time, the other clients continue for only 10 s.
-//! - Service for a client that cannot reach a leader that the other nodes can reach. Followers do not forward requests, and the
-//!   leader is not replaced for that. So the loss of responses never continues past the fault phase.
+//! In half of the runs the probe client reaches only one node, which must forward its commands. That node has no fault, and a
+//! link to every node that may lead, because a relay makes only one hop. The remaining faults may then also drop a leader's
+//! responses to clients.
+//!
+//! Fairness on an overloaded node is not guaranteed. If nodes admit one command at a time, the other clients continue for only
+//! 10 s.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +27,7 @@ use tokio::sync::oneshot;
 
 use crate::check::final_reads;
 use crate::fault::{Fault, Scheduled, Who};
+use crate::gateway::Gateway;
 use crate::site::Site;
 
 use super::{Violation, World};
@@ -60,7 +63,7 @@ impl World {
             self.note(format!("nodes that stay faulty: {out:?}"));
         }
         self.wait_until_writable()?;
-        begin.send(()).expect("the probe client waits for this signal");
+        begin.send(self.probe_site()).expect("the probe client waits for this signal");
         if self.plan.places.is_some() {
             self.stop_competing_clients(&served)?;
         }
@@ -112,14 +115,24 @@ impl World {
         }
     }
 
+    /// How the probe client reaches the cluster.
+    fn probe_site(&mut self) -> Site {
+        let relays: Vec<u64> = self.present().into_iter().filter(|id| self.can_relay(*id)).collect();
+        if !self.plan.probes_one_node() || relays.is_empty() {
+            return Site::World;
+        }
+        let node = *self.rng.pick(&relays);
+        self.note(format!("the probe client reaches only node {node}"));
+        Site::Behind(Gateway::To(node))
+    }
+
     /// Starts the probe client. Returns its start signal and a flag that it sets when it is done.
-    fn start_probe_client(&mut self) -> (oneshot::Sender<()>, Rc<Cell<bool>>) {
+    fn start_probe_client(&mut self) -> (oneshot::Sender<Site>, Rc<Cell<bool>>) {
         let served = Rc::new(Cell::new(false));
         let (begin, start_signal) = oneshot::channel();
         let (plan, history, done) = (self.plan.clone(), self.history.clone(), served.clone());
         self.sim.client(PROBE_HOST, async move {
-            start_signal.await?;
-            final_reads::serve(&plan, &Site::World, history).await;
+            final_reads::serve(&plan, &start_signal.await?, history).await;
             done.set(true);
             Ok(())
         });
@@ -170,7 +183,7 @@ impl World {
     }
 
     /// The nodes that are not cut off from a quorum.
-    fn reached(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn reached(&self) -> impl Iterator<Item = u64> {
         self.present().into_iter().filter(|id| !self.active.iter().any(|active| active.cuts_off(*id)))
     }
 }
@@ -232,6 +245,15 @@ mod tests {
         let report = crate::run(Plan { seed: 2, ..plan }, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
         assert_eq!(report.chronicle.marks.get("clients made way for the witness"), Some(&1));
+    }
+
+    #[test]
+    fn leader_that_no_client_reaches_serves_through_a_follower() {
+        let (remainder, faults_end) = (vec![Fault::LostAnswers { who: Who::Leader(0) }], Duration::from_secs(5));
+        let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::draw_of(1, 3) };
+        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        assert_eq!(report.violation, None);
+        assert_eq!(report.chronicle.marks.get("witness served through one node"), Some(&1));
     }
 
     #[test]

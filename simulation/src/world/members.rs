@@ -141,7 +141,7 @@ impl World {
     fn retry_with_fresh_spare(&mut self, order: Order) {
         let address = match &order {
             Order::Add(address) | Order::Replace(_, address) => address.clone(),
-            Order::Remove(_) | Order::HandOver => return,
+            Order::Remove(_) | Order::HandOver | Order::MoveAwayAndBack(_) => return,
         };
         let refused = self.present().into_iter().find(|id| peer_address(*id) == address);
         if let Some(id) = refused {

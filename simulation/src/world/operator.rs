@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_client::{Cairn, Error};
 use cairn_machine::NodeId;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
 use turmoil::Sim;
 
 use crate::plan::Plan;
@@ -13,12 +14,16 @@ use crate::site::Site;
 
 /// Deadline of one order.
 const ORDER_MAX: Duration = Duration::from_secs(20);
+/// The pause before each of the two transfers of [`Order::MoveAwayAndBack`], in which clients send to the current leader.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(600);
 
 /// An administrative command for the operator.
 #[derive(Clone, Debug)]
 pub(super) enum Order {
     /// Transfer the leadership of every shard.
     HandOver,
+    /// Transfer the leadership of every shard, and then transfer it to this node.
+    MoveAwayAndBack(NodeId),
     /// Add the node at this peer address.
     Add(String),
     /// Remove a node.
@@ -78,6 +83,13 @@ async fn execute(cairn: &Cairn, order: Order) -> Outcome {
     let is_hand_over = matches!(order, Order::HandOver);
     let outcome = match order {
         Order::HandOver => cluster.transfer_leader(None, None).await,
+        Order::MoveAwayAndBack(node) => {
+            sleep(TRANSFER_PAUSE).await;
+            // Continue even if only some shards have moved.
+            let _ = cluster.transfer_leader(None, None).await;
+            sleep(TRANSFER_PAUSE).await;
+            cluster.transfer_leader(None, Some(node)).await
+        }
         Order::Add(peer_address) => cluster.add(peer_address).await,
         Order::Remove(node) => cluster.remove(node).await,
         Order::Replace(lost, peer_address) => cluster.replace(lost, peer_address).await,

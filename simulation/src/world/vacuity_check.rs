@@ -1,4 +1,4 @@
-//! H1: a run fails as vacuous if too few writes were acknowledged or too few faults took effect.
+//! H1: a run fails as vacuous if too few writes were acknowledged or forwarded, or too few faults took effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,9 +6,12 @@ use std::time::Duration;
 use crate::fault::{Fault, Scheduled};
 use crate::history::Operation;
 use crate::plan::KINDS_MIN;
+use crate::workload::thin::THIN_CLIENT;
 
 /// Minimum rate of acknowledged changes under faults, per second.
 const ACKNOWLEDGED_PER_SECOND_MIN: f64 = 0.5;
+/// On average, at least one of the thin client's writes must be forwarded in this time.
+const FORWARDED_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// What happened in a run.
 pub(super) struct Happened<'a> {
@@ -22,16 +25,23 @@ pub(super) struct Happened<'a> {
     pub fired: &'a BTreeMap<&'static str, u64>,
     /// The number of durability checks of applied entries or of acknowledgements, whichever is lower.
     pub durability_checks: u64,
+    /// The number of the thin client's writes that reached the log through a relay. `None` if the run has no thin client.
+    pub forwarded: Option<u64>,
 }
 
 impl Happened<'_> {
     /// The reason why the run is vacuous, if it is.
     pub(super) fn why_vacuous(&self) -> Option<String> {
-        let Self { operations, worked_for, planned, fired, durability_checks } = self;
+        let Self { operations, worked_for, planned, fired, durability_checks, forwarded } = self;
         let is_in_time = |operation: &&Operation| operation.ended.is_some_and(|ended| ended <= *worked_for);
-        let acknowledged = operations.iter().filter(is_in_time).filter(|operation| operation.is_acknowledged()).count();
+        // The thin client's writes must not make up for real clients that are never served.
+        let counts = |operation: &&Operation| operation.is_acknowledged() && operation.client != THIN_CLIENT;
+        let acknowledged = operations.iter().filter(is_in_time).filter(counts).count();
         if (acknowledged as f64) < ACKNOWLEDGED_PER_SECOND_MIN * worked_for.as_secs_f64() {
             return Some(format!("only {acknowledged} changes were acknowledged under faults"));
+        }
+        if let Some(forwarded) = forwarded.filter(|count| *count < worked_for.as_secs() / FORWARDED_INTERVAL_MAX.as_secs()) {
+            return Some(format!("only {forwarded} writes of the thin client were forwarded"));
         }
         // Count only the faults that always take effect. In a small cluster most others find no opportunity, however busy the run
         // is.
@@ -69,7 +79,8 @@ mod tests {
     fn why(operations: &[Operation], planned: &[Fault], fired: &[(&'static str, u64)], durability_checks: u64) -> Option<String> {
         let scheduled = |fault: &Fault| Scheduled { at: Duration::ZERO, lasts: Duration::ZERO, fault: *fault };
         let (planned, fired) = (planned.iter().map(scheduled).collect::<Vec<_>>(), fired.iter().copied().collect());
-        Happened { operations, worked_for: WORKED_FOR, planned: &planned, fired: &fired, durability_checks }.why_vacuous()
+        Happened { operations, worked_for: WORKED_FOR, planned: &planned, fired: &fired, durability_checks, forwarded: None }
+            .why_vacuous()
     }
 
     #[test]
@@ -78,6 +89,18 @@ mod tests {
         assert!(why(&acknowledged(29, 60), &[], &[], 1).is_some());
         assert!(why(&acknowledged(300, 61), &[], &[], 1).is_some(), "these were acknowledged after the fault phase");
         assert!(why(&acknowledged(30, 60), &[], &[], 0).is_some());
+    }
+
+    #[test]
+    fn thin_client_must_be_forwarded_and_does_not_count_as_a_real_client() {
+        let why = |client, forwarded| {
+            let operations: Vec<_> = acknowledged(30, 60).into_iter().map(|it| Operation { client, ..it }).collect();
+            let (operations, fired) = (&operations, &BTreeMap::new());
+            Happened { operations, worked_for: WORKED_FOR, planned: &[], fired, durability_checks: 1, forwarded }.why_vacuous()
+        };
+        assert_eq!(why(1, Some(4)), None);
+        assert!(why(1, Some(3)).expect("vacuous").contains("forwarded"));
+        assert!(why(THIN_CLIENT, Some(30)).expect("vacuous").contains("only 0 changes"));
     }
 
     #[test]

@@ -3,12 +3,13 @@
 //!
 //! Peers use gRPC. A connection carries HTTP/2 frames (RFC 9113, section 4.1), and the data of each stream is a sequence of
 //! length-prefixed messages. No other response decodes as an append acknowledgement. The stream's first request supplies the
-//! shard and the ballot. Heartbeat responses have a different format and are ignored.
+//! shard and the ballot. Heartbeat responses have a different format and are ignored. So is a forwarding connection,
+//! which is recognized by the batch of commands in its first message.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
-use cairn_machine::ShardId;
+use cairn_machine::{Batch, ShardId};
 use cairn_node::EntryId;
 use cairn_raft::proto::append_reply::Outcome;
 use cairn_raft::proto::{AppendReply, AppendRequest};
@@ -40,6 +41,15 @@ pub(crate) struct PeerConnection {
     responses: Messages,
     /// The shard and the leader's ballot of each append stream.
     streams: BTreeMap<u32, (ShardId, Ballot)>,
+    /// `None` until the first request.
+    is_forwarding: Option<bool>,
+}
+
+/// The part of a forwarding request that identifies it.
+#[derive(Message)]
+struct ForwardRequest {
+    #[prost(bytes = "bytes", tag = "2")]
+    batch: Bytes,
 }
 
 impl PeerTap {
@@ -50,15 +60,28 @@ impl PeerTap {
     /// Starts tapping a newly accepted connection.
     pub(crate) fn accepted(&self) -> PeerConnection {
         let requests = Messages { preface_bytes: PREFACE_BYTES, ..Messages::default() };
-        PeerConnection { tap: self.clone(), requests, responses: Messages::default(), streams: BTreeMap::new() }
+        PeerConnection {
+            tap: self.clone(),
+            requests,
+            responses: Messages::default(),
+            streams: BTreeMap::new(),
+            is_forwarding: None,
+        }
     }
 }
 
 impl PeerConnection {
+    /// Whether the connection is known to carry forwarded commands.
+    pub(crate) fn is_forwarding(&self) -> bool {
+        self.is_forwarding == Some(true)
+    }
+
     /// Feeds bytes received from the peer.
     pub(crate) fn on_request_bytes(&mut self, bytes: &[u8]) {
         for (stream, message) in self.requests.take(bytes) {
-            if !self.streams.contains_key(&stream)
+            let holds_batch = || ForwardRequest::decode(message.clone()).is_ok_and(|it| Batch::decode(&it.batch).is_ok());
+            if !*self.is_forwarding.get_or_insert_with(holds_batch)
+                && !self.streams.contains_key(&stream)
                 && let Ok(append) = AppendRequest::decode(message)
                 && let Ok(shard) = u16::try_from(append.shard)
                 && let Some(ballot) = append.ballot
