@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use cairn_api::v1::{self, journal_client::JournalClient};
 
 use crate::support::{Cluster, Process, RunResult, cairn, wait_for, without_settings};
 use crate::{ClusterDir, Load, serialize_tests};
@@ -146,6 +147,31 @@ fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
         }
         assert!(client.run(&endpoints, &["snapshot", "load", "Pigeon.App"]).ok() == sample, "the snapshot is intact");
     }
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn thin_client_is_redirected_while_the_leader_cannot_take_forwarded_commands() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    assert_eq!(cluster.stop_node(1), Some(0));
+    cluster.start_node_with(1, Build::Current.command());
+    wait_until_healthy(&cluster);
+    let upgraded = format!("http://{}", cluster.endpoints.split(',').next().expect("three endpoints"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    // One journal in each shard. The balancer does not leave both to one node.
+    let redirect = wait_for("a write meets a released leader", || {
+        ["a", "order-600"].into_iter().find_map(|persistence_id| {
+            let check = v1::WriteRequest { persistence_id: persistence_id.to_owned(), after: Some(0), ..Default::default() };
+            let written =
+                runtime.block_on(async { JournalClient::connect(upgraded.clone()).await.expect("connects").write(check).await });
+            let failure = v1::Failure::from_status(&written.err()?).expect("is a node's failure");
+            assert_eq!(failure.applied(), v1::Applied::No);
+            failure.leader
+        })
+    });
+    assert!(redirect.node_id != 1 && cluster.endpoints.contains(&redirect.client_address), "{redirect:?}");
 }
 
 /// Appends numbered events with the released client until `stop`. Every append must succeed.
