@@ -84,7 +84,7 @@ impl Cluster {
     pub async fn status_of(&self, member: NodeId) -> Result<StatusResponse, Error> {
         let attempt = |node: Arc<Node>| async move { node.status_of(member).await };
         let status = self.client.router().call(&self.target, Effect::Read, self.client.deadline(), attempt).await?;
-        if status.node_id != member.0 {
+        if status.node_id != member.0 || status.version.starts_with("0.1.") {
             let (id, version) = (status.node_id, status.version);
             return Err(Error::Unavailable { message: format!("node {id} (version {version}) does not relay status requests") });
         }
