@@ -74,12 +74,21 @@ async fn stores_every_write_once_while_leaders_change(endpoint: &str) {
         progress().await;
     }
     is_over.store(true, Ordering::Relaxed);
+    let mut total = 0;
     for (index, writer) in writers.into_iter().enumerate() {
         let expected = (1..=writer.await.unwrap()).map(|number| number.to_string().into_bytes());
         let recovered = cairn.journal(format!("writer-{index}")).unwrap().recover().start().await.unwrap();
         let events = recovered.events.collect_all().await.unwrap();
         assert!(events.iter().map(|stored| stored.event.payload.bytes.to_vec()).eq(expected), "writer {index}");
+        let newest = cairn.journal(format!("writer-{index}")).unwrap().read(..).last(1).start().collect_all().await.unwrap();
+        assert_eq!(newest, events[events.len() - 1..]);
+        total += events.len();
     }
+    let mut subscription = cairn.subscribe().current().start();
+    for _ in 0..total {
+        subscription.next().await.unwrap().expect("has every event");
+    }
+    assert!(subscription.next().await.unwrap().is_none());
 }
 
 #[tokio::test]
@@ -90,4 +99,22 @@ async fn client_writes_through_a_tunnel() {
 #[tokio::test]
 async fn client_writes_through_a_tunnel_at_the_address_of_another_member() {
     stores_every_write_once_while_leaders_change(&client_address(1)).await;
+}
+
+#[tokio::test]
+async fn client_writes_to_its_own_cluster_when_another_one_has_the_advertised_addresses() {
+    let own = Cluster::of_founders(3, 2).await;
+    let other = Cluster::of_founders_with(3, 2, |_| Disk::memory(), |settings| settings.cluster.id = uuid::Uuid::max()).await;
+    let (tunnel, local) = (own.network.clone(), other.network.clone());
+    let connector = move |address: String| {
+        let (network, address) =
+            if address == "tunnel:1" { (tunnel.clone(), client_address(3)) } else { (local.clone(), address) };
+        async move { network.connect(&address).await }
+    };
+    let cairn = Cairn::builder().endpoints(["tunnel:1"]).connector(connector).build().unwrap();
+    // One journal in each shard.
+    for id in ["a", "order-600"] {
+        cairn.journal(id).unwrap().claim().await.unwrap().append("own").await.unwrap();
+        assert_eq!((own.payloads(1, id).await.len(), other.payloads(1, id).await.len()), (1, 0));
+    }
 }
