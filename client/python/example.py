@@ -1,5 +1,6 @@
 """Appends, handles a conflict, reads backward and subscribes. Usage: python example.py HOST:PORT"""
 
+import math
 import sys
 import time
 import uuid
@@ -72,7 +73,7 @@ def main(address: str) -> None:
                 print("received", received.event.event.sequence_number, received.event.event.payload.data.decode())
             subscription.offset = message.offset  # A retry resumes here.
 
-    retrying(subscribe)
+    retrying(subscribe, math.inf)  # A subscription outlives any number of failures.
 
 
 if __name__ == "__main__":

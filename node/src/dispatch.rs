@@ -2,14 +2,13 @@
 
 use std::collections::VecDeque;
 
-use cairn_api::v1::{Failure, Reason};
-use cairn_api::{FORWARD_METADATA, SHARDS_METADATA};
+use cairn_api::v1::Failure;
 use cairn_machine::{Command, Refusal, TooMany};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
 
 use crate::admission::Admitted;
+use crate::forwarding::Routing;
 use crate::outcome::Outcome;
 use crate::proposer::{CommandPermits, Item, Responses, Submission, Ticket};
 use crate::rpc_error::{self, RETRY_SOON};
@@ -17,32 +16,6 @@ use crate::shards::{Core, Shard};
 
 /// Limit on atomic write outcomes per response message. Each may carry an error text.
 pub(crate) const OUTCOMES_MAX: usize = 4096;
-
-/// What happens to a caller's commands for a shard that another node leads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Routing {
-    Forward,
-    /// They fail with the leader's address.
-    Redirect,
-}
-
-impl Routing {
-    /// The routing that an RPC asks for.
-    pub(crate) fn of(metadata: &MetadataMap) -> Result<Self, Failure> {
-        match metadata.get(FORWARD_METADATA).map(|value| value.as_bytes()) {
-            Some(value) if value.eq_ignore_ascii_case(b"true") => Ok(Self::Forward),
-            Some(value) if value.eq_ignore_ascii_case(b"false") => Ok(Self::Redirect),
-            Some(_) => Err(Failure::new(Reason::Invalid, format!("metadata {FORWARD_METADATA}: must be `true` or `false`"))),
-            None if metadata.contains_key(SHARDS_METADATA) => Ok(Self::Redirect),
-            None => Ok(Self::Forward),
-        }
-    }
-
-    /// Whether commands for the shard are forwarded right now.
-    pub(crate) fn forwards(self, shard: &Shard) -> bool {
-        self == Self::Forward && !shard.group.is_leader()
-    }
-}
 
 /// A command of a stream, with the id of its response.
 pub(crate) fn item(request_id: u64, command: Command) -> Item {
@@ -121,7 +94,7 @@ impl Core {
     {
         let shard = self.shard_of(command.persistence_id());
         let outcome = async {
-            if routing.forwards(shard) {
+            if routing.forwards(&shard.group) {
                 let (sender, outcome) = oneshot::channel();
                 let mut sender = Some(sender);
                 // The caller may be gone.

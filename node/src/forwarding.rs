@@ -5,12 +5,13 @@
 //!
 //! Invariants
 //! - A command is sent at most once, and over one hop. If its response is lost, its outcome is unknown.
-//! - Commands reach the log in the order in which they were forwarded. A stream is bound to a leader's term, so a delayed command
+//! - Commands reach the leader's proposer in the order in which they were forwarded. A stream is bound to a leader's term, so a delayed command
 //!   cannot be proposed after one that went to a later leader. Within a term, a new stream closes its predecessor before it
 //!   carries a command.
 
 mod channels;
 mod relay;
+mod routing;
 mod service;
 mod upstream;
 mod wire;
@@ -18,4 +19,5 @@ mod wire;
 pub(crate) use channels::Channels;
 pub(crate) use relay::ShardRelay;
 pub use relay::{Relay, Respond, WrapRelay};
+pub(crate) use routing::Routing;
 pub(crate) use service::{CoreSlot, routes};

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use crate::dispatch::Routing;
+use crate::forwarding::Routing;
 use crate::memory::{ResponseStream, framed_response};
 use crate::outcome::Outcome;
 use crate::shards::Core;

@@ -19,7 +19,7 @@ use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::admission::{Admission, InFlight};
 use crate::clock::Clock;
-use crate::forwarding::{Channels, Relay};
+use crate::forwarding::{Channels, Relay, Routing};
 use crate::health::disk_space::DiskState;
 use crate::memory::Budget;
 use crate::proposer::Proposer;
@@ -138,10 +138,18 @@ impl Shard {
         }
     }
 
-    /// Waits until the commands that this node has forwarded have reached the leader, or never can.
-    pub(crate) async fn flush_forwarded(&self, deadline: Instant) -> Result<(), Failure> {
-        let flushed = tokio::time::timeout_at(deadline, self.relay.flush()).await;
-        flushed.map_err(|_| Failure::new(Reason::Unavailable, "timed out waiting for forwarded commands to reach the leader"))?
+    /// Like [`Self::freshen`]. A read that waits for commits also waits for the commands that this node is still forwarding.
+    pub(crate) async fn freshen_after_commands(
+        &self,
+        awaits: Awaits,
+        routing: Routing,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        if awaits == Awaits::Commit && routing == Routing::Forward {
+            let late = |_| Failure::new(Reason::Unavailable, "timed out waiting for forwarded commands to reach the leader");
+            tokio::time::timeout_at(deadline, self.relay.flush()).await.map_err(late)??;
+        }
+        self.freshen(awaits, deadline).await
     }
 
     /// Fails while this node waits to join the shard, because its empty state says nothing about any journal.

@@ -24,6 +24,9 @@ use crate::rpc_error;
 use crate::service::cluster_status;
 use crate::shards::{Core, Shard};
 
+/// A shorter message is decoded in well under a millisecond.
+const LARGE_BYTES: usize = 32 * 1024;
+
 /// Filled once the node's shards are open. The peer port is served before that.
 pub(crate) type CoreSlot = Arc<OnceLock<Weak<Core>>>;
 
@@ -111,7 +114,13 @@ impl Downstream {
                 biased;
                 Some(responses) = self.responses.recv() => self.queue(responses),
                 request = self.requests.message() => match request? {
-                    Some(request) => self.submit(&request)?,
+                    Some(request) => {
+                        self.submit(&request)?;
+                        // A run of large messages must not keep Raft from its turn.
+                        if request.batch.len() >= LARGE_BYTES {
+                            tokio::task::yield_now().await;
+                        }
+                    }
                     None => return Ok(None),
                 },
             }

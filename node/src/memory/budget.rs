@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::Failure;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -28,6 +29,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Budget {
     requests: Arc<Pool>,
     responses: Arc<Pool>,
+    /// Limits the part of `responses` that [scans](Account::reserve_scan) reserve.
+    scans: Arc<Pool>,
     /// The part of `responses` that waits for clients, not for the state store.
     unsent: AtomicUsize,
     watchlist: Mutex<Watchlist>,
@@ -54,6 +57,7 @@ struct Connection {
     budget: Arc<Budget>,
     requests: Arc<Pool>,
     responses: Arc<Pool>,
+    scans: Arc<Pool>,
     unsent: AtomicUsize,
     written: AtomicU64,
     close: CancellationToken,
@@ -62,6 +66,7 @@ struct Connection {
 /// Bytes of a connection and of its node, returned on drop.
 pub(crate) struct Reservation {
     _leases: [Lease; 2],
+    _scan: Option<[Lease; 2]>,
 }
 
 /// The memory of a response that has not been sent.
@@ -71,11 +76,24 @@ pub(crate) struct Charge {
     bytes: usize,
 }
 
+impl Reservation {
+    fn of(leases: [Lease; 2]) -> Self {
+        Self { _leases: leases, _scan: None }
+    }
+}
+
+/// Whether unsent responses keep readers waiting. Otherwise the waiters are only queueing for the state store.
+fn is_clogged(pool: &Pool, unsent: &AtomicUsize) -> bool {
+    let unsent_max = (pool.limit() / 4 * 3).min(pool.limit() - MESSAGE_BYTES_MAX);
+    unsent.load(Ordering::Relaxed) > unsent_max && pool.is_short()
+}
+
 impl Budget {
     pub(crate) fn new(bytes: usize, metrics: &Metrics) -> Arc<Self> {
         Arc::new(Self {
             requests: Pool::new(bytes / 4, Some(metrics.request_buffer_bytes.clone())),
             responses: Pool::new(bytes / 2, Some(metrics.response_buffer_bytes.clone())),
+            scans: Pool::new(bytes / 8, None),
             unsent: AtomicUsize::new(0),
             watchlist: Mutex::default(),
         })
@@ -92,6 +110,7 @@ impl Budget {
             budget: Arc::clone(self),
             requests: Pool::new(self.requests.limit() / 4 * 3, None),
             responses: Pool::new(self.responses.limit() / 2, None),
+            scans: Pool::new(self.scans.limit() / 2, None),
             unsent: AtomicUsize::new(0),
             written: AtomicU64::new(0),
             close,
@@ -114,14 +133,14 @@ impl Budget {
             return;
         }
         watchlist.checked_at = Some(now);
-        let is_node_short = self.responses.is_short();
+        let is_node_clogged = is_clogged(&self.responses, &self.unsent);
         for watched in &mut watchlist.connections {
             let Some(connection) = watched.connection.upgrade() else { continue };
             let (written, unsent) = (connection.written.load(Ordering::Relaxed), connection.unsent.load(Ordering::Relaxed));
             if unobserved > STALL_MAX / 2 || unsent < STALL_BYTES || written - watched.written >= STALL_BYTES as u64 {
                 (watched.written, watched.since) = (written, now);
             } else if now - watched.since >= STALL_MAX
-                && (is_node_short || connection.responses.is_short())
+                && (is_node_clogged || is_clogged(&connection.responses, &connection.unsent))
                 && !connection.close.is_cancelled()
             {
                 tracing::warn!(unsent_bytes = unsent, "memory is short; closing a connection that does not read its responses");
@@ -141,15 +160,23 @@ impl Account {
         let (own, node) = (&self.0.requests, &self.0.budget.requests);
         let take = |pool: &Arc<Pool>| pool.try_take(bytes, if bytes > SMALL_REQUEST_BYTES { pool.limit() / 8 } else { 0 });
         let leases = take(own).and_then(|own| Some([own, take(node)?]));
-        leases
-            .map(|leases| Reservation { _leases: leases })
-            .ok_or_else(|| Failure::overloaded("request bytes in memory", RETRY_LATER))
+        leases.map(|leases| Reservation::of(leases)).ok_or_else(|| Failure::overloaded("request bytes in memory", RETRY_LATER))
     }
 
     /// Waits for the memory to build a response of at most `bytes`.
     pub(crate) async fn reserve_response(&self, bytes: usize) -> Reservation {
         let own = self.wait_for(&self.0.responses, bytes).await;
-        Reservation { _leases: [own, self.wait_for(&self.0.budget.responses, bytes).await] }
+        Reservation::of([own, self.wait_for(&self.0.budget.responses, bytes).await])
+    }
+
+    /// Like [`Self::reserve_response`], for a page of old events by position. Those are slow to read, so they queue separately
+    /// for a quarter of the share, and never hold up recoveries or subscribers at the tail.
+    pub(crate) async fn reserve_scan(&self, bytes: usize) -> Reservation {
+        let (own, node) = (&self.0, &self.0.budget);
+        // The connection's pools come first, so that a stalled one holds nothing of the node's.
+        let (own_scan, own) = (self.wait_for(&own.scans, bytes).await, self.wait_for(&own.responses, bytes).await);
+        let (node_scan, node) = (self.wait_for(&node.scans, bytes).await, self.wait_for(&node.responses, bytes).await);
+        Reservation { _leases: [own, node], _scan: Some([own_scan, node_scan]) }
     }
 
     /// Like [`Self::reserve_response`], for a call that has a deadline.
@@ -174,7 +201,7 @@ impl Account {
     /// Charges a response that already exists. It never waits, so that a write is acknowledged however many readers there are.
     pub(crate) fn charge(&self, bytes: usize) -> Charge {
         let pools = [&self.0.responses, &self.0.budget.responses];
-        let reservation = Reservation { _leases: pools.map(|pool| pool.force(bytes)) };
+        let reservation = Reservation::of(pools.map(|pool| pool.force(bytes)));
         self.0.unsent.fetch_add(bytes, Ordering::Relaxed);
         self.0.budget.unsent.fetch_add(bytes, Ordering::Relaxed);
         if pools.iter().any(|pool| pool.used() > pool.limit()) {
@@ -241,8 +268,8 @@ mod tests {
         let [(greedy, _), (other, _)] = connections();
         let _requests: Vec<_> = std::iter::from_fn(|| greedy.reserve_request(SMALL_REQUEST_BYTES).ok()).collect();
         let _responses: Vec<_> = std::iter::from_fn(|| greedy.reserve_response(MIB).now_or_never()).collect();
-        assert!(other.reserve_request(cairn_api::MESSAGE_BYTES_MAX).is_ok());
-        assert!(other.reserve_response(cairn_api::MESSAGE_BYTES_MAX).now_or_never().is_some());
+        assert!(other.reserve_request(MESSAGE_BYTES_MAX).is_ok());
+        assert!(other.reserve_response(MESSAGE_BYTES_MAX).now_or_never().is_some());
     }
 
     #[tokio::test]
@@ -266,6 +293,24 @@ mod tests {
             assert!(second >= STALL_MAX.as_secs() || !stalled.1.is_cancelled());
         }
         assert_eq!([stalled, slow, idle, waiting].map(|(_, close)| close.is_cancelled()), [true, false, false, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn paused_reader_is_not_closed_because_other_readers_queue_for_the_state_store() {
+        let [paused, first, second] = connections();
+        let _unsent = paused.0.charge(MIB);
+        let _reading = (first.0.reserve_response(63 * MIB).await, second.0.reserve_response(63 * MIB).await);
+        assert!(tokio::time::timeout(STALL_MAX * 5, paused.0.reserve_response(4 * MIB)).await.is_err());
+        assert!(!paused.1.is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn queued_scans_do_not_hold_up_other_reads() {
+        let accounts: [_; 8] = connections();
+        let scans = accounts.iter().cycle().take(1_000).map(|(account, _)| Box::pin(account.reserve_scan(4 * MIB)));
+        let mut scans: Vec<_> = scans.collect();
+        let _granted: Vec<_> = scans.iter_mut().filter_map(|scan| scan.now_or_never()).collect();
+        assert!(accounts.iter().all(|(account, _)| account.reserve_response(4 * MIB).now_or_never().is_some()));
     }
 
     #[tokio::test]

@@ -239,7 +239,7 @@ impl Cursor<'_> {
                 return Ok(());
             }
             self.core.read_budgets.follows.wait().await;
-            let memory = sink.reserve(PAGE_MEMORY_BYTES).await?;
+            let memory = sink.reserve_shard_page(self.shard.newest_position().0.saturating_sub(self.followed_to.0)).await?;
             let bytes_max = sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
             let (content, next, is_at_end) = self.page(bytes_max).await?;
             drop(memory);

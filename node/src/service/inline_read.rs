@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::stream::{End, Outlet};
 use super::{recover, replay};
-use crate::dispatch::Routing;
+use crate::forwarding::Routing;
 use crate::memory::{Account, Reservation};
 use crate::shards::{Awaits, Core, Shard};
 

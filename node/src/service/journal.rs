@@ -11,7 +11,7 @@ use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Framed, command, deadline, follow, pipeline, recover, replay, respond, respond_with_stream};
-use crate::dispatch::Routing;
+use crate::forwarding::Routing;
 use crate::memory::{Account, account_of, requests_of};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
@@ -53,7 +53,7 @@ impl Journal for JournalService {
     }
 
     async fn highest(&self, request: Request<v1::HighestRequest>) -> Result<Response<v1::HighestResponse>, Status> {
-        let deadline = deadline(&self.core, request.metadata());
+        let (deadline, routing) = (deadline(&self.core, request.metadata()), Routing::of(request.metadata()));
         let outcome = async {
             let read = ReadHighest::try_from(request.into_inner())?;
             let shard = self.core.shard_of(&read.persistence_id);
@@ -61,7 +61,7 @@ impl Journal for JournalService {
                 let permit = self.core.waiting_read_permit(&self.core.waiting_reads, shard)?;
                 self.core.wait_for_number(permit, &read.persistence_id, number, deadline).await?;
             } else {
-                shard.freshen((&read).into(), deadline).await?;
+                shard.freshen_after_commands((&read).into(), routing?, deadline).await?;
             }
             shard.highest(&read).await
         };
@@ -117,8 +117,8 @@ async fn list(core: &Core, account: &Account, list: List, deadline: tokio::time:
         try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
     }
     let after = (!list.after.is_empty()).then(|| PersistenceId::new(list.after)).transpose()?;
-    let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let _listing = core.read_budgets.listing_permit(deadline).await?;
+    let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let limit = list.limit as usize;
     let shard_limit = limit.min(2 * limit / core.shards.len() + SHARD_JOURNALS_SPARE);
     let mut journals = Vec::new();

@@ -32,7 +32,8 @@ use tonic::Status;
 use super::inline_read::InlineRead;
 use crate::admission::pipeline_window::Window;
 use crate::admission::stream_permits::{Permit, PermitPool};
-use crate::dispatch::{self, OUTCOMES_MAX, Routing};
+use crate::dispatch::{self, OUTCOMES_MAX};
+use crate::forwarding::Routing;
 use crate::memory::{Charge, Requests, ResponseStream};
 use crate::outcome::Outcome;
 use crate::proposer::{Item, Responses, Ticket};
@@ -261,18 +262,11 @@ impl Inbound {
     }
 
     fn read(&self, shard: ShardId, awaits: Awaits, reads: Vec<(u64, ReadHighest)>) {
-        let core = Arc::clone(&self.core);
-        let needs_flush = self.routing == Routing::Forward && awaits == Awaits::Commit;
+        let (core, routing) = (Arc::clone(&self.core), self.routing);
         self.spawn_reads(async move {
             let shard = &core.shards[usize::from(shard.0)];
             let deadline = Instant::now() + core.settings.request_deadline();
-            let fresh = async {
-                if needs_flush {
-                    shard.flush_forwarded(deadline).await?;
-                }
-                shard.freshen(awaits, deadline).await
-            };
-            let fresh = fresh.await;
+            let fresh = shard.freshen_after_commands(awaits, routing, deadline).await;
             let mut ready = Vec::with_capacity(reads.len());
             for (request_id, read) in reads {
                 ready.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), highest(shard, &read, &fresh).await));
@@ -307,7 +301,7 @@ impl Inbound {
     }
 
     fn submit(&self, shard: &Shard, items: VecDeque<Item>) {
-        if !self.routing.forwards(shard) {
+        if !self.routing.forwards(&shard.group) {
             return self.core.submit(shard, items, None, &self.responses);
         }
         let ready = self.reads.clone();

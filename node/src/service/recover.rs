@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::replay::{self, Range};
 use super::snapshots;
 use super::stream::{End, Outlet, ResponseStream, produce};
-use crate::dispatch::Routing;
+use crate::forwarding::Routing;
 use crate::rpc_error::{self, RETRY_SOON};
 use crate::shards::{Core, Shard};
 
@@ -101,7 +101,7 @@ async fn claim(
 
 /// Decides whether the next claim is forwarded. If so, catches up first, so that the claim starts from a current head.
 pub(super) async fn prepare_claim(core: &Core, shard: &Shard, routing: Routing, deadline: Instant) -> Result<Routing, Failure> {
-    if routing.forwards(shard) {
+    if routing.forwards(&shard.group) {
         return core.barrier_of_member(shard, deadline).await.map(|()| Routing::Forward);
     }
     core.may_propose(shard).map(|()| Routing::Redirect)

@@ -15,7 +15,7 @@ use cairn_machine::{Command, Invalid, SaveSnapshot, SnapshotChunk, SnapshotData,
 use rand::Rng;
 use tokio::time::Instant;
 
-use crate::dispatch::Routing;
+use crate::forwarding::Routing;
 use crate::memory::Requests;
 use crate::rpc_error;
 use crate::shards::Core;

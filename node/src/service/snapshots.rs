@@ -108,8 +108,8 @@ async fn list(
 ) -> Result<v1::ListSnapshotsResponse, Failure> {
     let shard = core.shard_of(&list.persistence_id);
     let _permit = core.fresh_replay_permit(&list.persistence_id, list.freshness, deadline).await?;
-    let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let _listing = core.read_budgets.listing_permit(deadline).await?;
+    let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let mut listed = SnapshotList::default();
     let mut from = Some(list.criteria.sequence_number_min);
     while let Some(start) = from {

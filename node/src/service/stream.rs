@@ -27,6 +27,9 @@ const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 /// The most memory that reading a page of events takes: a page may consist of one event of the largest size.
 pub(super) const PAGE_MEMORY_BYTES: usize = ATOMIC_WRITE_BYTES_MAX + 256 * 1024;
 
+/// A subscriber this close to the newest position is usually served from the memtable.
+const TAIL_POSITIONS: u64 = 4_096;
+
 /// A producer's end of a stream. Holds the stream's permit.
 pub(crate) struct Sink<T> {
     frames: mpsc::Sender<Bytes>,
@@ -65,8 +68,7 @@ pub(crate) trait Outlet<T>: Send {
 
 impl<T: ServiceMessage> Outlet<T> for Sink<T> {
     async fn reserve(&self, bytes: usize) -> Result<Reservation, End> {
-        let slots = if self.account.is_tight() { READY_MAX } else { 1 };
-        drop(self.wait_for_reader(self.frames.reserve_many(slots)).await?);
+        self.wait_for_slot().await?;
         Ok(self.account.reserve_response(bytes).await)
     }
 
@@ -80,6 +82,20 @@ impl<T: ServiceMessage> Outlet<T> for Sink<T> {
 }
 
 impl<T: ServiceMessage> Sink<T> {
+    /// Like [`Outlet::reserve`], for a page of a shard whose reader is `behind` positions from the newest.
+    pub(crate) async fn reserve_shard_page(&self, behind: u64) -> Result<Reservation, End> {
+        if behind <= TAIL_POSITIONS {
+            return self.reserve(PAGE_MEMORY_BYTES).await;
+        }
+        self.wait_for_slot().await?;
+        Ok(self.account.reserve_scan(PAGE_MEMORY_BYTES).await)
+    }
+
+    async fn wait_for_slot(&self) -> Result<(), End> {
+        let slots = if self.account.is_tight() { READY_MAX } else { 1 };
+        self.wait_for_reader(self.frames.reserve_many(slots)).await.map(drop)
+    }
+
     /// Sends a message, waiting for buffer space.
     pub(crate) async fn send(&self, message: T) -> Result<(), End> {
         let frame = self.account.frame(&message);

@@ -7,7 +7,7 @@ use cairn_api::v1::streams_server::Streams;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Framed, deadline, read, respond, respond_with_stream, save_snapshot, subscribe};
-use crate::dispatch::Routing;
+use crate::forwarding::Routing;
 use crate::memory::requests_of;
 use crate::shards::Core;
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::follow::{
     Due, EMPTY_POLL_PAUSE, POLL_PAUSE, SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX, confirm_leader_contact, next_progress,
 };
-use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce};
+use super::stream::{End, Outlet, ResponseStream, Sink, produce};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -136,7 +136,7 @@ impl Subscriber<'_> {
         let budget = &self.core.read_budgets.follows;
         budget.wait().await;
         let (position, opened_at) = (self.cursor.position(), self.cursor.opened_at());
-        let _memory = self.sink.reserve(PAGE_MEMORY_BYTES).await?;
+        let _memory = self.sink.reserve_shard_page(shard.newest_position().0.saturating_sub(position.0)).await?;
         let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
         // The store does not count what a message adds to each event. That gets the same limit again.
         let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
