@@ -401,7 +401,7 @@ mod tests {
     fn hinted_leader_is_included_in_discovery() {
         let mut map = ShardMap::new(Vec::new());
         map.learn(&status(1, 1, 1)).unwrap();
-        map.hint(ShardId(0), "node-4:1");
+        map.hint(ShardId(0), NodeId(4), "node-4:1");
         assert_eq!(map.addresses(), ["node-1:1", "node-2:1", "node-3:1", "node-4:1"]);
     }
 }

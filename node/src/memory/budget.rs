@@ -160,7 +160,7 @@ impl Account {
         let (own, node) = (&self.0.requests, &self.0.budget.requests);
         let take = |pool: &Arc<Pool>| pool.try_take(bytes, if bytes > SMALL_REQUEST_BYTES { pool.limit() / 8 } else { 0 });
         let leases = take(own).and_then(|own| Some([own, take(node)?]));
-        leases.map(|leases| Reservation::of(leases)).ok_or_else(|| Failure::overloaded("request bytes in memory", RETRY_LATER))
+        leases.map(Reservation::of).ok_or_else(|| Failure::overloaded("request bytes in memory", RETRY_LATER))
     }
 
     /// Waits for the memory to build a response of at most `bytes`.

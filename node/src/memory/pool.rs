@@ -55,7 +55,7 @@ impl Pool {
     }
 
     /// Takes bytes if they fit and no one is waiting. Otherwise joins the queue.
-    pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Result<Lease, oneshot::Receiver<Lease>> {
+    pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Result<Lease, Box<oneshot::Receiver<Lease>>> {
         let mut state = self.lock();
         while state.waiters.front().is_some_and(|(_, waiter)| waiter.is_closed()) {
             state.waiters.pop_front();
@@ -68,7 +68,7 @@ impl Pool {
         drop(state);
         // A cancelled waiter may have blocked those behind it.
         self.release(0);
-        Err(granted)
+        Err(Box::new(granted))
     }
 
     /// An empty pool grants any size. Otherwise an oversized waiter would block the queue permanently.
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     fn queued(pool: &Arc<Pool>, bytes: usize) -> oneshot::Receiver<Lease> {
-        pool.take(bytes).err().expect("must wait")
+        *pool.take(bytes).err().expect("must wait")
     }
 
     #[test]
