@@ -29,6 +29,7 @@ use write_back::WriteBack;
 
 mod blob_gc;
 mod compaction;
+mod descriptors;
 mod drop_keyspace;
 mod integrity;
 mod raw_seek;
@@ -78,7 +79,7 @@ pub struct FjallSettings {
     pub moved_at_once_bytes_max: u64,
     /// Whether new keyspaces compress their SSTs with LZ4. Compression saves space and costs CPU time.
     pub is_compressed: bool,
-    /// The maximum number of cached file descriptors.
+    /// The maximum number of cached file descriptors. At most an eighth of the open file limit is used.
     pub open_files_max: usize,
 }
 
@@ -179,7 +180,7 @@ impl FjallEngine {
         crate::fs::create_private_dir(dir).map_err(|error| open_error(dir, &error.into()))?;
         let opened = Database::builder(dir)
             .cache_size(settings.cache_bytes)
-            .max_cached_files(Some(settings.open_files_max))
+            .max_cached_files(Some(settings.cached_files()))
             .with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(blob_gc::relocate::FilterFactory))))
             .worker_threads(1)
             .manual_journal_persist(true)

@@ -71,6 +71,11 @@ pub trait Fs: Send + Sync + std::fmt::Debug + 'static {
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Opens a file.
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
+    /// Like [`File::read_at`], for a file that is not open. The real file system holds a descriptor only during the system calls,
+    /// so waiting callers use none.
+    async fn read_once(&self, path: &Path, offset: u64, len: usize) -> io::Result<Bytes> {
+        self.open(path, OpenMode::Read).await?.read_at(offset, len).await
+    }
     /// Lists the names in a directory, sorted. Names that are not valid Unicode are omitted.
     async fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Removes a file.

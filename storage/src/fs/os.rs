@@ -85,6 +85,10 @@ impl Fs for OsFs {
         Ok(Arc::new(OsFile { file: Arc::new(file), path: path.to_owned(), fs: self.clone() }))
     }
 
+    async fn read_once(&self, path: &Path, offset: u64, len: usize) -> io::Result<Bytes> {
+        self.run("read", path, move |path| read_full(&fs::File::open(path)?, offset, len)).await
+    }
+
     async fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.run("list", dir, |dir| {
             let mut names = Vec::new();

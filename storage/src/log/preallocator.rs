@@ -23,9 +23,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::error::LogError;
 use super::high_water_mark::{HighWaterMark, LastFile};
-use super::settings::LogSettings;
-use super::state::{SegmentFiles, Shared, Spare, State};
-use crate::fs::{Fs, OpenMode};
+use super::segment_files::SegmentFiles;
+use super::state::{Shared, Spare, State};
+use crate::fs::OpenMode;
 
 /// Zeros are written and synced in steps of this size, so that the writer's syncs never wait behind a whole file.
 const FILL_BYTES: usize = 1 << 20;
@@ -108,7 +108,7 @@ impl Preallocator {
                     }
                     Ok(())
                 }
-                Task::Remove { files, .. } => self.remove(&files.path).await,
+                Task::Remove { files, .. } => self.remove(files).await,
                 Task::Recycle { number, files, .. } => self.recycle(*number, files).await,
                 Task::Create { number } => self.create(*number).await,
             };
@@ -193,7 +193,12 @@ impl Preallocator {
         tokio::time::sleep(RETRY_AFTER).await;
     }
 
-    async fn remove(&self, path: &Path) -> Result<(), TaskError> {
+    async fn remove(&self, files: &Arc<SegmentFiles>) -> Result<(), TaskError> {
+        // Readers that still hold the segment can no longer open it afterwards.
+        if Arc::strong_count(files) > 1 {
+            files.reopen(&*self.shared.fs, &self.shared.settings).await.map_err(TaskError::Fatal)?;
+        }
+        let path = &files.path;
         self.shared.fs.remove(path).await.map_err(|error| TaskError::of(LogError::io("remove", path, error)))?;
         self.sync_dir().await
     }
@@ -203,7 +208,8 @@ impl Preallocator {
         let renamed = self.shared.fs.rename(&files.path, &path).await;
         renamed.map_err(|error| TaskError::of(LogError::io("rename", &files.path, error)))?;
         self.sync_dir().await?;
-        let files = SegmentFiles { path, bytes: files.bytes, writing: files.writing.clone(), reading: files.reading.clone() };
+        let files = files.renamed(path);
+        files.reopen(&*self.shared.fs, &self.shared.settings).await.map_err(TaskError::Fatal)?;
         self.publish_spare(Spare { number, files: Arc::new(files), recycled: true });
         Ok(())
     }
@@ -231,7 +237,7 @@ impl Preallocator {
             return Err(TaskError::of(error));
         }
         self.sync_dir().await?;
-        let opened = open_segment(&self.shared.fs, path, self.shared.settings.segment_bytes, &self.shared.settings).await;
+        let opened = SegmentFiles::open(&*self.shared.fs, path, self.shared.settings.segment_bytes, &self.shared.settings).await;
         let files = opened.map_err(TaskError::Fatal)?;
         self.publish_spare(Spare { number, files: Arc::new(files), recycled: false });
         Ok(())
@@ -272,25 +278,6 @@ impl Drop for Preallocator {
         self.shared.fail(LogError::of_dropped_loop());
         self.shared.end_loop();
     }
-}
-
-/// Opens a segment for the writer and for readers.
-pub(super) async fn open_segment(
-    fs: &Arc<dyn Fs>,
-    path: PathBuf,
-    bytes: u32,
-    settings: &LogSettings,
-) -> Result<SegmentFiles, LogError> {
-    let opened = fs.open(&path, OpenMode::ReadWrite).await;
-    let writing = opened.map_err(|error| LogError::io("open", &path, error))?;
-    let reading = match &settings.read_fs {
-        None => writing.clone(),
-        Some(read_fs) => {
-            let opened = read_fs.open(&path, OpenMode::Read).await;
-            opened.map_err(|error| LogError::io("open", &path, error))?
-        }
-    };
-    Ok(SegmentFiles { path, bytes, writing, reading })
 }
 
 /// The path of a segment file.

@@ -14,7 +14,8 @@ use super::entry::LogEntry;
 use super::error::LogError;
 use super::index::{Indexed, Location};
 use super::record::{self, Record, RecordKind};
-use super::state::{Segment, SegmentFiles, Shared, State};
+use super::segment_files::SegmentFiles;
+use super::state::{Segment, Shared, State};
 use crate::EntryId;
 
 /// The maximum size of one file read, unless a single entry is larger.
@@ -30,7 +31,7 @@ pub(super) struct Planned {
 
 pub(super) enum Source {
     Cached(Bytes),
-    /// The open file keeps the segment readable even if it is freed meanwhile.
+    /// This reference keeps the segment readable even if it is freed meanwhile.
     Stored(Location, Arc<SegmentFiles>),
 }
 
@@ -73,7 +74,7 @@ pub(super) async fn fetch(shared: &Shared, shard: ShardId, plan: Vec<Planned>) -
             }
             Source::Stored(location, files) => {
                 let count = span_len(rest);
-                let read = read_span(shard, *location, files, &rest[..count], &mut entries).await;
+                let read = read_span(shared, shard, *location, files, &rest[..count], &mut entries).await;
                 // A read error or corruption fails the WAL.
                 read.inspect_err(|error| shared.fail(error.clone()))?;
                 rest = &rest[count..];
@@ -103,6 +104,7 @@ fn span_len(plan: &[Planned]) -> usize {
 }
 
 async fn read_span(
+    shared: &Shared,
     shard: ShardId,
     first: Location,
     files: &SegmentFiles,
@@ -116,7 +118,8 @@ async fn read_span(
     let last = stored(plan.last().expect("a span holds an entry"));
     let span_bytes = (last.offset + last.bytes - first.offset) as usize;
     let wanted_bytes: usize = plan.iter().map(|planned| stored(planned).bytes as usize).sum();
-    let read = files.reading.read_at(u64::from(first.offset), span_bytes).await;
+    let fs = shared.settings.read_fs.as_ref().unwrap_or(&shared.fs);
+    let read = files.read_at(&**fs, u64::from(first.offset), span_bytes).await;
     let span = read.map_err(|error| LogError::io("read", &files.path, error))?;
     for planned in plan {
         let location = stored(planned);

@@ -17,11 +17,12 @@ use super::error::LogError;
 use super::frame::{FRAME_ALIGNMENT, Found, FrameHeader, FrameKind, HEADER_BYTES, NotAHeader, VERSION};
 use super::frame::{may_be_header, next_generation, probe};
 use super::high_water_mark::{HighWaterMark, LAST_NAME, LastFile};
-use super::preallocator::{PREPARING_ENDING, open_segment, segment_number, segment_path};
+use super::preallocator::{PREPARING_ENDING, segment_number, segment_path};
 use super::replay::Rebuild;
+use super::segment_files::{OPEN_SEGMENTS_MAX, SegmentFiles};
 use super::segment_header::{Opening, WrittenShard};
 use super::settings::{LogSettings, SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX};
-use super::state::{Segment, SegmentFiles, ShardState, Spare, State};
+use super::state::{Segment, ShardState, Spare, State};
 use super::writer::{CurrentSegment, Position};
 use crate::fs::{Fs, OpenMode, make_dir};
 
@@ -185,8 +186,11 @@ impl Scan<'_> {
         };
         let read = file.read_at(0, valid_len as usize).await;
         let bytes = read.map_err(|error| LogError::io("read", &path, error))?;
-        let files = open_segment(self.fs, path, valid_len, self.settings).await?;
+        let files = SegmentFiles::open(&**self.fs, path, valid_len, self.settings).await?;
         self.segments.insert(number, Arc::new(files));
+        if let Some(old) = number.checked_sub(OPEN_SEGMENTS_MAX).and_then(|old| self.segments.get(&old)) {
+            old.close();
+        }
         Ok(bytes)
     }
 
@@ -377,8 +381,8 @@ impl Scan<'_> {
 
     /// Adopts the segment after the end of the WAL as the spare. It is either unused or has a torn opening frame.
     async fn adopt_spare(&self, number: u32, files: Arc<SegmentFiles>) -> Result<(Option<Spare>, Option<TornTail>), LogError> {
-        // Not through `reading`: a reader thread would retain a segment-sized allocation.
-        let read = files.writing.read_at(0, files.bytes as usize).await;
+        // Not through the readers' file: a reader thread would retain a segment-sized allocation.
+        let read = files.writing().read_at(0, files.bytes as usize).await;
         let bytes = read.map_err(|error| LogError::io("read", &files.path, error))?;
         let stale = matches!(probe(&bytes, number, None, 0), Found::Stale);
         let torn = if stale { None } else { self.truncate_opening(&files, &bytes).await? };
@@ -411,7 +415,7 @@ impl Scan<'_> {
     }
 
     async fn zero(&self, files: &SegmentFiles, offset: usize, bytes: usize) -> Result<(), LogError> {
-        let zeroed = files.writing.write_at(offset as u64, Bytes::from(vec![0; bytes])).await;
+        let zeroed = files.writing().write_at(offset as u64, Bytes::from(vec![0; bytes])).await;
         zeroed.map_err(|error| LogError::io("truncate", &files.path, error))?;
         self.sync(files).await
     }
@@ -426,13 +430,13 @@ impl Scan<'_> {
         let files = &self.segments[&end.number];
         let mut frame = end.bytes[end.last_frame..end.offset].to_vec();
         frame.resize((frame.len() + HEADER_BYTES).min(end.bytes.len() - end.last_frame), 0);
-        let written = files.writing.write_at(end.last_frame as u64, Bytes::from(frame)).await;
+        let written = files.writing().write_at(end.last_frame as u64, Bytes::from(frame)).await;
         written.map_err(|error| LogError::io("write", &files.path, error))?;
         self.sync(files).await
     }
 
     async fn sync(&self, files: &SegmentFiles) -> Result<(), LogError> {
-        files.writing.sync_data().await.map_err(|error| LogError::io("sync", &files.path, error))
+        files.writing().sync_data().await.map_err(|error| LogError::io("sync", &files.path, error))
     }
 
     fn unsupported(&self, number: u32, found: u8) -> LogError {

@@ -52,7 +52,7 @@ impl ShardLog {
         self.shared.lock().shard(self.shard).index.first()
     }
 
-    /// The number of segments in the whole WAL. Each uses two file descriptors.
+    /// The number of segments in the whole WAL.
     pub fn segment_count(&self) -> usize {
         self.shared.lock().segments.len()
     }

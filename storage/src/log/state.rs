@@ -14,9 +14,10 @@ use super::entry::LogEntry;
 use super::error::LogError;
 use super::high_water_mark::HighWaterMark;
 use super::index::{Location, ShardIndex};
+use super::segment_files::SegmentFiles;
 use super::settings::LogSettings;
 use crate::EntryId;
-use crate::fs::{DirLock, File, Fs};
+use crate::fs::{DirLock, Fs};
 
 /// A completion callback. The writer calls these in submission order, across all shards.
 pub type OnDurable = Box<dyn FnOnce(Result<(), LogError>) + Send>;
@@ -112,14 +113,6 @@ pub(super) struct Segment {
     /// Set once the segment has no live entry. It can be freed when this many operations are durable, including those that
     /// emptied it.
     pub free_at: Option<u64>,
-}
-
-/// An open segment.
-pub(super) struct SegmentFiles {
-    pub path: PathBuf,
-    pub bytes: u32,
-    pub writing: Arc<dyn File>,
-    pub reading: Arc<dyn File>,
 }
 
 pub(super) struct Spare {

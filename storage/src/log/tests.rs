@@ -13,6 +13,7 @@ use crate::fs::{MemoryFs, OpenMode};
 
 mod corruption;
 mod crash;
+mod descriptors;
 mod disk_full;
 mod forged;
 mod format;

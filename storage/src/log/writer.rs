@@ -16,9 +16,10 @@ use super::high_water_mark::{HighWaterMark, LastFile};
 use super::index::Location;
 use super::preallocator::Preallocator;
 use super::record::{self, RECORD_HEADER_BYTES, RecordKind};
+use super::segment_files::{OPEN_SEGMENTS_MAX, SegmentFiles};
 use super::segment_header::{Opening, WrittenShard};
 use super::settings::SEGMENT_ALIGNMENT;
-use super::state::{OnDurable, Operation, Segment, SegmentFiles, Shared, Spare};
+use super::state::{OnDurable, Operation, Segment, Shared, Spare};
 use crate::EntryId;
 
 /// How often `LAST` is updated under continuous writes.
@@ -349,9 +350,9 @@ impl WritingLoop {
         assert!(begin + frame_bytes <= segment.files.bytes as usize, "a frame fits its segment");
         let end = (begin + frame_bytes + HEADER_BYTES).next_multiple_of(SEGMENT_ALIGNMENT as usize);
         self.buffer.resize(end.min(segment.files.bytes as usize) - begin, 0);
-        let written = segment.files.writing.write_at(u64::from(segment.offset), self.buffer.split().freeze()).await;
+        let written = segment.files.writing().write_at(u64::from(segment.offset), self.buffer.split().freeze()).await;
         written.map_err(|error| LogError::io("write", &segment.files.path, error))?;
-        let synced = segment.files.writing.sync_data().await;
+        let synced = segment.files.writing().sync_data().await;
         synced.map_err(|error| LogError::io("sync", &segment.files.path, error))?;
         let bytes = u32::try_from(frame_bytes).expect("frames fit their segment");
         let frame = Location { segment: header.segment, offset: segment.offset, bytes };
@@ -385,6 +386,9 @@ impl WritingLoop {
             let mut state = self.shared.lock();
             state.segments.insert(spare.number, Segment { files: spare.files, free_at: None });
             state.current = spare.number;
+            if let Some(old) = spare.number.checked_sub(OPEN_SEGMENTS_MAX).and_then(|old| state.segments.get(&old)) {
+                old.files.close();
+            }
         }
         self.publish_mark();
         Ok(())
