@@ -1,6 +1,8 @@
 //! Admission control (back-pressure): node-wide limits on the number and size of commands in flight. A request that exceeds them
 //! is rejected immediately, before any work is done for it.
 
+pub(crate) mod decode_turns;
+pub(crate) mod descriptors;
 pub(crate) mod pipeline_window;
 pub(crate) mod read_budget;
 pub(crate) mod stream_permits;

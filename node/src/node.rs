@@ -25,6 +25,7 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::descriptors::Descriptors;
 use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::PermitPool;
 use crate::admission::{Admission, InFlight};
@@ -47,8 +48,6 @@ use crate::telemetry::metrics::Metrics;
 
 /// Poll interval while draining commands at shutdown.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
-/// Lower bound on the peer port's connection limit. Members keep their connections open, and a checkpoint needs one more.
-const PEER_CONNECTIONS_MIN: usize = 32;
 
 /// A handle to a running node, cheap to clone. Dropping the last handle neither stops the node nor releases its data directory.
 /// The node stops on [`Node::shutdown`], or with its runtime.
@@ -441,21 +440,28 @@ impl Ports {
         peer_network: &dyn Network,
         abort: &CancellationToken,
     ) -> Result<Self, StartError> {
-        let mut acceptor = server::acceptor_settings(&settings.limits, abort);
-        let listen = async |network: &dyn Network, address: &str, acceptor: &AcceptorSettings| {
-            let listener = network.listen(address).await;
-            let listener = listener.map_err(|error| StartError::Listen { address: address.to_owned(), error })?;
-            Ok::<_, StartError>(Acceptor::new(listener, acceptor.clone()))
+        let listen = async |network: &dyn Network, address: &str| {
+            network.listen(address).await.map_err(|error| StartError::Listen { address: address.to_owned(), error })
         };
         let network = &*components.network;
-        let client = listen(network, &settings.listen.client, &acceptor).await?;
+        let client = listen(network, &settings.listen.client).await?;
         let http = &settings.listen.http;
-        let http = if http.is_empty() { None } else { Some(listen(network, http, &acceptor).await?) };
-        // By then the connecting peer has timed out.
-        acceptor.handshake_deadline = acceptor.handshake_deadline.min(2 * CONNECT_MAX);
-        acceptor.connections_max = acceptor.connections_max.max(PEER_CONNECTIONS_MIN);
-        let peer = listen(peer_network, &settings.listen.peer, &acceptor).await?;
-        Ok(Self { client, peer, http })
+        let http = if http.is_empty() { None } else { Some(listen(network, http).await?) };
+        let peer = listen(peer_network, &settings.listen.peer).await?;
+
+        let descriptors = Descriptors::new(components.process.open_files_max(), &*client);
+        let limits = descriptors.connection_limits(settings)?;
+        let common = server::acceptor_settings(&settings.limits, abort);
+        let acceptor = |listener, connections_max, handshake_deadline| {
+            let settings = AcceptorSettings { connections_max, handshake_deadline, ..common.clone() };
+            Acceptor::new(descriptors.confine(listener, connections_max), settings)
+        };
+        Ok(Self {
+            client: acceptor(client, limits.client, common.handshake_deadline),
+            // By then the connecting peer has timed out.
+            peer: acceptor(peer, limits.peer, common.handshake_deadline.min(2 * CONNECT_MAX)),
+            http: http.map(|http| acceptor(http, limits.http, common.handshake_deadline)),
+        })
     }
 
     fn addresses(&self) -> Addresses {

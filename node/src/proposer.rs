@@ -6,8 +6,10 @@
 //!
 //! Invariants
 //! - Commands for one journal are proposed in submission order, and a command is never split.
-//! - A batch has separate budgets for small and large commands, so small ones can overtake large ones. A large one waits only for
-//!   earlier commands.
+//! - Batches are budgeted by [`cost`], and cheaper commands overtake costlier ones of other journals. The oldest command is in
+//!   the next batch, unless it [waits for a flush](flush_pacer).
+//! - The [`backlog`] of costly commands is bounded. A command beyond it is rejected immediately, with the later commands of its
+//!   journal in that submission.
 //! - Each command gets exactly one response, even if its caller is gone. The wait for a reply is bounded.
 //! - A command that waits too long for a batch is rejected before its caller times out, however slowly batches commit.
 //! - A timed-out batch keeps its slot until the target responds, because it is still in memory. While such batches hold two
@@ -21,12 +23,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
-use cairn_machine::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
-use cairn_machine::{Batch, Command, DeleteSnapshots, PersistenceId, Refusal, Reply, WriteOutcome};
+use cairn_machine::{Batch, Command, PersistenceId, Refusal, Reply, WriteOutcome};
 use cairn_raft::PendingProposal;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
+use prometheus::IntCounter;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -35,17 +37,20 @@ use crate::admission::Admitted;
 use crate::clock::Clock;
 use crate::rpc_error::{RETRY_LATER, stopping};
 use crate::telemetry::metrics::ShardMetrics;
+use backlog::{Backlog, Share};
+use batch::BatchBuilder;
+use flush_pacer::{FlushPacer, Memtables};
 
+mod backlog;
+mod batch;
+mod cost;
+mod flush_pacer;
 #[cfg(test)]
 mod tests;
 
-/// Commands above this size are large. A batch holds a few of them, or a single one of any size.
-const LARGE_BYTES: usize = BATCH_BYTES_TARGET / 4;
-/// The cost of deleting one snapshot, as the size of an equally slow write. A replica does nothing else while it applies a batch.
-const DELETED_SNAPSHOT_BYTES: usize = 512;
-/// The assumed snapshot count of a journal when it is unknown.
-const SNAPSHOTS_ASSUMED: u32 = 64;
-
+/// Retry delay for a command beyond the backlog: about the time that the backlog takes. Each attempt must be decoded, so quicker
+/// retries would take the time that the admitted commands need.
+const RETRY_COSTLY: Duration = Duration::from_secs(1);
 /// A command that has waited this long for a batch is rejected. The client retries after 5 s, so with a longer queue it would
 /// never see a response, and every write would be proposed once per attempt.
 const WAITING_MAX: Duration = Duration::from_secs(2);
@@ -75,15 +80,18 @@ pub(crate) struct ProposerSettings {
 }
 
 /// A handle to a shard's proposer.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Proposer {
-    submissions: mpsc::UnboundedSender<Submission>,
+    submissions: mpsc::UnboundedSender<Submission<Queued>>,
+    backlog: Arc<Backlog>,
+    target: Arc<dyn Target>,
+    overloaded: IntCounter,
 }
 
 /// Commands of one caller for one shard, in order.
 #[derive(Debug)]
-pub(crate) struct Submission {
-    items: VecDeque<Item>,
+pub(crate) struct Submission<Entry = Item> {
+    items: VecDeque<Entry>,
     permits: CommandPermits,
     route: Route,
     arrived: Instant,
@@ -118,6 +126,14 @@ pub(crate) struct Item {
     pub command: Command,
 }
 
+/// A command that waits for a batch.
+#[derive(Debug)]
+struct Queued {
+    item: Item,
+    cost: usize,
+    _share: Share,
+}
+
 /// Where responses are sent.
 #[derive(Debug)]
 enum Route {
@@ -138,16 +154,6 @@ impl Ticket {
     /// A ticket for a request with a single outcome.
     pub(crate) fn of_one_outcome(request_id: u64) -> Self {
         Self { request_id, outcomes: 1 }
-    }
-}
-
-impl Item {
-    /// The command's cost in a batch, in bytes. A deletion of a few bytes can be as much work as thousands of writes.
-    fn weight(&self, target: &dyn Target) -> usize {
-        let Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, .. }) = &self.command else { return self.bytes };
-        let numbers = criteria.sequence_number_max.0.saturating_sub(criteria.sequence_number_min.0).saturating_add(1);
-        let deleted_max = numbers.min(target.snapshots_known(persistence_id).unwrap_or(SNAPSHOTS_ASSUMED).into());
-        self.bytes + deleted_max as usize * DELETED_SNAPSHOT_BYTES
     }
 }
 
@@ -174,25 +180,49 @@ impl Proposer {
     /// command has a response.
     pub(crate) fn start(
         target: Arc<dyn Target>,
+        memtables: impl Memtables,
         clock: Arc<dyn Clock>,
         metrics: ShardMetrics,
         settings: ProposerSettings,
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send) {
         let (sender, submissions) = mpsc::unbounded_channel();
-        let task = Batcher { submissions, waiting: VecDeque::new(), target, clock, metrics, settings, stop };
-        (Self { submissions: sender }, task.run())
+        let overloaded = metrics.overloaded.clone();
+        let proposer = Self { submissions: sender, backlog: Arc::default(), target: Arc::clone(&target), overloaded };
+        let pacer = FlushPacer::new(memtables);
+        (proposer, Batcher { submissions, waiting: VecDeque::new(), target, pacer, clock, metrics, settings, stop }.run())
     }
 
-    /// Queues commands. The queue is unbounded, because admission control already limits them.
-    pub(crate) fn submit(&self, submission: Submission) {
-        if let Err(mpsc::error::SendError(submission)) = self.submissions.send(submission) {
-            submission.reject(stopping());
+    /// Queues commands, and rejects those beyond the backlog. The queue itself is unbounded, because admission control already
+    /// limits their number and size.
+    pub(crate) fn submit(&self, Submission { items, permits, route, arrived }: Submission) {
+        let mut queued = Submission { items: VecDeque::with_capacity(items.len()), permits, route, arrived };
+        let (mut rejected, mut rejected_bytes, mut rejected_journals) = (Vec::new(), 0, BTreeSet::new());
+        for item in items {
+            let (cost, journal) = (cost::of(&item, &*self.target), item.command.persistence_id());
+            let share = if rejected_journals.contains(journal) { None } else { self.backlog.admit(cost, item.bytes) };
+            if let Some(share) = share {
+                queued.items.push_back(Queued { item, cost, _share: share });
+            } else {
+                rejected.push(item.ticket);
+                rejected_bytes += item.bytes;
+                rejected_journals.insert(journal.clone());
+            }
+        }
+        if !rejected.is_empty() {
+            self.overloaded.inc_by(rejected.len() as u64);
+            let failure = Failure::overloaded("costly commands, such as writes with many tags", RETRY_COSTLY);
+            queued.part(rejected, rejected_bytes).respond(Err(failure));
+        }
+        if !queued.items.is_empty()
+            && let Err(mpsc::error::SendError(queued)) = self.submissions.send(queued)
+        {
+            queued.reject(stopping());
         }
     }
 }
 
-/// The part of one submission that went into one batch.
+/// The part of one submission that has a common outcome.
 #[derive(Debug)]
 struct Part {
     tickets: Vec<Ticket>,
@@ -218,8 +248,8 @@ impl Part {
     }
 }
 
-impl Submission {
-    /// Splits off the part that goes into a batch.
+impl Submission<Queued> {
+    /// Splits off the route and permits of some commands.
     fn part(&mut self, tickets: Vec<Ticket>, bytes: usize) -> Part {
         let route = match &mut self.route {
             Route::One(sender) => Route::One(sender.take()),
@@ -234,93 +264,26 @@ impl Submission {
 
     /// Rejects the remaining commands, none of which was proposed.
     fn reject(self, failure: Failure) {
-        let tickets = self.items.into_iter().map(|item| item.ticket).collect();
+        let tickets = self.items.into_iter().map(|queued| queued.item.ticket).collect();
         Part { tickets, route: self.route, arrived: self.arrived, permits: self.permits }.respond(Err(failure));
-    }
-}
-
-/// A batch under construction.
-#[derive(Default)]
-struct BatchBuilder {
-    commands: Vec<Command>,
-    parts: Vec<Part>,
-    small_bytes: usize,
-    large_bytes: usize,
-    /// Journals with a large command that did not fit. Their later commands must wait too.
-    deferred: BTreeSet<PersistenceId>,
-    is_full: bool,
-}
-
-impl BatchBuilder {
-    /// Takes as many waiting commands of `term` as fit. The rest keep their order.
-    fn from_waiting(waiting: &mut VecDeque<Submission>, term: u64, target: &dyn Target) -> Self {
-        let (mut batch, mut left) = (Self::default(), Vec::new());
-        while !batch.is_full
-            && waiting.front().is_some_and(|first| first.permits.pending_proposal.term() == term)
-            && let Some(mut submission) = waiting.pop_front()
-        {
-            batch.take(&mut submission, target);
-            if !submission.items.is_empty() {
-                left.push(submission);
-            }
-        }
-        left.into_iter().rev().for_each(|submission| waiting.push_front(submission));
-        batch
-    }
-
-    fn take(&mut self, submission: &mut Submission, target: &dyn Target) {
-        let mut tickets = Vec::with_capacity(submission.items.len().min(BATCH_COMMANDS_MAX - self.commands.len()));
-        let (mut bytes, mut left) = (0, Vec::new());
-        while !self.is_full
-            && let Some(item) = submission.items.pop_front()
-        {
-            if self.try_reserve(item.command.persistence_id(), item.weight(target)) {
-                bytes += item.bytes;
-                tickets.push(item.ticket);
-                self.commands.push(item.command);
-            } else {
-                left.push(item);
-            }
-        }
-        left.into_iter().rev().for_each(|item| submission.items.push_front(item));
-        if !tickets.is_empty() {
-            self.parts.push(submission.part(tickets, bytes));
-        }
-    }
-
-    /// Reserves space for the next command. Returns false if it must wait.
-    fn try_reserve(&mut self, journal: &PersistenceId, bytes: usize) -> bool {
-        if !self.deferred.is_empty() && self.deferred.contains(journal) {
-            return false;
-        }
-        let is_large = bytes > LARGE_BYTES;
-        let held = if is_large { &mut self.large_bytes } else { &mut self.small_bytes };
-        if *held > 0 && *held + bytes > BATCH_BYTES_TARGET {
-            if is_large {
-                self.deferred.insert(journal.clone());
-            } else {
-                self.is_full = true;
-            }
-            return false;
-        }
-        *held += bytes;
-        self.is_full = self.commands.len() + 1 == BATCH_COMMANDS_MAX;
-        true
     }
 }
 
 /// A proposed batch and its callers.
 struct Proposed {
     parts: Vec<Part>,
+    /// The cost of its medium and large commands.
+    paced_cost: usize,
     outcome: Result<Vec<Reply>, Failure>,
     /// The pending reply, if it timed out.
     overdue: Option<BoxFuture<'static, Result<Vec<Reply>, Failure>>>,
 }
 
 struct Batcher {
-    submissions: mpsc::UnboundedReceiver<Submission>,
-    waiting: VecDeque<Submission>,
+    submissions: mpsc::UnboundedReceiver<Submission<Queued>>,
+    waiting: VecDeque<Submission<Queued>>,
     target: Arc<dyn Target>,
+    pacer: FlushPacer,
     clock: Arc<dyn Clock>,
     metrics: ShardMetrics,
     settings: ProposerSettings,
@@ -342,17 +305,19 @@ impl Batcher {
             self.reject_stale(is_stuck);
             self.reject_earlier_terms();
             let has_slot = in_flight.len() + overdue.len() < self.settings.in_flight_max;
-            if has_slot && let Some(first) = self.waiting.front() {
-                in_flight.push_back(self.propose(first.permits.pending_proposal.term()));
+            if has_slot && let Some(proposed) = self.propose() {
+                in_flight.push_back(proposed);
                 continue;
             }
-            if !open && in_flight.is_empty() {
+            let awaits_flush = has_slot && !self.waiting.is_empty();
+            if !open && in_flight.is_empty() && !awaits_flush {
                 return;
             }
             tokio::select! {
                 biased;
                 Some(mut proposed) = in_flight.next(), if !in_flight.is_empty() => {
                     overdue.extend(proposed.overdue.take());
+                    self.pacer.resolved(proposed.paced_cost);
                     self.respond(proposed);
                 }
                 Some(_) = overdue.next(), if !overdue.is_empty() => {}
@@ -361,7 +326,8 @@ impl Batcher {
                     None => open = false,
                 },
                 () = self.stop.cancelled(), if !self.submissions.is_closed() => self.submissions.close(),
-                _ = ticks.tick(), if !has_slot && !is_stuck => {}
+                () = self.pacer.changed(), if awaits_flush => {}
+                _ = ticks.tick(), if (!has_slot && !is_stuck) || awaits_flush => {}
             }
         }
     }
@@ -391,22 +357,28 @@ impl Batcher {
         }
     }
 
-    fn propose(&mut self, term: u64) -> impl Future<Output = Proposed> + Send + use<> {
-        let BatchBuilder { commands, parts, .. } = BatchBuilder::from_waiting(&mut self.waiting, term, &*self.target);
+    /// Proposes the next batch, unless no waiting command may be proposed now.
+    fn propose(&mut self) -> Option<impl Future<Output = Proposed> + Send + use<>> {
+        let term = self.waiting.front()?.permits.pending_proposal.term();
+        let (commands, parts, paced_cost) = BatchBuilder::new(&mut self.pacer).build(&mut self.waiting, term);
+        if commands.is_empty() {
+            return None;
+        }
+        self.pacer.proposed(paced_cost);
         #[expect(clippy::cast_precision_loss, reason = "at most 1024")]
         self.metrics.batch_commands.observe(commands.len() as f64);
         let mut reply = self.target.propose(term, Batch { moment: self.clock.now(), commands });
         let deadline = self.settings.deadline;
-        async move {
+        Some(async move {
             match tokio::time::timeout(deadline, &mut reply).await {
-                Ok(outcome) => Proposed { parts, outcome, overdue: None },
+                Ok(outcome) => Proposed { parts, paced_cost, outcome, overdue: None },
                 Err(_) => {
                     let outcome = Err(Failure::unknown("the command timed out waiting for its reply"));
                     let pending: Vec<_> = parts.iter().map(|part| part.permits.pending_proposal.clone()).collect();
-                    Proposed { parts, outcome, overdue: Some(reply.inspect(move |_| drop(pending)).boxed()) }
+                    Proposed { parts, paced_cost, outcome, overdue: Some(reply.inspect(move |_| drop(pending)).boxed()) }
                 }
             }
-        }
+        })
     }
 
     fn respond(&self, proposed: Proposed) {

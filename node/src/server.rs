@@ -81,6 +81,7 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
         .max_frame_size(Some(FRAME_BYTES))
         .layer(InterceptorLayer::new(for_this_cluster(&core)))
         .layer(BudgetLayer)
+        .layer(crate::admission::decode_turns::layer())
         .layer(MapResponseLayer::new(with_reason));
     let router = server
         .add_service(health)

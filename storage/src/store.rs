@@ -256,6 +256,13 @@ impl ShardStore {
         self.inner.state().flushed
     }
 
+    /// The memtable bytes that can be applied before the last memtable is started. When that one is full too, apply waits for a
+    /// flush. An entry of any size fits while this is above 0, and a flush is pending while it is 0.
+    #[must_use]
+    pub fn headroom(&self) -> usize {
+        self.inner.state().headroom(self.inner.settings.memtable_bytes_max)
+    }
+
     /// Watches the apply and flush positions.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {

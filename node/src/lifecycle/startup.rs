@@ -287,8 +287,14 @@ pub(crate) fn shards(
         .map(|group| {
             let target = Arc::new(GroupTarget(group.clone()));
             let metrics = metrics.shard(group.shard());
-            let (proposer, task) =
-                Proposer::start(target, Arc::clone(&components.clock), metrics, proposer_settings, resources.stop.clone());
+            let (proposer, task) = Proposer::start(
+                target,
+                group.tables().clone(),
+                Arc::clone(&components.clock),
+                metrics,
+                proposer_settings,
+                resources.stop.clone(),
+            );
             resources.track(task);
             Shard { id: group.shard(), relay: relay(group.clone()), group, proposer }
         })

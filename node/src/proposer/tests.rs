@@ -1,14 +1,22 @@
 //! Proposer tests against a target whose replies the test controls.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use cairn_machine::{Claim, ClaimReply, Criteria, PersistenceId, SequenceNumber, Timestamp, WriterEpoch, WriterId};
+use cairn_machine::limits::BATCH_BYTES_TARGET;
+use cairn_machine::{
+    Claim, ClaimReply, Criteria, DeleteSnapshots, PersistenceId, SequenceNumber, Timestamp, WriterEpoch, WriterId,
+};
 use cairn_raft::PendingProposals;
+use cairn_storage::EntryId;
+use cairn_storage::store::Progress;
+use tokio::sync::watch;
 
 use super::*;
 use crate::admission::Admission;
 use crate::telemetry::metrics::Metrics;
+
+mod costly;
 
 struct FixedClock;
 
@@ -66,7 +74,27 @@ impl HeldTarget {
     }
 }
 
+struct FakeMemtables {
+    headroom: AtomicUsize,
+    progress: watch::Sender<Progress>,
+}
+
+impl Memtables for Arc<FakeMemtables> {
+    fn headroom(&self) -> usize {
+        self.headroom.load(Ordering::Relaxed)
+    }
+
+    fn flushed(&self) -> Option<EntryId> {
+        self.progress.borrow().flushed
+    }
+
+    fn progress(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+}
+
 struct Fixture {
+    memtables: Arc<FakeMemtables>,
     target: Arc<HeldTarget>,
     proposer: Proposer,
     admission: Arc<Admission>,
@@ -79,10 +107,20 @@ fn fixture(in_flight_max: usize) -> Fixture {
     let target = Arc::new(HeldTarget::default());
     let settings = ProposerSettings { in_flight_max, deadline: Duration::from_secs(10) };
     let metrics = Metrics::new(1).shard(cairn_machine::ShardId(0));
-    let (proposer, task) = Proposer::start(target.clone(), Arc::new(FixedClock), metrics, settings, CancellationToken::new());
+    let memtables = Arc::new(FakeMemtables { headroom: usize::MAX.into(), progress: watch::Sender::default() });
+    let (proposer, task) =
+        Proposer::start(target.clone(), memtables.clone(), Arc::new(FixedClock), metrics, settings, CancellationToken::new());
     let running = tokio::spawn(task);
     let (responses_sender, responses) = mpsc::unbounded_channel();
-    Fixture { target, proposer, admission: Admission::new(100_000, usize::MAX / 2), responses, responses_sender, running }
+    Fixture {
+        memtables,
+        target,
+        proposer,
+        admission: Admission::new(100_000, usize::MAX / 2),
+        responses,
+        responses_sender,
+        running,
+    }
 }
 
 fn claim(number: u64) -> Command {
@@ -199,7 +237,7 @@ async fn small_and_large_commands_do_not_starve_each_other() {
 async fn snapshot_deletions_are_weighed_by_count_and_writes_overtake_large_ones() {
     let narrow = Criteria { sequence_number_max: SequenceNumber(9), ..Criteria::LATEST };
     for (snapshots, criteria, expected) in
-        [("3", Criteria::LATEST, 101), ("1000", Criteria::LATEST, 3), ("1000", narrow, 101), ("unknown", Criteria::LATEST, 31)]
+        [("3", Criteria::LATEST, 101), ("1000", Criteria::LATEST, 3), ("1000", narrow, 101), ("unknown", Criteria::LATEST, 32)]
     {
         let fixture = fixture(1);
         fixture.submit_items((0..100).map(|number| {

@@ -14,6 +14,11 @@ pub struct Usage {
 pub trait Process: Send + Sync + 'static {
     /// The usage so far.
     fn usage(&self) -> Usage;
+
+    /// The limit on open file descriptors, if there is one. The node caps its connections so that storage never runs out.
+    fn open_files_max(&self) -> Option<usize> {
+        None
+    }
 }
 
 /// The current process.
@@ -25,6 +30,10 @@ impl Process for OwnProcess {
         let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
         let cpu_micros = u64::try_from(cpu.tv_sec * 1_000_000 + cpu.tv_nsec / 1_000).unwrap_or(0);
         Usage { cpu_micros, memory_bytes: resident_bytes().unwrap_or(0) }
+    }
+
+    fn open_files_max(&self) -> Option<usize> {
+        usize::try_from(rustix::process::getrlimit(rustix::process::Resource::Nofile).current?).ok()
     }
 }
 

@@ -8,6 +8,7 @@ mod raw_http2;
 
 mod addresses;
 mod bad_input;
+mod costly_writes;
 mod divergence;
 mod embedding;
 mod follows;

@@ -148,6 +148,13 @@ impl AtomicWrite {
         has_tags(&self.body)
     }
 
+    /// The number of tags of all events together, or 0 if the body is malformed. Does not allocate, and reads only the flags byte
+    /// of a body without tags.
+    #[must_use]
+    pub fn tag_count(&self) -> usize {
+        if self.has_tags() { Events::of(self.first, self.count, &self.body).count_tags().unwrap_or(0) } else { 0 }
+    }
+
     /// Iterates over the decoded events. Payloads share memory with the body.
     #[must_use]
     pub fn events(&self) -> Events {

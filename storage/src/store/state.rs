@@ -162,7 +162,17 @@ impl State {
     /// apply the same entries, so with a fixed limit they would all flush and compact at the same time and slow down every
     /// quorum.
     pub(crate) fn has_capacity(&self, bytes_max: usize) -> bool {
-        self.active.bytes < bytes_max - self.random as usize % (bytes_max / 4 + 1)
+        self.capacity(bytes_max) > 0
+    }
+
+    fn capacity(&self, bytes_max: usize) -> usize {
+        (bytes_max - self.random as usize % (bytes_max / 4 + 1)).saturating_sub(self.active.bytes)
+    }
+
+    /// See [`super::ShardStore::headroom`].
+    pub(crate) fn headroom(&self, bytes_max: usize) -> usize {
+        let Some(later) = (FROZEN_MAX - 1).checked_sub(self.frozen.len()) else { return 0 };
+        self.capacity(bytes_max).saturating_add(later * (bytes_max - bytes_max / 4))
     }
 
     /// Whether another memtable may be frozen.

@@ -35,7 +35,7 @@ pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
 }
 
 async fn serve(settings: Settings, stop_with_parent: bool) -> anyhow::Result<()> {
-    rlimit::raise_limit(settings.limits.connections_max);
+    rlimit::raise_limit();
     let node_id = settings.node.id;
     let components = Components::production(&settings).context("initialize the node's components")?;
     let mut signalled = std::pin::pin!(signalled());

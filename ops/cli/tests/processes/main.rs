@@ -5,6 +5,7 @@
 //! A test that lacks a privilege or a tool is skipped and recorded: see [`support::skip`].
 
 mod cut_flush;
+mod descriptors;
 mod haproxy;
 mod one_address;
 #[path = "../support/mod.rs"]

@@ -197,6 +197,17 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(())
     }
 
+    /// Counts the tags of the remaining events without validating their text.
+    pub(crate) fn count_tags(mut self) -> Result<usize, DecodeError> {
+        let mut count = 0;
+        while self.left > 0 {
+            if let Some(at) = self.raw()?.tags {
+                count += Reader::at(self.body.borrow(), at, WHAT).count()?;
+            }
+        }
+        Ok(count)
+    }
+
     /// Validates the remaining events without building them. Fails exactly when decoding them would.
     pub(crate) fn check(mut self) -> Result<(), DecodeError> {
         while self.left > 0 {

@@ -83,3 +83,27 @@ async fn journals_that_fit_in_head_cache_need_no_engine_reads() {
     }
     assert_eq!(world.store().statistics().await.cached_heads, JOURNALS);
 }
+
+#[tokio::test(start_paused = true)]
+async fn entries_within_the_headroom_leave_a_memtable_for_others_while_flushes_stall() {
+    const MEMTABLE_BYTES: usize = 1 << 16;
+    for payload_bytes in [1_000, MEMTABLE_BYTES / 2, 4 * MEMTABLE_BYTES] {
+        let mut world = World::new(Place::memory(), small(MEMTABLE_BYTES)).await;
+        let stalled = world.store().inner.flush_lock().await;
+        let mut large = event(0, &[]);
+        large.payload.bytes = vec![7; payload_bytes].into();
+        let applied = async {
+            while world.store().headroom() > 0 {
+                large.sequence_number.0 += 1;
+                world.write("large", std::slice::from_ref(&large)).await;
+            }
+            for _ in 0..20 {
+                world.append("small", 1).await;
+            }
+        };
+        timeout(Duration::from_secs(60), applied).await.expect("no entry waits for a flush");
+        drop(stalled);
+        sleep(Duration::from_secs(10)).await;
+        assert!(world.store().headroom() > 0, "flushes restore the headroom without further entries");
+    }
+}
