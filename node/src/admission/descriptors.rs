@@ -57,8 +57,8 @@ impl Descriptors {
             |is_enough: &dyn Fn(Option<ConnectionLimits>) -> bool| lowest_limit(|limit| is_enough(divide(settings, limit)));
         let Some(limits) = divide(settings, limit) else {
             let reason = format!(
-                "the open file limit of {limit} leaves no file descriptors for connections: raise it to at least {} (`ulimit -n`, \
-                 or LimitNOFILE under systemd)",
+                "the open file limit of {limit} leaves no file descriptors for connections: raise it to at least {} \
+                 (`ulimit -n`, or LimitNOFILE under systemd)",
                 lowest(&|limits| limits.is_some())
             );
             let problem = Problem { key: "limits.connections_max".to_owned(), beside: None, reason };

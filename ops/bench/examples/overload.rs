@@ -6,7 +6,7 @@
 //!
 //! | Mode | Load | Options and their defaults |
 //! |---|---|---|
-//! | `tags` | Writers of many tags at the shards' leaders, beside one small writer | `writers=100 events=1000 tags=64 seconds=20 distinct=0` |
+//! | `tags` | Many tags at the leaders, beside small writes | `writers=100 events=1000 tags=64 seconds=20 distinct=0` |
 //! | `loads` | Concurrent loads of one snapshot at the first endpoint | `callers=1000 bytes=2000000 connections=1 pid=0` |
 //! | `replays` | Concurrent replays of one event at the first endpoint | as for `loads` |
 //!
