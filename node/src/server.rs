@@ -80,8 +80,8 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
         .initial_connection_window_size(Some(CONNECTION_WINDOW_BYTES))
         .max_frame_size(Some(FRAME_BYTES))
         .layer(InterceptorLayer::new(for_this_cluster(&core)))
-        .layer(BudgetLayer)
         .layer(crate::admission::decode_turns::layer())
+        .layer(BudgetLayer)
         .layer(MapResponseLayer::new(with_reason));
     let router = server
         .add_service(health)
