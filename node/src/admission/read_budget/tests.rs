@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::Node;
+use crate::memory::ResponseStream;
 use crate::service::{follow, replay};
 use crate::shards::Core;
 
@@ -75,7 +76,8 @@ async fn concurrent_replays_yield_to_other_tasks() {
             v1::ReplayRequest { persistence_id: "a".to_owned(), from: 1, to: i64::MAX, max: i64::MAX, ..Default::default() };
         let observer = tokio::spawn(assert_readers_yield(Arc::clone(node.core()), write));
         let open = |_| replay::open(node.core(), request.clone().try_into().expect("is valid"), Instant::now() + TIMEOUT);
-        let _replays = futures::future::try_join_all((0..READERS).map(open)).await.expect("they open");
+        let replays = futures::future::try_join_all((0..READERS).map(open)).await.expect("they open");
+        let _started: Vec<_> = replays.into_iter().map(ResponseStream::messages).collect();
         observer.await.expect("readers yield");
         node.shutdown().await;
     }
