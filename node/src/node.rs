@@ -450,7 +450,7 @@ impl Ports {
         let peer = listen(peer_network, &settings.listen.peer).await?;
 
         let descriptors = Descriptors::new(components.process.open_files_max(), &*client);
-        let limits = descriptors.connection_limits(settings)?;
+        let limits = descriptors.connection_limits(settings);
         let common = server::acceptor_settings(&settings.limits, abort);
         let acceptor = |listener, connections_max, handshake_deadline| {
             let settings = AcceptorSettings { connections_max, handshake_deadline, ..common.clone() };

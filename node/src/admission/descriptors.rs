@@ -7,9 +7,8 @@ mod listener;
 
 use std::net::SocketAddr;
 
-use crate::error::StartError;
 use crate::network::Listener;
-use crate::settings::{Problem, Settings};
+use crate::settings::Settings;
 use listener::LimitedListener;
 
 /// For the standard streams, the runtimes, the listeners, locks, name lookups and the node's small files.
@@ -50,19 +49,20 @@ impl Descriptors {
     }
 
     /// The connection limits. Logs them if they are below the configured one.
-    pub(crate) fn connection_limits(self, settings: &Settings) -> Result<ConnectionLimits, StartError> {
+    pub(crate) fn connection_limits(self, settings: &Settings) -> ConnectionLimits {
         let wanted = wanted(settings);
-        let Some(limit) = self.0 else { return Ok(wanted) };
+        let Some(limit) = self.0 else { return wanted };
         let lowest =
             |is_enough: &dyn Fn(Option<ConnectionLimits>) -> bool| lowest_limit(|limit| is_enough(divide(settings, limit)));
         let Some(limits) = divide(settings, limit) else {
-            let reason = format!(
-                "the open file limit of {limit} leaves no file descriptors for connections: raise it to at least {} \
+            // A small data set needs far less than the reserve, and release 0.1.0 ran under such a limit.
+            tracing::warn!(
+                "the open file limit of {limit} is too low for storage, and the node may stop: raise it to at least {} \
                  (`ulimit -n`, or LimitNOFILE under systemd)",
                 lowest(&|limits| limits.is_some())
             );
-            let problem = Problem { key: "limits.connections_max".to_owned(), beside: None, reason };
-            return Err(StartError::Settings { problems: vec![problem] });
+            let client = wanted.client.min(CLIENT_CONNECTIONS_MIN.max(limit / 4));
+            return ConnectionLimits { client, peer: PEER_CONNECTIONS_MIN, http: wanted.http.min(HTTP_CONNECTIONS_MIN) };
         };
         if limits != wanted {
             let (ConnectionLimits { client, peer, http }, needed) = (limits, lowest(&|limits| limits == Some(wanted)));
@@ -75,7 +75,7 @@ impl Descriptors {
                 "the open file limit caps connections below limits.connections_max: raise the hard limit (ulimit -Hn)"
             );
         }
-        Ok(limits)
+        limits
     }
 
     /// Keeps a port within its share. The connection limit alone does not, because an evicted connection closes only when its
@@ -159,6 +159,6 @@ mod tests {
     #[tokio::test]
     async fn in_process_network_ignores_the_limit() {
         let (listener, settings) = (DuplexNetwork::new().listen("node:1").await.expect("listens"), settings(2, 4_096));
-        assert_eq!(Descriptors::new(Some(16), &*listener).connection_limits(&settings).expect("starts"), wanted(&settings));
+        assert_eq!(Descriptors::new(Some(16), &*listener).connection_limits(&settings), wanted(&settings));
     }
 }

@@ -78,15 +78,11 @@ fn flood_of_idle_connections_stops_neither_storage_nor_other_ports() {
 }
 
 #[test]
-fn node_names_the_lowest_limit_that_it_runs_with() {
+fn node_runs_under_a_very_low_limit_and_names_a_safe_one() {
     let _alone = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = laid_out(&dir.cluster());
-    start_under(&mut cluster, 1, 128);
-    assert_ne!(wait_for("the node exits", || cluster.ended(1)), Some(0));
-    let log = cluster.log(1);
-    let (_, remedy) = log.split_once("raise it to at least ").unwrap_or_else(|| panic!("no remedy in {log}"));
-    let lowest = remedy.split(' ').next().and_then(|number| number.parse().ok()).expect("a limit");
-    (1..=3).for_each(|node| start_under(&mut cluster, node, lowest));
+    (1..=3).for_each(|node| start_under(&mut cluster, node, 256));
     cluster.ready();
+    wait_for("the node warns", || cluster.log(1).contains("raise it to at least 509").then_some(()));
 }
