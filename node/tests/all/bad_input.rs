@@ -397,11 +397,14 @@ async fn overload_rejects_the_excess_and_completes_admitted_writes() {
         settings.limits.in_flight_commands_max = 64;
     })
     .await;
+    cluster.hold_syncs(&[1]);
     let data = vec![1; 1024 * 1024];
     let writes = (0..100).map(|number| {
         let mut journal = cluster.journal(1);
         let write = write_request(&format!("journal-{number}"), 1, &data);
-        async move { journal.write(write).await }
+        // Nothing commits until the first refusal.
+        let cluster = &cluster;
+        async move { journal.write(write).await.inspect_err(|_| cluster.hold_syncs(&[])) }
     });
     let outcomes = futures::future::join_all(writes).await;
     let (stored, refused): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
