@@ -8,6 +8,8 @@
 //! - Commands for one journal are proposed in submission order, and a command is never split.
 //! - Batches are budgeted by [`cost`], and cheaper commands overtake costlier ones of other journals. The oldest command is in
 //!   the next batch, unless it [waits for a flush](flush_pacer).
+//! - A cheap submission of small commands is not split over batches, unless one of its journals has an earlier command waiting.
+//!   Raft may reject one batch and accept the next, and an import relies on the order of its submission.
 //! - The [`backlog`] of costly commands is bounded. A command beyond it is rejected immediately, with the later commands of its
 //!   journal in that submission.
 //! - Each command gets exactly one response, even if its caller is gone. The wait for a reply is bounded.

@@ -44,6 +44,7 @@ impl<'a> BatchBuilder<'a> {
             && waiting.front().is_some_and(|first| first.permits.pending_proposal.term() == term)
             && let Some(mut submission) = waiting.pop_front()
         {
+            self.is_full = self.would_split(&submission);
             self.take(&mut submission);
             if !submission.items.is_empty() {
                 left.push(submission);
@@ -51,6 +52,22 @@ impl<'a> BatchBuilder<'a> {
         }
         left.into_iter().rev().for_each(|submission| waiting.push_front(submission));
         (self.commands, self.parts, self.medium + self.large)
+    }
+
+    /// Whether a submission that must stay whole does not fit. It fits in the next batch that has no other small commands.
+    fn would_split(&self, submission: &Submission<Queued>) -> bool {
+        let (count, mut cost) = (submission.items.len(), 0);
+        let must_stay_whole = count <= BATCH_COMMANDS_MAX
+            && submission.items.iter().all(|queued| {
+                cost += queued.cost;
+                Class::of(queued.cost) == Class::Small && cost <= SMALL_RESERVE
+            });
+        must_stay_whole && (self.commands.len() + count > BATCH_COMMANDS_MAX || self.used_for_small() + cost > BATCH_BYTES_TARGET)
+    }
+
+    /// The part of the budget that is no longer available to small commands.
+    fn used_for_small(&self) -> usize {
+        self.small + self.medium.min(BATCH_BYTES_TARGET - SMALL_RESERVE)
     }
 
     fn take(&mut self, submission: &mut Submission<Queued>) {
@@ -80,7 +97,7 @@ impl<'a> BatchBuilder<'a> {
         }
         let class = Class::of(cost);
         let (used, of_class) = match class {
-            Class::Small => (self.small + self.medium.min(BATCH_BYTES_TARGET - SMALL_RESERVE), &mut self.small),
+            Class::Small => (self.used_for_small(), &mut self.small),
             Class::Medium => (self.small + self.medium, &mut self.medium),
             Class::Large => (self.large, &mut self.large),
         };

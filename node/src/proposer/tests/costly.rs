@@ -150,3 +150,19 @@ async fn command_that_waits_for_a_stalled_flush_is_rejected_even_at_shutdown() {
     let rejected = responses.try_recv().expect("has a response");
     assert_eq!(rejected.outcome.expect_err("was not proposed").reason(), Reason::Overloaded);
 }
+
+/// The client documents these costs and limits, and imports depend on them.
+#[tokio::test(start_paused = true)]
+async fn cheap_submission_of_small_commands_is_not_split() {
+    let item = write(0, 2, 3, 5);
+    assert_eq!(cost::of(&item, &HeldTarget::default()), item.bytes + 2 * 240 + 6 * 16 + 30 * 192);
+    // The first submission leaves too few commands, or too little of the budget.
+    for ((before, before_bytes), (count, bytes)) in [((1, 10), (1_024, 256)), ((60, 16 * 1024), (16, 16 * 1024))] {
+        let fixture = fixture(2);
+        fixture.submit(0..before, before_bytes);
+        fixture.submit(before..before + count, bytes);
+        for expected in [0..before, before..before + count] {
+            assert_eq!(journals(&fixture.target.next().await.0), expected.collect::<Vec<_>>());
+        }
+    }
+}
