@@ -49,6 +49,7 @@ mod timer;
 mod transport;
 mod unsupported;
 mod write;
+mod write_batch;
 mod writer;
 
 pub use bytes::Bytes;
