@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cairn_client::{Builder, Cairn, Error, Write};
-use cairn_machine::{SequenceNumber, WriteReply, WriterId};
+use cairn_machine::WriteReply;
 use cairn_node::TelemetrySettings;
 
 use crate::global_options::GlobalOptions;
-use crate::jsonl::import::{InputWrite, Target};
+use crate::jsonl::import::Target;
 use crate::output::eprint_line;
 use crate::process::logging;
 
@@ -53,14 +53,7 @@ async fn connect_with(builder: Builder, options: &GlobalOptions) -> anyhow::Resu
 impl Target for Cairn {
     type Error = Error;
 
-    async fn write(&self, writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Result<WriteReply, Error> {
-        let write = Write {
-            persistence_id: writes[0].persistence_id.clone(),
-            writer,
-            epoch: None,
-            after: Some(after),
-            atomic_writes: writes.iter().map(|write| write.events.clone()).collect(),
-        };
-        Self::write(self, &write).await
+    async fn write_batch(&self, writes: Vec<Write>) -> Result<Vec<WriteReply>, Error> {
+        Self::write_batch(self, &writes).await
     }
 }

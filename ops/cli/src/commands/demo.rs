@@ -48,8 +48,9 @@ const READY_DEADLINE: Duration = Duration::from_secs(30);
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 /// A leader is killed when each of these fractions of the events has been acknowledged.
 const KILLS_AT: [f64; 2] = [0.12, 0.5];
-/// One atomic write per request, so that counting requests in flight counts writes.
-const LIMITS: ImportLimits = ImportLimits { requests_in_flight_max: 256, writes_per_request_max: 1, writes_ahead_max: 1_024 };
+/// One atomic write per request, so that counting requests in flight counts writes. A burst takes several batches, so that some
+/// of its writes are in flight when others have been acknowledged. A short read-ahead leaves events for the next kill.
+const LIMITS: ImportLimits = ImportLimits { requests_in_flight_max: 64, writes_per_request_max: 1, writes_ahead_max: 192 };
 
 /// Arguments of `cairn demo`.
 #[derive(Debug, Args)]
@@ -134,6 +135,7 @@ async fn run_scenario(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow:
     cluster.ready(READY_DEADLINE).await?;
     let journals = record.into_journals();
     ensure!(imported.events == total, "{} events were imported instead of {total}", imported.events);
+    ensure!(imported.out_of_order == 0, "{} writes were stored out of order", imported.out_of_order);
     read_back(&cluster, &journals, &reporter).await?;
     cluster.stop(STOP_DEADLINE).await;
     for (ordinal, kill) in kills.iter().enumerate() {
@@ -167,9 +169,10 @@ async fn import_and_kill(
     total: u64,
 ) -> anyhow::Result<(Imported, Vec<Kill>)> {
     let cairn = Cairn::connect(cluster.endpoints()).await.context("connect to the cluster")?;
+    let shards = cairn.shards().await?;
     let limiter = kill::RateLimiter::default();
     let importing = async {
-        let imported = import(InputWrites::new(events), &cairn, record, LIMITS).await;
+        let imported = import(InputWrites::new(events), &cairn, shards, record, LIMITS).await;
         imported.map_err(|error: ImportError<_>| anyhow!(error).context("import"))
     };
     let killing = async {

@@ -65,7 +65,7 @@ pub enum JournalCommand {
         /// Input file, or `-` for standard input.
         file: PathBuf,
         /// Maximum concurrent requests.
-        #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..))]
+        #[arg(long, value_name = "N", default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..))]
         in_flight: u16,
     },
     /// Export events to a JSON Lines file.

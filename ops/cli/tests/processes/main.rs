@@ -7,6 +7,7 @@
 mod cut_flush;
 mod descriptors;
 mod haproxy;
+mod import_order;
 mod one_address;
 #[path = "../support/mod.rs"]
 mod support;

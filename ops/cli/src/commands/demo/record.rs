@@ -26,7 +26,7 @@ pub struct Acknowledged {
 /// Every journal with its acknowledged events, in order.
 pub type Journals = BTreeMap<PersistenceId, Vec<Acknowledged>>;
 
-/// Observes an import and gates its requests with permits.
+/// Observes an import and gates its writes with permits.
 pub struct Record {
     shards: u16,
     state: Mutex<State>,
@@ -57,9 +57,9 @@ impl Record {
         Self { shards, state: Mutex::new(state), permits: Semaphore::new(0), changed: Notify::new() }
     }
 
-    /// Adds permits for `requests` more requests.
-    pub fn add_permits(&self, requests: usize) {
-        self.permits.add_permits(requests);
+    /// Adds permits for `writes` more atomic writes.
+    pub fn add_permits(&self, writes: usize) {
+        self.permits.add_permits(writes);
     }
 
     /// Number of unused permits.

@@ -16,7 +16,7 @@ use crate::client::source::Source;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::jsonl::export::{DeletionCounts, Holes, Order, export};
-use crate::jsonl::import::{ImportLimits, InputWrite, InputWrites, Observer, import};
+use crate::jsonl::import::{ImportLimits, Imported, InputWrite, InputWrites, Observer, import};
 use crate::jsonl::{input_file, output_file};
 use crate::output::eprint_line;
 use crate::progress;
@@ -30,6 +30,8 @@ const WRITES_AHEAD_MAX: usize = 8_192;
 struct ImportedView {
     events: u64,
     atomic_writes: u64,
+    journals_with_gaps: u64,
+    out_of_order: u64,
 }
 
 #[derive(Serialize)]
@@ -81,16 +83,25 @@ pub async fn import_file(file: &Path, in_flight: u16, options: &GlobalOptions) -
     // Open the file first, because connecting may take until the deadline.
     let (input, bar) = input_file::open(file).await?;
     let cairn = connect_for_upload(options).await.inspect_err(|_| bar.finish_and_clear())?;
+    let shards = cairn.shards().await?;
     let limits = ImportLimits {
         requests_in_flight_max: usize::from(in_flight),
         writes_per_request_max: WRITES_PER_REQUEST_MAX,
         writes_ahead_max: WRITES_AHEAD_MAX,
     };
     let bar = Bar::new(bar);
-    let imported = import(InputWrites::new(input), &cairn, &bar, limits).await;
+    let imported = import(InputWrites::new(input), &cairn, shards, &bar, limits).await;
     bar.bar.finish_and_clear();
-    let imported = imported.map_err(|error| input_file::stopped(file, error))?;
-    options.output.record(&ImportedView { events: imported.events, atomic_writes: imported.atomic_writes })
+    let Imported { events, atomic_writes, journals_with_gaps, out_of_order, out_of_order_line } =
+        imported.map_err(|error| input_file::stopped(file, error))?;
+    if let Some(line) = out_of_order_line {
+        eprint_line(format_args!(
+            "cairn: the stored order differs from the input in {out_of_order} place(s), first at line {line}: an earlier import \
+             stored these events in another order, or another writer used the journals meanwhile; each journal is in order, but \
+             if the order across journals matters, import into an empty cluster"
+        ));
+    }
+    options.output.record(&ImportedView { events, atomic_writes, journals_with_gaps, out_of_order })
 }
 
 /// Runs `cairn journal export`.

@@ -2,17 +2,22 @@
 
 use std::cell::{Cell, RefCell};
 
+use cairn_machine::limits::FORMER_WRITERS_MAX;
 use cairn_machine::{
-    AtomicWrite, Batch, Claim, Command, DeleteTo, Event, MemoryStore, Payload, Reply, Timestamp, Write, WriterId,
+    AtomicWrite, Batch, Claim, Command, DeleteTo, Event, MemoryStore, Payload, Reply, ShardId, Timestamp, Write, WriterId,
 };
 
 use super::*;
 
+mod order;
+
 const SAMPLE: &str = include_str!("../../../data/sample.jsonl");
+const SHARDS: u16 = 4;
 
 struct MemoryTarget {
     store: RefCell<MemoryStore>,
-    in_flight: RefCell<Vec<PersistenceId>>,
+    /// The shard of each request in flight.
+    in_flight: RefCell<Vec<ShardId>>,
     in_flight_most: Cell<usize>,
     /// Number of responses to deliver before they start getting lost.
     responses_left: Cell<usize>,
@@ -66,36 +71,37 @@ impl MemoryTarget {
     }
 }
 
-fn request(writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Write {
+fn shard_of(persistence_id: &PersistenceId) -> ShardId {
+    Slice::of(persistence_id).shard(SHARDS)
+}
+
+fn command(write: &cairn_client::Write) -> Write {
     Write {
-        persistence_id: writes[0].persistence_id.clone(),
-        writer,
-        epoch: None,
-        after: Some(after),
-        atomic_writes: writes.iter().map(|write| write.atomic_write.clone()).collect(),
+        persistence_id: write.persistence_id.clone(),
+        writer: write.writer.clone(),
+        epoch: write.epoch,
+        after: write.after,
+        atomic_writes: write.atomic_writes.iter().map(|events| AtomicWrite::new(events).expect("within the limits")).collect(),
     }
 }
 
 impl Target for MemoryTarget {
     type Error = Lost;
 
-    async fn write(&self, writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Result<WriteReply, Lost> {
-        let id = writes[0].persistence_id.clone();
-        let write = request(writer, after, writes);
-        assert!(!self.in_flight.borrow().contains(&id), "{id} has two requests in flight");
-        self.in_flight.borrow_mut().push(id.clone());
+    async fn write_batch(&self, writes: Vec<cairn_client::Write>) -> Result<Vec<WriteReply>, Lost> {
+        let shard = shard_of(&writes[0].persistence_id);
+        assert!(!self.in_flight.borrow().contains(&shard), "shard {shard} has two batches in flight");
+        assert!(writes.iter().all(|write| shard_of(&write.persistence_id) == shard), "a batch is for one shard");
+        let commands: Vec<_> = writes.iter().map(command).collect();
+        order::assert_order_is_kept(&commands);
+        self.in_flight.borrow_mut().extend(writes.iter().map(|_| shard));
         self.in_flight_most.set(self.in_flight_most.get().max(self.in_flight.borrow().len()));
         tokio::task::yield_now().await;
-        let reply = self.apply(write);
+        let replies = commands.into_iter().map(|write| self.apply(write)).collect();
         tokio::task::yield_now().await;
-        self.in_flight.borrow_mut().retain(|other| *other != id);
-        match self.responses_left.get().checked_sub(1) {
-            Some(left) => {
-                self.responses_left.set(left);
-                Ok(reply)
-            }
-            None => Err(Lost),
-        }
+        self.in_flight.borrow_mut().retain(|other| *other != shard);
+        self.responses_left.set(self.responses_left.get().checked_sub(1).ok_or(Lost)?);
+        Ok(replies)
     }
 }
 
@@ -117,7 +123,7 @@ impl Observer for ForeignEvents {
 const LIMITS: ImportLimits = ImportLimits { requests_in_flight_max: 40, writes_per_request_max: 16, writes_ahead_max: 1_000 };
 
 async fn run(target: &MemoryTarget, text: &str) -> Result<Imported, ImportError<Lost>> {
-    import(InputWrites::new(text.as_bytes()), target, &ForeignEvents::default(), LIMITS).await
+    import(InputWrites::new(text.as_bytes()), target, SHARDS, &ForeignEvents::default(), LIMITS).await
 }
 
 /// Sorts lines into export order.
@@ -145,7 +151,7 @@ async fn concurrent_import_round_trips() {
 #[tokio::test]
 async fn repeated_import_stores_each_event_once() {
     let target = MemoryTarget::new(usize::MAX);
-    for responses in [0, 1, 7, 100] {
+    for responses in [0, 1, 7, 30] {
         target.responses_left.set(responses);
         run(&target, SAMPLE).await.expect_err("a response is lost");
     }
@@ -210,41 +216,45 @@ async fn import_resumes_and_deduplicates_after_actors_claimed_the_journal() {
 #[tokio::test]
 async fn claim_alone_is_not_reported_as_foreign_events() {
     let (target, reported) = (MemoryTarget::new(usize::MAX), ForeignEvents::default());
-    // While the other journal's request is in flight, this journal's stored and new writes queue up into one request.
     let (other, limits) = (lines(1..=1).replace("one", "other"), ImportLimits { requests_in_flight_max: 1, ..LIMITS });
     run(&target, &lines(1..=3)).await.expect("it is new");
     target.claim(&PersistenceId::new("one").expect("a valid id"), "actor");
     let whole = other + &lines(1..=6);
-    let imported = import(InputWrites::new(whole.as_bytes()), &target, &reported, limits).await.expect("the import continues");
+    let imported =
+        import(InputWrites::new(whole.as_bytes()), &target, SHARDS, &reported, limits).await.expect("the import continues");
     assert_eq!((imported.events, reported.0.take()), (7, Vec::new()));
 }
 
-/// A target that applies another write just before this run's second request.
-struct Overtaken<'a> {
+/// A target on which something else happens just before one of this run's batches. The first batch is a check.
+struct Overtaken<'a, F> {
     target: &'a MemoryTarget,
-    requests: Cell<usize>,
-    /// Builds that write from the request.
-    first: fn(WriterId, SequenceNumber, &[InputWrite]) -> Write,
+    batches_before: Cell<usize>,
+    /// Receives the batch's first request.
+    first: F,
 }
 
-impl Target for Overtaken<'_> {
+impl<F: Fn(Write)> Target for Overtaken<'_, F> {
     type Error = Lost;
 
-    async fn write(&self, writer: WriterId, after: SequenceNumber, writes: &[InputWrite]) -> Result<WriteReply, Lost> {
-        if self.requests.replace(self.requests.get() + 1) == 1 {
-            self.target.apply((self.first)(writer.clone(), after, writes)).all_stored().expect("is stored");
+    async fn write_batch(&self, writes: Vec<cairn_client::Write>) -> Result<Vec<WriteReply>, Lost> {
+        if self.batches_before.replace(self.batches_before.get().wrapping_sub(1)) == 0 {
+            (self.first)(command(&writes[0]));
         }
-        self.target.write(writer, after, writes).await
+        self.target.write_batch(writes).await
     }
 }
 
 #[tokio::test]
 async fn import_tolerates_late_writes_of_an_earlier_run() {
     let (target, whole) = (MemoryTarget::new(usize::MAX), lines(1..=40));
-    let first = |writer, after, writes: &[InputWrite]| request(writer, after, &writes[..5]);
-    let late = Overtaken { target: &target, requests: Cell::new(0), first };
-    let imported =
-        import(InputWrites::new(whole.as_bytes()), &late, &ForeignEvents::default(), LIMITS).await.expect("the same writes");
+    let first = |mut write: Write| {
+        write.atomic_writes.truncate(5);
+        target.apply(write).all_stored().expect("is stored");
+    };
+    let late = Overtaken { target: &target, batches_before: Cell::new(1), first };
+    let imported = import(InputWrites::new(whole.as_bytes()), &late, SHARDS, &ForeignEvents::default(), LIMITS)
+        .await
+        .expect("the same writes");
     assert_eq!(imported.events, 40);
     assert!(target.exported() == whole, "the export differs");
 }
@@ -252,13 +262,15 @@ async fn import_tolerates_late_writes_of_an_earlier_run() {
 #[tokio::test]
 async fn import_stops_at_events_that_an_actor_wrote_during_the_run() {
     let target = MemoryTarget::new(usize::MAX);
-    // The first request holds one write. Sequence number 2 is not in the file.
+    run(&target, &lines(1..=1)).await.expect("the journal is empty");
+    // Sequence number 2 is not in the file.
     let text = lines(1..=1) + &lines(3..=40);
-    let first = |_: WriterId, _: SequenceNumber, writes: &[InputWrite]| {
-        foreign_write(&writes[0].persistence_id, Event { sequence_number: SequenceNumber(2), ..Event::default() })
+    let first = |write: Write| {
+        let event = Event { sequence_number: SequenceNumber(2), ..Event::default() };
+        target.apply(foreign_write(&write.persistence_id, event)).all_stored().expect("is stored");
     };
-    let overtaken = Overtaken { target: &target, requests: Cell::new(0), first };
-    let error = import(InputWrites::new(text.as_bytes()), &overtaken, &ForeignEvents::default(), LIMITS)
+    let overtaken = Overtaken { target: &target, batches_before: Cell::new(1), first };
+    let error = import(InputWrites::new(text.as_bytes()), &overtaken, SHARDS, &ForeignEvents::default(), LIMITS)
         .await
         .expect_err("another writer has the journal");
     assert!(matches!(&error, ImportError::Refused { line: 2, .. }), "{error}");
@@ -266,7 +278,7 @@ async fn import_stops_at_events_that_an_actor_wrote_during_the_run() {
     let stored = target.store.borrow().replay(&id, SequenceNumber(1), SequenceNumber::MAX, 99).expect("stored");
     assert_eq!(stored.len(), 2, "the import's first event, and the actor's");
     let reported = ForeignEvents::default();
-    import(InputWrites::new(text.as_bytes()), &target, &reported, LIMITS).await.expect("the numbers are free");
+    import(InputWrites::new(text.as_bytes()), &target, SHARDS, &reported, LIMITS).await.expect("the numbers are free");
     assert_eq!(reported.0.take(), [id], "a new run continues and reports the journal");
 }
 
@@ -280,7 +292,7 @@ async fn journal_with_foreign_events_is_reported_once() {
         .expect("is stored");
     let reported = ForeignEvents::default();
     for text in [lines(7..=40), lines(41..=50)] {
-        import(InputWrites::new(text.as_bytes()), &target, &reported, LIMITS).await.expect("the numbers are free");
+        import(InputWrites::new(text.as_bytes()), &target, SHARDS, &reported, LIMITS).await.expect("the numbers are free");
     }
     assert_eq!(reported.0.take(), [id]);
 }
@@ -290,7 +302,7 @@ async fn journal_with_events_of_another_import_is_reported_by_each_run() {
     let target = MemoryTarget::new(usize::MAX);
     for (text, named) in [(lines(3..=3), 0), (lines(3..=3), 0), (lines(7..=7), 1), (lines(7..=7), 1)] {
         let reported = ForeignEvents::default();
-        import(InputWrites::new(text.as_bytes()), &target, &reported, LIMITS).await.expect("the numbers are free");
+        import(InputWrites::new(text.as_bytes()), &target, SHARDS, &reported, LIMITS).await.expect("the numbers are free");
         assert_eq!(reported.0.take().len(), named, "{text}");
     }
 }
@@ -299,7 +311,6 @@ async fn journal_with_events_of_another_import_is_reported_by_each_run() {
 async fn nothing_is_stored_after_a_rejected_write() {
     let target = MemoryTarget::new(usize::MAX);
     let id = PersistenceId::new("one").expect("a valid id");
-    // A journal's first request holds one write. The rejection must hit the second request, with more writes after it.
     run(&target, &lines(1..=1)).await.expect("the journal is empty");
     let foreign = foreign_write(&id, Event { sequence_number: SequenceNumber(2), ..Event::default() });
     target.apply(foreign).all_stored().expect("is stored");
@@ -354,34 +365,29 @@ async fn part_of_a_split_atomic_write_is_not_sent() {
     assert!(!target.exported().contains(&lines(20..=20)));
 }
 
-#[tokio::test]
-async fn drained_queue_frees_its_buffer() {
-    let (mut input, mut queues) = (InputWrites::new(SAMPLE.as_bytes()), Queues::default());
-    while let Some(write) = input.next().await.expect("valid lines") {
-        queues.put(write);
-    }
-    let capacity = |queues: &Queues| queues.journals.values().map(|queue| queue.waiting.capacity()).sum::<usize>();
-    assert!(capacity(&queues) > 100);
-    while !queues.ready.is_empty() {
-        let (known, writes) = queues.take(10);
-        queues.finish(&writes, known);
-    }
-    assert_eq!(capacity(&queues), 0);
-}
-
 #[test]
 fn in_flight_writes_count_toward_the_memory_limit() {
     let payload = Payload { bytes: vec![7; 1024 * 1024].into(), ..Payload::default() };
     let events = vec![Event { sequence_number: SequenceNumber(1), payload, ..Event::default() }];
     let atomic_write = AtomicWrite::new(&events).expect("within the limits");
-    let (mut queues, mut in_flight) = (Queues::default(), Vec::new());
-    while queues.has_capacity(usize::MAX) {
-        let line = in_flight.len() as u64;
+    let (target, observer, mut imported) = (MemoryTarget::new(usize::MAX), ForeignEvents::default(), Imported::default());
+    let mut finish = |shard: &mut Shard, batch: shard::Batch| {
+        let replies = batch.send(&observer).iter().map(|write| target.apply(command(write))).collect();
+        shard.finish(batch, Ok::<_, Lost>(replies), &observer, &mut imported).expect("the journal is empty");
+    };
+    let (mut shards, mut in_flight) = (Vec::new(), Vec::new());
+    while has_capacity(&shards, usize::MAX) {
+        let (line, mut shard) = (in_flight.len() as u64, Shard::default());
         assert!(line < 100, "a hundred megabytes are in flight");
         let persistence_id = PersistenceId::new(line.to_string()).expect("a valid name");
-        queues.put(InputWrite { persistence_id, line, events: events.clone(), atomic_write: atomic_write.clone() });
-        in_flight.push(queues.take(1));
+        let write = InputWrite { persistence_id, line, events: events.clone(), atomic_write: atomic_write.clone() };
+        shard.put(line, write, &mut Imported::default());
+        let check = shard.take(1, 1);
+        finish(&mut shard, check);
+        in_flight.push(shard.take(1, 1));
+        assert_eq!(shard.waiting(), 0);
+        shards.push(shard);
     }
-    in_flight.iter().for_each(|(known, writes)| queues.finish(writes, *known));
-    assert_eq!(queues.bytes, 0);
+    shards.iter_mut().zip(in_flight).for_each(|(shard, batch)| finish(shard, batch));
+    assert!(shards.iter().all(|shard| shard.held_bytes() == 0));
 }
