@@ -43,7 +43,8 @@ impl Arguments {
         let without = |commands: clap::Command, option| commands.mut_arg(option, |argument| argument.env(None));
         let mut commands = options.iter().fold(Self::command(), without);
         let matches = commands.try_get_matches_from_mut(line)?;
-        let arguments = Self::from_arg_matches(&matches)?;
+        let mut arguments = Self::from_arg_matches(&matches)?;
+        arguments.options.remove_empty_endpoints();
         let is_given = |option: &&&str| matches.value_source(option) == Some(ValueSource::CommandLine);
         match arguments.command.unused_options().iter().find(is_given) {
             Some(option) => {
@@ -110,6 +111,12 @@ mod tests {
         assert!(read("cairn -o json dev").is_err_and(|error| error.contains("--output does not apply")));
         assert!(read("cairn config check --deadline 1s").is_err_and(|error| error.contains("--deadline does not apply")));
         assert_eq!([read("cairn demo"), read("cairn config check -o json")], [Ok(()), Ok(())]);
+    }
+
+    #[test]
+    fn endpoints_may_be_urls_and_have_extra_commas() {
+        let arguments = Arguments::read(["cairn", "journal", "ls", "--endpoints", "http://a:1/, HTTP://[::1]:2,,c:3,"]);
+        assert_eq!(arguments.expect("they are valid").options.endpoints, ["a:1", "[::1]:2", "c:3"]);
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Global command-line options.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use clap::Args;
 
 use crate::output::Format;
+use crate::text::values;
 
 /// The client addresses of `cairn dev`.
 const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
@@ -22,7 +22,7 @@ pub struct GlobalOptions {
         global = true,
         env = "CAIRN_ENDPOINTS",
         value_delimiter = ',',
-        value_parser = trimmed,
+        value_parser = values::address,
         default_value = DEFAULT_ENDPOINTS,
         value_name = "HOST:PORT",
         hide_default_value = true,
@@ -37,6 +37,7 @@ pub struct GlobalOptions {
         global = true,
         env = "CAIRN_OUTPUT",
         value_enum,
+        ignore_case = true,
         default_value_t,
         value_name = "FORMAT",
         hide_env = true,
@@ -58,18 +59,19 @@ pub struct GlobalOptions {
     pub deadline: Duration,
 }
 
-/// Allows spaces around the commas in a list. Endpoints are validated where they are used.
-#[expect(clippy::unnecessary_wraps, reason = "clap value parsers must return a Result")]
-fn trimmed(endpoint: &str) -> Result<String, Infallible> {
-    Ok(endpoint.trim().to_owned())
-}
-
 /// The default of `--deadline`.
 pub fn default_deadline() -> Duration {
     humantime::parse_duration(DEFAULT_DEADLINE).expect("it is a duration")
 }
 
 impl GlobalOptions {
+    /// Removes the empty endpoints that extra commas leave. A list without any address is left for the client to reject.
+    pub fn remove_empty_endpoints(&mut self) {
+        if self.endpoints.iter().any(|endpoint| !endpoint.is_empty()) {
+            self.endpoints.retain(|endpoint| !endpoint.is_empty());
+        }
+    }
+
     /// Timeout for one step: the deadline divided by `part`. A deadline below the default counts as the default.
     pub fn part_of_deadline(&self, part: u32) -> Duration {
         self.deadline.max(default_deadline()) / part

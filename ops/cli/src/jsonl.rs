@@ -1,6 +1,7 @@
 //! Import and export in the JSON Lines format.
 
 pub(crate) mod export;
+pub(crate) mod fields;
 pub(crate) mod format;
 pub(crate) mod import;
 pub(crate) mod input_file;

@@ -16,6 +16,7 @@ mod output;
 mod process;
 mod progress;
 mod settings;
+mod text;
 
 use std::process::ExitCode;
 

@@ -12,6 +12,7 @@ use clap::Subcommand;
 use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
 use crate::output::Format;
+use crate::text::values;
 use serde::Serialize;
 
 /// Footer of the help of `add` and `replace`.
@@ -35,7 +36,7 @@ pub enum ClusterCommand {
     #[command(after_help = JOIN_HELP)]
     Add {
         /// Peer address of the joining node (HOST:PORT).
-        #[arg(value_name = "PEER")]
+        #[arg(value_name = "PEER", value_parser = values::address)]
         peer_address: String,
     },
     /// Remove a node, unless the cluster would lose its quorum.
@@ -49,7 +50,7 @@ pub enum ClusterCommand {
         /// Id of the node to replace.
         node_id: u64,
         /// Peer address of the joining node (HOST:PORT), which needs a new id.
-        #[arg(value_name = "PEER")]
+        #[arg(value_name = "PEER", value_parser = values::address)]
         peer_address: String,
     },
     /// Transfer shard leadership to another node.

@@ -1,16 +1,17 @@
 //! `cairn config`: prints a node's effective settings and their sources.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use cairn_node::Settings;
 use clap::{Args, Subcommand};
 
 use crate::exit::ExitError;
-use crate::output::{Format, Row, line, plain};
+use crate::output::{Format, Row, eprint_line, line, plain};
 use crate::process::logging;
 use crate::settings::{self, Effective, Flag, Loaded, Problem, Sources};
+use crate::text::values;
 
 /// Footer of the help of the commands that load settings.
 pub const PRECEDENCE_HELP: &str = "\
@@ -31,7 +32,7 @@ pub enum ConfigCommand {
 #[derive(Debug, Args)]
 pub struct SettingsArguments {
     /// TOML settings file.
-    #[arg(long, env = "CAIRN_CONFIG", hide_env_values = true, value_name = "FILE")]
+    #[arg(long, env = "CAIRN_CONFIG", hide_env_values = true, value_name = "FILE", value_parser = values::path_parser())]
     config: Option<PathBuf>,
     /// Data directory.
     #[arg(long, value_name = "DIR")]
@@ -63,7 +64,7 @@ impl SettingsArguments {
     /// # Errors
     /// Lists every problem, one per line.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
-        let loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| invalid_settings(&problems))?;
+        let mut loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| invalid_settings(&problems))?;
         let found = [loaded.settings.validate(), loaded.settings.validate_reserve()].concat();
         let mut problems: Vec<_> = found
             .iter()
@@ -82,6 +83,7 @@ impl SettingsArguments {
             (Some(_), true) => problems.push(loaded.problem("data_dir", "cannot be used with --in-memory")),
             (None, true) | (Some(_), false) => {}
         }
+        problems.extend(resolve_data_dir(&mut loaded).err());
         // Logging is set up by the binary, so `cairn-node` cannot validate the filter.
         if let Err(error) = logging::filter(&loaded.settings.telemetry) {
             problems.push(loaded.problem("telemetry.filter", error.to_string()));
@@ -114,6 +116,29 @@ impl SettingsArguments {
     }
 }
 
+/// Expands `~` in `data_dir` and makes it absolute, so that the operator sees which directory is meant.
+fn resolve_data_dir(loaded: &mut Loaded<Settings>) -> Result<(), Problem> {
+    let Some(written) = loaded.settings.data_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) else { return Ok(()) };
+    let expanded = values::in_home(&written);
+    // Version 0.1.0 took `~` for a name. A node that did so must not start again with an empty directory.
+    let is_literal = expanded.as_ref() != Ok(&written) && has_files(&written);
+    let dir = if is_literal { written } else { expanded.map_err(|message| loaded.problem("data_dir", message))? };
+    let dir = std::path::absolute(dir).map_err(|error| loaded.problem("data_dir", error.to_string()))?;
+    if is_literal {
+        let message = format!(
+            "using {}, which already holds data, instead of the home directory; stop the node and move it, or write that path",
+            dir.display()
+        );
+        loaded.warnings.push(loaded.problem("data_dir", message));
+    }
+    loaded.settings.data_dir = Some(dir);
+    Ok(())
+}
+
+fn has_files(dir: &Path) -> bool {
+    dir.read_dir().map_or_else(|_| dir.exists(), |mut entries| entries.next().is_some())
+}
+
 fn invalid_settings(problems: &[Problem]) -> anyhow::Error {
     let lines: Vec<_> = problems.iter().map(ToString::to_string).collect();
     anyhow!(ExitError::input(lines.join("\n")))
@@ -133,7 +158,13 @@ impl Row for Effective {
 /// Lists every invalid setting.
 pub fn run(command: &ConfigCommand, output: Format) -> anyhow::Result<()> {
     match command {
-        ConfigCommand::Check(arguments) => output.rows(&arguments.load()?.effective()),
+        ConfigCommand::Check(arguments) => {
+            let loaded = arguments.load()?;
+            for warning in &loaded.warnings {
+                eprint_line(format_args!("cairn: warning: {warning}"));
+            }
+            output.rows(&loaded.effective())
+        }
         ConfigCommand::Default => match output {
             Format::Table => line(format_args!("{}", DEFAULT_FILE.trim_end())),
             Format::Json => output.record(&Settings::default()),

@@ -56,7 +56,7 @@ const LIMITS: ImportLimits = ImportLimits { requests_in_flight_max: 64, writes_p
 #[derive(Debug, Args)]
 pub struct DemoArguments {
     /// Keep the files here (must not hold a cluster).
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = crate::text::values::path_parser())]
     dir: Option<PathBuf>,
     /// Number of shards.
     #[arg(long, value_name = "N")]

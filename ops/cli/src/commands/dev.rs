@@ -26,7 +26,7 @@ pub struct DevArguments {
     #[arg(long, value_name = "N")]
     nodes: Option<usize>,
     /// Keep the data here across runs.
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = crate::text::values::path_parser())]
     dir: Option<PathBuf>,
     /// Number of shards in a new cluster.
     #[arg(long, value_name = "N")]

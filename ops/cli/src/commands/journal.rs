@@ -18,6 +18,7 @@ use crate::jsonl::export::Order;
 use crate::jsonl::format;
 use crate::output::Row;
 use crate::process::signals;
+use crate::text::values;
 
 /// Journals per page of `ls`. Each page is printed as its own table, with its own column widths.
 const PAGE_JOURNALS: usize = 1_000;
@@ -59,7 +60,7 @@ pub enum JournalCommand {
         #[arg(long, value_name = "N")]
         limit: Option<usize>,
     },
-    /// Import events from a JSON Lines file.
+    /// Import events from JSON Lines or a JSON array, plain or gzip.
     #[command(after_help = format::FORMAT)]
     Import {
         /// Input file, or `-` for standard input.
@@ -91,7 +92,7 @@ pub enum JournalCommand {
 #[derive(Clone, Debug, Args)]
 pub struct FromNode {
     /// Read from this node instead of the leader.
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::address)]
     from_node: Option<String>,
     /// With --from-node: allow stale reads.
     #[arg(long, requires = "from_node")]

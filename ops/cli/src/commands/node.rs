@@ -11,6 +11,7 @@ use crate::commands::config::SettingsArguments;
 use crate::error;
 use crate::exit::Exit;
 use crate::process::{logging, rlimit, signals};
+use crate::settings::Loaded;
 
 /// Arguments of `cairn node`.
 #[derive(Debug, Args)]
@@ -27,8 +28,14 @@ pub struct NodeArguments {
 /// # Errors
 /// If the node fails to start or hits a fatal error.
 pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
-    let settings = arguments.settings.load()?.settings;
+    let Loaded { settings, warnings, .. } = arguments.settings.load()?;
     let _flush_guard = logging::to_standard_error_non_blocking(&settings.telemetry)?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    if let Some(dir) = &settings.data_dir {
+        tracing::info!(data_dir = %dir.display(), "starting");
+    }
     let ended = serve(settings, arguments.stop_with_parent).await;
     signals::exit_soon(ended.as_ref().map_or_else(error::exit_of, |()| Exit::Success));
     ended

@@ -22,6 +22,7 @@ use crate::global_options::GlobalOptions;
 use crate::output::{Row, to_standard_output};
 use crate::process::signals;
 use crate::progress;
+use crate::text::values;
 
 /// Subcommands of `cairn snapshot`.
 #[derive(Debug, Subcommand)]
@@ -54,7 +55,7 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         bounds: Bounds,
     },
-    /// Import snapshots from a JSON Lines file.
+    /// Import snapshots from JSON Lines or a JSON array, plain or gzip.
     #[command(after_help = import_export::FORMAT)]
     Import {
         /// Input file, or `-` for standard input.
@@ -83,8 +84,8 @@ pub struct SaveArguments {
     sequence_number: u64,
     /// Input file, or `-` for standard input.
     file: PathBuf,
-    /// Unix time in ms [default: the leader's clock].
-    #[arg(long, value_name = "MS", allow_hyphen_values = true)]
+    /// Unix ms or date [default: the leader's clock].
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = values::time_from)]
     timestamp: Option<i64>,
     /// Serializer id.
     #[arg(long, value_name = "ID", default_value_t = 0, allow_hyphen_values = true)]
@@ -103,11 +104,11 @@ pub struct Bounds {
     /// Highest sequence number.
     #[arg(long, value_name = "N")]
     to: Option<u64>,
-    /// Earliest timestamp (Unix time in ms).
-    #[arg(long, value_name = "MS", allow_hyphen_values = true)]
+    /// Earliest timestamp (Unix ms, or date in UTC).
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = values::time_from)]
     since: Option<i64>,
-    /// Latest timestamp (Unix time in ms).
-    #[arg(long, value_name = "MS", allow_hyphen_values = true)]
+    /// Latest timestamp (Unix ms, or date in UTC).
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = values::time_until)]
     until: Option<i64>,
 }
 

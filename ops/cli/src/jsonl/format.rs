@@ -17,7 +17,9 @@ use cairn_machine::{Event, Payload, PersistenceId, SequenceNumber, StoredEvent};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
+use super::fields::{self, Kind, Whole, or_default};
 use crate::output::one_line;
+use crate::text::values;
 
 /// Serializer id of a payload built from `timestamp_ms` and `event`. Persisted: never reuse.
 pub const LINE_SERIALIZER_ID: i32 = 0;
@@ -49,20 +51,20 @@ pub struct Line {
 struct Text<'a> {
     #[serde(borrow)]
     persistence_id: Cow<'a, str>,
-    sequence_number: u64,
+    sequence_number: Whole<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    write: Option<u64>,
+    write: Option<Whole<u64>>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     timestamp_ms: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     event: Option<&'a RawValue>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     payload: Option<PayloadText>,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
     adapter_manifest: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     metadata: Option<PayloadText>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
     tags: Vec<String>,
 }
 
@@ -85,8 +87,8 @@ struct LinePayload<'a> {
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct PayloadText {
-    serializer_id: i32,
-    #[serde(default)]
+    serializer_id: Whole<i32>,
+    #[serde(default, deserialize_with = "or_default")]
     manifest: String,
     base64: String,
 }
@@ -94,14 +96,53 @@ pub struct PayloadText {
 /// Why a line is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum LineError {
-    /// Malformed JSON or wrong fields. The message includes the column.
+    /// Malformed JSON or wrong fields.
+    #[error("{message} at {}column {column}", if *.line > 1 { format!("line {}, ", .line) } else { String::new() })]
+    Json {
+        /// The reason.
+        message: String,
+        /// The line of the error, or 1 if it is the record's first line.
+        line: u64,
+        /// Its column, in bytes (1-based).
+        column: u64,
+    },
+    /// The record has no end.
+    #[error("the record is incomplete: a quote or a brace is missing, or the file is truncated")]
+    Incomplete,
+    /// The input ends inside an array.
+    #[error("the array has no closing `]`, so the file may be truncated")]
+    OpenArray,
+    /// Something other than a record is where one should begin.
+    #[error("expected a JSON object at column {column}; the input must be JSON Lines or a JSON array of objects")]
+    NoRecord {
+        /// Its column, in bytes (1-based).
+        column: u64,
+    },
+    /// The text is in an encoding that cannot be recognized.
+    #[error("not UTF-8; save the file as UTF-8")]
+    Encoding,
+    /// The record is the output of another command.
     #[error("{0}")]
-    Json(String),
+    Misplaced(&'static str),
+    /// An error in a record that does not start its line.
+    #[error("record at column {column}: {error}")]
+    InRecord {
+        /// The record's first column, in bytes (1-based).
+        column: u64,
+        /// The reason.
+        error: Box<Self>,
+    },
+    /// A required field is absent or `null`.
+    #[error("missing field `{0}`")]
+    Missing(&'static str),
+    /// A snapshot record also describes a fully deleted journal.
+    #[error("expected either a snapshot or `deleted_to`, not both")]
+    SnapshotAndDeletion,
     /// A field has an invalid value.
     #[error(transparent)]
     Invalid(#[from] cairn_machine::Invalid),
     /// The line has both kinds of payload, or neither.
-    #[error("expected either `timestamp_ms` and `event`, or `payload`")]
+    #[error("expected either `payload`, or `event` with an optional `timestamp_ms`")]
     Payload,
     /// A payload is not valid base64.
     #[error("{field}: not base64: {source}")]
@@ -114,9 +155,13 @@ pub enum LineError {
 }
 
 impl From<serde_json::Error> for LineError {
-    /// Drops serde's line number, which is always 1. The caller adds the line number in the file.
     fn from(error: serde_json::Error) -> Self {
-        Self::Json(one_line(&error.to_string().replace(" at line 1 column ", " at column ")))
+        if error.is_eof() {
+            return Self::Incomplete;
+        }
+        let (text, line, column) = (error.to_string(), error.line(), error.column());
+        let message = one_line(text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text));
+        Self::Json { message, line: line.max(1) as u64, column: column as u64 }
     }
 }
 
@@ -126,24 +171,27 @@ impl Line {
     /// # Errors
     /// If the line is invalid.
     pub fn parse(text: &str) -> Result<Self, LineError> {
-        let text: Text<'_> = serde_json::from_str(text)?;
+        let text: Text<'_> = fields::parse(text).map_err(|error| fields::explain(text, Kind::Event, error))?;
+        let is_absent = |field: Option<&RawValue>| field.is_none_or(|json| json.get() == "null");
         let payload = match (text.timestamp_ms, text.event, text.payload) {
-            (Some(timestamp_ms), Some(event), None) => Payload {
-                serializer_id: LINE_SERIALIZER_ID,
-                manifest: LINE_MANIFEST.to_owned(),
-                bytes: serde_json::to_vec(&LinePayload { timestamp_ms, event })?.into(),
-            },
-            (None, None, Some(payload)) => payload.decode("payload")?,
+            (timestamp_ms, event, Some(payload)) if is_absent(timestamp_ms) && is_absent(event) => payload.decode("payload")?,
+            // Next to `timestamp_ms`, `null` is an event like any other JSON.
+            (timestamp_ms, Some(event), None) if timestamp_ms.is_some() || !is_absent(Some(event)) => {
+                let json = serde_json::to_vec(&LinePayload { timestamp_ms: timestamp_ms.unwrap_or(RawValue::NULL), event })?;
+                // Line breaks and indentation belong to the file, not to the event.
+                let json = if json.contains(&b'\n') { fields::compact(&json) } else { json };
+                Payload { serializer_id: LINE_SERIALIZER_ID, manifest: LINE_MANIFEST.to_owned(), bytes: json.into() }
+            }
             _ => return Err(LineError::Payload),
         };
         let event = Event {
-            sequence_number: SequenceNumber(text.sequence_number),
+            sequence_number: SequenceNumber(text.sequence_number.0),
             payload,
             adapter_manifest: text.adapter_manifest,
             metadata: text.metadata.map(|metadata| metadata.decode("metadata")).transpose()?,
             tags: text.tags,
         };
-        let write = SequenceNumber(text.write.unwrap_or(text.sequence_number));
+        let write = SequenceNumber(text.write.unwrap_or(text.sequence_number).0);
         Ok(Self { persistence_id: PersistenceId::new(&*text.persistence_id)?, write, event })
     }
 
@@ -158,8 +206,8 @@ impl Line {
         let line = line_payload(&event.payload);
         let text = Text {
             persistence_id: Cow::Borrowed(self.persistence_id.as_str()),
-            sequence_number: event.sequence_number.0,
-            write: Some(self.write.0),
+            sequence_number: Whole(event.sequence_number.0),
+            write: Some(Whole(self.write.0)),
             timestamp_ms: line.as_ref().map(|line| line.timestamp_ms),
             event: line.as_ref().map(|line| line.event),
             payload: line.is_none().then(|| PayloadText::encode(&event.payload)),
@@ -189,14 +237,14 @@ impl PayloadText {
     /// # Errors
     /// If the bytes are not valid base64.
     pub fn decode(self, field: &'static str) -> Result<Payload, LineError> {
-        let bytes = BASE64_STANDARD.decode(self.base64).map_err(|source| LineError::Base64 { field, source })?;
-        Ok(Payload { serializer_id: self.serializer_id, manifest: self.manifest, bytes: Bytes::from(bytes) })
+        let bytes = values::base64(&self.base64).map_err(|source| LineError::Base64 { field, source })?;
+        Ok(Payload { serializer_id: self.serializer_id.0, manifest: self.manifest, bytes: Bytes::from(bytes) })
     }
 
     /// Encodes a payload for a line.
     pub fn encode(payload: &Payload) -> Self {
         Self {
-            serializer_id: payload.serializer_id,
+            serializer_id: Whole(payload.serializer_id),
             manifest: payload.manifest.clone(),
             base64: BASE64_STANDARD.encode(&payload.bytes),
         }
@@ -253,6 +301,21 @@ mod tests {
     }
 
     #[test]
+    fn other_spellings_give_the_same_event() {
+        let same = |plain: &str, other: &str| {
+            let parse = |fields: &str| Line::parse(&format!(r#"{{"persistence_id":"a",{fields}}}"#)).expect(fields);
+            assert_eq!(parse(plain), parse(other));
+        };
+        let plain = r#""sequence_number":2,"payload":{"serializer_id":7,"base64":"AQ=="}"#;
+        same(plain, r#""sequence_number":"2","write":2.0,"payload":{"serializer_id":"7","manifest":null,"base64":"AQ"}"#);
+        for field in ["write", "timestamp_ms", "event", "adapter_manifest", "metadata", "tags"] {
+            same(plain, &format!(r#"{plain},"{field}":null"#));
+        }
+        let plain = r#""sequence_number":2,"timestamp_ms":null,"event":{"a b":["\" \\",1.50]}"#;
+        same(plain, &r#""sequence_number":2,"payload":null,"event": {|  "a b": [ "\" \\", 1.50 ]|}"#.replace('|', "\r\n"));
+    }
+
+    #[test]
     fn other_payloads_round_trip_as_base64() {
         let payload = Payload { serializer_id: -7, manifest: "M".to_owned(), bytes: Bytes::from_static(&[0, 255, 10]) };
         for (manifest, bytes) in [("M", &b"\0\xff\n"[..]), (LINE_MANIFEST, b"{\"timestamp_ms\":1}"), (LINE_MANIFEST, b"{")] {
@@ -288,7 +351,14 @@ mod tests {
             (r#"{"persistence_id":"a","sequence_number":-1,"timestamp_ms":1,"event":1}"#, "-1"),
             (r#"{"persistence_id":"a","sequence_number":1,"payload":{"serializer_id":1,"base64":"*"}}"#, "base64"),
             ("{no JSON}", "at column 2"),
-            ("", "EOF"),
+            ("", "incomplete"),
+            (r#"{"persistence_id":"a","sequence_number":1,"event":null}"#, "either"),
+            (r#"{"persistence_id":"a","sequence_number":1.5}"#, "sequence_number: found 1.5, but expected a whole number"),
+            (r#"{"payload":{"serializer_id":"x"}}"#, "payload.serializer_id: found"),
+            (r#"{"tags":"a,b"}"#, "tags: invalid type"),
+            (r#"{"position":1,"stored":"2026-01-31T12:00:00Z"}"#, "cairn journal export"),
+            (r#"{"timestamp":1,"payload":{}}"#, "cairn snapshot import"),
+            (r#"{"persistence_id":"a","deleted_to":1}"#, "cairn snapshot import"),
         ] {
             let found = Line::parse(text).expect_err(text).to_string();
             assert!(found.contains(expected) && !found.contains(" line "), "{text}: {found}");

@@ -4,25 +4,25 @@ use std::io;
 use std::path::Path;
 
 use indicatif::ProgressBar;
-use tokio::io::{AsyncBufRead, BufReader};
+use tokio::io::{AsyncBufRead, AsyncRead};
 
 use crate::exit::{Exit, ExitError};
+use crate::text::encoding;
 use crate::{error, progress};
-
-/// Read buffer size in bytes.
-const READ_BYTES: usize = 256 * 1024;
 
 type Opened = (Box<dyn AsyncBufRead + Unpin>, ProgressBar);
 
-/// Opens the input with a progress bar that tracks how much was read. `-` means standard input.
+/// Opens the input as UTF-8, with a progress bar that tracks how much was read. `-` means standard input.
 ///
 /// # Errors
-/// If the file cannot be opened.
+/// If the file cannot be opened, or its format is not supported.
 pub async fn open(file: &Path) -> Result<Opened, ExitError> {
-    if file == Path::new("-") {
-        return Ok((Box::new(BufReader::with_capacity(READ_BYTES, tokio::io::stdin())), progress::spinner("import")));
-    }
-    open_named(file).await.map_err(|error| ExitError::input(format!("open {}: {error}", file.display())))
+    let opened = if file == Path::new("-") {
+        decoded(tokio::io::stdin(), progress::spinner("import")).await
+    } else {
+        open_named(file).await
+    };
+    opened.map_err(|error| ExitError::input(format!("open {}: {error}", file.display())))
 }
 
 async fn open_named(file: &Path) -> io::Result<Opened> {
@@ -30,7 +30,11 @@ async fn open_named(file: &Path) -> io::Result<Opened> {
     let about = opened.metadata().await?;
     // A pipe has no length.
     let bar = if about.is_file() { progress::of_file("import", about.len()) } else { progress::spinner("import") };
-    Ok((Box::new(BufReader::with_capacity(READ_BYTES, bar.wrap_async_read(opened))), bar))
+    decoded(bar.wrap_async_read(opened), bar).await
+}
+
+async fn decoded(input: impl AsyncRead + Unpin + 'static, bar: ProgressBar) -> io::Result<Opened> {
+    Ok((encoding::stream(input).await.inspect_err(|_| bar.finish_and_clear())?, bar))
 }
 
 /// Adds context to an import error, with advice to rerun if that would resume the import. That is the case after a timeout or an

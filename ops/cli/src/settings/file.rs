@@ -1,11 +1,17 @@
 //! The settings file, with the line of every key.
 
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::Problem;
+use super::{Problem, units};
+use crate::text::encoding;
+
+/// Maximum file size in bytes. The path may name a device or a data file by mistake.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A parsed TOML settings file.
 #[derive(Debug)]
@@ -19,16 +25,23 @@ impl SettingsFile {
     /// Reads and parses a file.
     pub fn read(path: &Path) -> Result<Self, Problem> {
         let whole = |message: String| Problem { place: path.display().to_string(), key: String::new(), message };
-        let text = std::fs::read_to_string(path).map_err(|error| whole(error.to_string()))?;
-        match toml::from_str::<toml::Table>(&text) {
+        let mut text = read_text(path).map_err(|error| whole(error.to_string()))?;
+        let mut parsed = toml::from_str::<toml::Table>(&text);
+        while let Some(repaired) = parsed.as_ref().err().and_then(|error| repair(&text, error.span()?.start)) {
+            text = repaired;
+            parsed = toml::from_str(&text);
+        }
+        match parsed {
             Ok(table) => Ok(Self { path: path.to_owned(), text, table }),
             Err(error) => {
                 let line = error.span().map(|span| line_at(&text, span.start));
                 let place = line.map_or_else(|| path.display().to_string(), |line| format!("{}:{line}", path.display()));
                 // The parser's message may quote the value, so suppress it on a line that may hold a secret.
-                let is_safe_to_quote =
-                    line.and_then(|line| text.lines().nth(line - 1)).is_some_and(|line| !line.contains("secret"));
-                let message = if is_safe_to_quote || error.message() == "duplicate key" {
+                let written = line.and_then(|line| text.lines().nth(line - 1));
+                let is_safe_to_quote = written.is_some_and(|line| !line.contains("secret"));
+                let message = if written.is_some_and(|line| line.contains('\u{a0}')) {
+                    "invalid TOML; replace the non-breaking space on this line with an ordinary space"
+                } else if is_safe_to_quote || error.message() == "duplicate key" {
                     error.message()
                 } else {
                     "invalid TOML; is a quote missing?"
@@ -83,6 +96,28 @@ impl SettingsFile {
         }
         self.path.display().to_string()
     }
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("longer than {FILE_BYTES_MAX} bytes, so it is not a settings file")));
+    }
+    encoding::decode(bytes)
+}
+
+/// Rewrites the line at `offset` as TOML if it has `TRUE`, or a size or duration without quotes, as a variable may.
+fn repair(text: &str, offset: usize) -> Option<String> {
+    let start = text.get(..offset)?.rfind('\n').map_or(0, |end| end + 1);
+    let (key, rest) = text[start..].lines().next()?.split_once('=')?;
+    let written = rest.split('#').next()?;
+    let (value, lowercase) = (written.trim(), written.trim().to_lowercase());
+    let repaired = match lowercase.as_str() {
+        "true" | "false" => lowercase,
+        _ => units::convert(key.trim(), value)?.ok()?.to_string(),
+    };
+    let at = start + key.len() + 1;
+    (repaired != value).then(|| format!("{} {repaired} {}", &text[..at], &text[at + written.len()..]))
 }
 
 fn line_at(text: &str, offset: usize) -> usize {

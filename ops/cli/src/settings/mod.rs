@@ -4,16 +4,17 @@
 //! the file tracks the line of every key.
 //!
 //! Invariants
-//! - An unknown key is an error. It is never ignored.
+//! - An unknown key is an error. Only a variable that resembles no setting is ignored, with a warning.
 //! - Every problem names its location: a line of the file, a variable or a flag.
 
 mod file;
 mod listing;
+mod units;
 mod variables;
 
 use std::path::{Path, PathBuf};
 
-use figment::error::Kind;
+use figment::error::{Actual, Kind};
 use figment::providers::Serialized;
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
@@ -22,6 +23,7 @@ use serde::de::DeserializeOwned;
 
 use file::SettingsFile;
 pub use listing::Effective;
+use units::WithUnits;
 pub use variables::VARIABLE_PREFIX;
 use variables::{VariableLayer, variable};
 
@@ -76,6 +78,8 @@ impl std::fmt::Display for Problem {
 pub struct Loaded<S> {
     /// The values.
     pub settings: S,
+    /// What the operator should know, although the settings are valid.
+    pub warnings: Vec<Problem>,
     places: Places,
 }
 
@@ -88,18 +92,23 @@ pub fn load<S: Serialize + DeserializeOwned + Default>(sources: &Sources) -> Res
     let mut file = None;
     if let Some(path) = &sources.file {
         let read = SettingsFile::read(path).map_err(|problem| vec![problem])?;
-        figment = figment.merge(FileLayer { path: path.clone(), table: read.table().clone() });
+        figment = figment.merge(WithUnits(FileLayer { path: path.clone(), table: read.table().clone() }));
         file = Some(read);
     }
-    figment = figment.merge(VariableLayer(&sources.variables));
+    let keys: Vec<_> = listing::effective(&S::default(), |_| String::new()).into_iter().map(|each| each.key).collect();
+    let variables::Sorted { layer, mut problems, warnings } = variables::sort(&sources.variables, &keys);
+    figment = figment.merge(WithUnits(layer));
     for flag in &sources.flags {
-        figment = figment.merge(FlagLayer(flag));
+        figment = figment.merge(WithUnits(FlagLayer(flag)));
     }
     let places = Places { figment, file, flags: sources.flags.clone() };
-    match places.figment.extract::<S>() {
-        Ok(settings) => Ok(Loaded { settings, places }),
-        Err(first) => Err(places.problems::<S>(first)),
+    // Lossy extraction reads numbers and booleans from text, such as `"3"` and `TRUE`.
+    match places.figment.extract_lossy::<S>() {
+        Ok(settings) if problems.is_empty() => return Ok(Loaded { settings, warnings, places }),
+        Ok(_) => {}
+        Err(first) => problems.extend(places.problems::<S>(first)),
     }
+    Err(problems)
 }
 
 /// Removes the value at `path`. Returns false if there is none.
@@ -196,7 +205,10 @@ impl Places {
                 // indices.
                 let list = path.iter().position(|name| name.parse::<usize>().is_ok());
                 let is_out = (is_new && remove(values, &path)) || list.is_some_and(|list| remove(values, &path[..list]));
-                if is_out { values.deserialize::<S>().err() } else { None }
+                let mut error = is_out.then(|| Figment::from(Serialized::defaults(&*values)))?.extract_lossy::<S>().err()?;
+                // The copy does not know where its values came from.
+                error.metadata = None;
+                Some(error)
             });
         }
         problems
@@ -223,7 +235,11 @@ impl Places {
                     Some(metadata) => self.in_layer(metadata, &parents),
                     None => self.of(&parents),
                 };
-                Problem { place: place.unwrap_or_default(), message: kind.to_string(), key: parents }
+                let of_unit = match kind {
+                    Kind::InvalidType(Actual::Str(text), _) => units::convert(&parents, text).and_then(Result::err),
+                    _ => None,
+                };
+                Problem { place: place.unwrap_or_default(), message: of_unit.unwrap_or_else(|| kind.to_string()), key: parents }
             }
         }
     }

@@ -119,6 +119,8 @@ fn all_problems_are_reported_together() {
 fn invalid_toml_is_reported_with_its_line() {
     let found = problem_of("name = 'a'\nlimits = = 3\n", &[]);
     assert!(found.starts_with("node.toml:2: "), "{found}");
+    let found = problem_of("name\u{a0}= 'a'\n", &[]);
+    assert!(found.starts_with("node.toml:1: ") && found.contains("non-breaking space"), "{found}");
 }
 
 #[test]
@@ -164,11 +166,41 @@ fn variables_of_one_section_merge_and_an_unknown_one_is_reported() {
         [("CAIRN_LIMITS__BYTES_MAX", "2"), ("CAIRN_LIMITS__WAIT_MS", "5"), ("CAIRN_SERVICE_HOST", "10.0.0.1"), ("PATH", "/bin")];
     let loaded = load_variables(&right).expect("the settings are valid");
     assert_eq!(loaded.settings.limits, Limits { bytes_max: 2, wait_ms: Some(5) });
-    let problems = load_variables(&[("CAIRN_LIMITS__BYTE_MAX", "2")]).expect_err("there is no such setting");
-    assert_eq!(
-        problems[0].to_string(),
-        "CAIRN_LIMITS__BYTE_MAX: limits.byte_max: unknown key; expected one of: bytes_max, wait_ms"
-    );
+    let problems = load_variables(&[("CAIRN_LIMITS__COLOUR", "2")]).expect_err("there is no such setting");
+    assert_eq!(problems[0].to_string(), "CAIRN_LIMITS__COLOUR: limits.colour: unknown key; expected one of: bytes_max, wait_ms");
+}
+
+#[test]
+fn units_and_capitals_are_read_in_every_layer() {
+    let check = |loaded: Result<Loaded<Sample>, Vec<Problem>>, source: &str| {
+        let loaded = loaded.expect("the settings are valid");
+        assert_eq!(loaded.settings.limits, Limits { bytes_max: 1 << 30, wait_ms: Some(10_000) });
+        assert_eq!((loaded.settings.insecure, loaded.settings.name.as_str()), (true, "10s"));
+        assert!(loaded.problem("limits.wait_ms", "").place.ends_with(source));
+    };
+    for text in [
+        "name = '10s'\ninsecure = 'TRUE'\n[limits]\nbytes_max = '1 GiB'\nwait_ms = '10s'\n",
+        "name = '10s'\r\ninsecure = TRUE\r\n[limits]\r\nbytes_max = 1 GiB # unquoted\r\nwait_ms=10s",
+        "name = '10s'\ninsecure = True\n[limits]\nbytes_max = '1073741824'\nwait_ms = '10000'\n",
+    ] {
+        check(load_text(text, &[]).1, "node.toml:5");
+    }
+    let values = [("name", "10s"), ("insecure", "TRUE"), ("limits.bytes_max", "1GiB"), ("limits.wait_ms", "10 s")];
+    check(load_text("", &values).1, "--set limits.wait_ms");
+    let variables = values.map(|(key, value)| (variable(key), value.to_owned())).into();
+    check(load(&Sources { variables, ..Sources::default() }), "CAIRN_LIMITS__WAIT_MS");
+}
+
+#[test]
+fn wrong_unit_is_reported_with_an_example() {
+    let found = problem_of("insecure = 'TRUE'\n[limits]\nwait_ms = '1 GiB'\n", &[]);
+    assert!(found.starts_with("node.toml:3: limits.wait_ms: ") && found.ends_with("such as \"10s\""), "{found}");
+}
+
+#[test]
+fn endless_file_is_refused() {
+    let problems = load::<Sample>(&Sources { file: Some("/dev/zero".into()), ..Sources::default() }).expect_err("it is endless");
+    assert!(problems[0].message.starts_with("longer than"), "{problems:?}");
 }
 
 #[test]

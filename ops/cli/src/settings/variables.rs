@@ -1,10 +1,13 @@
 //! The environment variable layer.
 //!
-//! Kubernetes injects variables named after each service into every container of a namespace. With a service called `cairn`,
-//! these share the prefix and must be ignored, or the node would reject them as unknown settings.
+//! A variable that looks like a misspelled setting is an error. Others share the prefix by chance, such as `CAIRN_VERSION` in an
+//! image, and get a warning. Kubernetes injects variables named after each service into every container of a namespace; those of
+//! services called `cairn` or `cairn-*` are ignored silently.
 
 use figment::value::{Dict, Map, Value};
 use figment::{Metadata, Profile, Provider};
+
+use super::Problem;
 
 /// Prefix of all settings variables. Two underscores separate sections and keys.
 pub const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -12,23 +15,81 @@ pub const VARIABLE_PREFIX: &str = "CAIRN_";
 /// Variables with the prefix that belong to command-line options.
 const CLI_VARIABLES: &[&str] = &["config", "endpoints", "output", "deadline"];
 
-/// figment provider for `CAIRN_*` variables.
-pub(super) struct VariableLayer<'a>(pub &'a [(String, String)]);
+/// A name may differ from a key by one edit for this many letters, and by two edits at most, to count as a misspelling.
+const LETTERS_PER_EDIT: usize = 5;
 
-impl VariableLayer<'_> {
+/// The `CAIRN_*` variables by what they mean.
+#[derive(Default)]
+pub(super) struct Sorted {
+    pub layer: VariableLayer,
+    pub problems: Vec<Problem>,
+    pub warnings: Vec<Problem>,
+}
+
+/// Sorts `variables` by comparing their names with the dotted `keys` of all settings.
+pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
+    let mut sorted = Sorted::default();
+    for (name, value) in variables {
+        let Some(rest) = name.strip_prefix(VARIABLE_PREFIX).map(str::to_lowercase) else { continue };
+        if CLI_VARIABLES.contains(&rest.as_str()) || is_kubernetes_variable(&rest, value) {
+            continue;
+        }
+        let key = rest.replace("__", ".");
+        let problem = |message: String| Problem { place: name.clone(), key: String::new(), message };
+        let is_known = keys.iter().any(|known| *known == key || known.strip_prefix(&key).is_some_and(|end| end.starts_with('.')));
+        let in_section =
+            |known: &&String| known.split_once('.').is_some_and(|(section, _)| rest.starts_with(&format!("{section}_")));
+        let similar = similar(&rest, keys);
+        if !is_known && !similar.is_empty() {
+            sorted.problems.push(problem(format!("unknown variable; did you mean {}?", similar.join(" or "))));
+        } else if is_known || key.contains('.') {
+            // An unknown key is reported later, with the keys of its section.
+            sorted.layer.0.push((key, value.clone()));
+        } else if let Some(example) = keys.iter().find(in_section).filter(|_| !rest.ends_with("_port")) {
+            let example = variable(example);
+            sorted
+                .problems
+                .push(problem(format!("unknown variable; two underscores follow a section's name, as in `{example}`")));
+        } else {
+            // This includes every `*_PORT`, because version 0.1.0 starts with them.
+            sorted.warnings.push(problem("ignored, because it is not a setting".to_owned()));
+        }
+    }
+    sorted
+}
+
+/// The variables, in backticks, of the keys that are closest to `name`, if they nearly match it or it lacks only their section.
+fn similar(name: &str, keys: &[String]) -> Vec<String> {
+    let letters = |text: &str| text.replace(['_', '.', '-'], "");
+    let name = letters(name);
+    let edits = |key: &String| {
+        let forms = [key.as_str(), key.rsplit('.').next().unwrap_or(key)].map(letters);
+        let near = |form: &String| {
+            Some(strsim::osa_distance(&name, form)).filter(|edits| *edits <= (form.len() / LETTERS_PER_EDIT).min(2))
+        };
+        forms.iter().filter_map(near).min()
+    };
+    let Some(fewest) = keys.iter().filter_map(edits).min() else { return Vec::new() };
+    keys.iter().filter(|key| edits(key) == Some(fewest)).map(|key| format!("`{}`", variable(key))).collect()
+}
+
+/// figment provider for variables, as dotted keys and their values.
+#[derive(Default)]
+pub(super) struct VariableLayer(Vec<(String, String)>);
+
+impl VariableLayer {
     pub const NAME: &'static str = "variables";
 }
 
-impl Provider for VariableLayer<'_> {
+impl Provider for VariableLayer {
     fn metadata(&self) -> Metadata {
         Metadata::named(Self::NAME)
     }
 
     fn data(&self) -> figment::error::Result<Map<Profile, Dict>> {
         let mut all = Dict::new();
-        for (name, text) in self.0 {
-            let Some(key) = key_of(name) else { continue };
-            let nested = figment::util::nest(&key, value_of(text));
+        for (key, text) in &self.0 {
+            let nested = figment::util::nest(key, value_of(text));
             merge(&mut all, nested.into_dict().unwrap_or_default());
         }
         Ok(Profile::Default.collect(all))
@@ -61,22 +122,16 @@ pub(super) fn variable(key: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", key.replace('.', "__").to_uppercase())
 }
 
-/// The dotted key that a variable sets, or `None` if it is not a setting.
-fn key_of(name: &str) -> Option<String> {
-    let rest = name.strip_prefix(VARIABLE_PREFIX)?.to_lowercase();
-    let is_setting = !CLI_VARIABLES.contains(&rest.as_str()) && !is_kubernetes_variable(&rest);
-    is_setting.then(|| rest.replace("__", "."))
-}
-
-/// Whether the name matches a Kubernetes service variable: `.._SERVICE_HOST`, `.._SERVICE_PORT[_<NAME>]`, `.._PORT` or
-/// `.._PORT_<NUMBER>_<PROTOCOL>[_PROTO|_PORT|_ADDR]`. No top-level setting has such a name.
-fn is_kubernetes_variable(rest: &str) -> bool {
+/// Whether the name matches a Kubernetes service variable: `.._SERVICE_HOST`, `.._SERVICE_PORT[_<NAME>]`, `.._PORT` with a URL,
+/// or `.._PORT_<NUMBER>_<PROTOCOL>[_PROTO|_PORT|_ADDR]`. No top-level setting has such a name.
+fn is_kubernetes_variable(rest: &str, value: &str) -> bool {
     // Restore the separator, because the service name may be just the prefix.
     let rest = format!("_{rest}");
     let of_a_port = |(_, port): (&str, &str)| port.split_once('_').is_some_and(|(number, _)| number.parse::<u16>().is_ok());
     !rest.contains("__")
         && (rest.ends_with("_service_host")
-            || rest.ends_with("_port")
+            || rest.ends_with("_service_port")
+            || (rest.ends_with("_port") && value.contains("://"))
             || rest.contains("_service_port_")
             || rest.rsplit_once("_port_").is_some_and(of_a_port))
 }
@@ -85,10 +140,16 @@ fn is_kubernetes_variable(rest: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn sorted(name: &str, value: &str) -> Sorted {
+        let all = crate::settings::listing::effective(&cairn_node::Settings::default(), |_| String::new());
+        sort(&[(name.to_owned(), value.to_owned())], &all.into_iter().map(|each| each.key).collect::<Vec<_>>())
+    }
+
     #[test]
     fn variable_names_map_to_keys() {
-        assert_eq!(key_of("CAIRN_LIMITS__REPLAYS_MAX").as_deref(), Some("limits.replays_max"));
-        assert_eq!(key_of("CAIRN_INSECURE").as_deref(), Some("insecure"));
+        for key in ["limits.replays_max", "insecure", "data_dir", "advertise.client", "cluster.founders", "node", "listen.port"] {
+            assert_eq!(sorted(&variable(key), "1").layer.0, [(key.to_owned(), "1".to_owned())]);
+        }
         assert_eq!(variable("limits.replays_max"), "CAIRN_LIMITS__REPLAYS_MAX");
     }
 
@@ -104,17 +165,42 @@ mod tests {
             "CAIRN_PORT_7101_TCP_PORT",
             "CAIRN_PORT_7101_TCP_ADDR",
             "CAIRN_PEERS_SERVICE_HOST",
+            "CAIRN_CLUSTER_SERVICE_HOST",
+            "CAIRN_NODE_1_SERVICE_PORT",
             "CAIRN_PEERS_PORT_7201_TCP_ADDR",
             "CAIRN_NODE_PORT_PORT_7101_TCP",
             "CAIRN_PORT_FORWARD_PORT_7101_TCP_PROTO",
         ] {
-            assert_eq!(key_of(name), None, "{name}");
+            let Sorted { layer, problems, warnings } =
+                sorted(name, if name == "CAIRN_PORT" { "tcp://10.0.0.1:7101" } else { "1" });
+            assert!(layer.0.is_empty() && problems.is_empty() && warnings.is_empty(), "{name}");
         }
     }
 
     #[test]
-    fn variable_with_a_single_underscore_is_still_a_key() {
-        assert_eq!(key_of("CAIRN_LISTEN_CLIENT").as_deref(), Some("listen_client"));
-        assert_eq!(key_of("CAIRN_LISTEN__PORT").as_deref(), Some("listen.port"));
+    fn misspelled_variable_is_an_error_with_a_hint() {
+        for (name, hint) in [
+            ("CAIRN_NODE_ID", "did you mean `CAIRN_NODE__ID`?"),
+            ("CAIRN_DATADIR", "did you mean `CAIRN_DATA_DIR`?"),
+            ("CAIRN_DATA__DIR", "did you mean `CAIRN_DATA_DIR`?"),
+            ("CAIRN_INSECRUE", "did you mean `CAIRN_INSECURE`?"),
+            ("CAIRN_SECRET", "did you mean `CAIRN_CLUSTER__SECRET`?"),
+            ("CAIRN_LISTEN__CLINET", "did you mean `CAIRN_LISTEN__CLIENT`?"),
+            ("CAIRN_NODE_NAME", "as in `CAIRN_NODE__ID`"),
+        ] {
+            let problems = sorted(name, "1").problems;
+            assert!(
+                matches!(&problems[..], [problem] if problem.place == name && problem.message.ends_with(hint)),
+                "{problems:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn unrelated_variable_is_a_warning() {
+        for name in ["CAIRN_VERSION", "CAIRN_HOME", "CAIRN_NAME", "CAIRN_IP", "CAIRN_IMAGE", "CAIRN_PORT", "CAIRN_LISTEN_PORT"] {
+            let Sorted { layer, problems, warnings } = sorted(name, "1");
+            assert!(layer.0.is_empty() && problems.is_empty() && warnings.len() == 1, "{name}");
+        }
     }
 }

@@ -173,7 +173,7 @@ fn log_lines(arguments: &[&str], variables: &[(&str, &str)]) -> Vec<String> {
 fn json_log_format_is_enabled_by_setting_or_variable() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let in_memory = |file: &str, variables: &[(&str, &str)]| log_lines(&["--in-memory", "--config", file], variables);
-    let by_variable = in_memory(&write(dir.path(), &format!("{GOOD}{PORTS}")), &[("CAIRN_TELEMETRY__FORMAT", "json")]);
+    let by_variable = in_memory(&write(dir.path(), &format!("{GOOD}{PORTS}")), &[("CAIRN_TELEMETRY__FORMAT", "JSON")]);
     let file = write(dir.path(), &format!("{GOOD}{PORTS}[telemetry]\nformat = 'json'\n"));
     for lines in [by_variable, in_memory(&file, &[])] {
         let mut started = None;

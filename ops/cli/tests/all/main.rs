@@ -9,6 +9,7 @@ mod commands;
 mod config;
 mod demo;
 mod directory_sync;
+mod input;
 mod layering;
 mod membership;
 mod moved_actors;

@@ -1,11 +1,11 @@
 //! `cairn journal append`.
 
+mod input;
+
 use std::io;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use cairn_client::{
     Appended, Criteria, Error, HighestReply, Journal, JournalWriter, NewEvent, Payload, SequenceNumber, check_atomic_write,
 };
@@ -18,8 +18,10 @@ use uuid::Uuid;
 use crate::client::cluster::connect_for_upload;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
+use crate::text::values;
 
 use super::view::time;
+use input::Limit;
 
 /// Advice for an unknown outcome: a non-atomic append may have stored only some events.
 const REST: &str = "if that is rejected, read the events after that number and append the missing ones";
@@ -201,21 +203,20 @@ impl AppendArguments {
     }
 
     fn events(&self) -> anyhow::Result<Vec<NewEvent>> {
-        let payloads = match self.payloads.as_slice() {
-            [] => lines_of_standard_input()?,
-            payloads => payloads.to_vec(),
+        let limit = if self.atomic { Limit::ATOMIC } else { Limit::SEPARATE };
+        let events = match self.payloads.as_slice() {
+            [] => input::read(io::stdin().lock(), &limit, |payload| self.event(payload))?,
+            payloads => payloads.iter().map(|payload| self.event(payload.clone())).collect::<anyhow::Result<_>>()?,
         };
-        if payloads.is_empty() {
+        if events.is_empty() {
             return Err(anyhow!(ExitError::input("no events to append")));
         }
-        payloads.into_iter().map(|payload| self.event(payload)).collect()
+        Ok(events)
     }
 
     fn event(&self, payload: String) -> anyhow::Result<NewEvent> {
         let bytes = if self.base64 {
-            BASE64_STANDARD
-                .decode(&payload)
-                .map_err(|error| anyhow!(ExitError::input(format!("{payload:?}: not base64: {error}"))))?
+            values::base64(&payload).map_err(|error| anyhow!(ExitError::input(format!("{payload:?}: not base64: {error}"))))?
         } else {
             payload.into_bytes()
         };
@@ -226,16 +227,6 @@ impl AppendArguments {
             tags: self.tags.clone(),
         })
     }
-}
-
-fn lines_of_standard_input() -> anyhow::Result<Vec<String>> {
-    let text = io::read_to_string(io::stdin()).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => {
-            anyhow!(ExitError::input("standard input is not UTF-8: encode binary payloads as base64 and pass --base64"))
-        }
-        _ => anyhow!(error).context("read standard input"),
-    })?;
-    Ok(text.lines().map(str::to_owned).collect())
 }
 
 #[cfg(test)]

@@ -26,8 +26,9 @@ use crate::client::cluster::connect_for_upload;
 use crate::client::source::Source;
 use crate::commands::journal::FromNode;
 use crate::global_options::GlobalOptions;
+use crate::jsonl::fields::{self, Kind, Whole};
 use crate::jsonl::format::{LineError, PayloadText};
-use crate::jsonl::import::{InputError, InputLines};
+use crate::jsonl::import::InputLines;
 use crate::jsonl::{input_file, output_file};
 use crate::output::eprint_line;
 
@@ -47,25 +48,35 @@ const WRITER: &str = "cairn-import-emptied";
 const SAVES_IN_FLIGHT_MAX: usize = 32;
 /// Maximum total size of concurrent saves. A larger snapshot is saved alone.
 const SAVED_AT_ONCE_BYTES_MAX: u32 = 32 * 1024 * 1024;
-/// Maximum line length in bytes: the largest snapshot in base64, plus a margin for the other fields.
+/// Maximum record length in bytes: the largest snapshot in base64, plus a margin for the other fields.
 const LINE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2 * 3;
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Serialize)]
 struct Text {
     persistence_id: String,
     sequence_number: u64,
     timestamp: i64,
     payload: PayloadText,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     metadata: Option<PayloadText>,
 }
 
-#[derive(Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Serialize)]
 struct EmptiedText {
     persistence_id: String,
     deleted_to: u64,
+}
+
+/// The fields of both kinds of line. A table that holds both has `null` in the fields of the other kind.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct InputText {
+    persistence_id: String,
+    sequence_number: Option<Whole<u64>>,
+    timestamp: Option<Whole<i64>>,
+    payload: Option<PayloadText>,
+    metadata: Option<PayloadText>,
+    deleted_to: Option<Whole<u64>>,
 }
 
 /// The content of one line.
@@ -174,9 +185,7 @@ pub(super) async fn import_file(file: &Path, options: &GlobalOptions, connected:
 async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Result<Counts> {
     let budget = &Semaphore::new(SAVED_AT_ONCE_BYTES_MAX as usize);
     let admitted = stream::try_unfold(InputLines::new(input, LINE_BYTES_MAX), |mut lines| async move {
-        let Some((line, text)) = lines.next().await? else { return anyhow::Ok(None) };
-        let (persistence_id, parsed) = parse(&text).map_err(|source| InputError::Line { line, source })?;
-        drop(text);
+        let Some((line, (persistence_id, parsed))) = lines.next(parse).await? else { return anyhow::Ok(None) };
         let bytes = if let ParsedLine::Snapshot(snapshot) = &parsed { snapshot.payload.bytes.len() } else { 0 };
         let permit = budget.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(SAVED_AT_ONCE_BYTES_MAX)).await;
         Ok(Some(((line, persistence_id, parsed, permit.expect("it is never closed")), lines)))
@@ -222,18 +231,31 @@ async fn empty_to(cairn: &Cairn, persistence_id: PersistenceId, sequence_number:
     Ok(())
 }
 
-fn parse(line: &[u8]) -> Result<(PersistenceId, ParsedLine), LineError> {
-    if let Ok(EmptiedText { persistence_id, deleted_to }) = serde_json::from_slice(line) {
-        return Ok((PersistenceId::new(&*persistence_id)?, ParsedLine::EmptiedTo(SequenceNumber(deleted_to))));
+fn parse(line: &str) -> Result<(PersistenceId, ParsedLine), LineError> {
+    fields::parse(line).and_then(InputText::content).map_err(|error| fields::explain(line, Kind::Snapshot, error))
+}
+
+impl InputText {
+    fn content(self) -> Result<(PersistenceId, ParsedLine), LineError> {
+        let content = match self {
+            Self {
+                deleted_to: Some(Whole(number)),
+                sequence_number: None,
+                timestamp: None,
+                payload: None,
+                metadata: None,
+                ..
+            } => ParsedLine::EmptiedTo(SequenceNumber(number)),
+            Self { deleted_to: Some(_), .. } => return Err(LineError::SnapshotAndDeletion),
+            Self { sequence_number, timestamp, payload, metadata, .. } => ParsedLine::Snapshot(NewSnapshot {
+                sequence_number: SequenceNumber(sequence_number.ok_or(LineError::Missing("sequence_number"))?.0),
+                timestamp: Some(timestamp.ok_or(LineError::Missing("timestamp"))?.0),
+                payload: payload.ok_or(LineError::Missing("payload"))?.decode("payload")?,
+                metadata: metadata.map(|metadata| metadata.decode("metadata")).transpose()?,
+            }),
+        };
+        Ok((PersistenceId::new(&*self.persistence_id)?, content))
     }
-    let text: Text = serde_json::from_slice(line)?;
-    let snapshot = NewSnapshot {
-        sequence_number: SequenceNumber(text.sequence_number),
-        payload: text.payload.decode("payload")?,
-        metadata: text.metadata.map(|metadata| metadata.decode("metadata")).transpose()?,
-        timestamp: Some(text.timestamp),
-    };
-    Ok((PersistenceId::new(&*text.persistence_id)?, ParsedLine::Snapshot(snapshot)))
 }
 
 #[cfg(test)]
@@ -353,6 +375,21 @@ mod tests {
             highest.push(known.highest.0);
         }
         assert_eq!((highest[0], highest[198]), (1, 0), "lines in flight complete and no more are started");
+    }
+
+    #[tokio::test]
+    async fn array_with_nulls_and_numbers_as_text_is_imported() {
+        let cairn = MemoryCairn::new().client();
+        let text = r#"[
+            {"persistence_id": "a|1", "sequence_number": "100", "timestamp": 1388326658000.0, "metadata": null, "deleted_to": null,
+             "payload": {"serializer_id": "4202", "manifest": "state#1", "base64": "eyJjZW50cyI6NX0"}},
+            {"persistence_id": "b|1", "sequence_number": null, "timestamp": null, "payload": null, "deleted_to": "100"}
+        ]"#;
+        import(text.as_bytes(), &cairn).await.expect("is imported");
+        let expected: String = FORMAT.split_inclusive('\n').filter(|line| line.starts_with('{')).collect();
+        assert_eq!(exported(&cairn, "").await, expected.as_bytes());
+        let both = parse(r#"{"persistence_id":"a","sequence_number":1,"deleted_to":1}"#);
+        assert!(matches!(both, Err(LineError::SnapshotAndDeletion)));
     }
 
     #[test]

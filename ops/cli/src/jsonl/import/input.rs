@@ -16,7 +16,7 @@ use tokio::io::AsyncBufRead;
 use super::InputLines;
 use crate::jsonl::format::{Line, LineError};
 
-/// Maximum line length in bytes: the largest event in base64, with the longest names.
+/// Maximum record length in bytes: the largest event in base64, with the longest names.
 const LINE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// One atomic write of the input.
@@ -24,7 +24,7 @@ const LINE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 pub struct InputWrite {
     /// Its journal.
     pub persistence_id: PersistenceId,
-    /// The line of its first event (1-based).
+    /// The line of its first event (1-based). Writes can share a line, for example in an array.
     pub line: u64,
     /// The events to send.
     pub events: Vec<Event>,
@@ -58,8 +58,8 @@ pub enum InputError {
         /// The reason.
         source: LineError,
     },
-    /// A line is longer than any valid event or snapshot.
-    #[error("line {line}: longer than {bytes_max} bytes")]
+    /// A record is longer than any valid event or snapshot.
+    #[error("line {line}: the record is longer than {bytes_max} bytes")]
     TooLong {
         /// Line number (1-based).
         line: u64,
@@ -169,8 +169,8 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
     /// # Errors
     /// If the input is invalid. Nothing after an invalid line is read.
     pub async fn next(&mut self) -> Result<Option<InputWrite>, InputError> {
-        while let Some((line, bytes)) = self.lines.next().await? {
-            if let Some(open) = self.take_line(line, &bytes)? {
+        while let Some((line, parsed)) = self.lines.next(Line::parse).await? {
+            if let Some(open) = self.take_line(line, parsed)? {
                 return self.close(open).map(Some);
             }
         }
@@ -181,10 +181,8 @@ impl<R: AsyncBufRead + Unpin> InputWrites<R> {
     }
 
     /// Adds a line to the open atomic write. If the line starts a new write, returns the previous one.
-    fn take_line(&mut self, line: u64, bytes: &[u8]) -> Result<Option<Open>, InputError> {
-        let text = std::str::from_utf8(bytes)
-            .map_err(|error| InputError::Read { line, source: io::Error::new(io::ErrorKind::InvalidData, error) })?;
-        let Line { persistence_id, write, event } = Line::parse(text).map_err(|source| InputError::Line { line, source })?;
+    fn take_line(&mut self, line: u64, parsed: Line) -> Result<Option<Open>, InputError> {
+        let Line { persistence_id, write, event } = parsed;
         if let Some(open) = &mut self.open
             && open.write == write
             && open.persistence_id == persistence_id
