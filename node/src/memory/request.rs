@@ -110,7 +110,7 @@ impl Requests {
                 None => return Ok(false),
                 Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
                 Some(Err(status)) => {
-                    return Err(Failure::new(Reason::Unavailable, format!("the request broke off: {}", status.message())));
+                    return Err(Failure::new(Reason::Unavailable, format!("the request was interrupted: {}", status.message())));
                 }
             }
         }

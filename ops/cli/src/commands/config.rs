@@ -88,7 +88,12 @@ impl SettingsArguments {
         if let Err(error) = logging::filter(&loaded.settings.telemetry) {
             problems.push(loaded.problem("telemetry.filter", error.to_string()));
         }
-        if problems.is_empty() { Ok(loaded) } else { Err(invalid_settings(&problems)) }
+        if problems.is_empty() {
+            return Ok(loaded);
+        }
+        // An ignored variable may be the cause.
+        problems.append(&mut loaded.warnings);
+        Err(invalid_settings(&problems))
     }
 
     fn sources(&self) -> anyhow::Result<Sources> {

@@ -39,7 +39,11 @@ pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
         let is_known = keys.iter().any(|known| *known == key || known.strip_prefix(&key).is_some_and(|end| end.starts_with('.')));
         let in_section =
             |known: &&String| known.split_once('.').is_some_and(|(section, _)| rest.starts_with(&format!("{section}_")));
-        let similar = similar(&rest, keys);
+        let mut similar = similar(&rest, keys);
+        // A node that ignored this one would start without its file.
+        if rest.starts_with("config_") || strsim::osa_distance(&rest, "config") <= 1 {
+            similar.push(format!("`{}`", variable("config")));
+        }
         if !is_known && !similar.is_empty() {
             sorted.problems.push(problem(format!("unknown variable; did you mean {}?", similar.join(" or "))));
         } else if is_known || key.contains('.') {
@@ -201,6 +205,14 @@ mod tests {
         for name in ["CAIRN_VERSION", "CAIRN_HOME", "CAIRN_NAME", "CAIRN_IP", "CAIRN_IMAGE", "CAIRN_PORT", "CAIRN_LISTEN_PORT"] {
             let Sorted { layer, problems, warnings } = sorted(name, "1");
             assert!(layer.0.is_empty() && problems.is_empty() && warnings.len() == 1, "{name}");
+        }
+    }
+
+    #[test]
+    fn misspelled_config_variable_is_an_error() {
+        for name in ["CAIRN_CONFG", "CAIRN_CONFIG_FILE"] {
+            let sorted = sort(&[(name.to_owned(), "cairn.toml".to_owned())], &["data_dir".to_owned()]);
+            assert!(matches!(&sorted.problems[..], [problem] if problem.message.contains("`CAIRN_CONFIG`")), "{name}");
         }
     }
 }

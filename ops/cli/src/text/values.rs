@@ -48,6 +48,9 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         Ok(ByteSize(_)) if !text.ends_with(|last: char| last.is_ascii_digit() || "bBiI".contains(last)) => {
             Err(format!("the unit of {text:?} is ambiguous; write it like \"64 MiB\" (powers of 1024) or \"64 MB\" (of 1000)"))
         }
+        Ok(ByteSize(_)) if ["Kb", "Mb", "Gb"].iter().any(|unit| text.ends_with(unit)) => {
+            Err(format!("the unit of {text:?} is ambiguous, because it can mean bits; write bytes, like \"64 MB\""))
+        }
         Ok(ByteSize(bytes)) if bytes < u64::MAX => Ok(bytes),
         _ => Err(format!("{text:?} is not a size; expected bytes, or a number with a unit such as \"64 MiB\"")),
     }
@@ -133,7 +136,7 @@ mod tests {
     #[test]
     fn sizes_and_durations_need_a_clear_unit() {
         assert_eq!(["1 GiB", "1.5mib", "64Mi", "2 kB", "7"].map(bytes), [1 << 30, 3 << 19, 64 << 20, 2_000, 7].map(Ok));
-        assert!(bytes("512M").is_err_and(|error| error.contains("ambiguous")));
+        assert!(["512M", "100 Mb"].into_iter().all(|text| bytes(text).is_err_and(|error| error.contains("ambiguous"))));
         for text in ["1,5 GiB", "-1 MB", "10s", "99999 EiB", ""] {
             bytes(text).expect_err(text);
         }

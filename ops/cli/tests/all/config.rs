@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use crate::support::{self, cairn, run};
+use crate::support::{self, cairn, closed_address, run};
 
 fn write(dir: &Path, text: &str) -> String {
     let path = dir.join("node.toml");
@@ -231,7 +231,7 @@ fn invalid_command_line_exits_with_2() {
         assert_eq!(run(&["bench", "--writers", "1", flag, value]).code, 2, "{flag} {value}");
     }
     // Only the leader can determine where a shard ends.
-    assert_eq!(run(&["journal", "export", "--from-node", "127.0.0.1:1", "--local", "--order", "position"]).code, 2);
+    assert_eq!(run(&["journal", "export", "--from-node", closed_address(), "--local", "--order", "position"]).code, 2);
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn failed_or_interrupted_command_leaves_the_output_file_unchanged() {
         assert_eq!(std::fs::read_to_string(&file).expect("it exists"), "an earlier one", "{command:?}");
         assert_eq!(files(), 1, "{command:?}: nothing else is left behind");
     };
-    for command in writing(&file, "127.0.0.1:1") {
+    for command in writing(&file, closed_address()) {
         let ended: support::RunResult =
             cairn().args(&command).args(["--deadline", "300ms"]).output().expect("the binary runs").into();
         assert_eq!(ended.code, 5, "{command:?}: {ended:?}");
@@ -277,8 +277,8 @@ fn failed_or_interrupted_command_leaves_the_output_file_unchanged() {
 
 #[test]
 fn unwritable_file_is_reported_before_connecting() {
-    let export = ["--endpoints", "127.0.0.1:1", "journal", "export", "/nowhere/file"].map(str::to_owned).to_vec();
-    for command in writing("/nowhere/file", "127.0.0.1:1").into_iter().chain([export]) {
+    let export = ["--endpoints", closed_address(), "journal", "export", "/nowhere/file"].map(str::to_owned).to_vec();
+    for command in writing("/nowhere/file", closed_address()).into_iter().chain([export]) {
         let ended: support::RunResult = cairn().args(&command).output().expect("the binary runs").into();
         assert_eq!(ended.code, 3, "{command:?}: {ended:?}");
         assert!(ended.err.contains("/nowhere/file"), "{}", ended.err);
@@ -308,7 +308,7 @@ fn from_node_address_that_is_not_a_node_is_reported() {
 #[test]
 fn unreadable_file_is_reported_before_connecting() {
     for command in [&["journal", "import", "/nowhere/file"][..], &["snapshot", "save", "a", "1", "/nowhere/file"]] {
-        let ended = run(&[&["--endpoints", "127.0.0.1:1"][..], command].concat());
+        let ended = run(&[&["--endpoints", closed_address()][..], command].concat());
         assert_eq!(ended.code, 3, "{command:?}: {ended:?}");
         assert!(ended.err.contains("/nowhere/file"), "{}", ended.err);
     }
@@ -379,12 +379,12 @@ fn help_warns_that_an_export_is_not_a_backup_and_that_leaders_are_rebalanced() {
 #[test]
 fn unreachable_cluster_exits_with_5_and_writes_only_to_stderr() {
     for command in [&["cluster", "status"][..], &["journal", "highest", "a"], &["journal", "append", "a", "b"]] {
-        let mut arguments = vec!["--endpoints", "127.0.0.1:1", "--deadline", "300ms"];
+        let mut arguments = vec!["--endpoints", closed_address(), "--deadline", "300ms"];
         arguments.extend(command);
         let ended = run(&arguments);
         assert_eq!(ended.code, 5, "{command:?}: {ended:?}");
         assert_eq!(ended.out, "", "{command:?}");
-        assert!(ended.err.contains("127.0.0.1:1") && ended.err.contains("--endpoints"), "{command:?}: {ended:?}");
+        assert!(ended.err.contains(closed_address()) && ended.err.contains("--endpoints"), "{command:?}: {ended:?}");
     }
 }
 
@@ -393,7 +393,7 @@ fn import_that_never_connected_does_not_suggest_resuming() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), "");
     for family in ["journal", "snapshot"] {
-        let ended = run(&["--endpoints", "127.0.0.1:1", "--deadline", "300ms", family, "import", &file]);
+        let ended = run(&["--endpoints", closed_address(), "--deadline", "300ms", family, "import", &file]);
         assert!(ended.code == 5 && !ended.err.contains("to resume"), "{family}: {ended:?}");
     }
 }

@@ -418,3 +418,14 @@ pub fn traces_or_skips() -> bool {
     }
     traces
 }
+
+/// An address that refuses connections: its port is bound, but nothing listens on it.
+pub fn closed_address() -> &'static str {
+    static RESERVED: std::sync::LazyLock<(tokio::net::TcpSocket, String)> = std::sync::LazyLock::new(|| {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let address = socket.local_addr().expect("is bound").to_string();
+        (socket, address)
+    });
+    &RESERVED.1
+}
