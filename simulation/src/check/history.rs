@@ -51,6 +51,8 @@ const HISTORY_PROPERTIES: &[Property] = &[
     ("J15", j15_no_cross_talk::check),
     ("J3", j03_order::check),
     ("J14", j14_replay_bounds::check),
+    // Before J9 and J10, which a split write also violates as soon as it is retried.
+    ("J2", j02_atomicity::check_not_split),
     ("J9", j09_refused_never_appears::check),
     ("J10", j10_applied_once::check),
     ("J12", j12_unknown_is_superseded::check),

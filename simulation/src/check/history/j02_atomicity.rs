@@ -5,6 +5,23 @@
 use crate::check::index::{Attempt, Evidence, by_stamp};
 use crate::history::ReadEvent;
 
+/// Checks that no stored atomic write begins in the middle of one that was sent.
+pub(super) fn check_not_split(evidence: &Evidence<'_>) -> Result<(), String> {
+    for (persistence_id, journal) in &evidence.journals {
+        let attempts = by_stamp(journal);
+        for (operation, event) in journal.known.values() {
+            let Some(sent) = attempts.get(&event.stamp).and_then(|attempts| attempts.first()) else { continue };
+            if sent.events.iter().skip(1).any(|(number, _)| *number == event.write_first) {
+                let first = sent.first();
+                return Err(format!(
+                    "{persistence_id:?}: operation {operation} read {event:?}, but its atomic write begins at {first}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         let attempts = by_stamp(journal);
