@@ -237,7 +237,8 @@ async fn minority_serves_no_strong_reads_or_writes() {
     let both = async { tokio::join!(reader.highest(read), writer.write(write_request("account-1", 2, b"x"))) };
     let (read, write) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("both get a response");
     let (read, write) = (reason(read), reason(write));
-    assert!(matches!(read, Reason::NoLeader | Reason::NotLeader | Reason::Behind), "{read:?}");
+    // `Unavailable` if the read waits behind the forwarded write.
+    assert!(matches!(read, Reason::NoLeader | Reason::NotLeader | Reason::Behind | Reason::Unavailable), "{read:?}");
     assert!(matches!(write, Reason::NoLeader | Reason::NotLeader | Reason::Unknown), "{write:?}");
     let (events, _) = cluster.replay(follower, "account-1", local()).await;
     assert_eq!(events.len(), 1, "local reads still work");
