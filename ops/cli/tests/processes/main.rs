@@ -203,7 +203,9 @@ fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
     let code = wait_for("the node exits", || cluster.ended(3));
     assert_ne!(code, Some(0), "the node must exit with an error");
     let log = cluster.log(3);
-    assert!(log.contains("the WAL failed"), "{log}");
+    // The WAL and each shard report the failure, and the first report becomes the exit message. All of them name the cause.
+    let exit_message = log.lines().rfind(|line| line.starts_with("cairn: node 3 failed"));
+    assert!(exit_message.is_some_and(|line| line.contains(".segment: Input/output error")), "{log}");
     load.wait_for_progress(50);
     cluster.start_node(3);
     cluster.ready();
