@@ -1,0 +1,1 @@
+//! Backup archives, and the agent that writes them.
