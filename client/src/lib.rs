@@ -30,6 +30,7 @@
 #![warn(missing_debug_implementations)]
 
 mod admission;
+mod backup;
 mod cairn;
 mod cluster;
 mod error;
@@ -52,6 +53,7 @@ mod write;
 mod write_batch;
 mod writer;
 
+pub use backup::{Backup, Base};
 pub use bytes::Bytes;
 pub use cairn::{Builder, Cairn};
 pub use cairn_api::connect_tcp;

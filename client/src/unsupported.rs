@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 use crate::routing::attempt::Failed;
 use crate::transport::node_channels::Node;
 
-/// Classifies the failure to open a stream of the `Streams` service. A node without that service is not retried.
+/// Classifies the failure of a call to a service that is newer than 0.1. A node without that service is not retried.
 pub(crate) fn open_failure(node: &Node, call: &str, status: Status) -> Failed {
     if status.code() != Code::Unimplemented {
         return status.into();

@@ -16,6 +16,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_api::v1::backup_client::BackupClient;
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
@@ -220,6 +221,14 @@ impl Node {
 
     pub(crate) fn snapshot_streams(&self) -> SnapshotsClient<Calls> {
         SnapshotsClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn backup(&self) -> BackupClient<Calls> {
+        BackupClient::new(self.calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn backup_streams(&self) -> BackupClient<Calls> {
+        BackupClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     pub(crate) fn cluster(&self) -> ClusterClient<Calls> {

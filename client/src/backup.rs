@@ -1,0 +1,145 @@
+//! The `Backup` service: bases, log entries and restore points. `cairn backup` is built on it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::v1::{BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint};
+use cairn_machine::ShardId;
+use tonic::Streaming;
+
+use crate::cairn::Cairn;
+use crate::error::Error;
+use crate::routing::attempt::Failed;
+use crate::routing::router::{Effect, Target};
+use crate::stream::idle_timeout::next_with_idle_timeout;
+use crate::transport::node_channels::Node;
+use crate::unsupported::open_failure;
+
+/// How long a node may take to produce a message of a base. The first needs a flush, which may wait for compactions.
+const BASE_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A handle for taking backups. Returned by [`Cairn::backup`].
+///
+/// Every call is retried on any node until the client's deadline, and then fails with [`Error::Unavailable`]. A node of version
+/// 0.1 fails it with [`Error::Invalid`].
+#[derive(Clone, Debug)]
+pub struct Backup {
+    client: Cairn,
+    agent_id: u64,
+}
+
+/// A checkpoint of one shard, read frame by frame. Returned by [`Backup::base`].
+#[derive(derive_more::Debug)]
+#[debug("Base {{ point: {point:?}, .. }}")]
+pub struct Base {
+    point: ShardPoint,
+    node: Arc<Node>,
+    /// `None` after the last frame.
+    messages: Option<Streaming<BaseResponse>>,
+}
+
+impl Cairn {
+    /// Returns a handle for taking backups. The replicas keep the log entries that the agent with this id has not acknowledged.
+    /// Choose a random id for each run, or 0 to have nothing kept.
+    #[must_use]
+    pub fn backup(&self, agent_id: u64) -> Backup {
+        Backup { client: self.clone(), agent_id }
+    }
+}
+
+impl Backup {
+    /// Opens a checkpoint of a shard, which includes every write that was acknowledged before this call.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotFound`] if there is no such shard.
+    pub async fn base(&self, shard: ShardId) -> Result<Base, Error> {
+        let request = BaseRequest { shard: shard.0.into(), agent_id: self.agent_id };
+        let open = |node: Arc<Node>| async move {
+            let opened = node.backup_streams().base(node.request(request)).await;
+            Ok((opened.map_err(|status| open_failure(&node, "backup", status))?.into_inner(), node))
+        };
+        let (mut messages, node) = self.call(open).await?;
+        let first = next_message(&mut messages, &node).await?;
+        let point = first.point.ok_or_else(|| Error::protocol("the first message of a base has no index"))?;
+        Ok(Base { point, node, messages: Some(messages) })
+    }
+
+    /// Returns the next committed entries after index `after`, or none if there are none within `wait`, which is at most one
+    /// second. Lets the replicas drop the entries up to `acknowledged`.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::NotFound`] if there is no such shard.
+    /// - [`Error::Invalid`] if `acknowledged` exceeds `after`.
+    pub async fn entries(&self, shard: ShardId, after: u64, acknowledged: u64, wait: Duration) -> Result<EntriesResponse, Error> {
+        let wait = wait.min(self.client.router().attempt_timeout().min(self.client.call_deadline()) / 2);
+        let wait_millis = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        let request = EntriesRequest { shard: shard.0.into(), agent_id: self.agent_id, after, acknowledged, wait_millis };
+        let read = |node: Arc<Node>| async move {
+            let response = node.backup_streams().entries(node.request(request)).await;
+            Ok(response.map_err(|status| open_failure(&node, "backup", status))?.into_inner())
+        };
+        let response = self.call(read).await?;
+        if !response.entries.iter().zip(1..).all(|(entry, offset)| Some(entry.index) == after.checked_add(offset)) {
+            return Err(Error::protocol("received log entries out of order"));
+        }
+        Ok(response)
+    }
+
+    /// Takes a restore point that is consistent across shards. It includes every write that was acknowledged before this call.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unavailable`] if some shard has no responsive leader until the deadline.
+    pub async fn mark(&self) -> Result<MarkResponse, Error> {
+        let mark = |node: Arc<Node>| async move {
+            let response = node.backup().mark(node.request(MarkRequest {})).await;
+            Ok(response.map_err(|status| open_failure(&node, "backup", status))?.into_inner())
+        };
+        self.call(mark).await
+    }
+
+    async fn call<T, Attempted>(&self, attempt: impl FnMut(Arc<Node>) -> Attempted) -> Result<T, Error>
+    where
+        Attempted: Future<Output = Result<T, Failed>>,
+    {
+        let deadline = self.client.deadline();
+        // Discovery makes every request name the cluster, so that one backup never mixes two of them.
+        self.client.shards().await?;
+        self.client.router().call(&Target::Any, Effect::Read, deadline, attempt).await
+    }
+}
+
+impl Base {
+    /// The state that the checkpoint holds.
+    #[must_use]
+    pub fn point(&self) -> &ShardPoint {
+        &self.point
+    }
+
+    /// Returns the next frame, or `None` after the last.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unavailable`] if the stream broke. A base cannot be resumed: start a new one.
+    pub async fn next_frame(&mut self) -> Result<Option<Bytes>, Error> {
+        let Some(messages) = &mut self.messages else { return Ok(None) };
+        let message = next_message(messages, &self.node).await?;
+        if message.last {
+            self.messages = None;
+        }
+        Ok(Some(message.frame))
+    }
+}
+
+async fn next_message(messages: &mut Streaming<BaseResponse>, node: &Node) -> Result<BaseResponse, Error> {
+    let failed = match next_with_idle_timeout(messages, node.address(), BASE_IDLE_TIMEOUT).await {
+        Ok(Some(Ok(message))) => return Ok(message),
+        Ok(Some(Err(status))) => status.into(),
+        Ok(None) => Failed::Lost(format!("{} ended a base before its last frame", node.address())),
+        Err(failed) => failed,
+    };
+    Err(failed.final_failure().map_or_else(|| failed.deadline_error(false), |failure| Error::from_failure(failure.clone())))
+}
