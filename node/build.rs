@@ -1,4 +1,4 @@
-//! Generates the forwarding service of the peer port. Its messages are Rust types, because they embed those of `cairn-api`.
+//! Generates the forwarding and backup services of the peer port. Their messages are Rust types, because they embed those of `cairn-api`.
 
 use tonic_build::manual::{Builder, Method, MethodBuilder, Service};
 
@@ -16,5 +16,15 @@ fn main() {
         .name("Forwarding")
         .method(forward.client_streaming().server_streaming().build())
         .method(status.build());
-    Builder::new().build_transport(false).compile(&[service.build()]);
+    Builder::new().build_transport(false).compile(&[service.build(), backup()]);
+}
+
+fn backup() -> Service {
+    Service::builder()
+        .package("cairn.peer.v1")
+        .name("Backup")
+        .method(method("hold", "Hold", "super::HoldRequest", "super::HoldResponse").build())
+        .method(method("entries", "Entries", "cairn_api::v1::EntriesRequest", "cairn_api::v1::EntriesResponse").build())
+        .method(method("pause", "Pause", "super::PauseRequest", "cairn_api::v1::ShardPoint").server_streaming().build())
+        .build()
 }

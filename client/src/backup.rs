@@ -72,7 +72,7 @@ impl Backup {
     /// # Errors
     ///
     /// - [`Error::NotFound`] if there is no such shard.
-    /// - [`Error::Invalid`] if `acknowledged` exceeds `after`.
+    /// - [`Error::Invalid`] if `acknowledged` exceeds `after`, or the shard has not committed `after`.
     pub async fn entries(&self, shard: ShardId, after: u64, acknowledged: u64, wait: Duration) -> Result<EntriesResponse, Error> {
         let wait = wait.min(self.client.router().attempt_timeout().min(self.client.call_deadline()) / 2);
         let wait_millis = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);

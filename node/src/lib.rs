@@ -9,6 +9,7 @@
 //! - Every queue, stream, wait and retry is bounded. Every limit is checked before a command is proposed.
 
 mod admission;
+mod backup;
 mod clock;
 mod components;
 mod data_dir;
@@ -42,14 +43,15 @@ pub use error::{DigestError, Failed, StartError};
 pub use network::{Addresses, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
 pub use node::{Node, ShardDigest};
 pub use settings::{
-    AdvertiseSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings,
-    NodeSettings, Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings,
+    AdvertiseSettings, BackupSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat,
+    MemorySettings, NodeSettings, Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
 
-// Public for the simulation, which injects bugs into forwarding.
+// Public for the simulation, which injects bugs into forwarding and backup.
 #[doc(hidden)]
 pub use {
+    backup::{BackupReplica, WrapBackupReplica},
     forwarding::{Relay, Respond, WrapRelay},
     outcome::Outcome,
 };

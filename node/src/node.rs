@@ -29,6 +29,8 @@ use crate::admission::descriptors::Descriptors;
 use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::PermitPool;
 use crate::admission::{Admission, InFlight};
+use crate::backup::WrapBackupReplica;
+use crate::backup::holds::Holds;
 use crate::components::Components;
 use crate::data_dir::{identity, log_dir, quarantine};
 use crate::error::{DigestError, Failed, StartError};
@@ -42,6 +44,7 @@ use crate::memory::Budget;
 use crate::network::connector::{CONNECT_MAX, NetworkConnector};
 use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, TlsNetwork};
 use crate::server;
+use crate::service::BASES_MAX;
 use crate::settings::Settings;
 use crate::shards::Core;
 use crate::telemetry::metrics::Metrics;
@@ -86,6 +89,18 @@ impl Node {
     /// Like [`Self::start`], with each shard's relay wrapped.
     #[doc(hidden)]
     pub async fn start_with_relay(settings: Settings, components: Components, wrap: WrapRelay) -> Result<Self, StartError> {
+        Self::start_wrapped(settings, components, wrap, Arc::new(|group| Arc::new(group))).await
+    }
+
+    /// Like [`Self::start_with_relay`], also with each shard wrapped for backups.
+    #[doc(hidden)]
+    pub async fn start_wrapped(
+        settings: Settings,
+        components: Components,
+        wrap_relay: WrapRelay,
+        wrap_backup: WrapBackupReplica,
+    ) -> Result<Self, StartError> {
+        let wrap = (wrap_relay, wrap_backup);
         let resources = Arc::<Resources>::default();
         let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
         let unfinished = Arc::clone(&resources);
@@ -267,7 +282,7 @@ impl Inner {
 fn start_boxed(
     settings: Settings,
     components: Components,
-    wrap: WrapRelay,
+    wrap: (WrapRelay, WrapBackupReplica),
     resources: Arc<Resources>,
 ) -> BoxFuture<'static, Result<Node, StartError>> {
     Box::pin(start(settings, components, wrap, resources))
@@ -276,7 +291,7 @@ fn start_boxed(
 async fn start(
     settings: Settings,
     components: Components,
-    wrap: WrapRelay,
+    (wrap, wrap_backup): (WrapRelay, WrapBackupReplica),
     resources: Arc<Resources>,
 ) -> Result<Node, StartError> {
     let started = Instant::now();
@@ -340,7 +355,9 @@ async fn start(
     let relay =
         |group| wrap(Arc::new(ShardRelay::new(group, Arc::clone(&forwarding), settings.request_deadline(), stop.clone())));
     let core = Arc::new(Core {
-        shards: startup::shards(&groups, &settings, &components, &metrics, &resources, relay),
+        shards: startup::shards(&groups, &settings, &components, &metrics, &resources, relay, &wrap_backup),
+        backup_holds: Holds::new(groups.all(), &settings.backup),
+        bases: PermitPool::new(BASES_MAX),
         forwarding,
         admission: Admission::new(settings.limits.in_flight_commands_max, command_bytes_max),
         memory: Budget::new(settings.memory.buffer_bytes_max, &metrics),

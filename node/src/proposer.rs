@@ -42,11 +42,14 @@ use crate::telemetry::metrics::ShardMetrics;
 use backlog::{Backlog, Share};
 use batch::BatchBuilder;
 use flush_pacer::{FlushPacer, Memtables};
+pub(crate) use pause::Pause;
+use pause::{PauseRequest, Pauses};
 
 mod backlog;
 mod batch;
 mod cost;
 mod flush_pacer;
+mod pause;
 #[cfg(test)]
 mod tests;
 
@@ -85,6 +88,7 @@ pub(crate) struct ProposerSettings {
 #[derive(Clone)]
 pub(crate) struct Proposer {
     submissions: mpsc::UnboundedSender<Submission<Queued>>,
+    pauses: mpsc::Sender<PauseRequest>,
     backlog: Arc<Backlog>,
     target: Arc<dyn Target>,
     overloaded: IntCounter,
@@ -190,9 +194,11 @@ impl Proposer {
     ) -> (Self, impl Future<Output = ()> + Send) {
         let (sender, submissions) = mpsc::unbounded_channel();
         let overloaded = metrics.overloaded.clone();
-        let proposer = Self { submissions: sender, backlog: Arc::default(), target: Arc::clone(&target), overloaded };
+        let (pause_sender, pauses) = Pauses::new();
+        let proposer =
+            Self { submissions: sender, pauses: pause_sender, backlog: Arc::default(), target: Arc::clone(&target), overloaded };
         let pacer = FlushPacer::new(memtables);
-        (proposer, Batcher { submissions, waiting: VecDeque::new(), target, pacer, clock, metrics, settings, stop }.run())
+        (proposer, Batcher { submissions, waiting: VecDeque::new(), target, pacer, clock, metrics, settings, stop }.run(pauses))
     }
 
     /// Queues commands, and rejects those beyond the backlog. The queue itself is unbounded, because admission control already
@@ -293,7 +299,7 @@ struct Batcher {
 }
 
 impl Batcher {
-    async fn run(mut self) {
+    async fn run(mut self, mut pauses: Pauses) {
         let mut in_flight = FuturesOrdered::new();
         let mut overdue = FuturesUnordered::new();
         let mut open = true;
@@ -317,11 +323,17 @@ impl Batcher {
             }
             tokio::select! {
                 biased;
-                Some(mut proposed) = in_flight.next(), if !in_flight.is_empty() => {
-                    overdue.extend(proposed.overdue.take());
-                    self.pacer.resolved(proposed.paced_cost);
-                    self.respond(proposed);
+                // First, because a busy shard always has a reply ready.
+                Some(request) = pauses.next() => {
+                    let drain = async {
+                        while let Some(proposed) = in_flight.next().await {
+                            overdue.extend(self.resolve(proposed));
+                        }
+                    };
+                    let length = pauses.run(request, drain).await;
+                    self.metrics.backup_pause_duration.observe(length.as_secs_f64());
                 }
+                Some(proposed) = in_flight.next(), if !in_flight.is_empty() => overdue.extend(self.resolve(proposed)),
                 Some(_) = overdue.next(), if !overdue.is_empty() => {}
                 submission = self.submissions.recv(), if (has_slot || is_stuck) && open => match submission {
                     Some(submission) => self.waiting.push_back(submission),
@@ -381,6 +393,14 @@ impl Batcher {
                 }
             }
         })
+    }
+
+    /// Responds to a batch's callers. Returns its pending reply if it timed out.
+    fn resolve(&mut self, mut proposed: Proposed) -> Option<BoxFuture<'static, Result<Vec<Reply>, Failure>>> {
+        let overdue = proposed.overdue.take();
+        self.pacer.resolved(proposed.paced_cost);
+        self.respond(proposed);
+        overdue
     }
 
     fn respond(&self, proposed: Proposed) {

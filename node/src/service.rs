@@ -17,6 +17,7 @@ use crate::memory::{ResponseStream, framed_response};
 use crate::outcome::Outcome;
 use crate::shards::Core;
 
+mod backup;
 mod cluster;
 pub(crate) mod follow;
 mod inline_read;
@@ -32,6 +33,7 @@ mod stream;
 mod streams;
 mod subscribe;
 
+pub(crate) use backup::{BASES_MAX, BackupService};
 pub(crate) use cluster::{ClusterService, status as cluster_status};
 pub(crate) use journal::JournalService;
 pub(crate) use snapshots::SnapshotsService;

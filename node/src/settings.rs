@@ -44,6 +44,8 @@ pub struct Settings {
     pub storage: StorageSettings,
     /// Free-space thresholds for read-only mode.
     pub disk: DiskSettings,
+    /// What a backup may cost the node.
+    pub backup: BackupSettings,
     /// Logging.
     pub telemetry: TelemetrySettings,
     /// Allows the peer port to listen on a non-loopback address without `cluster.secret`. Default: false.
@@ -238,6 +240,22 @@ pub struct DiskSettings {
     pub check_interval_ms: u64,
 }
 
+/// What a backup may cost the node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BackupSettings {
+    /// Size limit of the log entries kept for backups that have not stored them yet, in bytes, divided equally among the shards.
+    /// A backup that falls further behind takes a new base. 0 keeps none. Default: 1 GiB.
+    pub log_hold_bytes: u64,
+    /// How long a backup agent may be silent before the node releases its log entries and ends its base, in milliseconds. At most
+    /// one day. Default: 120000.
+    pub agent_timeout_ms: u64,
+    /// Longest pause of writes for a restore point, in milliseconds. It must cover two commits and three round trips between
+    /// nodes, or a busy cluster gets no restore points. At most 1000. Default: 500.
+    pub pause_ms_max: u64,
+}
+
 /// Logging.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -273,6 +291,7 @@ impl Default for Settings {
             raft: RaftSettings::default(),
             storage: StorageSettings::default(),
             disk: DiskSettings::default(),
+            backup: BackupSettings::default(),
             telemetry: TelemetrySettings::default(),
             insecure: false,
             shutdown_deadline_ms: 10_000,
@@ -377,6 +396,22 @@ impl Default for StorageSettings {
 impl Default for DiskSettings {
     fn default() -> Self {
         Self { read_only_below_bytes: 512 * 1024 * 1024, writable_above_bytes: 768 * 1024 * 1024, check_interval_ms: 2_000 }
+    }
+}
+
+impl Default for BackupSettings {
+    fn default() -> Self {
+        Self { log_hold_bytes: 1024 * 1024 * 1024, agent_timeout_ms: 120_000, pause_ms_max: 500 }
+    }
+}
+
+impl BackupSettings {
+    pub(crate) fn agent_timeout(&self) -> Duration {
+        Duration::from_millis(self.agent_timeout_ms)
+    }
+
+    pub(crate) fn pause_max(&self) -> Duration {
+        Duration::from_millis(self.pause_ms_max)
     }
 }
 

@@ -18,6 +18,8 @@ use crate::admission::pipeline_window::Pipelined;
 use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::admission::{Admission, InFlight};
+use crate::backup::BackupReplica;
+use crate::backup::holds::Holds;
 use crate::clock::Clock;
 use crate::forwarding::{Channels, Relay, Routing};
 use crate::health::disk_space::DiskState;
@@ -41,6 +43,7 @@ pub(crate) struct Shard {
     pub group: Group,
     pub proposer: Proposer,
     pub relay: Arc<dyn Relay>,
+    pub backup: Arc<dyn BackupReplica>,
 }
 
 /// What a read waits for. Only reads that wait for the same thing are batched: the quorum may be gone, and a quorum that confirms
@@ -93,6 +96,8 @@ pub(crate) struct Core {
     /// For reads that wait for a sequence number before they take a replay permit.
     pub waiting_replays: PermitPool,
     pub follows: PermitPool,
+    pub bases: PermitPool,
+    pub backup_holds: Holds,
     pub read_budgets: ReadBudgets,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,
@@ -210,7 +215,12 @@ impl Core {
 
     /// A shard by id.
     pub(crate) fn shard(&self, shard: ShardId) -> Result<&Shard, Failure> {
-        self.shards.get(usize::from(shard.0)).ok_or_else(|| {
+        self.shard_numbered(shard.0.into())
+    }
+
+    /// A shard by its number in a request.
+    pub(crate) fn shard_numbered(&self, shard: u32) -> Result<&Shard, Failure> {
+        self.shards.get(shard as usize).ok_or_else(|| {
             Failure::new(Reason::NotFound, format!("there is no shard {shard}: the cluster has {}", self.shards.len()))
         })
     }

@@ -5,6 +5,7 @@
 //! - A proposal that may have been applied is never reported as failed.
 //! - Once [`Group::failed`] reports a fatal error, the group is unusable: the node must exit and restart.
 
+mod backup;
 mod leadership;
 mod log_compaction;
 mod maintenance;
@@ -82,6 +83,7 @@ struct Inner {
     is_disk_hung: AtomicBool,
     /// The index after the last entry that the core was asked to purge.
     purge_requested_next: AtomicU64,
+    backup_hold: backup::BackupHold,
     replication: Arc<ReplicationState>,
     heartbeats_heard: AtomicU64,
     sync_stall: SyncStall,

@@ -103,6 +103,12 @@ impl Checkpoint {
         self.meta.applied
     }
 
+    /// The [state hash](ShardStore::state_hash) at [`Self::applied`].
+    #[must_use]
+    pub fn state_hash(&self) -> u128 {
+        self.meta.shard.chain
+    }
+
     /// The engine's estimate of its live data on this disk, in bytes.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {

@@ -38,15 +38,26 @@ impl Channels {
         })
     }
 
-    /// Starts an RPC. After a failure the next one uses a new connection, because this one may lead to the wrong node or nowhere.
+    /// Starts an RPC of the forwarding service.
     pub(super) async fn call<M, R, Sent: Future<Output = Result<Response<R>, Status>>>(
         &self,
         node: &NodeInfo,
         message: M,
         send: impl FnOnce(ForwardingClient<Channel>, Request<M>) -> Sent,
     ) -> Result<R, Status> {
-        let client = ForwardingClient::new(self.channel(&node.peer_address)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let response = tokio::time::timeout(OPEN_MAX, send(client, self.peers.request_to(node, message))).await;
+        let client = |channel| ForwardingClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        self.call_on(node, message, |channel, request| send(client(channel), request)).await
+    }
+
+    /// Starts an RPC. After a failure the next one uses a new connection, because this one may lead to the wrong node or nowhere.
+    pub(crate) async fn call_on<M, R, Sent: Future<Output = Result<Response<R>, Status>>>(
+        &self,
+        node: &NodeInfo,
+        message: M,
+        send: impl FnOnce(Channel, Request<M>) -> Sent,
+    ) -> Result<R, Status> {
+        let channel = self.channel(&node.peer_address)?;
+        let response = tokio::time::timeout(OPEN_MAX, send(channel, self.peers.request_to(node, message))).await;
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node did not respond in time")));
         if response.as_ref().is_err_and(|status| Failure::from_status(status).is_none()) {
             self.lock().remove(&node.peer_address);

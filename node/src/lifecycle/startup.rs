@@ -19,6 +19,7 @@ use rand::{Rng, RngCore};
 use tokio::sync::{OnceCell, Semaphore};
 use tracing::Instrument;
 
+use crate::backup::{self, WrapBackupReplica};
 use crate::components::{BLOCKING_THREADS, Components};
 use crate::data_dir::{log_dir, peer_hints, quarantine, store_dir};
 use crate::error::{Failed, StartError};
@@ -266,7 +267,8 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
 fn serve_peers(port: Acceptor, groups: &Arc<Groups>, core: &CoreSlot, resources: &Resources) {
     let service = PeerService::new(Arc::clone(groups));
     let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
-    let serving = service.serve_with(forwarding, port.into_stream(), resources.stop.clone().cancelled_owned());
+    let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
+    let serving = service.serve_with(routes, port.into_stream(), resources.stop.clone().cancelled_owned());
     resources.track(server::keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
 }
 
@@ -278,6 +280,7 @@ pub(crate) fn shards(
     metrics: &Metrics,
     resources: &Resources,
     relay: impl Fn(Group) -> Arc<dyn Relay>,
+    backup: &WrapBackupReplica,
 ) -> Vec<Shard> {
     let proposer_settings =
         ProposerSettings { in_flight_max: settings.limits.proposals_in_flight_max, deadline: settings.request_deadline() };
@@ -296,7 +299,7 @@ pub(crate) fn shards(
                 resources.stop.clone(),
             );
             resources.track(task);
-            Shard { id: group.shard(), relay: relay(group.clone()), group, proposer }
+            Shard { id: group.shard(), relay: relay(group.clone()), backup: backup(group.clone()), group, proposer }
         })
         .collect();
     // Shards are indexed by id.

@@ -1,4 +1,4 @@
-//! Background tasks: cluster bootstrap, leader balancing, peer hints, scrubbing, and the disk and health monitors.
+//! Background tasks: cluster bootstrap, leader balancing, peer hints, scrubbing, log holds, and the disk and health monitors.
 
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
+use crate::backup::holds;
 use crate::components::Components;
 use crate::data_dir::peer_hints;
 use crate::error::Failed;
@@ -53,6 +54,7 @@ impl Background<'_> {
             bootstrap(Arc::clone(core), failed.clone()).boxed(),
             shed_leadership_if_moved(Arc::clone(core)).boxed(),
             peer_hints::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
+            holds::maintain(Arc::clone(core)).boxed(),
         ]);
         tasks.extend(Monitor::new(Arc::clone(core), self.readiness, failed.subscribe()).tasks());
         tasks

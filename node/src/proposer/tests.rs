@@ -17,6 +17,7 @@ use crate::admission::Admission;
 use crate::telemetry::metrics::Metrics;
 
 mod costly;
+mod pause;
 
 struct FixedClock;
 

@@ -133,7 +133,7 @@ where
 }
 
 /// Like [`produce`], with an explicit stall timeout.
-fn produce_with_timeout<T, F, Fut>(stalled: Duration, permit: Permit, producer: F) -> ResponseStream<T>
+pub(super) fn produce_with_timeout<T, F, Fut>(stalled: Duration, permit: Permit, producer: F) -> ResponseStream<T>
 where
     T: Send + 'static,
     F: FnOnce(Sink<T>) -> Fut + Send + 'static,

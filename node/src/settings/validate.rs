@@ -42,6 +42,7 @@ impl Settings {
         self.validate_limits(&mut problems);
         self.validate_raft(&mut problems);
         self.validate_storage(&mut problems);
+        self.validate_backup(&mut problems);
         problems.0
     }
 
@@ -247,6 +248,16 @@ impl Settings {
         );
     }
 
+    fn validate_backup(&self, problems: &mut Problems) {
+        for (key, value, most) in [
+            ("backup.agent_timeout_ms", self.backup.agent_timeout_ms, 24 * 60 * 60 * 1_000),
+            // Half of the time after which the proposer rejects a waiting command.
+            ("backup.pause_ms_max", self.backup.pause_ms_max, 1_000),
+        ] {
+            problems.require((1..=most).contains(&value), key, format_args!("must be from 1 to {most}, but is {value}"));
+        }
+    }
+
     fn validate_storage(&self, problems: &mut Problems) {
         // An unset variable could produce this, and it would resolve to the working directory.
         problems.require(self.data_dir.as_ref().is_none_or(|dir| !dir.as_os_str().is_empty()), "data_dir", "must not be empty");
@@ -347,6 +358,8 @@ mod tests {
 
     #[test]
     fn each_problem_names_its_key() {
+        check(|settings| settings.backup.pause_ms_max = 1_001, "backup.pause_ms_max");
+        check(|settings| settings.backup.agent_timeout_ms = 0, "backup.agent_timeout_ms");
         check(|s| s.cluster.id = uuid::Uuid::nil(), "cluster.id");
         check(|s| s.cluster.shards = 3, "cluster.shards");
         check(|s| s.cluster.shards = 128, "cluster.shards");

@@ -1,14 +1,19 @@
 //! The gRPC health service. The empty service name mirrors `/readyz`, and each of Cairn's services mirrors `/serving`.
 
 use cairn_api::readiness::NotReady;
-use cairn_api::v1::{cluster_server, journal_server, snapshots_server, streams_server};
+use cairn_api::v1::{backup_server, cluster_server, journal_server, snapshots_server, streams_server};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-const SERVICES: [&str; 4] =
-    [journal_server::SERVICE_NAME, snapshots_server::SERVICE_NAME, streams_server::SERVICE_NAME, cluster_server::SERVICE_NAME];
+const SERVICES: [&str; 5] = [
+    journal_server::SERVICE_NAME,
+    snapshots_server::SERVICE_NAME,
+    streams_server::SERVICE_NAME,
+    cluster_server::SERVICE_NAME,
+    backup_server::SERVICE_NAME,
+];
 
 /// Whether a load balancer should avoid this node. Reasons that can hold on all nodes at once, such as an election or full disks,
 /// do not count: clients would lose the calls that still work, and the errors that explain the others.

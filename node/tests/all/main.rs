@@ -7,6 +7,7 @@ mod common;
 mod raw_http2;
 
 mod addresses;
+mod backup;
 mod bad_input;
 mod costly_writes;
 mod divergence;

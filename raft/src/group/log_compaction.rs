@@ -5,7 +5,8 @@
 //! - Entries that a follower is reading are retained, up to a byte limit. So are those that a follower needs while it receives a
 //!   checkpoint or catches up after one, as long as the node has the disk space, file descriptors and memory (see
 //!   [`crate::replication::catch_up`]).
-//! - Entries that every member holds are not retained (see [`crate::replication::retention_floor`]).
+//! - Entries that a [backup](super::backup) has not stored are retained under the same conditions, up to the hold's limit.
+//! - Other entries that every member holds are not retained (see [`crate::replication::retention_floor`]).
 //! - Of the rest, recent entries are retained up to entry and byte limits, so that a follower that merely restarted needs no
 //!   checkpoint. Older entries are retained only up to the size of the state store, beyond which a checkpoint is cheaper. This
 //!   also removes deleted events from the log.
@@ -19,7 +20,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use tokio::time::Instant;
 
-use super::Inner;
+use super::{Inner, backup};
 use crate::settings::GroupSettings;
 use crate::type_config::{RaftLogId, Types};
 
@@ -147,10 +148,11 @@ pub(super) fn is_under_pressure(inner: &Inner) -> bool {
         || log.entry_count() > settings.log_entries_max
 }
 
-/// The last index that no member needs.
+/// The last index that no member or backup needs.
 fn purge_to(inner: &Inner, checkpoint: u64, recent_from: u64) -> u64 {
     let retained_from = retained_from(inner, checkpoint, recent_from).max(inner.replication.retention_floor.end());
-    let needed_from = inner.replication.receivers.log_from().map_or(retained_from, |log_from| log_from.min(retained_from));
+    let holds = [inner.replication.receivers.log_from(), backup::held_from(inner)];
+    let needed_from = holds.into_iter().flatten().fold(retained_from, u64::min);
     needed_from.saturating_sub(1).min(checkpoint)
 }
 

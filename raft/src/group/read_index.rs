@@ -86,9 +86,18 @@ impl Group {
     /// # Errors
     /// See [`ReadError`].
     pub async fn lag(&self, deadline: Duration) -> Result<u64, ReadError> {
-        let index = self.read_index(ReadKind::Acknowledged, Instant::now() + deadline).await?;
+        let index = self.confirmed_commit_index(deadline).await?;
         let applied = self.inner.store.applied().map_or(0, |entry| entry.index);
         Ok(index.saturating_sub(applied))
+    }
+
+    /// The read index, from a leader with a quorum: no entry beyond it was committed before this call. Retries until the deadline
+    /// while there is no leader.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub async fn confirmed_commit_index(&self, deadline: Duration) -> Result<u64, ReadError> {
+        self.read_index(ReadKind::Acknowledged, Instant::now() + deadline).await
     }
 
     /// Waits until an index is applied here.

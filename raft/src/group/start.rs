@@ -112,6 +112,7 @@ impl Group {
             is_space_low: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
             purge_requested_next: 0.into(),
+            backup_hold: Default::default(),
             replication,
             heartbeats_heard: 0.into(),
             proposal_permits: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),

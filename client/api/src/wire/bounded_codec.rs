@@ -111,7 +111,7 @@ as_generated! {
     ReplaceRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, StatusRequest, StatusResponse,
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
     ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse,
-    BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse,
+    BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,
 }
 
 /// A protobuf codec that enforces [`MESSAGE_ELEMENTS_BYTES_MAX`] before decoding.

@@ -1,0 +1,18 @@
+//! The node's side of online backup. See `ops/docs/design/backup.md`.
+//!
+//! [`holds`] keeps the log for each agent on every replica, [`entries`] reads it, and [`mark`] takes restore points. They reach
+//! the other nodes through [`peers`]. The public RPCs are in `service/backup.rs`.
+//!
+//! Invariants
+//! - Only committed entries are returned.
+//! - A restore point is the committed state of all shards at one instant.
+//! - An agent can delay writes only by a bounded pause, and can keep only a bounded amount of log.
+
+pub(crate) mod entries;
+pub(crate) mod holds;
+pub(crate) mod mark;
+pub(crate) mod peers;
+mod replica;
+mod wire;
+
+pub use replica::{BackupReplica, WrapBackupReplica};
