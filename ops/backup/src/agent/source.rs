@@ -1,0 +1,64 @@
+//! What the agent needs from a cluster. Tests substitute a model.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cairn_api::v1::{EntriesResponse, MarkResponse, ShardPoint};
+use cairn_client::{Backup, Cairn, Error};
+use cairn_machine::ShardId;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use uuid::Uuid;
+
+pub(crate) type FrameStream = BoxStream<'static, Result<Bytes, Error>>;
+
+/// See [`Backup`] for the meaning of the calls.
+#[async_trait]
+pub(crate) trait Source: Send + Sync {
+    /// The cluster's id and its number of shards.
+    async fn identity(&self) -> Result<(Uuid, u16), Error>;
+    async fn base(&self, shard: u16) -> Result<(ShardPoint, FrameStream), Error>;
+    async fn entries(&self, shard: u16, after: u64, acknowledged: u64, wait: Duration) -> Result<EntriesResponse, Error>;
+    async fn mark(&self) -> Result<MarkResponse, Error>;
+}
+
+pub(super) struct ClusterSource {
+    cairn: Cairn,
+    backup: Backup,
+}
+
+impl ClusterSource {
+    pub(super) fn new(cairn: Cairn, agent_id: u64) -> Self {
+        Self { backup: cairn.backup(agent_id), cairn }
+    }
+}
+
+#[async_trait]
+impl Source for ClusterSource {
+    async fn identity(&self) -> Result<(Uuid, u16), Error> {
+        // After this, the client talks to one cluster only.
+        let shards = self.cairn.shards().await?;
+        let status = self.cairn.cluster().status().await?;
+        if status.nodes.is_empty() {
+            return Err(Error::Unavailable { message: format!("node {} is not a member of a cluster yet", status.node_id) });
+        }
+        let id = status.cluster_id.parse().map_err(|_| Error::Protocol { message: "the cluster id is not a UUID".to_owned() })?;
+        Ok((id, shards))
+    }
+
+    async fn base(&self, shard: u16) -> Result<(ShardPoint, FrameStream), Error> {
+        let base = self.backup.base(ShardId(shard)).await?;
+        let point = base.point().clone();
+        let frames = stream::try_unfold(base, |mut base| async { Ok(base.next_frame().await?.map(|frame| (frame, base))) });
+        Ok((point, frames.boxed()))
+    }
+
+    async fn entries(&self, shard: u16, after: u64, acknowledged: u64, wait: Duration) -> Result<EntriesResponse, Error> {
+        self.backup.entries(ShardId(shard), after, acknowledged, wait).await
+    }
+
+    async fn mark(&self) -> Result<MarkResponse, Error> {
+        self.backup.mark().await
+    }
+}

@@ -1,0 +1,374 @@
+//! The agent's main loop. Each round takes a restore point, fetches the entries up to it and stores them as increments.
+//!
+//! A base and a pruning pass make progress during rounds, but their results are applied only between rounds. A restore point is
+//! therefore taken after its bases, and an increment never spans a gap.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::v1::{LogEntry, MarkResponse};
+use cairn_machine::Timestamp;
+use futures::FutureExt;
+use futures::future::{BoxFuture, MaybeDone};
+use prost::Message;
+use tokio::time::Instant;
+
+use crate::agent::base::Step;
+use crate::agent::start::acknowledged;
+use crate::agent::{Agent, RETRY_DELAY, micros, prune};
+use crate::archive::{Archive, RestorePoint};
+use crate::error::Error;
+use crate::format::{Base, Entries, Manifest, Name, ShardEntries, entry_checksum};
+
+/// What a request costs a restore, in bytes. It makes many small increments lead to a new base too.
+const REQUEST_COST: u64 = 16 << 10;
+const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// The longest time between rounds. It keeps the sums of instants in range.
+const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    FullBackup,
+    Continuous,
+}
+
+/// Work that runs alongside the rounds. [`MaybeDone::Gone`] if there is none.
+type Job<T> = MaybeDone<BoxFuture<'static, Result<T, Error>>>;
+
+/// Completes when the job has a result, and never if there is no job.
+async fn finished<T>(job: &mut Job<T>) {
+    if matches!(job, MaybeDone::Gone) { std::future::pending().await } else { job.await }
+}
+
+fn take<T>(job: &mut Job<T>) -> Option<Result<T, Error>> {
+    Pin::new(job).take_output()
+}
+
+pub(super) struct Writer {
+    agent: Agent,
+    goal: Goal,
+    /// The archive as it is stored.
+    archive: Archive,
+    /// The manifest of the next increment.
+    next: Manifest,
+    /// The entries of the next increment, and their size. Empty between rounds.
+    entries: Entries,
+    entries_bytes: usize,
+    /// Whether each shard's entries are being archived, which starts when a base is opened and ends at a gap.
+    is_followed: Vec<bool>,
+    bases_requested: u64,
+    /// The node's clock at the last restore point, in microseconds.
+    cluster_time: Option<i64>,
+    /// Since when steps have failed without a base or a restore point being stored.
+    failing_since: Option<Instant>,
+}
+
+impl Writer {
+    pub(super) async fn start(agent: Agent, goal: Goal) -> Result<Self, Error> {
+        let archive = agent.open_archive().await?;
+        let gaps = agent.shards_with_gaps(&archive).await?;
+        let mut next = archive.manifest.clone();
+        if goal == Goal::FullBackup {
+            // It does not need the entries since the last backup, which may be many.
+            next.shards.iter_mut().for_each(|state| state.base = None);
+        }
+        let mut writer = Self {
+            is_followed: next.shards.iter().map(|state| state.base.is_some()).collect(),
+            entries: no_entries(&archive),
+            entries_bytes: 0,
+            bases_requested: 0,
+            cluster_time: None,
+            failing_since: None,
+            agent,
+            goal,
+            archive,
+            next,
+        };
+        if goal == Goal::Continuous {
+            gaps.into_iter().for_each(|shard| writer.note_gap(shard));
+        }
+        Ok(writer)
+    }
+
+    /// Returns the restore point of a full backup.
+    pub(super) async fn run(mut self) -> Result<RestorePoint, Error> {
+        let interval = self.agent.settings.interval.min(INTERVAL_MAX);
+        let (mut base, mut base_shard, mut pruning): (Job<Step>, u16, Job<u64>) = (MaybeDone::Gone, 0, MaybeDone::Gone);
+        let (mut round_at, mut base_at, mut prune_at) = (Instant::now(), Instant::now(), Instant::now());
+        loop {
+            match take(&mut base) {
+                Some(Ok(Step::Opened { base: opened, state, frames })) => {
+                    let at = usize::from(base_shard);
+                    if !self.is_followed[at] {
+                        (self.is_followed[at], self.next.shards[at]) = (true, state);
+                    }
+                    base = MaybeDone::Future(
+                        self.agent.clone().store_base(self.archive.clone(), base_shard, opened, frames).boxed(),
+                    );
+                }
+                Some(Ok(Step::Stored(stored))) => {
+                    let had_all_bases = self.has_all_bases();
+                    self.adopt_base(base_shard, stored);
+                    if !had_all_bases && self.has_all_bases() {
+                        round_at = Instant::now();
+                    }
+                }
+                Some(Err(error)) => {
+                    self.tolerate(error)?;
+                    base_at = Instant::now() + RETRY_DELAY;
+                }
+                None => {}
+            }
+            let base_is_waiting = matches!(base, MaybeDone::Gone) && Instant::now() < base_at;
+            if matches!(base, MaybeDone::Gone)
+                && !base_is_waiting
+                && let Some(shard) = self.shard_due_for_base()
+            {
+                (base, base_shard) = (MaybeDone::Future(self.request_base(shard)), shard);
+            }
+
+            match take(&mut pruning) {
+                Some(Ok(oldest)) => self.next.oldest_point = oldest.max(self.next.oldest_point),
+                // Backups matter more than pruning, so even damage does not stop the agent.
+                Some(Err(error)) => self.agent.note_failure(&error),
+                None => {}
+            }
+
+            tokio::select! {
+                biased;
+                () = finished(&mut base) => continue,
+                () = finished(&mut pruning) => continue,
+                () = tokio::time::sleep_until(base_at), if base_is_waiting => continue,
+                () = tokio::time::sleep_until(round_at) => {}
+            }
+
+            round_at = Instant::now() + interval;
+            let was_followed = self.is_followed[usize::from(base_shard)];
+            let jobs = async {
+                futures::join!(finished(&mut base), finished(&mut pruning));
+                std::future::pending().await
+            };
+            let round = tokio::select! {
+                biased;
+                round = self.round() => round,
+                never = jobs => never,
+            };
+            if was_followed && !self.is_followed[usize::from(base_shard)] {
+                // The gap may be after the base that is being copied.
+                base = MaybeDone::Gone;
+            }
+            match round {
+                Ok(Some(point)) if self.goal == Goal::FullBackup => return Ok(point),
+                Ok(Some(_)) if matches!(pruning, MaybeDone::Gone) && Instant::now() >= prune_at => {
+                    if let Some(keep) = self.agent.settings.keep {
+                        pruning = MaybeDone::Future(prune::prune(self.archive.clone(), self.cutoff(keep)).boxed());
+                        prune_at = Instant::now() + PRUNE_INTERVAL_MAX.min(keep / 8);
+                    }
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    self.tolerate(error)?;
+                    round_at = Instant::now() + RETRY_DELAY.min(interval);
+                }
+            }
+        }
+    }
+
+    /// Passes on an error, unless the step is to be repeated. Requests to the store have already been retried.
+    fn tolerate(&mut self, error: Error) -> Result<(), Error> {
+        let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
+        let may_retry = match (&error, self.goal) {
+            (Error::Cluster(_), Goal::Continuous) => true,
+            (Error::Cluster(cairn_client::Error::Unavailable { .. }), _) => failing_for < self.agent.settings.deadline,
+            _ => false,
+        };
+        if !may_retry {
+            return Err(error);
+        }
+        self.agent.note_failure(&error);
+        Ok(())
+    }
+
+    /// The time back to which restore points are retained. It takes two wrong clocks to prune too much.
+    fn cutoff(&self, keep: Duration) -> Timestamp {
+        Timestamp(self.agent.now().min(self.cluster_time.unwrap_or(i64::MIN)).saturating_sub(micros(keep)))
+    }
+
+    fn has_all_bases(&self) -> bool {
+        self.next.shards.iter().all(|state| state.base.is_some())
+    }
+
+    /// Shards without a base come first, because there are no restore points meanwhile. Then the oldest base does.
+    fn shard_due_for_base(&self) -> Option<u16> {
+        let (settings, now) = (&self.agent.settings, self.agent.now());
+        let bases = || self.next.shards.iter().map(|state| state.base.as_ref());
+        let cost_max = settings.rebase_bytes_min.max(bases().flatten().map(|base| base.bytes).sum());
+        let is_outdated = |base: &Base| {
+            // A base that no restore point has used yet is never replaced, however short the interval.
+            self.goal == Goal::Continuous
+                && base.begun <= self.archive.manifest.newest_point
+                && (now.saturating_sub(base.time) >= micros(settings.base_interval)
+                    || self.next.cost.saturating_sub(base.cost_before) > cost_max)
+        };
+        let due = (0..).zip(bases()).filter(|(_, base)| base.is_none_or(is_outdated));
+        due.min_by_key(|(_, base)| base.map(|base| base.begun)).map(|(shard, _)| shard)
+    }
+
+    fn request_base(&mut self, shard: u16) -> BoxFuture<'static, Result<Step, Error>> {
+        let at = usize::from(shard);
+        self.bases_requested += 1;
+        let begun = self.archive.last + 1;
+        let base = Base {
+            begun,
+            id: xxhash_rust::xxh3::xxh3_64_with_seed(&self.bases_requested.to_be_bytes(), self.agent.id),
+            time: self.agent.now(),
+            entries_from: begun,
+            cost_before: self.next.cost,
+            ..Base::default()
+        };
+        let archived = self.is_followed[at].then_some(self.next.shards[at].index);
+        self.agent.clone().open_base(shard, base, archived).boxed()
+    }
+
+    fn adopt_base(&mut self, shard: u16, base: Base) {
+        tracing::info!(shard, index = base.index, bytes = base.bytes, "stored a base");
+        self.next.shards[usize::from(shard)].base = Some(base);
+        self.failing_since = None;
+        self.agent.status.send_modify(|status| status.bases += 1);
+    }
+
+    fn note_gap(&mut self, shard: u16) {
+        let state = &mut self.next.shards[usize::from(shard)];
+        tracing::warn!(shard, after = state.index, "the cluster has dropped entries that are not archived; taking a new base");
+        state.base = None;
+        self.is_followed[usize::from(shard)] = false;
+        self.next.gaps += 1;
+        self.agent.status.send_modify(|status| status.gaps += 1);
+    }
+
+    /// Archives the new entries, and returns the restore point at their end if there is one.
+    async fn round(&mut self) -> Result<Option<RestorePoint>, Error> {
+        // Without a restore point, the entries are still archived, so that the cluster can drop them.
+        let (mark, mut failure) = match self.has_all_bases() {
+            false => (None, None),
+            true => match self.agent.mark(&self.archive).await {
+                Ok(mark) => (Some(mark), None),
+                Err(error @ Error::Cluster(_)) => (None, Some(error)),
+                Err(error) => return Err(error),
+            },
+        };
+        let marked_at = mark.as_ref().map(|_| self.agent.now());
+        for shard in 0..self.archive.shards() {
+            let end = mark.as_ref().map(|mark| mark.shards[usize::from(shard)].index);
+            match self.fetch(shard, end, marked_at).await {
+                Err(error @ Error::Cluster(_)) => {
+                    failure = Some(error);
+                    break;
+                }
+                fetched => fetched?,
+            }
+        }
+        match mark.filter(|mark| self.has_reached(mark)) {
+            Some(mark) => self.store_point(mark, marked_at).await.map(Some),
+            None => {
+                if self.entries_bytes > 0 {
+                    self.store_increment(marked_at).await?;
+                }
+                failure.map_or(Ok(None), Err)
+            }
+        }
+    }
+
+    fn has_reached(&self, mark: &MarkResponse) -> bool {
+        let mut shards = self.next.shards.iter().zip(&mark.shards);
+        shards
+            .all(|(state, point)| state.index == point.index && state.base.as_ref().is_some_and(|base| base.index <= point.index))
+    }
+
+    /// Fetches a shard's entries up to `end`, or else those that have been applied so far. Stores the increments that fill up.
+    async fn fetch(&mut self, shard: u16, end: Option<u64>, time: Option<i64>) -> Result<(), Error> {
+        let at = usize::from(shard);
+        if !self.is_followed[at] {
+            return Ok(());
+        }
+        let mut archived = self.next.shards[at].index;
+        // This call is made even for an idle shard, because it acknowledges the last round and renews the log hold.
+        let mut response = self.agent.source.entries(shard, archived, acknowledged(archived), Duration::ZERO).await?;
+        let end = end.unwrap_or(response.applied.as_ref().map_or(0, |applied| applied.index));
+        loop {
+            if response.gap {
+                self.note_gap(shard);
+                return Ok(());
+            }
+            for entry in response.entries.into_iter().take_while(|entry| entry.index <= end) {
+                if self.entries_bytes > 0 && self.entries_bytes >= self.agent.settings.object_bytes {
+                    self.store_increment(time).await?;
+                    archived = self.next.shards[at].index;
+                }
+                self.add(at, entry);
+            }
+            let after = self.next.shards[at].index;
+            if after >= end {
+                return Ok(());
+            }
+            response = self.agent.next_entries(shard, after, archived).await?;
+        }
+    }
+
+    fn add(&mut self, at: usize, entry: LogEntry) {
+        let state = &mut self.next.shards[at];
+        (state.index, state.state_hash) = (entry.index, Bytes::new());
+        self.entries_bytes += entry.encoded_len();
+        self.entries.shards[at].entries.push(entry);
+    }
+
+    async fn store_point(&mut self, mark: MarkResponse, time: Option<i64>) -> Result<RestorePoint, Error> {
+        self.cluster_time = Some(mark.unix_millis.saturating_mul(1_000));
+        for (state, point) in self.next.shards.iter_mut().zip(mark.shards) {
+            state.state_hash = point.state_hash;
+        }
+        self.next.newest_point = self.archive.last + 1;
+        if self.next.oldest_point == 0 {
+            self.next.oldest_point = self.next.newest_point;
+        }
+        self.store_increment(time).await?;
+        let point = RestorePoint::new(self.archive.last, self.archive.manifest.clone())?;
+        self.failing_since = None;
+        self.agent.status.send_modify(|status| (status.last_point, status.points) = (Some(point.time), status.points + 1));
+        Ok(point)
+    }
+
+    /// Stores the next increment. `time` is that of the round's restore point.
+    async fn store_increment(&mut self, time: Option<i64>) -> Result<(), Error> {
+        let (previous, number) = (self.archive.last, self.archive.last + 1);
+        let entries = std::mem::replace(&mut self.entries, no_entries(&self.archive));
+        for (state, new) in self.next.shards.iter_mut().zip(&entries.shards) {
+            if let Some(last) = new.entries.last() {
+                state.entry_checksum = Some(entry_checksum(last));
+            }
+            // An idle shard must not keep old increments alive.
+            if let Some(base) = state.base.as_mut().filter(|base| state.index <= base.index) {
+                (base.entries_from, base.cost_before) = (number, self.next.cost);
+            }
+        }
+        self.next.time = self.next.time.max(time.unwrap_or_else(|| self.agent.now()));
+        self.next.cost += REQUEST_COST + std::mem::take(&mut self.entries_bytes) as u64;
+        let object = self.archive.seal(Name::Increment(number), &self.next, &entries);
+        drop(entries);
+        let bytes = object.content_length() as u64;
+        self.agent.objects.create(Name::Increment(number), object).await?;
+        // The number is also free if another agent has used and pruned it, or if the archive is gone.
+        let predecessor = if previous == 0 { Name::Header } else { Name::Increment(previous) };
+        if !self.agent.objects.exists(predecessor).await? {
+            return Err(Error::Disappeared { object: predecessor.to_string() });
+        }
+        (self.archive.last, self.archive.manifest) = (number, self.next.clone());
+        self.agent.status.send_modify(|status| status.bytes += bytes);
+        Ok(())
+    }
+}
+
+fn no_entries(archive: &Archive) -> Entries {
+    Entries { shards: vec![ShardEntries::default(); archive.shards().into()] }
+}

@@ -1,0 +1,186 @@
+//! Opens the directory or bucket that a URL names.
+//!
+//! Invariant: no metadata service is contacted unless [`TargetOptions::instance_credentials`] is set. Left to itself,
+//! `object_store` falls back to one.
+
+use std::collections::BTreeMap;
+use std::fs::{DirBuilder, File};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+use reqwest::Url;
+
+use crate::error::Error;
+use crate::objects::ATTEMPTS;
+
+const FORMS: &str = "expected a directory, file:///PATH or s3://BUCKET/PREFIX";
+
+/// Where an archive is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// A directory. Its file system must support hard links.
+    Directory(PathBuf),
+    /// A prefix in an S3-compatible bucket.
+    S3 {
+        /// The bucket's name.
+        bucket: String,
+        /// The prefix, which may be empty.
+        prefix: object_store::path::Path,
+    },
+}
+
+/// How to open a [`Target`].
+#[derive(Clone, derive_more::Debug)]
+#[non_exhaustive]
+pub struct TargetOptions {
+    /// Whether to create a directory that does not exist.
+    pub create: bool,
+    /// The environment variables. Those that start with `AWS_` configure S3.
+    #[debug(skip)]
+    pub variables: BTreeMap<String, String>,
+    /// Whether credentials may come from the metadata service of the instance or container.
+    pub instance_credentials: bool,
+    /// Roughly how long to retry a request to S3.
+    pub deadline: Duration,
+}
+
+impl Default for TargetOptions {
+    fn default() -> Self {
+        Self { create: false, variables: BTreeMap::new(), instance_credentials: false, deadline: Duration::from_secs(30) }
+    }
+}
+
+impl Target {
+    /// Parses a path, a `file://` URL or an `s3://` URL.
+    ///
+    /// # Errors
+    /// [`Error::InvalidTarget`] for anything else.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let invalid = |why: &str| Error::InvalidTarget(format!("{why}; {FORMS}"));
+        let (scheme, rest) = text.split_once(':').map_or((String::new(), text), |(scheme, rest)| (scheme.to_lowercase(), rest));
+        match (scheme.as_str(), rest.strip_prefix("//")) {
+            ("s3", Some(rest)) => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                if bucket.is_empty() || !bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)) {
+                    return Err(invalid("the bucket name is invalid (the server's address belongs in AWS_ENDPOINT_URL)"));
+                }
+                let prefix = object_store::path::Path::parse(prefix).map_err(|error| invalid(&error.to_string()))?;
+                Ok(Self::S3 { bucket: bucket.to_owned(), prefix })
+            }
+            ("file", _) if rest.starts_with('/') => {
+                let url = Url::parse(text).ok().filter(|url| url.query().is_none() && url.fragment().is_none());
+                let path = url.and_then(|url| url.to_file_path().ok());
+                path.map(Self::Directory).ok_or_else(|| invalid("a file URL needs an absolute path, with `?` and `#` escaped"))
+            }
+            // A mistyped URL must not become a local directory.
+            ("s3" | "file", _) => Err(invalid("the URL is malformed")),
+            (_, Some(_)) => Err(invalid(&format!("{scheme}:// is not supported"))),
+            _ if text.trim().is_empty() => Err(invalid("the URL is empty")),
+            _ => Ok(Self::Directory(text.into())),
+        }
+    }
+
+    /// Returns the store. This sends no request.
+    ///
+    /// # Errors
+    /// - [`Error::InvalidTarget`] if credentials are missing, a variable is invalid or the directory is unusable.
+    /// - [`Error::NoArchive`] if the directory does not exist and is not to be created.
+    pub fn open(&self, options: &TargetOptions) -> Result<Arc<dyn ObjectStore>, Error> {
+        match self {
+            Self::Directory(path) => open_directory(path, options.create),
+            Self::S3 { bucket, prefix } => {
+                // reqwest is built without a provider, and uses the process's default. It is an error only to install a second.
+                drop(rustls::crypto::ring::default_provider().install_default());
+                let store = s3_builder(options)?.with_bucket_name(bucket).build();
+                let store = store.map_err(|error| Error::InvalidTarget(format!("check the AWS_* variables: {error}")))?;
+                Ok(Arc::new(PrefixStore::new(store, prefix.clone())))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => path.display().fmt(out),
+            Self::S3 { bucket, prefix } => write!(out, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+fn open_directory(path: &Path, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
+    let unusable = |error: &dyn fmt::Display| Error::InvalidTarget(format!("cannot use the directory: {error}"));
+    match path.metadata() {
+        Ok(found) if found.is_dir() => {}
+        Ok(_) => return Err(unusable(&"it is a file")),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unusable(&error)),
+        Err(_) if create => create_directory(path).map_err(|error| unusable(&error))?,
+        Err(_) => return Err(Error::NoArchive),
+    }
+    Ok(Arc::new(LocalFileSystem::new_with_prefix(path).map_err(|error| unusable(&error))?.with_fsync(true)))
+}
+
+/// Creates a directory and its parents durably. Only the owner has access, because an archive holds all of a cluster's data.
+fn create_directory(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(&path)?;
+    path.ancestors().take(missing + 1).try_for_each(|directory| File::open(directory)?.sync_all())
+}
+
+fn s3_builder(options: &TargetOptions) -> Result<AmazonS3Builder, Error> {
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in options.variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
+        let value = value.trim();
+        if let (Ok(key), false) = (name.to_lowercase().parse(), value.is_empty()) {
+            check_variable(key, value)
+                .map_err(|expected| Error::InvalidTarget(format!("{name} is invalid; expected {expected}")))?;
+            builder = builder.with_config(key, value);
+        }
+    }
+    let has = |key| builder.get_config_value(&key).is_some();
+    let has_credentials =
+        (has(Key::AccessKeyId) && has(Key::SecretAccessKey)) || (has(Key::WebIdentityTokenFile) && has(Key::RoleArn));
+    if !has_credentials && !options.instance_credentials {
+        return Err(Error::InvalidTarget(
+            "no S3 credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --instance-credentials to ask the \
+             metadata service of this instance or container"
+                .to_owned(),
+        ));
+    }
+    // Like the AWS tools, take an `http://` endpoint at its word.
+    let endpoint = builder.get_config_value(&Key::S3Endpoint).or_else(|| builder.get_config_value(&Key::Endpoint));
+    if endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")) && !options.variables.contains_key("AWS_ALLOW_HTTP") {
+        builder = builder.with_allow_http(true);
+    }
+    let retry_timeout = options.deadline / ATTEMPTS;
+    let backoff = BackoffConfig { max_backoff: Duration::from_secs(2), ..BackoffConfig::default() };
+    Ok(builder.with_retry(RetryConfig { backoff, retry_timeout, max_retries: 100 }))
+}
+
+/// Checks the values that become part of a request, where an invalid one would panic.
+fn check_variable(key: Key, value: &str) -> Result<(), &'static str> {
+    let is_word = value.chars().all(|c| c.is_ascii_graphic());
+    let (is_valid, expected) = match key {
+        Key::Endpoint | Key::S3Endpoint => {
+            let is_url = Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+            (is_word && is_url && value.contains("://"), "a URL such as https://s3.example:9000")
+        }
+        Key::Region | Key::DefaultRegion => {
+            (value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)), "a name such as eu-west-1")
+        }
+        Key::AccessKeyId | Key::Token => (is_word, "ASCII text without spaces"),
+        _ => return Ok(()),
+    };
+    if is_valid { Ok(()) } else { Err(expected) }
+}
