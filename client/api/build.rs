@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Boxed to keep every `Result<_, Failure>` small.
         .boxed(".cairn.v1.Failure.leader")
         .boxed(".cairn.v1.Failure.over_limit")
+        .boxed(".cairn.v1.Failure.rewind")
         // Boxed to keep `WriteOutcome` small: nearly all outcomes are `Stored`.
         .boxed(".cairn.v1.WriteOutcome.kind.refused")
         // Hand-written zero-copy messages: the first three carry journal reads, the fourth carries client requests.

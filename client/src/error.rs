@@ -6,6 +6,8 @@
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{Invalid, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch, WriterId};
 
+use crate::subscribe::SubscriptionOffset;
+
 /// An error returned by a client call.
 ///
 /// After a failed command, use [`Error::is_definite`] to find out whether it may have been applied.
@@ -70,6 +72,15 @@ pub enum Error {
     #[error("invalid: {message}")]
     Invalid {
         /// Names the invalid field, and the limit if there is one.
+        message: String,
+    },
+    /// The subscription's offset is past the point from which the cluster was restored. Events that the subscriber received after
+    /// `offset` may no longer exist. Undo their effects, then subscribe after `offset`.
+    #[error("invalid: {message}")]
+    Rewind {
+        /// The offset to continue from.
+        offset: SubscriptionOffset,
+        /// A human-readable description, which includes the offset.
         message: String,
     },
     /// No node could serve the call before its deadline. It was not applied, and can be retried later.
@@ -151,6 +162,9 @@ impl Error {
             return refusal.into();
         }
         let message = failure.message.clone();
+        if let Some(rewind) = &failure.rewind {
+            return Self::Rewind { offset: SubscriptionOffset::received(&rewind.offset), message };
+        }
         match failure.reason() {
             Reason::Invalid | Reason::TooLarge => Self::Invalid { message },
             Reason::ReadOnly => Self::ReadOnly { message },

@@ -68,7 +68,8 @@ pub struct SubscribeRequest {
 impl SubscribeRequest {
     /// Resumes after an offset. Use the filters that it was received with, because it also passes events that did not match.
     ///
-    /// An offset of another cluster, or one that is ahead of this cluster, makes the stream fail with [`Error::Invalid`].
+    /// An offset of another cluster, or one that is ahead of this cluster, makes the stream fail with [`Error::Invalid`]. A restored
+    /// cluster accepts the offsets of the original up to the restore point, and fails with [`Error::Rewind`] for later ones.
     pub fn after(mut self, offset: SubscriptionOffset) -> Self {
         self.after = offset;
         self

@@ -195,7 +195,7 @@ impl EngineFactory for FjallFactory {
 
 /// Waits for the state store's lock. This node holds the data directory, so the holder can only be an earlier node in this
 /// process that stopped during a compaction. It releases the lock after the current pass.
-fn wait_for_predecessor(dir: &Path) {
+pub(crate) fn wait_for_predecessor(dir: &Path) {
     for poll in (0..PREDECESSOR_POLLS_MAX).take_while(|_| FjallEngine::is_held(dir)) {
         if poll == 0 {
             tracing::info!("waiting for the previous node in this process to release the state store");

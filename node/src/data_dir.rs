@@ -1,9 +1,10 @@
-//! The layout of a data directory, and its small text files: identity, peer hints and the quarantine marker.
+//! The layout of a data directory, and its small text files: identity, peer hints, and the quarantine and restore markers.
 
 pub(crate) mod checksummed_file;
 pub(crate) mod identity;
 pub(crate) mod peer_hints;
 pub(crate) mod quarantine;
+pub(crate) mod restore_marker;
 
 use std::path::{Path, PathBuf};
 

@@ -10,6 +10,7 @@ use cairn_storage::{EngineError, StoreError};
 use tokio::sync::watch;
 
 use crate::data_dir::identity::IdentityError;
+use crate::data_dir::restore_marker;
 use crate::settings::Problem;
 
 /// Why a node did not start.
@@ -41,6 +42,12 @@ pub enum StartError {
         path: PathBuf,
         /// What was lost.
         reason: String,
+    },
+    /// The data directory was left by a restore that did not finish.
+    #[error("data directory {}: {}", dir.display(), restore_marker::INCOMPLETE)]
+    RestoreIncomplete {
+        /// Path of the directory.
+        dir: PathBuf,
     },
     /// A listener cannot be bound.
     #[error("cannot listen on {address}: {error}")]
@@ -78,6 +85,7 @@ impl StartError {
             self,
             Self::Settings { .. }
                 | Self::Directory { .. }
+                | Self::RestoreIncomplete { .. }
                 | Self::Identity(IdentityError::Mismatch { .. } | IdentityError::Nested { .. })
                 | Self::Log(LogError::Unusable { .. })
                 | Self::Listen { .. }

@@ -32,7 +32,7 @@ use crate::admission::{Admission, InFlight};
 use crate::backup::WrapBackupReplica;
 use crate::backup::holds::Holds;
 use crate::components::Components;
-use crate::data_dir::{identity, log_dir, quarantine};
+use crate::data_dir::{identity, log_dir, quarantine, restore_marker};
 use crate::error::{DigestError, Failed, StartError};
 use crate::forwarding::{Channels, CoreSlot, ShardRelay, WrapRelay};
 use crate::health::disk_space::{DiskState, LocalDisk};
@@ -412,6 +412,9 @@ async fn open_data_dir(
     let lock = components.fs.lock_dir(dir).await.map_err(unusable)?;
     resources.lock.get_or_init(|| lock.into());
     quarantine::check(&*components.fs, dir).await?;
+    if restore_marker::exists(&*components.fs, dir).await.map_err(unusable)? {
+        return Err(StartError::RestoreIncomplete { dir: dir.to_owned() });
+    }
     if let Some(identity) = identity::read(&*components.fs, dir, settings).await? {
         // Only a warning: the volume may be the only space available for a backup.
         if let Err(identity::IdentityError::Nested { path }) = identity::check_not_nested(&*components.fs, dir).await {

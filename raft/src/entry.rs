@@ -9,16 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use cairn_machine::{Batch, NodeId};
+use cairn_machine::{Batch, NodeId, Position};
 use cairn_storage::log::ShardLogState;
 use openraft::{EntryPayload, Membership};
 use uuid::Uuid;
 
 use crate::identity::NodeInfo;
+use crate::restore::Ancestor;
 use crate::type_config::{Ballot, Members, RaftPayload};
 
 /// The format version of every record in this file. Persisted: never reuse a value.
 const VERSION: u8 = 1;
+/// The version of the record of used node ids if ancestors follow them. Only a restored cluster has it, so the files of every
+/// other cluster stay readable by version 0.1.
+const VERSION_WITH_ANCESTORS: u8 = 2;
 /// Payload kinds. Persisted: never reuse a value.
 const KIND_BLANK: u8 = 0;
 const KIND_BATCH: u8 = 1;
@@ -156,6 +160,8 @@ pub(crate) struct MembersRecord {
     pub members: Members,
     /// Node ids that were ever used. They are never reused.
     pub seen: BTreeSet<u64>,
+    /// The clusters that this one was restored from, oldest first. Only a restore changes them.
+    pub ancestors: Vec<Ancestor>,
 }
 
 impl MembersRecord {
@@ -163,7 +169,7 @@ impl MembersRecord {
     pub fn succeeded_by(&self, members: Members) -> Self {
         let mut seen = self.seen.clone();
         seen.extend(members.nodes().map(|(id, _)| *id));
-        Self { members, seen }
+        Self { members, seen, ancestors: self.ancestors.clone() }
     }
 
     pub fn encode_members(&self) -> Bytes {
@@ -175,8 +181,11 @@ impl MembersRecord {
 
     pub fn encode_seen(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(64);
-        bytes.put_u8(VERSION);
+        bytes.put_u8(if self.ancestors.is_empty() { VERSION } else { VERSION_WITH_ANCESTORS });
         put_ids(&mut bytes, &self.seen);
+        if !self.ancestors.is_empty() {
+            put_ancestors(&mut bytes, &self.ancestors);
+        }
         bytes.freeze()
     }
 
@@ -190,11 +199,29 @@ impl MembersRecord {
             return Ok(Self::default().succeeded_by(members));
         }
         let mut rest = seen.clone();
-        version(&mut rest)?;
+        let found = take_u8(&mut rest, "version")?;
+        if found != VERSION_WITH_ANCESTORS {
+            check_version(&[found])?;
+        }
         let seen = take_ids(&mut rest)?;
+        let ancestors = if found == VERSION_WITH_ANCESTORS { take_ancestors(&mut rest)? } else { Vec::new() };
         finished(&rest)?;
-        Ok(Self { members, seen })
+        Ok(Self { members, seen, ancestors })
     }
+}
+
+fn put_ancestors(bytes: &mut BytesMut, ancestors: &[Ancestor]) {
+    bytes.put_u32_le(ancestors.len() as u32);
+    for ancestor in ancestors {
+        bytes.put_u128_le(ancestor.cluster_id.as_u128());
+        bytes.put_u64_le(ancestor.fork.0);
+    }
+}
+
+fn take_ancestors(rest: &mut Bytes) -> Result<Vec<Ancestor>, RecordError> {
+    let count = take_u32(rest, "count of ancestors")?;
+    let take = |_| Ok(Ancestor { cluster_id: take_uuid(rest, "ancestor")?, fork: Position(take_u64(rest, "fork position")?) });
+    (0..count).map(take).collect()
 }
 
 fn put_members(bytes: &mut BytesMut, members: &Members) {
@@ -226,10 +253,7 @@ fn take_members(rest: &mut Bytes) -> Result<Members, RecordError> {
         let node_id = NodeId(take_u64(rest, "node id")?);
         let peer_address = take_text(rest)?;
         let client_address = take_text(rest)?;
-        if rest.len() < 16 {
-            return Err(RecordError::Malformed { what: "instance id" });
-        }
-        let birth_id = Uuid::from_u128(rest.get_u128_le());
+        let birth_id = take_uuid(rest, "instance id")?;
         nodes.insert(id, NodeInfo { node_id, peer_address, client_address, birth_id });
     }
     if voters.is_empty() && nodes.is_empty() {
@@ -278,6 +302,10 @@ fn take_u32(rest: &mut Bytes, what: &'static str) -> Result<u32, RecordError> {
 
 fn take_u64(rest: &mut Bytes, what: &'static str) -> Result<u64, RecordError> {
     if rest.len() < 8 { Err(RecordError::Malformed { what }) } else { Ok(rest.get_u64_le()) }
+}
+
+fn take_uuid(rest: &mut Bytes, what: &'static str) -> Result<Uuid, RecordError> {
+    if rest.len() < 16 { Err(RecordError::Malformed { what }) } else { Ok(Uuid::from_u128(rest.get_u128_le())) }
 }
 
 fn finished(rest: &Bytes) -> Result<(), RecordError> {

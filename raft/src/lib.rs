@@ -19,6 +19,7 @@ mod identity;
 pub mod limits;
 mod log_throttle;
 mod replication;
+pub mod restore;
 mod runtime;
 mod settings;
 mod status;

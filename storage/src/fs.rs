@@ -21,6 +21,9 @@ pub use os::OsFs;
 pub(crate) use os::create_private_dir;
 pub(crate) use os::disk_space;
 
+/// The file that [`Fs::lock_dir`] may create in the directory.
+pub const LOCK_NAME: &str = "LOCK";
+
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -90,6 +93,10 @@ pub trait Fs: Send + Sync + std::fmt::Debug + 'static {
     async fn free_bytes(&self, path: &Path) -> io::Result<DiskSpace>;
     /// Locks a directory exclusively. Fails with [`io::ErrorKind::WouldBlock`] if it is already locked.
     async fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>>;
+    /// Like [`Self::lock_dir`], for a directory that must not be modified and may be on a read-only disk.
+    async fn lock_dir_read_only(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
+        self.lock_dir(dir).await
+    }
 }
 
 /// Reads a whole file of at most `bytes_max` bytes.

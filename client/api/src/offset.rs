@@ -10,11 +10,14 @@
 //! | 1 | The shard that is read next |
 //! | 1 to 9 each | The position in each shard, as a protobuf varint |
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, BufMut, Bytes};
 use cairn_machine::limits::SHARDS_MAX;
 use cairn_machine::{Invalid, Position, ShardId};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use uuid::Uuid;
+
+use crate::v1::{Failure, Reason, Rewind};
 
 const VERSION: u8 = 1;
 /// The bytes before the positions.
@@ -64,6 +67,28 @@ impl Offset {
     #[must_use]
     pub fn next_shard(&self) -> ShardId {
         self.next_shard
+    }
+
+    /// Converts an offset of an ancestor into one of the restored cluster `cluster_id`. `forks` has the last position that both
+    /// clusters share in each shard. An offset with another shard count is left for the caller to reject.
+    ///
+    /// # Errors
+    /// `INVALID` with the offset to rewind to, if any position is past its fork.
+    pub fn inherit(&self, cluster_id: Uuid, forks: &[Position]) -> Result<Self, Failure> {
+        let mut inherited = Self { cluster_id, ..self.clone() };
+        inherited.positions.iter_mut().zip(forks).for_each(|(position, fork)| *position = (*position).min(*fork));
+        if inherited.positions == self.positions || self.positions.len() != forks.len() {
+            return Ok(inherited);
+        }
+        // The longest offset has 796 characters, and a message 1,024.
+        let offset = inherited.to_bytes();
+        let message = format!(
+            "offset: it is past the point at which this cluster was restored from cluster {}. Undo the effects of the later \
+             events and rewind to offset {}",
+            self.cluster_id,
+            BASE64_STANDARD.encode(&offset)
+        );
+        Err(Failure { rewind: Some(Box::new(Rewind { offset })), ..Failure::new(Reason::Invalid, message) })
     }
 
     /// The length of the encoding.
@@ -130,6 +155,23 @@ mod tests {
     fn largest_offset_of_16_shards_fits_255_characters_of_base64() {
         let offset = Offset::new(Uuid::max(), vec![Position(i64::MAX.cast_unsigned()); 16]);
         assert_eq!(offset.to_bytes().len(), 163);
+    }
+
+    #[test]
+    fn rewinding_moves_only_the_shards_that_are_past_their_fork() {
+        let offset = |id, positions: [u64; 2]| Offset::new(Uuid::from_u128(id), positions.map(Position).to_vec());
+        let inherit = |positions| offset(1, positions).inherit(Uuid::from_u128(2), &[Position(5), Position(9)]);
+        assert_eq!(inherit([5, 9]), Ok(offset(2, [5, 9])));
+        let rewind = inherit([6, 3]).expect_err("is past the fork").rewind.expect("has an offset");
+        assert_eq!(Offset::from_bytes(&rewind.offset), Ok(offset(2, [5, 3])));
+    }
+
+    #[test]
+    fn message_holds_the_largest_offset_to_rewind_to() {
+        let positions = |number: i64| vec![Position(number.cast_unsigned()); SHARDS_MAX.into()];
+        let refused = Offset::new(Uuid::max(), positions(i64::MAX)).inherit(Uuid::nil(), &positions(i64::MAX - 1));
+        let Failure { message, rewind, .. } = refused.expect_err("is past the fork");
+        assert!(message.ends_with(&BASE64_STANDARD.encode(rewind.expect("has an offset").offset)), "{message}");
     }
 
     proptest! {

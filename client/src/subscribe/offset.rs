@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 
 /// The point after which a [`Subscription`](super::Subscription) resumes. It is opaque, and valid on any node of the cluster that
-/// returned it. The default is before the first event.
+/// returned it, or of a cluster that was restored from it at a later point. The default is before the first event.
 ///
 /// Store it as [bytes](Self::as_bytes) or in its string form, which is Base64 and also its serde representation. With up to 16
 /// shards, the string has at most 252 characters. Clients in other languages use the same bytes.
@@ -36,7 +36,7 @@ impl SubscriptionOffset {
     }
 
     /// Copies the bytes, so that a stored offset does not keep its message in memory.
-    pub(super) fn received(bytes: &[u8]) -> Self {
+    pub(crate) fn received(bytes: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(bytes))
     }
 

@@ -71,10 +71,11 @@ pub enum IdentityError {
     },
 }
 
+/// The contents of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Record {
-    identity: Identity,
-    shards: u16,
+pub(crate) struct Record {
+    pub identity: Identity,
+    pub shards: u16,
 }
 
 /// The error for a used directory that has no identity file.
@@ -90,14 +91,22 @@ pub(crate) fn lost(dir: &Path) -> IdentityError {
 /// # Errors
 /// See [`IdentityError`].
 pub(crate) async fn read(fs: &dyn Fs, dir: &Path, settings: &Settings) -> Result<Option<Identity>, IdentityError> {
+    let Some(record) = read_record(fs, dir).await? else { return Ok(None) };
+    check(&record, settings)?;
+    Ok(Some(record.identity))
+}
+
+/// Like [`read`], for a directory of any node.
+///
+/// # Errors
+/// See [`IdentityError`].
+pub(crate) async fn read_record(fs: &dyn Fs, dir: &Path) -> Result<Option<Record>, IdentityError> {
     let path = dir.join(FILE);
     if !fs.exists(&path).await? {
         return Ok(None);
     }
     let bytes = read_file(fs, &path, FILE_BYTES_MAX).await?;
-    let record = decode(&bytes, &path)?;
-    check(&record, settings)?;
-    Ok(Some(record.identity))
+    decode(&bytes, &path).map(Some)
 }
 
 /// Rejects a nested data directory. A backup restored one level too deep would look like a first start, and the initial members

@@ -10,7 +10,7 @@ use cairn_machine::{Batch, NodeId, PersistenceId, Reply, ShardId};
 use cairn_raft::{Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, Timing};
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::log::{Log, LogSettings, ShardLog};
-use cairn_storage::{Engine, ShardStore, StoreSettings};
+use cairn_storage::{Engine, EngineError, ShardStore, StoreSettings};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
@@ -155,11 +155,15 @@ fn watch_for_failure(opening: &Opening<'_>, log: &Log, group: &Group, quarantine
     });
 }
 
-async fn open_engine(settings: &Settings, components: &Components, dir: &Path) -> Result<Arc<dyn Engine>, StartError> {
+pub(crate) async fn open_engine(
+    settings: &Settings,
+    components: &Components,
+    dir: &Path,
+) -> Result<Arc<dyn Engine>, EngineError> {
     let factory = Arc::clone(&components.engine);
     let (dir, settings) = (store_dir(dir), settings.storage.clone());
     // The engine's compaction thread inherits the priority of the thread that opens it.
-    Ok(components.blocking.run_in_background(move || factory.open(&dir, &settings)).await?)
+    components.blocking.run_in_background(move || factory.open(&dir, &settings)).await
 }
 
 /// Concurrency limits shared by the state stores of all shards.

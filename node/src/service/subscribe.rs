@@ -16,6 +16,7 @@ use futures::FutureExt;
 use futures::future::{select_all, try_join_all};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use uuid::Uuid;
 
 use super::follow::{
     Due, EMPTY_POLL_PAUSE, POLL_PAUSE, SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX, confirm_leader_contact, next_progress,
@@ -30,10 +31,15 @@ pub(super) async fn open(
     request: v1::SubscribeRequest,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
-    let subscribe = Subscribe::try_from(request)?;
+    let mut subscribe = Subscribe::try_from(request)?;
     let indexes = subscribe.shards(core.settings.cluster.shards);
     let permit = core.follow_permit(&core.shards[indexes.start])?;
     try_join_all(core.shards[indexes.clone()].iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
+    if let Some(offset) = subscribe.offset.as_mut().filter(|offset| offset.cluster_id() != core.identity.cluster_id)
+        && let Some(forks) = forks_from(core, offset.cluster_id(), deadline).await?
+    {
+        *offset = offset.inherit(core.identity.cluster_id, &forks)?;
+    }
     let newest = core.shards.iter().map(Shard::newest_position).collect();
     let cursor = SubscribeCursor::new(&subscribe, core.identity.cluster_id, newest)?;
     let shared = Arc::clone(core);
@@ -49,6 +55,21 @@ pub(super) async fn open(
             outcome = subscriber.run(&progress_due) => outcome,
         }
     }))
+}
+
+/// The last position of each shard that this cluster shares with `ancestor`. `None` if it was not restored from that cluster.
+async fn forks_from(core: &Core, ancestor: Uuid, deadline: Instant) -> Result<Option<Vec<Position>>, Failure> {
+    let mut forks = Vec::with_capacity(core.shards.len());
+    for shard in &core.shards {
+        // A joining node learns the ancestors from the shard's first checkpoint.
+        if shard.store().applied().is_none() {
+            core.barrier_of_member(shard, deadline).await?;
+        }
+        let ancestors = cairn_raft::restore::ancestors(shard.store()).map_err(|error| rpc_error::from_store_error(&error))?;
+        let Some(found) = ancestors.iter().find(|found| found.cluster_id == ancestor) else { return Ok(None) };
+        forks.push(found.fork);
+    }
+    Ok(Some(forks))
 }
 
 /// Signals `due` once per progress interval, as long as all of `shards` receive commits on this node.

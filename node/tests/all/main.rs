@@ -27,6 +27,7 @@ mod other_cluster;
 mod pipeline;
 mod probes;
 mod read;
+mod restore;
 mod save_snapshot;
 mod serving;
 mod shutdown;

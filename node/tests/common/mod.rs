@@ -119,7 +119,7 @@ impl Disk {
         Self::Memory { fs: MemoryFs::new(), tables: MemoryDisk::new() }
     }
 
-    fn components(&self, network: Arc<dyn Network>, id: u64, free_space: &Arc<AtomicU64>) -> Components {
+    pub fn components(&self, network: Arc<dyn Network>, id: u64, free_space: &Arc<AtomicU64>) -> Components {
         let mut seed = [0; 32];
         // Each start gets a new seed, and so a wiped node gets a new instance id, as in production.
         seed[..16].copy_from_slice(uuid::Uuid::new_v4().as_bytes());

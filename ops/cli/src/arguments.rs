@@ -6,16 +6,19 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::{bench, cluster, config, demo, dev, journal, node, snapshot};
+use crate::commands::{bench, cluster, config, demo, dev, journal, node, restore, snapshot};
 use crate::exit;
 use crate::global_options::GlobalOptions;
 
 /// Argument ids of [`GlobalOptions`].
 const GLOBAL_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];
 
+/// clap's layout without its first two blank lines, so that the list of commands fits one screen.
+const HELP_TEMPLATE: &str = "{about}\n{usage-heading} {usage}\n{all-args}{after-help}";
+
 /// A replicated store for the events and snapshots of persistent actors.
 #[derive(Debug, Parser)]
-#[command(name = "cairn", version, after_help = exit::HELP, max_term_width = 110)]
+#[command(name = "cairn", version, after_help = exit::HELP, max_term_width = 110, help_template = HELP_TEMPLATE)]
 pub struct Arguments {
     /// Options common to all commands.
     #[command(flatten)]
@@ -78,6 +81,9 @@ pub enum Command {
     /// Save, load, list, delete, import and export snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Restore into an empty data directory, as a new cluster.
+    #[command(after_help = restore::HELP)]
+    Restore(restore::RestoreArguments),
     /// Benchmark a running cluster.
     #[command(after_help = bench::HELP)]
     Bench(bench::BenchArguments),
@@ -94,7 +100,7 @@ impl Command {
     fn unused_options(&self) -> &'static [&'static str] {
         match self {
             Self::Demo(_) | Self::Dev(_) | Self::Node(_) => GLOBAL_OPTIONS,
-            Self::Config(_) => &["endpoints", "deadline"],
+            Self::Config(_) | Self::Restore(_) => &["endpoints", "deadline"],
             Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
         }
     }

@@ -7,4 +7,5 @@ pub(crate) mod demo;
 pub(crate) mod dev;
 pub(crate) mod journal;
 pub(crate) mod node;
+pub(crate) mod restore;
 pub(crate) mod snapshot;

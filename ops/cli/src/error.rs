@@ -3,6 +3,7 @@
 use std::io;
 
 use cairn_client::Error;
+use cairn_node::restore::RestoreError;
 use cairn_node::{Failed, StartError};
 
 use crate::exit::{Exit, ExitError};
@@ -50,6 +51,13 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
             _ => Exit::Failed,
         });
     }
+    if let Some(error) = cause.downcast_ref::<RestoreError>() {
+        return Some(match error {
+            error if error.is_damage() => Exit::Corrupt,
+            error if error.is_of_settings() => Exit::Input,
+            _ => Exit::Failed,
+        });
+    }
     if let Some(failed) = cause.downcast_ref::<Failed>() {
         return Some(if failed.is_damage() { Exit::Corrupt } else { Exit::Failed });
     }
@@ -70,7 +78,7 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
 
 fn exit_of_client(error: &Error) -> Exit {
     match error {
-        Error::Invalid { .. } => Exit::Input,
+        Error::Invalid { .. } | Error::Rewind { .. } => Exit::Input,
         Error::Conflict { .. } | Error::Fenced { .. } | Error::TooMany { .. } | Error::Unsafe { .. } => Exit::Rejected,
         Error::Unavailable { .. }
         | Error::ReadOnly { .. }

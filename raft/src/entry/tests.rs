@@ -26,7 +26,7 @@ fn members() -> impl Strategy<Value = Members> {
 proptest! {
     #[test]
     fn members_and_seen_ids_round_trip(members in members(), seen in proptest::collection::btree_set(any::<u64>(), 0..9)) {
-        let record = MembersRecord { members: members.clone(), seen };
+        let record = MembersRecord { members: members.clone(), seen, ancestors: Vec::new() };
         let decoded = MembersRecord::decode(&record.encode_members(), &record.encode_seen());
         prop_assert_eq!(decoded, Ok(record));
         let payload = EntryPayload::Membership(members);
@@ -103,4 +103,22 @@ fn version_one_format_is_stable() {
     assert_eq!(decoded, Ok(EntryPayload::Membership(expected.clone())));
     assert_eq!(encode_payload(&EntryPayload::Membership(expected)), members);
     assert_eq!(decode_payload(&Bytes::from_static(&[2, 0])), Err(RecordError::UnknownVersion { found: 2 }));
+}
+
+/// Pins the on-disk bytes of the record with ancestors. They must never change.
+#[test]
+fn ancestor_format_is_stable_and_survives_membership_changes() {
+    let members = |id| Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node(id))])).unwrap();
+    let ancestor = |id, fork| Ancestor { cluster_id: Uuid::from_u128(id), fork: Position(fork) };
+    let ancestors = vec![ancestor(0xCA1, 5), ancestor(0xCA2, 300)];
+    let record = MembersRecord { ancestors: ancestors.clone(), ..MembersRecord::default() }.succeeded_by(members(3));
+    let fixture = Bytes::from_static(include_bytes!("../../testdata/ancestors-2.bin"));
+    assert_eq!(record.encode_seen(), fixture);
+    let decode = |seen: &Bytes| MembersRecord::decode(&record.encode_members(), seen);
+    assert_eq!(decode(&fixture).as_ref(), Ok(&record));
+    assert!((1..fixture.len()).all(|len| decode(&fixture.slice(..len)).is_err()), "a truncated record is rejected");
+    assert_eq!(record.succeeded_by(members(4)).ancestors, ancestors);
+
+    let never_restored = MembersRecord::default().succeeded_by(members(3));
+    assert_eq!(never_restored.encode_seen(), [1, 1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0][..], "version 0.1 must read it");
 }

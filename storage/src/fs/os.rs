@@ -9,7 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::{DirLock, DiskSpace, File, Fs, OpenMode, in_context};
+use super::{DirLock, DiskSpace, File, Fs, LOCK_NAME, OpenMode, in_context};
 use crate::blocking::{Blocking, BlockingExt};
 
 /// Maximum bytes per write system call. Linux sizes page cache folios by the write that created them, and ext4 walks all blocks
@@ -123,18 +123,27 @@ impl Fs for OsFs {
     }
 
     async fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
-        self.run("lock", &dir.join("LOCK"), |path| {
-            let file = options(OpenMode::Create).open(path)?;
-            match file.try_lock() {
-                Ok(()) => Ok(Box::new(OsDirLock { _file: file }) as Box<dyn DirLock>),
-                Err(TryLockError::WouldBlock) => {
-                    let holder = "locked by another process, or by a node in this process that has not been dropped or shut down";
-                    Err(io::Error::new(io::ErrorKind::WouldBlock, holder))
-                }
-                Err(TryLockError::Error(error)) => Err(error),
-            }
+        self.run("lock", &dir.join(LOCK_NAME), |path| lock(options(OpenMode::Create).open(path)?)).await
+    }
+
+    async fn lock_dir_read_only(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
+        self.run("lock", &dir.join(LOCK_NAME), |path| match fs::File::open(path) {
+            // A holder would have created the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Box::new(OsDirLock { _file: None }) as Box<dyn DirLock>),
+            opened => lock(opened?),
         })
         .await
+    }
+}
+
+fn lock(file: fs::File) -> io::Result<Box<dyn DirLock>> {
+    match file.try_lock() {
+        Ok(()) => Ok(Box::new(OsDirLock { _file: Some(file) })),
+        Err(TryLockError::WouldBlock) => {
+            let holder = "locked by another process, or by a node in this process that has not been dropped or shut down";
+            Err(io::Error::new(io::ErrorKind::WouldBlock, holder))
+        }
+        Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
@@ -156,7 +165,7 @@ fn options(mode: OpenMode) -> OpenOptions {
 /// The operating system releases the lock when the file is closed, including when the process dies.
 #[derive(Debug)]
 struct OsDirLock {
-    _file: fs::File,
+    _file: Option<fs::File>,
 }
 
 impl DirLock for OsDirLock {}

@@ -64,7 +64,16 @@ impl SettingsArguments {
     /// # Errors
     /// Lists every problem, one per line.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
+        self.load_with(|_| {})
+    }
+
+    /// Like [`Self::load`], with a change before the validation.
+    ///
+    /// # Errors
+    /// Lists every problem, one per line.
+    pub fn load_with(&self, change: impl FnOnce(&mut Settings)) -> anyhow::Result<Loaded<Settings>> {
         let mut loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| invalid_settings(&problems))?;
+        change(&mut loaded.settings);
         let found = [loaded.settings.validate(), loaded.settings.validate_reserve()].concat();
         let mut problems: Vec<_> = found
             .iter()
@@ -94,6 +103,23 @@ impl SettingsArguments {
         // An ignored variable may be the cause.
         problems.append(&mut loaded.warnings);
         Err(invalid_settings(&problems))
+    }
+
+    /// Whether `--set` names `key`.
+    pub fn sets(&self, key: &str) -> bool {
+        self.set.iter().any(|(found, _)| found == key)
+    }
+
+    /// The flags that select the same settings in another command, with absolute paths. Without `--data-dir` and `--join`.
+    pub fn flags(&self) -> Vec<String> {
+        let mut flags = Vec::new();
+        if let Some(file) = &self.config {
+            let file = std::path::absolute(file).unwrap_or_else(|_| file.clone());
+            flags.extend(["--config".to_owned(), file.display().to_string()]);
+        }
+        flags.extend(self.insecure.then(|| "--insecure".to_owned()));
+        flags.extend(self.set.iter().flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]));
+        flags
     }
 
     fn sources(&self) -> anyhow::Result<Sources> {

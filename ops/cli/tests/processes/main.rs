@@ -8,6 +8,7 @@ mod cut_flush;
 mod descriptors;
 mod haproxy;
 mod import_order;
+mod lost_majority;
 mod one_address;
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,0 +1,88 @@
+//! `cairn restore`: fills an empty data directory from a source, and prints how to start the new cluster.
+
+mod report;
+mod survivors;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, bail};
+use cairn_node::restore::{Restore, Source};
+use cairn_node::{Components, Settings};
+use clap::{ArgGroup, Args};
+use uuid::Uuid;
+
+use crate::commands::config::SettingsArguments;
+use crate::exit::ExitError;
+use crate::output::{Format, eprint_line};
+use crate::process::rlimit;
+use crate::progress;
+use crate::text::values;
+
+/// Footer of the help.
+pub const HELP: &str = "Pass the settings of the node that will run on the restored directory.";
+
+/// Arguments of `cairn restore`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("source").required(true), override_usage = "cairn restore [OPTIONS]")]
+#[command(mut_arg("in_memory", |flag| flag.hide(true)), mut_arg("join", |flag| flag.hide(true)))]
+pub struct RestoreArguments {
+    /// Directories of stopped surviving nodes.
+    #[arg(long, group = "source", num_args = 1.., value_name = "DIR", value_parser = values::path_parser())]
+    from_data_dir: Vec<PathBuf>,
+    /// Accept that survivors may lack writes.
+    #[arg(long, requires = "from_data_dir")]
+    accept_data_loss: bool,
+    #[command(flatten)]
+    settings: SettingsArguments,
+}
+
+/// The node whose data directory is restored.
+struct Target {
+    settings: Settings,
+    dir: PathBuf,
+    components: Components,
+}
+
+impl Target {
+    fn new(arguments: &SettingsArguments) -> anyhow::Result<Self> {
+        if arguments.sets("cluster.id") {
+            bail!(ExitError::input("--set cluster.id: a restore chooses a new cluster id and prints it; omit this flag"));
+        }
+        let loaded = arguments.load_with(|settings| {
+            // These only let the settings validate. The restore replaces the id.
+            settings.cluster.id = Uuid::max();
+            settings.cluster.join |= settings.cluster.founders.is_empty();
+        })?;
+        for warning in &loaded.warnings {
+            eprint_line(format_args!("cairn: warning: {warning}"));
+        }
+        let dir =
+            loaded.settings.data_dir.clone().ok_or_else(|| ExitError::input("--in-memory: a restore needs --data-dir DIR"))?;
+        Ok(Self { settings: loaded.settings, dir, components: Components::files().context("initialize the components")? })
+    }
+
+    /// Starts writing to the directory. Call it once the source has been opened and checked.
+    async fn begin(&self, source: Source) -> anyhow::Result<Restore> {
+        // The node would refuse to start with a reserve that is too small for the source's shards.
+        let mut settings = self.settings.clone();
+        settings.cluster.shards = source.shards;
+        if let Some(problem) = settings.validate_reserve().first() {
+            bail!(ExitError::input(problem.to_string()));
+        }
+        Ok(Restore::begin(&settings, &self.components, source).await?)
+    }
+}
+
+/// Runs `cairn restore`.
+///
+/// # Errors
+/// If the source is unusable, or the data directory is not empty or cannot be written.
+pub async fn run(arguments: &RestoreArguments, output: Format) -> anyhow::Result<()> {
+    let target = Target::new(&arguments.settings)?;
+    rlimit::raise_limit();
+    let restore = survivors::feed(&arguments.from_data_dir, arguments.accept_data_loss, &target).await?;
+    let spinner = progress::spinner("fencing");
+    let restored = restore.finish_with_progress(|journals| spinner.set_message(format!("{journals} journals"))).await;
+    spinner.finish_and_clear();
+    report::print(&restored?, &target.dir, &arguments.settings, output)
+}

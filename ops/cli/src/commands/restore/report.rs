@@ -1,0 +1,86 @@
+//! The result of a restore, and the commands that turn it into a cluster.
+
+use std::path::Path;
+
+use cairn_node::restore::Restored;
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::commands::config::SettingsArguments;
+use crate::output::Format;
+
+#[derive(Serialize)]
+struct Report<'a> {
+    cluster_id: Uuid,
+    restored_from: Uuid,
+    node_id: u64,
+    data_dir: &'a Path,
+    shards: Vec<ShardReport>,
+    /// The command line that starts the node, one word per element.
+    start: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct ShardReport {
+    shard: usize,
+    journals: u64,
+    position: u64,
+    offsets_valid_to: u64,
+}
+
+pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArguments, output: Format) -> anyhow::Result<()> {
+    let settings = &restored.settings;
+    let cluster = format!("--set cluster.id={} --set cluster.shards={}", settings.cluster.id, settings.cluster.shards);
+    let mut start = vec!["cairn".to_owned(), "node".to_owned()];
+    start.extend(arguments.flags());
+    start.extend(["--data-dir".to_owned(), dir.display().to_string()]);
+    start.extend(settings.cluster.join.then(|| "--join".to_owned()));
+    start.extend(cluster.split(' ').map(str::to_owned));
+    let shards = restored.shards.iter().enumerate().map(|(shard, found)| ShardReport {
+        shard,
+        journals: found.journals,
+        position: found.position.0,
+        offsets_valid_to: found.fork.0,
+    });
+    let (cluster_id, restored_from, node_id) = (settings.cluster.id, restored.source.cluster_id, settings.node.id);
+    let report = Report { cluster_id, restored_from, node_id, data_dir: dir, shards: shards.collect(), start };
+
+    let journals: u64 = report.shards.iter().map(|shard| shard.journals).sum();
+    let start: Vec<_> = report.start.iter().map(|word| quoted(word)).collect();
+    let text = format!(
+        "\
+Restored {journals} journals of cluster {restored_from} into {dir}.
+The new cluster id is {cluster_id}. Writers of the old cluster are fenced.
+
+1. Start node {node_id}. Put the same cluster.id and cluster.shards into its settings for later starts.
+   {start}
+2. One node has no redundancy: losing its disk loses all data. Start two more, each with its own node.id and addresses in FILE:
+   cairn node --config FILE --data-dir EMPTY_DIR --join --set 'cluster.founders=[]' {cluster}
+3. Add each of them by its peer address:
+   cairn cluster add HOST:PORT --endpoints {endpoint}
+4. Restart the applications, and back up the new cluster to a new location.",
+        dir = dir.display(),
+        start = start.join(" "),
+        endpoint = quoted(settings.client_address()),
+    );
+    output.record_or_lines(&report, &text.lines().map(str::to_owned).collect::<Vec<_>>())
+}
+
+/// Quotes a word for a POSIX shell, if it needs it.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_words_with_shell_syntax_are_quoted() {
+        assert_eq!(
+            ["--set", "a.b=/c:1", "my dir", "it's", "x=[]"].map(quoted),
+            ["--set", "a.b=/c:1", "'my dir'", r"'it'\''s'", "'x=[]'"]
+        );
+    }
+}
