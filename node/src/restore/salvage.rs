@@ -222,12 +222,15 @@ impl Survivor {
             return Ok(());
         }
         restore.begin_checkpoint(shard, checkpoint.disk_bytes()).await?;
-        let mut cursor = Some(CheckpointCursor::default());
-        while let Some(at) = cursor {
-            let (frame, next) = checkpoint.read(at).await.map_err(|error| self.damaged(error))?;
+        let read = async |cursor: Option<CheckpointCursor>| match cursor {
+            Some(cursor) => checkpoint.read(cursor).await.map(Some).map_err(|error| self.damaged(error)),
+            None => Ok(None),
+        };
+        let mut next = read(Some(CheckpointCursor::default())).await?;
+        while let Some((frame, cursor)) = next {
             progress(frame.len());
-            restore.write_frame(shard, frame).await?;
-            cursor = next;
+            // Reading and installing cost about the same, and run on different threads.
+            (next, ()) = futures::future::try_join(read(cursor), restore.write_frame(shard, frame)).await?;
         }
         restore.finish_checkpoint(shard).await.map(drop)
     }

@@ -13,7 +13,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// alignment. On AMD Zen 3, glibc 2.36 copies many times slower if the destination is just above the source modulo 4,096.
 const LEAD_BYTES: usize = 64;
 
-/// The checkpoint format version. It is never persisted, but nodes of different versions exchange it.
+/// The checkpoint format version. Backups store it, so every later release must read it.
 pub(super) const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
