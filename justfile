@@ -11,6 +11,10 @@ fix:
 demo:
     cargo run --release -- demo
 
+# Test backup and restore against an S3 server on loopback (moto, installed from PyPI).
+s3:
+    ops/backup/test-s3
+
 # Check the public API and a rolling upgrade against release 0.1.0.
 compat:
     ops/compat

@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::{bench, cluster, config, demo, dev, journal, node, restore, snapshot};
+use crate::commands::{backup, bench, cluster, config, demo, dev, journal, node, restore, snapshot};
 use crate::exit;
 use crate::global_options::GlobalOptions;
 
@@ -81,6 +81,9 @@ pub enum Command {
     /// Save, load, list, delete, import and export snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Back up a running cluster; list and verify archives.
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Restore into an empty data directory, as a new cluster.
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArguments),
@@ -94,14 +97,16 @@ impl Command {
     pub fn handles_signals(&self) -> bool {
         use snapshot::SnapshotCommand::{Import, Save};
         matches!(self, Self::Demo(_) | Self::Dev(_) | Self::Node(_) | Self::Snapshot(Save(_) | Import { .. }))
+            || matches!(self, Self::Backup(backup::BackupCommand::Run(_)))
     }
 
     /// The [global options](GlobalOptions) that the command does not use.
     fn unused_options(&self) -> &'static [&'static str] {
         match self {
             Self::Demo(_) | Self::Dev(_) | Self::Node(_) => GLOBAL_OPTIONS,
-            Self::Config(_) | Self::Restore(_) => &["endpoints", "deadline"],
-            Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
+            Self::Config(_) => &["endpoints", "deadline"],
+            Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
+            Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
         }
     }
 }

@@ -44,6 +44,9 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     if let Some(error) = cause.downcast_ref::<Error>() {
         return Some(exit_of_client(error));
     }
+    if let Some(error) = cause.downcast_ref::<cairn_backup::Error>() {
+        return Some(exit_of_backup(error));
+    }
     if let Some(error) = cause.downcast_ref::<StartError>() {
         return Some(match error {
             error if error.is_damage() => Exit::Corrupt,
@@ -74,6 +77,21 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     }
     let input = cause.is::<InputError>() || cause.is::<LineError>() || cause.is::<cairn_machine::Invalid>();
     input.then_some(Exit::Input)
+}
+
+fn exit_of_backup(error: &cairn_backup::Error) -> Exit {
+    use cairn_backup::Error as Backup;
+    use cairn_backup::object_store::Error::{PermissionDenied, Unauthenticated};
+    match error {
+        Backup::Cluster(error) => exit_of_client(error),
+        Backup::InvalidTarget(_) => Exit::Input,
+        Backup::Store { cause, .. } if matches!(**cause, PermissionDenied { .. } | Unauthenticated { .. }) => Exit::Input,
+        Backup::Store { .. } => Exit::Unavailable,
+        Backup::OtherCluster { .. } | Backup::OtherHistory { .. } | Backup::SecondAgent { .. } => Exit::Rejected,
+        Backup::NoArchive | Backup::NoRestorePoint | Backup::TooEarly { .. } => Exit::NotFound,
+        Backup::Damaged { .. } | Backup::Missing { .. } | Backup::Pruned { .. } => Exit::Corrupt,
+        _ => Exit::Failed,
+    }
 }
 
 fn exit_of_client(error: &Error) -> Exit {

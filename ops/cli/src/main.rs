@@ -58,7 +58,8 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Cluster(cluster) => commands::cluster::run(cluster, options).await,
         Command::Journal(journal) => commands::journal::run(journal, options).await,
         Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, options).await,
-        Command::Restore(restore) => commands::restore::run(restore, options.output).await,
+        Command::Backup(backup) => commands::backup::run(backup, options).await,
+        Command::Restore(restore) => commands::restore::run(restore, options).await,
         Command::Bench(bench) => process::signals::interruptible(commands::bench::run(bench, options)).await,
     }
 }

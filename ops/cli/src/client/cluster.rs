@@ -24,7 +24,15 @@ const CONNECT_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// # Errors
 /// If no member responds.
 pub async fn connect(options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    connect_with(Cairn::builder(), options).await
+    connect_with(Cairn::builder(), "", options).await
+}
+
+/// Like [`connect`], but also logs what the filter directive `logged` selects.
+///
+/// # Errors
+/// See [`connect`].
+pub async fn connect_with_log_filter(logged: &str, options: &GlobalOptions) -> anyhow::Result<Cairn> {
+    connect_with(Cairn::builder(), &format!(",{logged}"), options).await
 }
 
 /// Like [`connect`], but scales the attempt timeout with the deadline, so that large requests can complete on a slow link.
@@ -32,11 +40,11 @@ pub async fn connect(options: &GlobalOptions) -> anyhow::Result<Cairn> {
 /// # Errors
 /// See [`connect`].
 pub async fn connect_for_upload(options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    connect_with(Cairn::builder().attempt_timeout(options.part_of_deadline(ATTEMPT_DIVISOR)), options).await
+    connect_with(Cairn::builder().attempt_timeout(options.part_of_deadline(ATTEMPT_DIVISOR)), "", options).await
 }
 
-async fn connect_with(builder: Builder, options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    logging::to_standard_error(&TelemetrySettings { filter: WARNINGS.to_owned(), ..TelemetrySettings::default() })?;
+async fn connect_with(builder: Builder, more_filter: &str, options: &GlobalOptions) -> anyhow::Result<Cairn> {
+    logging::to_standard_error(&TelemetrySettings { filter: [WARNINGS, more_filter].concat(), ..TelemetrySettings::default() })?;
     let connecting = builder.endpoints(options.endpoints.iter().cloned()).deadline(options.deadline).connect();
     let mut connecting = std::pin::pin!(connecting);
     let connected = match tokio::time::timeout(CONNECT_NOTICE_DELAY, &mut connecting).await {

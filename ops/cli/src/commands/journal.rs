@@ -5,6 +5,8 @@ mod import_export;
 mod read;
 mod view;
 
+pub use view::time;
+
 use std::path::PathBuf;
 
 use cairn_client::{Deletion, Listing};
@@ -211,7 +213,7 @@ impl JournalView {
             writer: known.writer.as_str().to_owned(),
             snapshots: journal.snapshots,
             shard: journal.shard.0,
-            changed: (journal.timestamp.0 > 0).then(|| view::time(journal.timestamp)),
+            changed: (journal.timestamp.0 > 0).then(|| time(journal.timestamp)),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! `cairn restore`: fills an empty data directory from a source, and prints how to start the new cluster.
 
+mod archive;
 mod report;
 mod survivors;
 
@@ -11,9 +12,11 @@ use cairn_node::{Components, Settings};
 use clap::{ArgGroup, Args};
 use uuid::Uuid;
 
+use crate::commands::backup::Origin;
 use crate::commands::config::SettingsArguments;
 use crate::exit::ExitError;
-use crate::output::{Format, eprint_line};
+use crate::global_options::GlobalOptions;
+use crate::output::eprint_line;
 use crate::process::rlimit;
 use crate::progress;
 use crate::text::values;
@@ -26,11 +29,20 @@ pub const HELP: &str = "Pass the settings of the node that will run on the resto
 #[command(group = ArgGroup::new("source").required(true), override_usage = "cairn restore [OPTIONS]")]
 #[command(mut_arg("in_memory", |flag| flag.hide(true)), mut_arg("join", |flag| flag.hide(true)))]
 pub struct RestoreArguments {
+    /// Archive: a directory, file:// or s3:// URL.
+    #[arg(long, group = "source", value_name = "URL")]
+    from: Option<String>,
+    /// Last point up to TIME [default: the newest].
+    #[arg(long, conflicts_with = "from_data_dir", value_name = "TIME", value_parser = values::time_until)]
+    at: Option<i64>,
+    /// Get S3 credentials from a metadata service.
+    #[arg(long, conflicts_with = "from_data_dir")]
+    instance_credentials: bool,
     /// Directories of stopped surviving nodes.
     #[arg(long, group = "source", num_args = 1.., value_name = "DIR", value_parser = values::path_parser())]
     from_data_dir: Vec<PathBuf>,
     /// Accept that survivors may lack writes.
-    #[arg(long, requires = "from_data_dir")]
+    #[arg(long, conflicts_with = "from")]
     accept_data_loss: bool,
     #[command(flatten)]
     settings: SettingsArguments,
@@ -77,12 +89,18 @@ impl Target {
 ///
 /// # Errors
 /// If the source is unusable, or the data directory is not empty or cannot be written.
-pub async fn run(arguments: &RestoreArguments, output: Format) -> anyhow::Result<()> {
+pub async fn run(arguments: &RestoreArguments, options: &GlobalOptions) -> anyhow::Result<()> {
     let target = Target::new(&arguments.settings)?;
     rlimit::raise_limit();
-    let restore = survivors::feed(&arguments.from_data_dir, arguments.accept_data_loss, &target).await?;
+    let restore = match arguments.from.clone() {
+        Some(from) => {
+            let origin = Origin { from, instance_credentials: arguments.instance_credentials };
+            archive::feed(&origin, arguments.at, options.deadline, &target).await?
+        }
+        None => survivors::feed(&arguments.from_data_dir, arguments.accept_data_loss, &target).await?,
+    };
     let spinner = progress::spinner("fencing");
     let restored = restore.finish_with_progress(|journals| spinner.set_message(format!("{journals} journals"))).await;
     spinner.finish_and_clear();
-    report::print(&restored?, &target.dir, &arguments.settings, output)
+    report::print(&restored?, &target.dir, &arguments.settings, options.output)
 }

@@ -4,6 +4,9 @@
 //!
 //! A test that lacks a privilege or a tool is skipped and recorded: see [`support::skip`].
 
+mod backup;
+mod backup_damage;
+mod backup_s3;
 mod cut_flush;
 mod descriptors;
 mod haproxy;

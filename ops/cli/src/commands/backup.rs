@@ -1,0 +1,155 @@
+//! `cairn backup`: writes, lists and verifies archives. The work is done by `cairn-backup`.
+
+mod agent;
+pub(crate) mod feed;
+mod list;
+mod metrics;
+mod verify;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use cairn_backup::object_store::ObjectStore;
+use cairn_backup::{Archive, Error, RestorePoint, Target, TargetOptions};
+use cairn_machine::Timestamp;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::commands::journal::time;
+use crate::exit::ExitError;
+use crate::global_options::GlobalOptions;
+use crate::process::signals;
+use crate::text::values;
+
+/// Footer of the help of each subcommand.
+const URL_HELP: &str = "\
+URL is a directory, file:///PATH or s3://BUCKET/PREFIX. For S3, set
+AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.";
+
+/// Subcommands of `cairn backup`.
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Take a full backup of a running cluster.
+    #[command(after_help = URL_HELP)]
+    Create(Destination),
+    /// Back up continuously until Ctrl-C.
+    #[command(after_help = URL_HELP)]
+    Run(agent::RunArguments),
+    /// List an archive's restore points.
+    #[command(after_help = URL_HELP)]
+    Ls(list::ListArguments),
+    /// Check an archive for damage.
+    #[command(after_help = URL_HELP)]
+    Verify(verify::VerifyArguments),
+}
+
+/// The archive to write to.
+#[derive(Debug, Args)]
+pub struct Destination {
+    /// The archive, created if there is none.
+    #[arg(long, value_name = "URL")]
+    to: String,
+    /// Get S3 credentials from a metadata service.
+    #[arg(long)]
+    instance_credentials: bool,
+}
+
+/// The archive to read from.
+#[derive(Debug, Args)]
+pub struct Origin {
+    /// The archive.
+    #[arg(long, value_name = "URL")]
+    pub from: String,
+    /// Get S3 credentials from a metadata service.
+    #[arg(long)]
+    pub instance_credentials: bool,
+}
+
+/// Runs `cairn backup`.
+///
+/// # Errors
+/// If the cluster or the store fails, or the archive is damaged or belongs to another cluster.
+pub async fn run(command: &BackupCommand, options: &GlobalOptions) -> anyhow::Result<()> {
+    match command {
+        BackupCommand::Create(destination) => agent::create(destination, options).await.with_context(|| destination.name()),
+        BackupCommand::Run(arguments) => agent::run(arguments, options).await.with_context(|| arguments.destination.name()),
+        BackupCommand::Ls(arguments) => list::run(arguments, options).await.with_context(|| arguments.origin.name()),
+        // A signal must remove the scratch directory.
+        BackupCommand::Verify(arguments) => {
+            signals::interruptible(verify::run(arguments, options)).await.with_context(|| arguments.origin.name())
+        }
+    }
+}
+
+impl Destination {
+    fn name(&self) -> String {
+        format!("back up to {}", self.to)
+    }
+
+    fn open(&self, deadline: Duration) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        let mut options = target_options(self.instance_credentials, deadline);
+        options.create = true;
+        Ok(target(&self.to)?.open(&options)?)
+    }
+}
+
+impl Origin {
+    /// The context of errors.
+    pub fn name(&self) -> String {
+        format!("archive {}", self.from)
+    }
+
+    /// Opens the archive. `deadline` limits the retries of each request.
+    ///
+    /// # Errors
+    /// If the URL is invalid, or there is no intact archive.
+    pub async fn open(&self, deadline: Duration) -> anyhow::Result<Archive> {
+        Ok(Archive::open(target(&self.from)?.open(&target_options(self.instance_credentials, deadline))?).await?)
+    }
+}
+
+fn target(url: &str) -> anyhow::Result<Target> {
+    Ok(match Target::parse(url)? {
+        Target::Directory(path) if !path.exists() => Target::Directory(values::in_home(&path).map_err(ExitError::input)?),
+        target => target,
+    })
+}
+
+fn target_options(instance_credentials: bool, deadline: Duration) -> TargetOptions {
+    let mut options = TargetOptions::default();
+    let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| name.into_string().ok().zip(value.into_string().ok());
+    options.variables = std::env::vars_os().filter_map(text).collect();
+    (options.instance_credentials, options.deadline) = (instance_credentials, deadline);
+    options
+}
+
+/// The last restore point at or before `at`, in Unix milliseconds, or else the newest.
+///
+/// # Errors
+/// If there is none, or the archive is damaged.
+pub async fn point_at(archive: &Archive, at: Option<i64>) -> anyhow::Result<RestorePoint> {
+    let at = at.map(|milliseconds| Timestamp(milliseconds.saturating_mul(1_000)));
+    match (archive.point_at(at).await, at) {
+        (Err(error @ Error::TooEarly { oldest }), Some(at)) => {
+            Err(error).context(format!("--at {} is before {}", time(at), time(oldest)))
+        }
+        (point, _) => Ok(point?),
+    }
+}
+
+/// A restore point, as the commands print it.
+#[derive(Serialize)]
+struct PointView {
+    point: u64,
+    /// RFC 3339 in UTC. `--at` with this time selects the point.
+    time: String,
+    /// The last log index of each shard.
+    indexes: Vec<u64>,
+}
+
+impl From<&RestorePoint> for PointView {
+    fn from(point: &RestorePoint) -> Self {
+        Self { point: point.number, time: time(point.time), indexes: point.shards.iter().map(|shard| shard.index).collect() }
+    }
+}

@@ -1,0 +1,96 @@
+//! The agent's HTTP port, which serves `/metrics`.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use cairn_backup::Status;
+use cairn_machine::Timestamp;
+use cairn_node::{Clock, SystemClock};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::exit::ExitError;
+
+/// Idle connections must not use up the file descriptors that the backup needs.
+const CONNECTIONS_MAX: usize = 32;
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) async fn listen(address: Option<&str>) -> anyhow::Result<Option<TcpListener>> {
+    let Some(address) = address else { return Ok(None) };
+    let listener = TcpListener::bind(address).await;
+    Ok(Some(listener.map_err(|error| ExitError::input(format!("--listen-http {address}: {error}")))?))
+}
+
+pub(super) async fn serve(listener: Option<TcpListener>, status: watch::Receiver<Status>) -> Infallible {
+    let Some(listener) = listener else { return std::future::pending().await };
+    let (started, mut connections) = (SystemClock.now(), JoinSet::new());
+    loop {
+        if connections.len() == CONNECTIONS_MAX {
+            connections.join_next().await;
+        }
+        let Ok((connection, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        let status = status.clone();
+        let respond = service_fn(move |request: Request<_>| {
+            let response = Response::builder().header(header::CONTENT_TYPE, "text/plain; version=0.0.4");
+            std::future::ready(match request.uri().path() {
+                "/metrics" => response.body(render(&status.borrow(), started, SystemClock.now())),
+                _ => response.status(StatusCode::NOT_FOUND).body("see /metrics\n".to_owned()),
+            })
+        });
+        let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(connection), respond);
+        connections.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, serving));
+    }
+}
+
+/// Without a restore point, the age counts from `started`, so that an alert also fires if the first backup never completes.
+fn render(status: &Status, started: Timestamp, now: Timestamp) -> String {
+    let age = now.0.saturating_sub(status.last_point.unwrap_or(started).0).max(0) as f64 / 1e6;
+    let metrics = [
+        ("restore_point_age_seconds", "gauge", "Time since the last restore point.", age),
+        ("restore_points_total", "counter", "Restore points stored.", status.points as f64),
+        ("bases_total", "counter", "Bases stored.", status.bases as f64),
+        ("bytes_total", "counter", "Bytes stored.", status.bytes as f64),
+        ("gaps_total", "counter", "New bases needed because the cluster had dropped entries.", status.gaps as f64),
+        ("failures_total", "counter", "Failed requests that were retried.", status.failures as f64),
+    ];
+    let lines = metrics.map(|(name, kind, help, value)| {
+        let name = format!("cairn_backup_agent_{name}");
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+    });
+    lines.concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn age_counts_from_the_last_restore_point_or_else_from_the_start() {
+        let mut status = Status::default();
+        let age = |status: &Status| render(status, Timestamp(1_000_000), Timestamp(9_000_000)).lines().nth(2).map(str::to_owned);
+        assert_eq!(age(&status).as_deref(), Some("cairn_backup_agent_restore_point_age_seconds 8"));
+        status.last_point = Some(Timestamp(6_500_000));
+        assert_eq!(age(&status).as_deref(), Some("cairn_backup_agent_restore_point_age_seconds 2.5"));
+    }
+
+    #[test]
+    fn backup_page_lists_exactly_the_served_metrics() {
+        let names = |text: &str| -> BTreeSet<String> {
+            let words = text.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+            words.filter(|word| word.starts_with("cairn_backup_agent_")).map(str::to_owned).collect()
+        };
+        let served = render(&Status::default(), Timestamp(0), Timestamp(0));
+        assert_eq!(names(include_str!("../../../../docs/backup.md")), names(&served));
+    }
+}

@@ -1,0 +1,25 @@
+//! `cairn restore --from URL`.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use cairn_node::restore::{Restore, Source};
+
+use crate::commands::backup::{self, Origin};
+use crate::commands::journal::time;
+use crate::commands::restore::Target;
+use crate::output::eprint_line;
+
+/// Restores the last point at or before `at`, in Unix milliseconds, or else the newest.
+pub(super) async fn feed(origin: &Origin, at: Option<i64>, deadline: Duration, target: &Target) -> anyhow::Result<Restore> {
+    let archive = origin.open(deadline).await.with_context(|| origin.name())?;
+    let point = backup::point_at(&archive, at).await.with_context(|| origin.name())?;
+    let mut restore = target.begin(Source::new(archive.cluster_id(), archive.shards())).await?;
+    eprint_line(format_args!("Restoring point {} at {} of cluster {}.", point.number, time(point.time), archive.cluster_id()));
+    if let Err(error) = backup::feed::feed(&archive, &point, &mut restore).await {
+        restore.abandon().await;
+        eprint_line(format_args!("cairn: {} is incomplete; empty it before the next attempt", target.dir.display()));
+        return Err(error.context(origin.name()));
+    }
+    Ok(restore)
+}

@@ -1,0 +1,74 @@
+//! Backup to S3. The ignored tests need a server, which `ops/backup/test-s3` installs and starts.
+
+use std::io::ErrorKind;
+use std::net::TcpListener;
+
+use crate::backup::{Archive, refused, round_trip, single_node, text};
+use crate::support::closed_address;
+use crate::{ClusterDir, serialize_tests};
+
+fn at(endpoint: String, url: &str) -> Archive {
+    let keys = [("AWS_ACCESS_KEY_ID", "test".to_owned()), ("AWS_SECRET_ACCESS_KEY", "test".to_owned())];
+    Archive { url: url.to_owned(), variables: keys.into_iter().chain([("AWS_ENDPOINT_URL", endpoint)]).collect() }
+}
+
+fn on_server(url: &str) -> Archive {
+    at(std::env::var("TEST_S3_ENDPOINT").expect("ops/backup/test-s3 runs this test"), url)
+}
+
+#[test]
+#[ignore = "needs an S3 server: run ops/backup/test-s3"]
+fn backup_across_a_killed_leader_restores_everything_from_s3() {
+    let _serial = serialize_tests();
+    round_trip(&ClusterDir::new(), &on_server("s3://backups/round trip/prod"));
+}
+
+#[test]
+#[ignore = "needs an S3 server: run ops/backup/test-s3"]
+fn bucket_is_pruned_and_a_wrong_one_is_reported() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let cluster = single_node(&root.cluster());
+    let archive = on_server("s3://backups/pruned");
+    let first = archive.create(&cluster).json();
+    let agent = archive.start_agent(&cluster, &["--keep", "2s", "--base-interval", "1s"]);
+    crate::support::wait_for("the first backup is deleted", || {
+        let log = std::fs::read_to_string(cluster.dir.join("agent.log")).expect("the agent has a log");
+        log.contains("pruned the archive").then_some(())
+    });
+    drop(agent);
+    let listed = archive.run(&["-o", "json", "backup", "ls", "--from"]).json();
+    assert!(listed["oldest"]["point"].as_u64() > first["point"].as_u64(), "{listed}");
+    archive.run(&["backup", "verify", "--deep", "--from"]).ok();
+
+    refused(on_server("s3://backups/nothing").run(&["backup", "ls", "--from"]), 7, "no archive");
+    refused(on_server("s3://misspelled").create(&cluster), 5, "NoSuchBucket");
+}
+
+#[test]
+fn without_credentials_no_request_is_made() {
+    let root = ClusterDir::new();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    listener.set_nonblocking(true).expect("a socket");
+    let address = listener.local_addr().expect("is bound").to_string();
+    let variables = ["AWS_ENDPOINT_URL", "AWS_METADATA_ENDPOINT"].map(|name| (name, format!("http://{address}")));
+    let archive = Archive { url: "s3://backups".to_owned(), variables: variables.to_vec() };
+    let dir = root.cluster();
+    let commands: [&[&str]; 5] = [
+        &["--endpoints", &address, "backup", "create", "--to"],
+        &["--endpoints", &address, "backup", "run", "--to"],
+        &["backup", "ls", "--from"],
+        &["backup", "verify", "--from"],
+        &["restore", "--data-dir", text(&dir), "--from"],
+    ];
+    for command in commands {
+        refused(archive.run(command), 3, "--instance-credentials");
+    }
+    assert!(listener.accept().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) && !dir.exists());
+}
+
+#[test]
+fn unreachable_server_is_reported_as_unavailable() {
+    let archive = at(format!("http://{}", closed_address()), "s3://backups");
+    refused(archive.run(&["--deadline", "300ms", "backup", "ls", "--from"]), 5, closed_address());
+}
