@@ -36,7 +36,8 @@ impl Agent {
             return Err(Error::InvalidTarget(message.to_owned()));
         }
         let last_point = match archive.point_at(None).await {
-            Err(Error::NoRestorePoint) => None,
+            // If another agent is pruning, the first increment settles which one continues.
+            Err(Error::NoRestorePoint | Error::Pruned { .. }) => None,
             point => Some(point?.time),
         };
         self.status.send_modify(|status| status.last_point = last_point);

@@ -243,7 +243,8 @@ fn restore_to_just_before_a_permanent_deletion_brings_the_events_back() {
     let _third = second.restore(&cluster, "third", &[]);
     assert_eq!(subscribed(&cluster, &early_offset).expect("the offset is before the restore point").0, ["d", "e"]);
     let error = subscribed(&cluster, &late_offset).expect_err("the offset is after the restore point");
-    assert!(error.to_string().contains("restore"), "{error}");
+    let cairn_client::Error::Rewind { offset, .. } = error else { panic!("{error}") };
+    assert_eq!(subscribed(&cluster, &offset).expect("the offset to rewind to is valid").0, ["d", "e"]);
 }
 
 fn metric(address: &str, name: &str) -> f64 {

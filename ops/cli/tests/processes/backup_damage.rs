@@ -51,7 +51,8 @@ fn flipped_bit_or_truncation_in_any_object_fails_verify_and_restore() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
     let (dir, objects) = (root.cluster(), objects());
-    let copy = dir.join("archive");
+    Cluster::lay_out(&dir, &["--nodes", "1"]);
+    let (copy, config) = (dir.join("archive"), dir.join("node-1.toml"));
     for name in &objects {
         std::fs::create_dir_all(copy.join(name).parent().expect("a folder")).expect("the directory is writable");
         std::fs::copy(fixture().join(name), copy.join(name)).expect("the directory is writable");
@@ -67,9 +68,7 @@ fn flipped_bit_or_truncation_in_any_object_fails_verify_and_restore() {
             refused(archive.run(&["backup", "verify", "--from"]), 8, name);
             refused(archive.run(&["restore", "--data-dir", text(&target), "--from"]), 8, name);
             if target.exists() {
-                let node =
-                    ["node", "--join", "--set", "cluster.id=3f2b8c1e-7a4d-4e69-9c05-b1d2e3f4a5b6", "--data-dir", text(&target)];
-                refused(run(&node), 3, "run `cairn restore` again");
+                refused(run(&["node", "--config", text(&config), "--data-dir", text(&target)]), 3, "run `cairn restore` again");
                 std::fs::remove_dir_all(&target).expect("it exists");
             }
         }

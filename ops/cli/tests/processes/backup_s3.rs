@@ -1,10 +1,10 @@
 //! Backup to S3. The ignored tests need a server, which `ops/backup/test-s3` installs and starts.
 
-use std::io::ErrorKind;
+use std::io::{BufRead, BufReader, ErrorKind};
 use std::net::TcpListener;
 
 use crate::backup::{Archive, refused, round_trip, single_node, text};
-use crate::support::closed_address;
+use crate::support::{Process, closed_address, wait_for};
 use crate::{ClusterDir, serialize_tests};
 
 fn at(endpoint: String, url: &str) -> Archive {
@@ -32,7 +32,7 @@ fn bucket_is_pruned_and_a_wrong_one_is_reported() {
     let archive = on_server("s3://backups/pruned");
     let first = archive.create(&cluster).json();
     let agent = archive.start_agent(&cluster, &["--keep", "2s", "--base-interval", "1s"]);
-    crate::support::wait_for("the first backup is deleted", || {
+    wait_for("the first backup is deleted", || {
         let log = std::fs::read_to_string(cluster.dir.join("agent.log")).expect("the agent has a log");
         log.contains("pruned the archive").then_some(())
     });
@@ -46,7 +46,7 @@ fn bucket_is_pruned_and_a_wrong_one_is_reported() {
 }
 
 #[test]
-fn without_credentials_no_request_is_made() {
+fn without_credentials_no_request_is_made_unless_a_metadata_service_is_allowed() {
     let root = ClusterDir::new();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
@@ -65,6 +65,13 @@ fn without_credentials_no_request_is_made() {
         refused(archive.run(command), 3, "--instance-credentials");
     }
     assert!(listener.accept().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) && !dir.exists());
+
+    // The listener stands in for the metadata service.
+    let _allowed =
+        Process(archive.command(&["backup", "ls", "--instance-credentials", "--from"]).spawn().expect("the binary runs"));
+    let (connection, _) = wait_for("the command asks for credentials", || listener.accept().ok());
+    let request = BufReader::new(&connection).lines().next().expect("a request").expect("it is text");
+    assert_eq!(request, "PUT /latest/api/token HTTP/1.1");
 }
 
 #[test]
