@@ -4,10 +4,11 @@ mod archive;
 mod report;
 mod survivors;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use cairn_node::restore::{Restore, Source};
+use cairn_node::restore::{Restore, Restored, Source};
 use cairn_node::{Components, Settings};
 use clap::{ArgGroup, Args};
 use uuid::Uuid;
@@ -53,6 +54,7 @@ struct Target {
     settings: Settings,
     dir: PathBuf,
     components: Components,
+    is_written_to: Cell<bool>,
 }
 
 impl Target {
@@ -70,7 +72,8 @@ impl Target {
         }
         let dir =
             loaded.settings.data_dir.clone().ok_or_else(|| ExitError::input("--in-memory: a restore needs --data-dir DIR"))?;
-        Ok(Self { settings: loaded.settings, dir, components: Components::files().context("initialize the components")? })
+        let components = Components::files().context("initialize the components")?;
+        Ok(Self { settings: loaded.settings, dir, components, is_written_to: Cell::new(false) })
     }
 
     /// Starts writing to the directory. Call it once the source has been opened and checked.
@@ -81,7 +84,9 @@ impl Target {
         if let Some(problem) = settings.validate_reserve().first() {
             bail!(ExitError::input(problem.to_string()));
         }
-        Ok(Restore::begin(&settings, &self.components, source).await?)
+        let restore = Restore::begin(&settings, &self.components, source).await?;
+        self.is_written_to.set(true);
+        Ok(restore)
     }
 }
 
@@ -92,15 +97,23 @@ impl Target {
 pub async fn run(arguments: &RestoreArguments, options: &GlobalOptions) -> anyhow::Result<()> {
     let target = Target::new(&arguments.settings)?;
     rlimit::raise_limit();
+    let restored = restore(arguments, options, &target).await;
+    if restored.is_err() && target.is_written_to.get() {
+        eprint_line(format_args!("cairn: {} is incomplete; empty it before the next attempt", target.dir.display()));
+    }
+    report::print(&restored?, &target.dir, &arguments.settings, options.output)
+}
+
+async fn restore(arguments: &RestoreArguments, options: &GlobalOptions, target: &Target) -> anyhow::Result<Restored> {
     let restore = match arguments.from.clone() {
         Some(from) => {
             let origin = Origin { from, instance_credentials: arguments.instance_credentials };
-            archive::feed(&origin, arguments.at, options.deadline, &target).await?
+            archive::feed(&origin, arguments.at, options.deadline, target).await?
         }
-        None => survivors::feed(&arguments.from_data_dir, arguments.accept_data_loss, &target).await?,
+        None => survivors::feed(&arguments.from_data_dir, arguments.accept_data_loss, target).await?,
     };
     let spinner = progress::spinner("fencing");
     let restored = restore.finish_with_progress(|journals| spinner.set_message(format!("{journals} journals"))).await;
     spinner.finish_and_clear();
-    report::print(&restored?, &target.dir, &arguments.settings, options.output)
+    Ok(restored?)
 }

@@ -143,7 +143,9 @@ fn unusable_directories_are_refused_with_the_remedy() {
     std::fs::remove_dir_all(other.join("tables")).expect("it exists");
     restore(&[&other], &damaged).ok();
     std::fs::remove_dir_all(damaged.join("tables")).expect("it exists");
-    refused(restore(&[&damaged], &target), 8, "restore without this directory");
+    let failed = restore(&[&damaged], &target);
+    assert!(failed.err.contains("empty it before the next attempt"), "{failed:?}");
+    refused(failed, 8, "restore without this directory");
 
     // That restore stopped halfway, and left a directory that nothing accepts.
     let config = dir.join("one/node-1.toml");

@@ -18,7 +18,6 @@ pub(super) async fn feed(origin: &Origin, at: Option<i64>, deadline: Duration, t
     eprint_line(format_args!("Restoring point {} at {} of cluster {}.", point.number, time(point.time), archive.cluster_id()));
     if let Err(error) = backup::feed::feed(&archive, &point, &mut restore).await {
         restore.abandon().await;
-        eprint_line(format_args!("cairn: {} is incomplete; empty it before the next attempt", target.dir.display()));
         return Err(error.context(origin.name()));
     }
     Ok(restore)
