@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::cluster_client::ClusterClient;
-use cairn_api::v1::{AddRequest, ChangeResponse, RemoveRequest, ReplaceRequest, StatusResponse, TransferLeaderRequest};
+use cairn_api::v1::{
+    AddRequest, ChangeResponse, PurgeRequest, PurgeResponse, RemoveRequest, ReplaceRequest, StatusResponse, TransferLeaderRequest,
+};
 use cairn_machine::{NodeId, ShardId};
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -17,6 +19,7 @@ use crate::routing::router::{Effect, Target, final_error};
 use crate::timer::deadline_in;
 use crate::transport::connector::Calls;
 use crate::transport::node_channels::Node;
+use crate::unsupported::open_failure;
 
 /// Default time limit of a membership change. It is long because a new node must catch up first.
 const CHANGE_DEADLINE_DEFAULT: Duration = Duration::from_secs(15 * 60);
@@ -89,6 +92,23 @@ impl Cluster {
             return Err(Error::Unavailable { message: format!("node {id} (version {version}) does not relay status requests") });
         }
         Ok(status)
+    }
+
+    /// Starts erasing deleted data from one member's files, or returns the progress of that purge. Any member relays the request.
+    /// [`cairn_api::v1::erasure_client::ErasureClient::purge`] describes how to purge a whole cluster.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Unavailable`] if the member does not respond before the deadline.
+    /// - [`Error::Invalid`] if the node that receives the request runs version 0.1, or belongs to another cluster.
+    /// - [`Error::NotFound`] if there is no such member.
+    pub async fn purge(&self, request: PurgeRequest) -> Result<PurgeResponse, Error> {
+        let attempt = |node: Arc<Node>| {
+            let request = request.clone();
+            async move { node.erasure().purge(request).await.map_err(|status| open_failure(&node, "Purge", status)) }
+        };
+        // Repeating the request has no further effect.
+        Ok(self.client.router().call(&self.target, Effect::Read, self.client.deadline(), attempt).await?.into_inner())
     }
 
     /// Adds a node that is waiting to join, and returns once it is a voter in every shard.

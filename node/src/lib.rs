@@ -24,6 +24,7 @@ mod network;
 mod node;
 mod outcome;
 mod proposer;
+mod purge;
 pub mod restore;
 mod rpc_error;
 mod server;

@@ -368,6 +368,7 @@ async fn start(
         waiting_reads: PermitPool::new(settings.limits.in_flight_commands_max),
         waiting_replays: PermitPool::new(settings.limits.replays_max),
         follows: PermitPool::new(settings.limits.follows_max),
+        purges: crate::purge::Purges::default(),
         read_budgets: ReadBudgets::new(),
         identity,
         own: groups.card().node.clone(),

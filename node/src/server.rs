@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_api::readiness::NotReady;
 use cairn_api::v1::backup_server::BackupServer;
 use cairn_api::v1::cluster_server::ClusterServer;
+use cairn_api::v1::erasure_server::ErasureServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
 use cairn_api::v1::streams_server::StreamsServer;
@@ -25,7 +26,7 @@ use crate::lifecycle::shutdown::Resources;
 use crate::memory::{BudgetLayer, MeteredConnection};
 use crate::network::{Acceptor, AcceptorSettings};
 use crate::rpc_error;
-use crate::service::{BackupService, ClusterService, JournalService, SnapshotsService, StreamsService};
+use crate::service::{BackupService, ClusterService, ErasureService, JournalService, SnapshotsService, StreamsService};
 use crate::settings::LimitSettings;
 use crate::shards::Core;
 use crate::telemetry::grpc_health;
@@ -105,6 +106,7 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(BackupServer::new(BackupService { core: Arc::clone(&core) }))
+        .add_service(ErasureServer::new(ErasureService { core: Arc::clone(&core) }).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(ClusterServer::new(ClusterService::new(core)).max_decoding_message_size(MESSAGE_BYTES_MAX));
     let connections = port.into_stream().map_ok(move |connection| MeteredConnection::new(connection, &budget));
     let serving = router.serve_with_incoming_shutdown(connections, stopping.clone().cancelled_owned());

@@ -19,6 +19,7 @@ use crate::shards::Core;
 
 mod backup;
 mod cluster;
+mod erasure;
 pub(crate) mod follow;
 mod inline_read;
 mod journal;
@@ -35,6 +36,7 @@ mod subscribe;
 
 pub(crate) use backup::{BASES_MAX, BackupService};
 pub(crate) use cluster::{ClusterService, status as cluster_status};
+pub(crate) use erasure::{ErasureService, purge_here};
 pub(crate) use journal::JournalService;
 pub(crate) use snapshots::SnapshotsService;
 pub(crate) use streams::StreamsService;

@@ -25,6 +25,7 @@ use crate::forwarding::{Channels, Relay, Routing};
 use crate::health::disk_space::DiskState;
 use crate::memory::Budget;
 use crate::proposer::Proposer;
+use crate::purge::Purges;
 use crate::rpc_error::{self, RETRY_LATER};
 use crate::settings::Settings;
 use crate::telemetry::metrics::Metrics;
@@ -98,6 +99,7 @@ pub(crate) struct Core {
     pub follows: PermitPool,
     pub bases: PermitPool,
     pub backup_holds: Holds,
+    pub purges: Purges,
     pub read_budgets: ReadBudgets,
     pub disk: watch::Receiver<DiskState>,
     pub readiness: watch::Receiver<Vec<NotReady>>,

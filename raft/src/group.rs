@@ -8,6 +8,7 @@
 mod backup;
 mod leadership;
 mod log_compaction;
+mod log_erasure;
 mod maintenance;
 mod membership;
 pub(crate) mod pending_proposals;

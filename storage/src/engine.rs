@@ -207,6 +207,16 @@ pub trait Table: TableView {
     /// Any error is fatal to the node.
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
 
+    /// Rewrites or deletes every file that holds a row that was deleted or overwritten before this call, or a row of a dropped
+    /// keyspace. It returns [`Compaction::Done`] only if they are durably gone, so the default never does. It polls `is_wanted`
+    /// like [`Table::sweep`].
+    ///
+    /// # Errors
+    /// Any error is fatal to the node.
+    fn purge(&self, _is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        Ok(Compaction::Postponed { reason: "the storage engine does not support purging".to_owned() })
+    }
+
     /// The bytes that [`Table::compact`] rewrites regardless of deletions: keys and inline values. Cheap.
     fn compacted_bytes(&self) -> u64;
 

@@ -32,6 +32,7 @@ mod compaction;
 mod descriptors;
 mod drop_keyspace;
 mod integrity;
+mod purge;
 mod raw_seek;
 mod seqno_floor;
 mod write_back;
@@ -475,6 +476,10 @@ impl Table for FjallTable {
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
         blob_gc::sweep::sweep(self, is_wanted)
+    }
+
+    fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        purge::purge(self, is_wanted)
     }
 
     fn compacted_bytes(&self) -> u64 {

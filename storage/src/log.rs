@@ -24,6 +24,7 @@
 mod copy_forward;
 mod durable;
 mod entry;
+mod erase;
 mod error;
 mod frame;
 mod high_water_mark;
@@ -185,6 +186,15 @@ impl Log {
     /// If the WAL has failed or stopped.
     pub async fn copy_forward(&self, shard: ShardId) -> Result<u64, LogError> {
         copy_forward::copy_forward(&self.shared, shard).await
+    }
+
+    /// Durably deletes every file that may hold an entry that was purged or truncated before this call. Live entries are copied
+    /// forward. Returns false if the disk has no space for the new segments.
+    ///
+    /// # Errors
+    /// If the WAL has failed or stopped, or its directory cannot be read.
+    pub async fn erase_purged(&self) -> Result<bool, LogError> {
+        erase::erase_purged(&self.shared).await
     }
 
     /// Lets the writer finish the queued operations, write a closing frame and exit. Later calls fail with [`LogError::Stopped`],

@@ -240,6 +240,10 @@ impl Table for MemoryTable {
         Ok(lock(&disk.sweep_outcomes).pop().unwrap_or(Compaction::Done))
     }
 
+    fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+        self.compact(is_wanted)
+    }
+
     fn compacted_bytes(&self) -> u64 {
         self.disk_bytes()
     }

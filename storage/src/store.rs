@@ -19,6 +19,7 @@ mod flush;
 mod gc;
 mod generations;
 mod install_lock;
+mod purge;
 mod read;
 mod scrubber;
 mod settings;
@@ -68,6 +69,7 @@ pub use self::{
 
 pub(crate) use flush::sorted_run::chunk_rows;
 pub(crate) use generations::{drop_others, make_current, read_meta};
+pub(crate) use purge::blanked;
 
 /// A membership change as the Raft layer encodes it. The store treats it as opaque bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,10 +131,13 @@ pub(crate) struct Inner {
     flush_lock: Arc<Semaphore>,
     /// Engine reads on behalf of callers.
     reads: ReadQueue,
+    readers: purge::Readers,
     /// Progress of engine lookups by apply.
     lookups: Reads,
     /// Whether the [`InstallLock`] is held.
     is_installing: watch::Sender<bool>,
+    /// How many times that lock was released.
+    installs_ended: AtomicU64,
     /// A checkpoint install has ended and may have left an unused generation behind.
     has_leftover_generation: AtomicBool,
     wake_flusher: Arc<Notify>,
@@ -198,6 +203,8 @@ impl ShardStore {
             apply_lock: Arc::new(Semaphore::new(1)),
             flush_lock: Arc::new(Semaphore::new(1)),
             is_installing: watch::Sender::new(false),
+            installs_ended: AtomicU64::new(0),
+            readers: purge::Readers::default(),
             has_leftover_generation: AtomicBool::new(false),
             wake_flusher: Arc::new(Notify::new()),
             progress: watch::Sender::new(progress),

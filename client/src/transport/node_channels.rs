@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use cairn_api::v1::backup_client::BackupClient;
 use cairn_api::v1::cluster_client::ClusterClient;
+use cairn_api::v1::erasure_client::ErasureClient;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
@@ -229,6 +230,10 @@ impl Node {
 
     pub(crate) fn backup_streams(&self) -> BackupClient<Calls> {
         BackupClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn erasure(&self) -> ErasureClient<Calls> {
+        ErasureClient::new(self.calls.clone())
     }
 
     pub(crate) fn cluster(&self) -> ClusterClient<Calls> {

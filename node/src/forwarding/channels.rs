@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_api::v1::{Failure, Reason, StatusRequest, StatusResponse};
+use cairn_api::v1::purge_response::State;
+use cairn_api::v1::{Failure, PurgeRequest, PurgeResponse, Reason, StatusRequest, StatusResponse};
 use cairn_raft::{NodeInfo, PeerConnector, Peers};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -36,6 +37,20 @@ impl Channels {
             };
             Failure::new(Reason::Unavailable, format!("cannot get the status of node {} from its peer port: {why}", node.node_id))
         })
+    }
+
+    /// Starts or polls a purge on another member.
+    pub(crate) async fn purge(&self, node: &NodeInfo, request: PurgeRequest) -> Result<PurgeResponse, Failure> {
+        match self.call(node, request, |mut client, request| async move { client.purge(request).await }).await {
+            Ok(progress) => Ok(progress),
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                let detail = "its version is too old to purge: upgrade it".to_owned();
+                Ok(PurgeResponse { state: State::Failed.into(), detail, ..PurgeResponse::default() })
+            }
+            Err(status) => {
+                Err(Failure::new(Reason::Unavailable, format!("peer port {}: {}", node.peer_address, status.message())))
+            }
+        }
     }
 
     /// Starts an RPC of the forwarding service.

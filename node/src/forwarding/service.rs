@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use cairn_api::v1::{Failure, Reason, StatusRequest, StatusResponse};
+use cairn_api::v1::{Failure, PurgeRequest, PurgeResponse, Reason, StatusRequest, StatusResponse};
 use cairn_machine::{Batch, NodeId, ShardId};
 use cairn_raft::PeerService;
 use futures::stream::BoxStream;
@@ -21,7 +21,7 @@ use crate::dispatch::{self, OUTCOMES_MAX};
 use crate::outcome::Outcome;
 use crate::proposer::Responses;
 use crate::rpc_error;
-use crate::service::cluster_status;
+use crate::service::{cluster_status, purge_here};
 use crate::shards::{Core, Shard};
 
 /// A shorter message is decoded in well under a millisecond.
@@ -79,6 +79,11 @@ impl Forwarding for ForwardingService {
             Ok(stream.next().await?.map(|response| (response, stream)))
         });
         Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeResponse>, Status> {
+        self.peers.caller(request.metadata())?;
+        Ok(Response::new(purge_here(&*self.core()?, request.get_ref().purge_id)?))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {

@@ -1,4 +1,4 @@
-//! Background tasks: cluster bootstrap, leader balancing, peer hints, scrubbing, log holds, and the disk and health monitors.
+//! Background tasks: cluster bootstrap, leader balancing, peer hints, scrubbing, log holds, purges, and the disk and health monitors.
 
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -15,11 +15,12 @@ use tokio::sync::watch;
 
 use crate::backup::holds;
 use crate::components::Components;
-use crate::data_dir::peer_hints;
+use crate::data_dir::{peer_hints, store_dir};
 use crate::error::Failed;
 use crate::health::disk_space::{DiskState, DiskWatch, LocalDisk};
 use crate::health::monitor::Monitor;
 use crate::lifecycle::shutdown::Resources;
+use crate::purge;
 use crate::settings::{Settings, is_loopback};
 use crate::shards::Core;
 
@@ -36,7 +37,11 @@ pub(crate) struct Background<'a> {
 impl Background<'_> {
     /// Spawns each task. They are cancelled when the node stops.
     pub(crate) fn spawn(self, resources: &Resources) {
+        let log = resources.log.get().expect("the WAL is open").clone();
+        let (core, fs) = (Arc::clone(self.core), Arc::clone(&self.components.fs));
+        let purges = purge::Worker { core, log, fs, store_dir: store_dir(self.dir) };
         self.tasks().into_iter().for_each(|task| resources.spawn(task));
+        resources.spawn(purges.run().boxed());
     }
 
     fn tasks(self) -> Vec<BoxFuture<'static, ()>> {

@@ -70,10 +70,13 @@ async fn status_of(core: &Core, node_id: &AsciiMetadataValue) -> Result<v1::Stat
     if node_id == core.own.node_id {
         return Ok(status(core));
     }
+    core.forwarding.status_of(&member(core, node_id)?).await
+}
+
+/// A member of any shard.
+pub(super) fn member(core: &Core, node_id: NodeId) -> Result<cairn_raft::NodeInfo, Failure> {
     let member = core.statuses().iter().find_map(|status| status.members.get(node_id).cloned());
-    let member =
-        member.ok_or_else(|| Failure::new(Reason::NotFound, format!("node {node_id} is not a member of the cluster")))?;
-    core.forwarding.status_of(&member).await
+    member.ok_or_else(|| Failure::new(Reason::NotFound, format!("node {node_id} is not a member of the cluster")))
 }
 
 /// This node's local view of the cluster.
@@ -109,7 +112,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
 }
 
 /// Every member of any shard.
-fn nodes(statuses: &[GroupStatus]) -> Vec<v1::Node> {
+pub(super) fn nodes(statuses: &[GroupStatus]) -> Vec<v1::Node> {
     let mut nodes = BTreeMap::new();
     for node in statuses.iter().flat_map(|status| status.members.all()) {
         nodes.entry(node.node_id).or_insert_with(|| v1::Node {

@@ -26,6 +26,7 @@ mod operating;
 mod other_cluster;
 mod pipeline;
 mod probes;
+mod purge;
 mod read;
 mod restore;
 mod save_snapshot;

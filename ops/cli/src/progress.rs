@@ -18,6 +18,11 @@ pub fn bar(what: &'static str, total: u64) -> ProgressBar {
     new_bar(what, Some(total), "{prefix} {wide_bar} {human_pos}/{human_len} {per_sec} {msg}")
 }
 
+/// A bar for steps of unequal length, whose number is set later.
+pub fn steps(what: &'static str) -> ProgressBar {
+    new_bar(what, Some(0), "{prefix} {bar:20} {pos}/{len} {elapsed} {wide_msg}")
+}
+
 /// A spinner with a message and the elapsed time, for work of unknown length.
 pub fn spinner(what: &'static str) -> ProgressBar {
     new_bar(what, None, "{prefix} {spinner} {msg} {elapsed}")

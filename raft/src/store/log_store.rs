@@ -228,16 +228,24 @@ impl RaftLogStorage<Types> for LogStore {
 /// if it intends to purge the follower's next entry. Otherwise the stream would reread the same entries and be cut off in an
 /// endless loop, and a new leader that is probing its followers' logs would commit nothing.
 #[derive(Default)]
-pub(crate) struct LogFloor(AtomicU64);
+pub(crate) struct LogFloor {
+    first_kept: AtomicU64,
+    /// A lower bound that log compaction cannot undo: see `group/log_erasure.rs`.
+    forced: AtomicU64,
+}
 
 impl LogFloor {
     pub fn set(&self, first_kept: u64) {
-        self.0.store(first_kept, Ordering::Relaxed);
+        self.first_kept.store(first_kept, Ordering::Relaxed);
+    }
+
+    pub fn force(&self, first_kept: u64) {
+        self.forced.fetch_max(first_kept, Ordering::Relaxed);
     }
 
     /// Whether a follower that holds everything up to `index` needs entries below the floor.
     pub fn is_above(&self, index: u64) -> bool {
-        index + 1 < self.0.load(Ordering::Relaxed)
+        index + 1 < self.first_kept.load(Ordering::Relaxed).max(self.forced.load(Ordering::Relaxed))
     }
 }
 

@@ -4,7 +4,7 @@
 //! store.
 //!
 //! Invariants
-//! - It does not depend on replica-local activity: flushes, row grouping, tombstone GC or checkpoint installs.
+//! - It does not depend on replica-local activity: flushes, row grouping, tombstone GC, purges or checkpoint installs.
 //! - It is comparable between nodes that run the same version of Cairn.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use super::{Checkpoint, next_rows};
 use crate::blocking::BlockingExt;
 use crate::entry::EntryId;
 use crate::keys::{self, Family};
-use crate::store::{ShardStore, StoreError};
+use crate::store::{ShardStore, StoreError, blanked};
 
 impl ShardStore {
     /// Returns the last applied entry and a hash of the state at that entry. It flushes and reads the whole store, so it costs as
@@ -46,7 +46,7 @@ impl Checkpoint {
             let step = move || {
                 let rows = next_rows(&*view, &from)?;
                 for (key, value) in &rows {
-                    Record::of_row(key, value)?.into_iter().for_each(|record| digest.add(record));
+                    Record::of_row(key, value)?.into_iter().try_for_each(|record| digest.add(record))?;
                 }
                 Ok::<_, StoreError>((digest, rows.last().map(|(last, _)| keys::after(last))))
             };
@@ -68,11 +68,11 @@ struct Digest {
 }
 
 impl Digest {
-    fn add(&mut self, record: Record) {
+    fn add(&mut self, record: Record) -> Result<(), StoreError> {
         match record {
-            Record::Opening { .. } | Record::Removal(..) => return,
-            Record::Write(write) if self.is_removed(write.journal, write.last) => return,
-            Record::Tag(row) if self.is_removed(row.journal, row.sequence_number) => return,
+            Record::Opening { .. } | Record::Removal(..) => return Ok(()),
+            Record::Write(write) if self.is_removed(write.journal, write.last) => return Ok(()),
+            Record::Tag(row) if self.is_removed(row.journal, row.sequence_number) => return Ok(()),
             // Hashed one by one, because their grouping into rows depends on flush timing. GC eventually collapses deleted ones.
             Record::Positions(writes) => {
                 for write in writes {
@@ -81,10 +81,13 @@ impl Digest {
                         self.put(&Record::Positions(vec![write]));
                     }
                 }
-                return;
+                return Ok(());
             }
             Record::Write(ref write) if self.is_removed(write.journal, write.first) => {
                 self.straddling.insert((write.journal, write.first));
+                // A purge may or may not have blanked its deleted events.
+                self.put(&Record::Write(blanked(write, self.removed_to[&write.journal])?));
+                return Ok(());
             }
             Record::Head(_, ref head) if head.removed_to.0 > 0 => {
                 self.removed_to.insert(head.journal, head.removed_to);
@@ -92,6 +95,7 @@ impl Digest {
             _ => {}
         }
         self.put(&record);
+        Ok(())
     }
 
     fn is_removed(&self, journal: JournalId, number: SequenceNumber) -> bool {

@@ -132,7 +132,8 @@ impl Preallocator {
         if state.broken.is_some() {
             return Task::Stop;
         }
-        if state.freed.len() > self.freed_kept_max(&state)
+        let is_retired = state.freed.front().is_some_and(|(oldest, _)| *oldest < state.retired_below);
+        if (is_retired || state.freed.len() > self.freed_kept_max(&state))
             && let Some((freed, files)) = state.freed.pop_front()
         {
             return Task::Remove { freed, files };

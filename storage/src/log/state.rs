@@ -94,6 +94,8 @@ pub(super) struct State {
     pub disk_full: bool,
     /// No freed segment is retained while this segment is current. See [`super::Log::shrink`].
     pub shrunk_at: Option<u32>,
+    /// Segments below this number are left early and never recycled. See [`super::erase`].
+    pub retired_below: u32,
     next_serial: u32,
 }
 
@@ -224,6 +226,7 @@ impl State {
             bytes_left: 0,
             disk_full: false,
             shrunk_at: None,
+            retired_below: 0,
             next_serial: 0,
         }
     }

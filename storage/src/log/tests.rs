@@ -15,6 +15,7 @@ mod corruption;
 mod crash;
 mod descriptors;
 mod disk_full;
+mod erase;
 mod forged;
 mod format;
 mod inspect;

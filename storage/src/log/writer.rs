@@ -65,6 +65,7 @@ impl LogWriter {
             position,
             written,
             has_spare: false,
+            leaves_segment: false,
             mark_published_at: Instant::now(),
             backlog: VecDeque::new(),
             front_entries_taken: 0,
@@ -99,6 +100,8 @@ pub(super) struct WritingLoop {
     written: BTreeMap<ShardId, WrittenShard>,
     /// Whether a spare was ready at the last poll. Only this loop takes the spare.
     has_spare: bool,
+    /// The current segment is [retired](super::erase), and the next one is ready.
+    leaves_segment: bool,
     /// When the high-water mark was last published.
     mark_published_at: Instant,
     /// Taken from the queue, not yet written.
@@ -145,7 +148,9 @@ impl WritingLoop {
     async fn work(&mut self) -> Result<(), LogError> {
         loop {
             let stopping = self.drain_queue()?;
-            if !self.backlog.is_empty() {
+            if self.leaves_segment {
+                self.roll().await?;
+            } else if !self.backlog.is_empty() {
                 self.write_batch().await?;
             } else if stopping {
                 return self.close().await;
@@ -180,6 +185,7 @@ impl WritingLoop {
         }
         state.may_sleep = self.position.closed;
         self.has_spare = state.spare.is_some();
+        self.leaves_segment = self.has_spare && state.current < state.retired_below;
         let stopping = state.stopping;
         drop(state);
         if self.backlog.is_empty() {

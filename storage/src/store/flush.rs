@@ -189,7 +189,7 @@ async fn wait_durable(durable: Option<tokio::sync::watch::Receiver<Option<u64>>>
 ///
 /// A higher limit applies while a major compaction blocks background compaction, or one shard would stall all others. It is still
 /// well below the engine's own limit, which would block a thread that reads need.
-async fn pause_for_merges(inner: &Inner) {
+pub(super) async fn pause_for_merges(inner: &Inner) {
     for _ in 0..STALL_POLLS_MAX {
         let table = inner.table();
         let proceeds = move || match table.runs() {

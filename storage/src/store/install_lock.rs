@@ -24,7 +24,8 @@ impl InstallLock {
 
 impl Drop for InstallLock {
     fn drop(&mut self) {
-        // Release first. The flush task skips the cleanup if it finds the lock held.
+        self.inner.installs_ended.fetch_add(1, Ordering::AcqRel);
+        // Release before setting the flag. The flush task skips the cleanup if it finds the lock held.
         self.inner.is_installing.send_replace(false);
         self.inner.has_leftover_generation.store(true, Ordering::Release);
         self.inner.wake_flusher.notify_one();

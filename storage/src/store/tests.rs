@@ -9,6 +9,7 @@ pub(crate) mod fixture;
 mod flushing;
 mod mass_deletions;
 mod model;
+mod purge;
 mod read_races;
 mod reading;
 mod space;

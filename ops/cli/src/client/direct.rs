@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use cairn_api::Freshness;
-use cairn_api::v1::StatusResponse;
+use cairn_api::v1::{PurgeRequest, PurgeResponse, StatusResponse};
 use cairn_client::{Cairn, Error};
 use cairn_machine::NodeId;
 
@@ -47,6 +47,14 @@ impl NodeClient {
     /// If either node is unreachable or returns an error.
     pub async fn status_of(&self, member: NodeId) -> Result<StatusResponse, Error> {
         self.cairn.cluster().status_of(member).await
+    }
+
+    /// Starts or polls a member's purge through this node.
+    ///
+    /// # Errors
+    /// If either node is unreachable or returns an error.
+    pub async fn purge(&self, request: PurgeRequest) -> Result<PurgeResponse, Error> {
+        self.cairn.cluster().at(self.address.as_str()).purge(request).await
     }
 
     /// A read source for this node's replicas.

@@ -1,6 +1,7 @@
-//! `cairn cluster`: status, membership changes and leadership transfer. All safety checks run on the server.
+//! `cairn cluster`: status, membership changes, leadership transfer and purges. All safety checks run on the server.
 
 mod join_progress;
+mod purge;
 mod status;
 
 pub use status::members;
@@ -63,6 +64,10 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "N")]
         shard: Option<u16>,
     },
+    /// Erase deleted events and snapshots from every node's files.
+    #[command(after_help = "Returns when they are gone, and fails if any may remain. Backups still hold them.\n\
+                            --deadline limits only the wait for a node that does not respond.")]
+    Purge,
 }
 
 /// The steps that a cluster change performed.
@@ -78,6 +83,7 @@ struct Changed {
 pub async fn run(command: &ClusterCommand, options: &GlobalOptions) -> anyhow::Result<()> {
     let steps = match command {
         ClusterCommand::Status { check } => return status::run(*check, options).await,
+        ClusterCommand::Purge => return purge::run(options).await,
         ClusterCommand::Add { peer_address } => {
             let cluster = connected(options).await?;
             join_progress::show_during("add", cluster.add(peer_address.as_str()), options).await?

@@ -13,6 +13,7 @@ mod haproxy;
 mod import_order;
 mod lost_majority;
 mod one_address;
+mod purge;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrade;

@@ -182,3 +182,26 @@ fn append_until(endpoints: &str, acknowledged: &AtomicU64, stop: &AtomicBool) {
         acknowledged.store(next, Ordering::Relaxed);
     }
 }
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn purge_names_released_nodes_and_they_read_purged_files() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    cluster.run(&["journal", "append", "a", "--atomic", "--tag", "red", "deleted", "kept"]).ok();
+    cluster.run(&["journal", "delete-to", "a", "1", "--permanent"]).ok();
+    let read = |cluster: &Cluster| Build::Released.run(&cluster.endpoints, &["-o", "json", "journal", "read", "a"]).ok();
+    let expected = read(&cluster);
+    let refused = cluster.run(&["--deadline", "3s", "cluster", "purge"]);
+    assert!(refused.code == 5 && refused.out.matches("upgrade all nodes").count() >= 3, "{refused:?}");
+    assert_eq!(cluster.stop_node(1), Some(0));
+    cluster.start_node(1);
+    wait_until_healthy(&cluster);
+    let mixed = cluster.run(&["cluster", "purge"]);
+    assert!(mixed.code == 5 && mixed.out.contains("node 1: purged") && mixed.out.matches("too old").count() == 2, "{mixed:?}");
+    roll(&mut cluster, Build::Current, || {});
+    cluster.run(&["cluster", "purge"]).ok();
+    roll(&mut cluster, Build::Released, || {});
+    assert_eq!(read(&cluster), expected);
+}

@@ -175,7 +175,10 @@ pub(in crate::fjall_engine) fn is_dropped(table: &FjallTable) -> bool {
 
 /// Runs one pass that empties as many of `files` as fit, and at least one if there are any. Returns the emptied files, or the
 /// reason to postpone.
-fn pass_within_free_space(table: &FjallTable, files: &[StaleFile]) -> fjall::Result<ControlFlow<Compaction, Files>> {
+pub(in crate::fjall_engine) fn pass_within_free_space(
+    table: &FjallTable,
+    files: &[StaleFile],
+) -> fjall::Result<ControlFlow<Compaction, Files>> {
     let least_bytes = files.iter().map(|file| file.live_bytes).min().unwrap_or(0);
     let bytes_max = table.settings.moved_at_once_bytes_max.max(table.compacted_bytes() * RELOCATED_PER_SST_BYTE).max(least_bytes);
     let mut may_go_level_by_level = has_idle_strategy(&table.keyspace);
@@ -319,7 +322,7 @@ pub(in crate::fjall_engine) fn pinned_by_reader() -> Compaction {
     postponed("a checkpoint or a long read pins the obsolete files")
 }
 
-fn postponed(reason: &str) -> Compaction {
+pub(in crate::fjall_engine) fn postponed(reason: &str) -> Compaction {
     Compaction::Postponed { reason: reason.to_owned() }
 }
 

@@ -2,7 +2,7 @@
 //! between flushes.
 //!
 //! The chunk that straddles the deletion boundary is trimmed too in a mass deletion, and for deletions inherited from a restart
-//! or a checkpoint.
+//! or a checkpoint. A [purge](crate::store::purge) runs the same steps, and also blanks the deleted part of an atomic write.
 //!
 //! A flush writes each deletion as a removal row, atomically with the updated head. The row is deleted together with the last
 //! chunk. GC therefore resumes after a restart, and never deletes events that the head still exposes.
@@ -19,6 +19,7 @@ use crate::engine::{Scan, Table};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::{self, Family, chunk, removal, tag};
 use crate::memtable::Removal;
+use crate::store::blanked;
 use crate::store::error::StoreError;
 use crate::store::flush::sorted_run::chunk_rows;
 
@@ -37,6 +38,8 @@ pub(crate) enum Workload {
     Steady,
     /// That chunk is rewritten without its fully deleted writes. Neighboring journals probably have deletions too.
     MassDeletion,
+    /// Like a mass deletion, and no deleted event keeps its contents. Removal rows stay, because they may be newer.
+    Purge,
 }
 
 /// Journals whose deleted chunks have no tombstones yet.
@@ -119,6 +122,8 @@ pub(crate) fn step(
 ) -> Result<Step, StoreError> {
     let mut step = Step::default();
     let (mut rows, mut read_bytes) = (Rows::new(), 0);
+    // Removal rows are short-lived, so they do not count as removed.
+    let mut removal_rows = 0;
     let mut chunks = ChunkKeys::new(table, workload);
     for (journal, Removal { after, to }) in removals {
         let left = rows_max.saturating_sub(rows.len());
@@ -145,17 +150,18 @@ pub(crate) fn step(
             break;
         }
         let ends_with_a_chunk = step.unfinished == Some((journal, to));
-        if workload == Workload::MassDeletion && !ends_with_a_chunk {
+        if workload != Workload::Steady && !ends_with_a_chunk {
             read_bytes += trim(&mut chunks, journal, to, &mut rows)?;
         }
-        rows.insert(removal::key(journal), None);
+        if workload != Workload::Purge {
+            rows.insert(removal::key(journal), None);
+            removal_rows += 1;
+        }
         step.finished.push(journal);
         step.unfinished = None;
     }
     let removed_chunks = rows.iter().filter(|(key, value)| value.is_none() && key.starts_with(&Family::Chunk.start()));
-    // Removal rows are short-lived, so they do not count.
-    step.rows_removed =
-        (rows.len() - step.finished.len()) as u64 + rows_for_large_values(table, removed_chunks.map(|(key, _)| key));
+    step.rows_removed = (rows.len() - removal_rows) as u64 + rows_for_large_values(table, removed_chunks.map(|(key, _)| key));
     table.ingest(&mut rows.into_iter())?;
     Ok(step)
 }
@@ -178,7 +184,7 @@ impl<'a> ChunkKeys<'a> {
     /// The first `keys_max` keys in a range of `journal`.
     fn first_within(&mut self, journal: JournalId, range: &Range<Bytes>, keys_max: usize) -> Result<Vec<Bytes>, StoreError> {
         let scan = |end: &[u8], keys_max| self.table.scan_keys(Scan::ascending(&range.start, end, keys_max, usize::MAX));
-        if self.workload == Workload::MassDeletion && !self.known.contains(&range.start) {
+        if self.workload != Workload::Steady && !self.known.contains(&range.start) {
             let end = chunk::end(JournalId(journal.0.saturating_add(KEYS_AHEAD as u64)));
             self.keys = scan(&end, KEYS_AHEAD)?;
             self.known = range.start.clone()..self.keys.get(KEYS_AHEAD - 1).map_or(end, |last| keys::after(last));
@@ -189,14 +195,26 @@ impl<'a> ChunkKeys<'a> {
     }
 }
 
-/// Rewrites the chunk that straddles `to`, if it starts with fully deleted writes. Returns the bytes read.
+/// Rewrites the chunk that straddles `to`, if it starts with deleted data that the workload removes. Returns the bytes read.
 fn trim(chunks: &mut ChunkKeys<'_>, journal: JournalId, to: SequenceNumber, rows: &mut Rows) -> Result<usize, StoreError> {
     let beyond = chunk::wholly_up_to(journal, to)..chunk::end(journal);
     let Some(key) = chunks.first_within(journal, &beyond, 1)?.pop() else { return Ok(0) };
     let Some(value) = chunks.table.get(&key)? else { return Ok(0) };
-    let writes = chunk::decode(&value)?;
-    let (gone, kept) = writes.split_at(writes.partition_point(|write| write.last <= to));
-    if !gone.is_empty() {
+    let mut writes = chunk::decode(&value)?;
+    let gone_len = writes.partition_point(|write| write.last <= to);
+    let (gone, kept) = writes.split_at_mut(gone_len);
+    let mut is_changed = !gone.is_empty();
+    if let Some(split) = kept.first_mut().filter(|write| chunks.workload == Workload::Purge && write.first <= to) {
+        split.visit_tags(|name, event| {
+            if event.sequence_number <= to {
+                rows.insert(tag::key(name, event.position), None);
+            }
+        })?;
+        let blanked = blanked(split, to)?;
+        is_changed |= blanked != *split;
+        *split = blanked;
+    }
+    if is_changed {
         remove_tags(gone, rows)?;
         // The rewritten chunk has the same key, unless it no longer has tags.
         rows.insert(key, None);

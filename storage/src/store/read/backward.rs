@@ -43,6 +43,7 @@ impl Inner {
         replay: Replay,
         removed_to: &mut SequenceNumber,
     ) -> Result<ReplayPage, StoreError> {
+        let _reader = self.readers.enter();
         let mut memory = self.backward_memory(persistence_id, replay);
         let head = self.replay_head(&mut memory, persistence_id, replay).await?.unwrap_or_default();
         *removed_to = head.removed_to;

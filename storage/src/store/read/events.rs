@@ -108,6 +108,7 @@ impl ShardStore {
         let inner = &*self.inner;
         loop {
             let mut removed_to = SequenceNumber(0);
+            let _reader = inner.readers.enter();
             let memory = inner.replay_memory(persistence_id, replay);
             let what = match inner.read_events(memory, persistence_id, replay, expecting, &mut removed_to).await {
                 Err(StoreError::Damaged { what }) => what,

@@ -188,6 +188,7 @@ impl Inner {
         prefix: &str,
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, StoreError> {
+        let _reader = self.readers.enter();
         let (table, caches, end, generation) = {
             let state = self.state();
             (Arc::clone(&state.table), Arc::clone(&state.caches), state.shard().next_position, state.generation)

@@ -116,7 +116,7 @@ impl World {
         self.log.last().map_or(0, |applied| applied.entry.index)
     }
 
-    async fn start(&mut self) {
+    pub(crate) async fn start(&mut self) {
         let engine = self.place.engine();
         self.store = Some(open(&engine, &self.settings, Some(self.durable.subscribe())).await.expect("opens"));
         self.engine = Some(engine);

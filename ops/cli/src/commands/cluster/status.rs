@@ -227,12 +227,12 @@ pub async fn members(options: &GlobalOptions) -> anyhow::Result<Vec<(Node, Resul
     Ok(query_members(&any_status(options, deadline).await?.1, None, deadline).await)
 }
 
-fn node_deadline(options: &GlobalOptions) -> Duration {
+pub(super) fn node_deadline(options: &GlobalOptions) -> Duration {
     options.deadline.min(default_deadline() / NODE_DIVISOR)
 }
 
 /// The status of the [first member](first_member_status) among the endpoints. Queries them in order, each with `deadline`.
-async fn any_status(options: &GlobalOptions, deadline: Duration) -> anyhow::Result<Response> {
+pub(super) async fn any_status(options: &GlobalOptions, deadline: Duration) -> anyhow::Result<Response> {
     first_member_status(options, stream::iter(clients(options, deadline)?).then(response_of)).await
 }
 
@@ -275,7 +275,7 @@ async fn first_member_status(
 }
 
 /// Describes why a node did not respond. Omits "not applied", which is meaningless for a read.
-fn failure_reason(error: Error) -> String {
+pub(super) fn failure_reason(error: Error) -> String {
     match error {
         Error::Unavailable { message } => message,
         other => other.to_string(),

@@ -1,0 +1,219 @@
+//! Purge: removes the bytes of permanently deleted events and deleted snapshots from the state store's files, on demand.
+//!
+//! [Tombstone GC](super::gc) only reclaims space, and only when that pays off. A purge first removes the deleted events from the
+//! rows, then has the engine rewrite its files. Each step is an ordinary ingestion or compaction, so a crash loses nothing.
+//!
+//! Invariants
+//! - The logical state does not change: no read, reply, state hash or digest differs afterwards.
+//! - No reader sees a [`blanked`] event. Rows change only up to a durable watermark, and only after the reads that may have
+//!   seen an older one have ended.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_machine::{AtomicWrite, Event, JournalId, PersistenceId, SaveId, SequenceNumber, StoredWrite, Upload};
+use tokio::time::{Instant, sleep};
+
+use super::flush::pause_for_merges;
+use super::gc::events::{self, Queue, Workload};
+use super::{Generation, Inner, ShardStore, StoreError, drop_others};
+use crate::blocking::BlockingExt;
+use crate::engine::{Compaction, Scan, Table};
+use crate::keys::{self, Family, head, name};
+use crate::memtable::Removal;
+
+/// Row and byte limits of one scan over the heads.
+const HEAD_ROWS: usize = 4096;
+const HEAD_BYTES: usize = 4 * 1024 * 1024;
+/// The maximum number of journals in one step. Each costs a chunk read, and flushes wait while a step runs.
+const STEP_JOURNALS_MAX: usize = 1024;
+/// How long to wait for earlier reads, and how often to check.
+const READERS_WAIT_MAX: Duration = Duration::from_secs(30);
+const READERS_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+impl ShardStore {
+    /// Flushes, then removes every event that is permanently deleted so far from the rows. [`Self::purge_files`] must follow.
+    ///
+    /// # Errors
+    /// [`StoreError`]
+    pub async fn purge_rows(&self) -> Result<Compaction, StoreError> {
+        self.flush().await?;
+        self.inner.purge_rows().await.map_err(|error| self.inner.note(error))
+    }
+
+    /// Rewrites or deletes every file that holds a row deleted or replaced by an earlier flush or by [`Self::purge_rows`], and
+    /// deletes what earlier checkpoint installs left behind. Only [`Compaction::Done`] means that they are gone.
+    ///
+    /// # Errors
+    /// [`StoreError::Broken`], after which the node stops.
+    pub async fn purge_files(&self) -> Result<Compaction, StoreError> {
+        let inner = &*self.inner;
+        let flush_lock = inner.flush_lock().await;
+        // After a failed switch, the current generation is unknown.
+        inner.check()?;
+        if self.installs().is_none() {
+            return Ok(Compaction::NotItsTurn);
+        }
+        let (engine, table) = (Arc::clone(&inner.engine), inner.table());
+        let current = Generation { shard: inner.shard, number: inner.state().generation };
+        let caller = Arc::new(());
+        let waiting = Arc::downgrade(&caller);
+        let dropped = inner.blocking.run(move || {
+            let _flush_lock = flush_lock;
+            drop_others(&*engine, current)
+        });
+        dropped.await.map_err(|error| inner.fail(error))?;
+        let purged = inner.blocking.run_in_background(move || table.purge(&|| waiting.strong_count() > 0));
+        purged.await.map_err(|error| inner.fail(error.into()))
+    }
+
+    /// The number of checkpoint installs since the store was opened, including aborted ones, or `None` during one. A checkpoint
+    /// may hold deleted events, so a purge is valid only as long as this stays the same.
+    #[must_use]
+    pub fn installs(&self) -> Option<u64> {
+        let ended = self.inner.installs_ended.load(Ordering::Acquire);
+        (!*self.inner.is_installing.borrow() && ended == self.inner.installs_ended.load(Ordering::Acquire)).then_some(ended)
+    }
+
+    /// The snapshot uploads that are neither saved nor dropped. Their chunks are replicated state, which a purge must keep.
+    ///
+    /// # Errors
+    /// [`StoreError`]
+    pub async fn uploads(&self) -> Result<Vec<(PersistenceId, SaveId, Upload)>, StoreError> {
+        let (uploads, table) = {
+            let state = self.inner.state();
+            let named = |(save_id, upload): (&SaveId, &Upload)| {
+                (state.journal(upload.journal).map(|(name, _)| name.clone()), *save_id, upload.clone())
+            };
+            (state.shard().uploads.iter().map(named).collect::<Vec<_>>(), Arc::clone(&state.table))
+        };
+        let named = self.inner.blocking.run(move || {
+            let named = uploads.into_iter().map(|(in_memory, save_id, upload)| {
+                Ok((in_memory.map_or_else(|| read_name(&*table, upload.journal), Ok)?, save_id, upload))
+            });
+            named.collect::<Result<_, StoreError>>()
+        });
+        named.await.map_err(|error| self.inner.note(error))
+    }
+}
+
+impl Inner {
+    /// Visits every head, because GC keeps no record of the chunks that it left partly deleted.
+    async fn purge_rows(&self) -> Result<Compaction, StoreError> {
+        let table = self.table();
+        let mut next = Some(Bytes::copy_from_slice(&Family::Head.start()));
+        while let Some(from) = next {
+            let (heads, mut queue) = (Arc::clone(&table), Queue::default());
+            let removals;
+            (removals, next) = self.blocking.run_in_background(move || read_watermarks(&*heads, &from)).await?;
+            queue.add(removals);
+            if queue.journals() > 0 && !self.readers.wait_for_earlier().await {
+                return Ok(Compaction::NotItsTurn);
+            }
+            while queue.journals() > 0 {
+                if let Some(ended) = self.purge_step(&table, &mut queue).await? {
+                    return Ok(ended);
+                }
+            }
+        }
+        Ok(Compaction::Done)
+    }
+
+    /// Returns the outcome of the purge if it cannot continue.
+    async fn purge_step(&self, table: &Arc<dyn Table>, queue: &mut Queue) -> Result<Option<Compaction>, StoreError> {
+        let engine = Arc::clone(&self.engine);
+        let (free_bytes, free_bytes_min) =
+            (self.blocking.run(move || engine.room_bytes()).await?, self.settings.install_free_bytes_min);
+        if free_bytes < free_bytes_min {
+            let reason = format!("not enough disk space: it needs {free_bytes_min} bytes, but only {free_bytes} bytes are free");
+            return Ok(Some(Compaction::Postponed { reason }));
+        }
+        pause_for_merges(self).await;
+        let flush_lock = self.flush_lock().await;
+        self.check()?;
+        if !Arc::ptr_eq(table, &self.table()) {
+            return Ok(Some(Compaction::NotItsTurn));
+        }
+        let (table, removals, rows_max) = (Arc::clone(table), queue.next(STEP_JOURNALS_MAX), self.settings.reclaim_rows_max);
+        let step = self.blocking.run_in_background(move || {
+            let _flush_lock = flush_lock;
+            events::step(&*table, removals, rows_max, Workload::Purge)
+        });
+        queue.done(&step.await?);
+        Ok(None)
+    }
+}
+
+/// Permanent deletions by journal, and the key at which the scan continues.
+type Watermarks = (Vec<(JournalId, Removal)>, Option<Bytes>);
+
+/// Reads the next heads from `from`. Blocks.
+fn read_watermarks(table: &dyn Table, from: &[u8]) -> Result<Watermarks, StoreError> {
+    let rows = table.scan(Scan::ascending(from, &Family::Head.end(), HEAD_ROWS, HEAD_BYTES))?;
+    let mut removals = Vec::new();
+    for (_, value) in &rows {
+        let head = head::decode(value)?;
+        if head.removed_to.0 > 0 {
+            removals.push((head.journal, Removal { after: SequenceNumber(0), to: head.removed_to }));
+        }
+    }
+    Ok((removals, rows.last().map(|(last, _)| keys::after(last))))
+}
+
+fn read_name(table: &dyn Table, journal: JournalId) -> Result<PersistenceId, StoreError> {
+    let value = table.get(&name::key(journal))?;
+    Ok(name::decode(&value.ok_or_else(|| StoreError::damaged(format!("the name of journal {journal} is missing")))?)?)
+}
+
+/// A write whose events up to `to` have nothing but their sequence numbers. Dropping those events instead would change the
+/// write's first sequence number and position, which readers see and position records refer to.
+pub(crate) fn blanked(write: &StoredWrite, to: SequenceNumber) -> Result<StoredWrite, StoreError> {
+    let mut events = AtomicWrite::decode_events(write.first, write.count, &write.body)?;
+    for event in events.iter_mut().take_while(|event| event.sequence_number <= to) {
+        *event = Event { sequence_number: event.sequence_number, ..Event::default() };
+    }
+    let invalid = |error| StoreError::damaged(format!("write {} of journal {}: {error}", write.first, write.journal));
+    Ok(StoredWrite { body: AtomicWrite::new(&events).map_err(invalid)?.body().clone(), ..write.clone() })
+}
+
+/// Tracks event reads by epoch, as in RCU. A reader with an old watermark notices a missing write, but not a blanked event.
+#[derive(Default)]
+pub(super) struct Readers(Mutex<Epochs>);
+
+#[derive(Default)]
+struct Epochs {
+    current: Arc<()>,
+    earlier: Vec<Weak<()>>,
+}
+
+impl Readers {
+    /// Returns a guard to hold from before the read of a head until its events are read.
+    pub(super) fn enter(&self) -> Arc<()> {
+        Arc::clone(&self.epochs().current)
+    }
+
+    /// Waits until the reads that have started so far have ended. Returns false on timeout.
+    async fn wait_for_earlier(&self) -> bool {
+        let earlier = {
+            let mut epochs = self.epochs();
+            let ended = Arc::downgrade(&std::mem::take(&mut epochs.current));
+            epochs.earlier.push(ended);
+            epochs.earlier.retain(|epoch| epoch.strong_count() > 0);
+            epochs.earlier.clone()
+        };
+        let end = Instant::now() + READERS_WAIT_MAX;
+        while earlier.iter().any(|epoch| epoch.strong_count() > 0) {
+            if Instant::now() >= end {
+                return false;
+            }
+            sleep(READERS_POLL_INTERVAL).await;
+        }
+        true
+    }
+
+    fn epochs(&self) -> MutexGuard<'_, Epochs> {
+        self.0.lock().expect("the lock is not poisoned")
+    }
+}
