@@ -45,7 +45,8 @@ impl Group {
 /// Whether anyone still needs an entry up to `index`.
 fn is_needed(inner: &Inner, index: u64) -> bool {
     let is_alone = inner.raft.metrics().borrow_watched().membership_config.nodes().count() < 2;
-    let is_held = inner.backup_hold.from().is_some_and(|from| from <= index);
+    // An agent also holds the last entry that it has archived, so an idle shard's hold never passes `index`.
+    let is_held = inner.backup_hold.from().is_some_and(|from| from < index);
     is_held || !is_alone && inner.replication.retention_floor.end() <= index
 }
 

@@ -6,7 +6,8 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::support::{Cluster, Process, wait_for};
+use crate::backup::Archive;
+use crate::support::{Cluster, Process, send, wait_for};
 use crate::{ClusterDir, Load, laid_out, serialize_tests, start_with};
 
 /// Each kind of deleted data has its own marker, which starts with this.
@@ -121,6 +122,36 @@ fn deleted_data_is_in_no_file_after_a_purge_and_the_rest_survives_a_crash() {
     cluster.ready();
     assert_eq!(survivors(&cluster), expected);
     assert_erased(&cluster, 1..=3);
+}
+
+#[test]
+fn purge_completes_with_a_running_or_stalled_backup_which_stays_restorable() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let mut cluster = started(&root);
+    let archive = Archive::in_directory(&cluster.dir.join("archive"));
+    let agent = archive.start_agent(&cluster, &[]);
+    store(&cluster);
+    delete(&cluster);
+    let expected = survivors(&cluster);
+    cluster.run(&["cluster", "purge"]).ok();
+    assert_erased(&cluster, 1..=3);
+    archive.wait_for_point();
+    assert!(!files_with(Path::new(&archive.url), MARKER).is_empty(), "the backup keeps the data");
+
+    send(&agent.0, Signal::STOP);
+    cluster.run(&["journal", "append", "held", "--atomic", MARKER, "kept"]).ok();
+    cluster.run(&["journal", "delete-to", "held", "1", "--permanent"]).ok();
+    wait_for("the WAL has a marker", || files_with(&data_dir(&cluster, 1), MARKER).pop_first());
+    cluster.run(&["cluster", "purge"]).ok();
+    assert_erased(&cluster, 1..=3);
+    send(&agent.0, Signal::CONT);
+    archive.wait_for_point();
+    drop(agent);
+    cluster.kill_all();
+    let _node = archive.restore(&cluster, "restored", &[]);
+    assert_eq!(survivors(&cluster), expected);
+    assert!(cluster.run(&["journal", "read", "held"]).ok().contains("kept"), "the agent took a new base");
 }
 
 #[test]
