@@ -24,7 +24,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 type StoreResult<T> = object_store::Result<T>;
-/// Is told of each failure that will be retried.
+/// Called with each failure that will be retried.
 pub(crate) type Observer = Arc<dyn Fn(&Error) + Send + Sync>;
 
 /// The objects at one URL.
