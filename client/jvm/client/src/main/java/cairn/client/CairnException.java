@@ -1,0 +1,37 @@
+package cairn.client;
+
+import cairn.api.v1.Failure;
+import cairn.api.v1.Reason;
+import java.util.Optional;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
+
+/** A failed call. The call had no effect, unless this is an {@link UnknownOutcomeException}. */
+public class CairnException extends RuntimeException {
+  private static final long serialVersionUID = 1;
+
+  private final Failure failure;
+
+  CairnException(String message, Failure failure) {
+    super(message);
+    this.failure = failure;
+  }
+
+  /** The exception that a failed future wraps, if it is one of Cairn's. */
+  public static Optional<CairnException> in(Throwable error) {
+    if (error instanceof CompletionException || error instanceof ExecutionException) {
+      return in(error.getCause());
+    }
+    return error instanceof CairnException cairn ? Optional.of(cairn) : Optional.empty();
+  }
+
+  /** The failure of the last attempt. */
+  public Failure failure() {
+    return failure;
+  }
+
+  /** The reason of the last attempt's failure. */
+  public Reason reason() {
+    return failure.getReason();
+  }
+}

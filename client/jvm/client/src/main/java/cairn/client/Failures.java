@@ -1,0 +1,63 @@
+package cairn.client;
+
+import cairn.api.v1.Applied;
+import cairn.api.v1.Failure;
+import cairn.api.v1.Reason;
+import cairn.api.v1.Retry;
+import com.google.protobuf.Any;
+import com.google.protobuf.InvalidProtocolBufferException;
+import io.grpc.Metadata;
+import io.grpc.Status;
+
+/** Expresses every error of an attempt as a {@link Failure}. */
+final class Failures {
+  private static final Metadata.Key<byte[]> DETAILS =
+      Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
+
+  private Failures() {}
+
+  /** The node's own description of an error, or else that of a broken connection. */
+  static Failure of(Status status, Metadata trailers) {
+    byte[] details = trailers.get(DETAILS);
+    String message = describe(status);
+    if (details != null) {
+      try {
+        for (Any detail : com.google.rpc.Status.parseFrom(details).getDetailsList()) {
+          if (detail.is(Failure.class)) {
+            return detail.unpack(Failure.class);
+          }
+        }
+      } catch (InvalidProtocolBufferException malformed) {
+        message += " (the error details are malformed)";
+      }
+    }
+    return unavailable(message);
+  }
+
+  /** A retryable failure that says nothing about whether a sent command was applied. */
+  static Failure unavailable(String message) {
+    return Failure.newBuilder()
+        .setReason(Reason.REASON_UNAVAILABLE)
+        .setMessage(message)
+        .setApplied(Applied.APPLIED_MAYBE)
+        .setRetry(Retry.RETRY_YES)
+        .build();
+  }
+
+  /** A failure that the client found itself, and that a retry would not cure. */
+  static Failure permanent(Reason reason, String message) {
+    return unavailable(message).toBuilder().setReason(reason).setRetry(Retry.RETRY_NO).build();
+  }
+
+  private static String describe(Status status) {
+    if (status.isOk()) {
+      return "the node ended the stream early";
+    }
+    if (status.getCode() == Status.Code.UNIMPLEMENTED) {
+      return "the endpoint does not offer this call; use the client port of Cairn 0.2 or later";
+    }
+    String text =
+        status.getDescription() == null ? status.getCode().name() : status.getDescription();
+    return status.getCause() == null ? text : text + ": " + status.getCause().getMessage();
+  }
+}

@@ -1,0 +1,134 @@
+package cairn.client;
+
+import cairn.api.v1.Failure;
+import cairn.api.v1.Reason;
+import io.grpc.ClientCall;
+import io.grpc.Metadata;
+import io.grpc.Status;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.CompletionStage;
+
+/**
+ * A server stream in which each {@link #next} is an operation. A retry opens a new stream at the
+ * same point.
+ */
+final class ResumingCursor<Q, R> implements Cursor<R> {
+  private final Scheduler scheduler;
+  private final String description;
+  private final Resumption<Q, R> progress;
+  private final Duration silenceMax;
+
+  private Stream stream;
+  private Attempt<Optional<R>> waiting;
+  private boolean finished;
+
+  /**
+   * {@code silenceMax} is how long an open stream may wait for a response, in addition to the usual
+   * timeout.
+   */
+  ResumingCursor(
+      Scheduler scheduler, String description, Resumption<Q, R> progress, Duration silenceMax) {
+    this.scheduler = scheduler;
+    this.description = description;
+    this.progress = progress;
+    this.silenceMax = silenceMax;
+  }
+
+  @Override
+  public CompletionStage<Optional<R>> next() {
+    return scheduler.run(() -> description, this::pull);
+  }
+
+  @Override
+  public void close() {
+    scheduler.execute(this::finish);
+  }
+
+  private void pull(Attempt<Optional<R>> attempt) {
+    if (finished) {
+      attempt.succeed(Optional.empty());
+      return;
+    }
+    if (waiting != null && !waiting.hasEnded()) {
+      attempt.fail(
+          Failures.permanent(
+              Reason.REASON_INVALID, "the previous call of next() has not completed"));
+      return;
+    }
+    waiting = attempt;
+    attempt.onFailure(this::cancel);
+    if (stream == null) {
+      stream = new Stream(attempt.endpoint());
+    } else if (stream.accepted) {
+      attempt.allow(silenceMax);
+    }
+    stream.call.request(1);
+  }
+
+  private void cancel() {
+    if (stream != null) {
+      stream.call.cancel("the stream is no longer needed", null);
+      stream = null;
+    }
+  }
+
+  private void finish() {
+    finished = true;
+    cancel();
+    if (waiting != null) {
+      waiting.succeed(Optional.empty());
+    }
+  }
+
+  private final class Stream extends ClientCall.Listener<R> {
+    final ClientCall<Q, R> call;
+    boolean accepted;
+
+    Stream(Endpoint endpoint) {
+      call = endpoint.send(progress.method(), progress.request(), this);
+    }
+
+    @Override
+    public void onHeaders(Metadata headers) {
+      accepted = true;
+      if (stream == this) {
+        waiting.allow(silenceMax);
+      }
+    }
+
+    @Override
+    public void onMessage(R response) {
+      if (stream != this) {
+        return;
+      }
+      Optional<Failure> failure = progress.advance(response);
+      if (failure.isPresent()) {
+        waiting.fail(failure.get());
+      } else {
+        // The node ends a complete stream itself. Cancelling it would reset the HTTP/2 stream.
+        finished = progress.isComplete(false);
+        waiting.succeed(Optional.of(response));
+        if (finished) {
+          stream = null;
+          call.request(Integer.MAX_VALUE);
+        }
+      }
+    }
+
+    @Override
+    public void onClose(Status status, Metadata trailers) {
+      if (stream != this) {
+        return;
+      }
+      stream = null;
+      if (progress.isComplete(status.isOk())) {
+        finish();
+      } else {
+        // If no call is waiting, the next one opens a new stream, which meets a lasting error
+        // again.
+        waiting.fail(Failures.of(status, trailers));
+      }
+    }
+  }
+}

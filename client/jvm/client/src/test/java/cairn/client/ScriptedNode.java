@@ -1,0 +1,110 @@
+package cairn.client;
+
+import cairn.api.v1.ClusterGrpc;
+import cairn.api.v1.JournalGrpc;
+import cairn.api.v1.Node;
+import cairn.api.v1.PipelineRequest;
+import cairn.api.v1.PipelineResponse;
+import cairn.api.v1.PipelineResponse.Response;
+import cairn.api.v1.ReadRequest;
+import cairn.api.v1.ReadResponse;
+import cairn.api.v1.StatusRequest;
+import cairn.api.v1.StatusResponse;
+import cairn.api.v1.StreamsGrpc;
+import cairn.api.v1.WriteRequest;
+import io.grpc.Metadata;
+import io.grpc.Server;
+import io.grpc.ServerCall;
+import io.grpc.ServerCallHandler;
+import io.grpc.ServerServiceDefinition;
+import io.grpc.Status;
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
+import io.grpc.stub.StreamObserver;
+import java.io.IOException;
+import java.net.InetSocketAddress;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.IntFunction;
+
+/** A node that follows a script, for faults that a real cluster shows only by chance. */
+final class ScriptedNode implements AutoCloseable {
+  final List<WriteRequest> writes = new CopyOnWriteArrayList<>();
+  final List<ReadRequest> reads = new CopyOnWriteArrayList<>();
+
+  /** The response to the nth write, from 0. Without one, the stream breaks. */
+  volatile IntFunction<Optional<Response.Builder>> onWrite;
+
+  /** The only message of the nth read, after which the stream breaks. */
+  volatile IntFunction<ReadResponse> onRead;
+
+  private final Server server;
+
+  ScriptedNode() throws IOException {
+    server =
+        NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+            .addService(new Cluster())
+            .addService(new Streams())
+            .addService(
+                ServerServiceDefinition.builder(JournalGrpc.SERVICE_NAME)
+                    .addMethod(JournalGrpc.getPipelineMethod(), new Journal())
+                    .build())
+            .build()
+            .start();
+  }
+
+  String endpoint() {
+    return "127.0.0.1:" + server.getPort();
+  }
+
+  @Override
+  public void close() {
+    server.shutdownNow();
+  }
+
+  private static final class Cluster extends ClusterGrpc.ClusterImplBase {
+    @Override
+    public void status(StatusRequest request, StreamObserver<StatusResponse> responses) {
+      responses.onNext(
+          StatusResponse.newBuilder()
+              .setClusterId("scripted")
+              .addNodes(Node.getDefaultInstance())
+              .build());
+      responses.onCompleted();
+    }
+  }
+
+  private final class Streams extends StreamsGrpc.StreamsImplBase {
+    @Override
+    public void read(ReadRequest request, StreamObserver<ReadResponse> responses) {
+      reads.add(request);
+      responses.onNext(onRead.apply(reads.size() - 1));
+      responses.onError(Status.UNAVAILABLE.asException());
+    }
+  }
+
+  private final class Journal implements ServerCallHandler<PipelineRequest, PipelineResponse> {
+    @Override
+    public ServerCall.Listener<PipelineRequest> startCall(
+        ServerCall<PipelineRequest, PipelineResponse> call, Metadata headers) {
+      call.sendHeaders(new Metadata());
+      call.request(Integer.MAX_VALUE);
+      return new ServerCall.Listener<>() {
+        @Override
+        public void onMessage(PipelineRequest message) {
+          PipelineRequest.Request request = message.getRequests(0);
+          writes.add(request.getWrite());
+          onWrite
+              .apply(writes.size() - 1)
+              .ifPresentOrElse(
+                  response ->
+                      call.sendMessage(
+                          PipelineResponse.newBuilder()
+                              .addResponses(response.setRequestId(request.getRequestId()))
+                              .build()),
+                  () -> call.close(Status.OK, new Metadata()));
+        }
+      };
+    }
+  }
+}

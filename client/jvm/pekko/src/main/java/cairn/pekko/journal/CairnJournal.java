@@ -1,0 +1,124 @@
+package cairn.pekko.journal;
+
+import cairn.api.v1.HighestResponse;
+import cairn.api.v1.ReadResponse;
+import cairn.api.v1.StoredEvent;
+import cairn.client.CairnClient;
+import cairn.client.Cursor;
+import cairn.pekko.internal.Clients;
+import cairn.pekko.internal.Futures;
+import cairn.pekko.internal.Payloads;
+import cairn.pekko.internal.Revisions;
+import cairn.pekko.internal.Sequencer;
+import cairn.pekko.internal.Settings;
+import com.typesafe.config.Config;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.function.Consumer;
+import org.apache.pekko.actor.ActorSystem;
+import org.apache.pekko.persistence.AtomicWrite;
+import org.apache.pekko.persistence.PersistentRepr;
+import org.apache.pekko.persistence.journal.japi.AsyncWriteJournal;
+import scala.concurrent.Future;
+
+/** The journal plugin, {@code cairn.journal}. */
+public final class CairnJournal extends AsyncWriteJournal {
+  private final CairnClient client;
+  private final Payloads payloads;
+  private final Appender appender;
+  private final boolean permanentDelete;
+
+  /** An actor that restarts must see the write that it left in flight. */
+  private final Sequencer sequencer = new Sequencer();
+
+  /** Called by Pekko. */
+  public CairnJournal(Config config, String path) {
+    ActorSystem system = context().system();
+    Settings settings = new Settings(config, path);
+    permanentDelete = settings.read("permanent-delete", config::getBoolean);
+    client = Clients.get(system, settings);
+    payloads = new Payloads(system);
+    appender = new Appender(client);
+  }
+
+  @Override
+  public Future<Iterable<Optional<Exception>>> doAsyncWriteMessages(
+      Iterable<AtomicWrite> messages) {
+    Batch batch = Batch.serialize(messages, payloads);
+    return Futures.toScala(
+        sequencer
+            .run(batch.persistenceId(), () -> appender.append(batch))
+            .thenApply(stored -> batch.rejections()));
+  }
+
+  @Override
+  public Future<Long> doAsyncReadHighestSequenceNr(String persistenceId, long fromSequenceNr) {
+    return Futures.toScala(
+        sequencer.run(
+            persistenceId,
+            () ->
+                highest(persistenceId)
+                    .thenApply(highest -> appender.recovered(persistenceId, highest))));
+  }
+
+  @Override
+  public Future<Void> doAsyncDeleteMessagesTo(String persistenceId, long toSequenceNr) {
+    // The bound is fixed before any later write, so that neither the deletion nor its retry takes
+    // later events.
+    return Futures.toScalaVoid(
+        sequencer
+            .run(persistenceId, () -> highest(persistenceId))
+            .thenApply(highest -> Math.min(toSequenceNr, highest))
+            .thenCompose(
+                to ->
+                    to > 0
+                        ? client.deleteTo(persistenceId, to, permanentDelete)
+                        : CompletableFuture.completedFuture(null)));
+  }
+
+  @Override
+  public Future<Void> doAsyncReplayMessages(
+      String persistenceId,
+      long fromSequenceNr,
+      long toSequenceNr,
+      long max,
+      Consumer<PersistentRepr> callback) {
+    Cursor<ReadResponse> cursor = client.read(persistenceId, fromSequenceNr, toSequenceNr, max);
+    CompletableFuture<Void> done = new CompletableFuture<>();
+    replay(cursor, stored -> callback.accept(toRepr(persistenceId, stored)), done);
+    return Futures.toScala(done);
+  }
+
+  private static void replay(
+      Cursor<ReadResponse> cursor, Consumer<StoredEvent> callback, CompletableFuture<Void> done) {
+    cursor
+        .next()
+        .thenAccept(
+            page -> {
+              if (page.isEmpty()) {
+                done.complete(null);
+              } else {
+                page.get().getEventsList().forEach(callback);
+                replay(cursor, callback, done);
+              }
+            })
+        .exceptionally(
+            error -> {
+              cursor.close();
+              done.completeExceptionally(error);
+              return null;
+            });
+  }
+
+  private PersistentRepr toRepr(String persistenceId, StoredEvent stored) {
+    if (Revisions.isRevision(stored.getEvent())) {
+      throw Revisions.collision(persistenceId);
+    }
+    return payloads.toRepr(persistenceId, stored);
+  }
+
+  private CompletionStage<Long> highest(String persistenceId) {
+    return client.highest(persistenceId).thenApply(HighestResponse::getHighest);
+  }
+}

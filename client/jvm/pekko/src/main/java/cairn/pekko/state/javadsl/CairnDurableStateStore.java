@@ -1,0 +1,251 @@
+package cairn.pekko.state.javadsl;
+
+import cairn.api.v1.AtomicWrite;
+import cairn.api.v1.Event;
+import cairn.api.v1.Reason;
+import cairn.api.v1.WriteRequest;
+import cairn.client.CairnClient;
+import cairn.client.CairnException;
+import cairn.client.UnknownOutcomeException;
+import cairn.pekko.internal.Clients;
+import cairn.pekko.internal.Payloads;
+import cairn.pekko.internal.Revisions;
+import cairn.pekko.internal.Settings;
+import cairn.pekko.internal.Sources;
+import cairn.pekko.internal.Sources.Delivery;
+import com.typesafe.config.Config;
+import java.util.List;
+import java.util.Optional;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import org.apache.pekko.Done;
+import org.apache.pekko.NotUsed;
+import org.apache.pekko.actor.ExtendedActorSystem;
+import org.apache.pekko.event.Logging;
+import org.apache.pekko.event.LoggingAdapter;
+import org.apache.pekko.japi.Pair;
+import org.apache.pekko.persistence.Persistence;
+import org.apache.pekko.persistence.query.DeletedDurableState;
+import org.apache.pekko.persistence.query.DurableStateChange;
+import org.apache.pekko.persistence.query.Offset;
+import org.apache.pekko.persistence.query.UpdatedDurableState;
+import org.apache.pekko.persistence.query.javadsl.DurableStateStorePagedPersistenceIdsQuery;
+import org.apache.pekko.persistence.query.javadsl.DurableStateStoreQuery;
+import org.apache.pekko.persistence.query.typed.javadsl.DurableStateStoreBySliceQuery;
+import org.apache.pekko.persistence.state.javadsl.DurableStateUpdateStore;
+import org.apache.pekko.persistence.state.javadsl.GetObjectResult;
+import org.apache.pekko.stream.javadsl.Source;
+
+/**
+ * The durable state store for Java.
+ *
+ * <p>Each change must have the revision after the stored one, and a deletion takes a revision too.
+ * Queries deliver the latest change of each state, and may deliver earlier ones before it.
+ */
+public final class CairnDurableStateStore<A>
+    implements DurableStateUpdateStore<A>,
+        DurableStateStoreQuery<A>,
+        DurableStateStoreBySliceQuery<A>,
+        DurableStateStorePagedPersistenceIdsQuery<A> {
+
+  /** The plugin's path in the configuration. */
+  public static final String IDENTIFIER = "cairn.state";
+
+  private final CairnClient client;
+  private final Sources sources;
+  private final Payloads payloads;
+  private final Persistence persistence;
+  private final LoggingAdapter log;
+
+  /** Use {@code DurableStateStoreRegistry.getDurableStateStoreFor} instead. */
+  public CairnDurableStateStore(ExtendedActorSystem system, Config config, String path) {
+    client = Clients.get(system, new Settings(config, path));
+    sources = new Sources(system, client);
+    payloads = new Payloads(system);
+    persistence = Persistence.get(system);
+    log = Logging.getLogger(system, CairnDurableStateStore.class);
+  }
+
+  /** The plugin's path in the configuration, under the name that other plugins use. */
+  public static String Identifier() {
+    return IDENTIFIER;
+  }
+
+  @Override
+  public CompletionStage<GetObjectResult<A>> getObject(String persistenceId) {
+    return latest(persistenceId)
+        .thenApply(
+            latest ->
+                new GetObjectResult<>(
+                    latest.filter(event -> !Revisions.isDeletion(event)).map(this::value),
+                    latest.map(Event::getSequenceNumber).orElse(0L)));
+  }
+
+  @Override
+  public CompletionStage<Done> upsertObject(
+      String persistenceId, long revision, A value, String tag) {
+    Event.Builder event = Event.newBuilder().setAdapterManifest(Revisions.UPDATED);
+    try {
+      event.setPayload(payloads.serialize(value));
+    } catch (Exception unserializable) {
+      return CompletableFuture.failedFuture(unserializable);
+    }
+    return store(
+        persistenceId, revision, tag == null || tag.isEmpty() ? event : event.addTags(tag));
+  }
+
+  @Override
+  public CompletionStage<Done> deleteObject(String persistenceId, long revision) {
+    return latest(persistenceId)
+        .thenCompose(latest -> store(persistenceId, revision, deletionOf(latest)))
+        .exceptionallyCompose(error -> CompletableFuture.failedFuture(deletionError(error)));
+  }
+
+  /** Deletes whatever revision is stored. The next change continues the numbering. */
+  @Override
+  @SuppressWarnings("deprecation")
+  public CompletionStage<Done> deleteObject(String persistenceId) {
+    return latest(persistenceId)
+        .thenCompose(
+            latest ->
+                latest.isEmpty() || Revisions.isDeletion(latest.get())
+                    ? CompletableFuture.completedFuture(Done.getInstance())
+                    : store(
+                        persistenceId, latest.get().getSequenceNumber() + 1, deletionOf(latest)));
+  }
+
+  @Override
+  public Source<DurableStateChange<A>, NotUsed> currentChanges(String tag, Offset offset) {
+    return changes(sources.byTag(tag, offset, true));
+  }
+
+  @Override
+  public Source<DurableStateChange<A>, NotUsed> changes(String tag, Offset offset) {
+    return changes(sources.byTag(tag, offset, false));
+  }
+
+  @Override
+  public Source<DurableStateChange<A>, NotUsed> currentChangesBySlices(
+      String entityType, int minSlice, int maxSlice, Offset offset) {
+    return changes(sources.bySlices(entityType, minSlice, maxSlice, offset, true));
+  }
+
+  @Override
+  public Source<DurableStateChange<A>, NotUsed> changesBySlices(
+      String entityType, int minSlice, int maxSlice, Offset offset) {
+    return changes(sources.bySlices(entityType, minSlice, maxSlice, offset, false));
+  }
+
+  @Override
+  public int sliceForPersistenceId(String persistenceId) {
+    return persistence.sliceForPersistenceId(persistenceId);
+  }
+
+  @Override
+  public List<Pair<Integer, Integer>> sliceRanges(int numberOfRanges) {
+    return persistence.getSliceRanges(numberOfRanges);
+  }
+
+  /** Lists the states that are not deleted. */
+  @Override
+  public Source<String, NotUsed> currentPersistenceIds(Optional<String> afterId, long limit) {
+    return sources.currentIds(afterId, limit, true);
+  }
+
+  private CompletionStage<Optional<Event>> latest(String persistenceId) {
+    return client
+        .readLast(persistenceId)
+        .thenApply(
+            last -> {
+              if (last.isPresent() && !Revisions.isRevision(last.get().getEvent())) {
+                throw Revisions.collision(persistenceId);
+              }
+              return last.map(stored -> stored.getEvent());
+            });
+  }
+
+  /** A deletion keeps the tags, so that queries by tag see it. */
+  private static Event.Builder deletionOf(Optional<Event> latest) {
+    Event.Builder event = Event.newBuilder().setAdapterManifest(Revisions.DELETED);
+    latest.ifPresent(previous -> event.addAllTags(previous.getTagsList()));
+    return event;
+  }
+
+  private static Throwable deletionError(Throwable error) {
+    // BEGIN Pekko only
+    Optional<CairnException> conflict =
+        CairnException.in(error)
+            .filter(cause -> !(cause instanceof UnknownOutcomeException))
+            .filter(
+                cause ->
+                    cause.reason() == Reason.REASON_CONFLICT
+                        || cause.reason() == Reason.REASON_FORGOTTEN);
+    if (conflict.isPresent()) {
+      return new org.apache.pekko.persistence.state.exception.DeleteRevisionException(
+          conflict.get().getMessage());
+    }
+    // END Pekko only
+    return error;
+  }
+
+  private CompletionStage<Done> store(String persistenceId, long revision, Event.Builder event) {
+    WriteRequest request =
+        WriteRequest.newBuilder()
+            .setPersistenceId(persistenceId)
+            // Pekko names no writer. A lasting id would be fenced once an entity had moved away and
+            // come back.
+            .setWriterId(UUID.randomUUID().toString())
+            .setAfter(revision - 1)
+            .addAtomicWrites(AtomicWrite.newBuilder().addEvents(event.setSequenceNumber(revision)))
+            .build();
+    return client
+        .write(request)
+        .thenApply(
+            stored -> {
+              removeEarlierRevisions(persistenceId, revision);
+              return Done.getInstance();
+            });
+  }
+
+  /** Runs in the background. If it fails, the next change removes them. */
+  private void removeEarlierRevisions(String persistenceId, long revision) {
+    if (revision > 1) {
+      client
+          .deleteTo(persistenceId, revision - 1, true)
+          .exceptionally(
+              error -> {
+                log.warning(
+                    "Earlier revisions of [{}] remain until its next change: {}",
+                    persistenceId,
+                    error.getMessage());
+                return null;
+              });
+    }
+  }
+
+  private Source<DurableStateChange<A>, NotUsed> changes(Source<Delivery, NotUsed> deliveries) {
+    return deliveries
+        .filter(delivery -> Revisions.isRevision(delivery.stored().getEvent()))
+        .map(this::change);
+  }
+
+  private DurableStateChange<A> change(Delivery delivery) {
+    Event event = delivery.stored().getEvent();
+    long timestamp = Payloads.timestampMillis(delivery.stored());
+    return Revisions.isDeletion(event)
+        ? new DeletedDurableState<>(
+            delivery.persistenceId(), event.getSequenceNumber(), delivery.after(), timestamp)
+        : new UpdatedDurableState<>(
+            delivery.persistenceId(),
+            event.getSequenceNumber(),
+            value(event),
+            delivery.after(),
+            timestamp);
+  }
+
+  @SuppressWarnings("unchecked") // The caller names the type of the states, as with every store.
+  private A value(Event event) {
+    return (A) payloads.deserialize(event.getPayload());
+  }
+}

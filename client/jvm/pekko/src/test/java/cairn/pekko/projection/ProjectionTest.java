@@ -1,0 +1,217 @@
+package cairn.pekko.projection;
+
+import static cairn.testing.Eventually.await;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import cairn.pekko.query.javadsl.CairnReadJournal;
+import cairn.pekko.support.Fixture;
+import cairn.pekko.support.Log;
+import cairn.testing.Eventually;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Function;
+import java.util.function.Supplier;
+import java.util.stream.IntStream;
+import java.util.stream.LongStream;
+import org.apache.pekko.actor.typed.ActorRef;
+import org.apache.pekko.persistence.query.Offset;
+import org.apache.pekko.projection.ProjectionBehavior;
+import org.apache.pekko.projection.ProjectionId;
+import org.apache.pekko.projection.eventsourced.javadsl.EventSourcedProvider;
+import org.apache.pekko.projection.javadsl.SourceProvider;
+import org.apache.pekko.projection.jdbc.JdbcSession;
+import org.apache.pekko.projection.jdbc.javadsl.JdbcHandler;
+import org.apache.pekko.projection.jdbc.javadsl.JdbcProjection;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+
+/** The stock exactly-once JDBC projection, with its stock offset table, on H2. */
+class ProjectionTest {
+  private static final String URL = "jdbc:h2:mem:projections;DB_CLOSE_DELAY=-1";
+  private static final int ACTORS = 12;
+  private static final int EVENTS_PER_ROUND = 10;
+  private static final int ROUNDS = 3;
+
+  @RegisterExtension
+  static final Fixture fixture =
+      new Fixture(
+          """
+          pekko.projection.jdbc.dialect = h2-dialect
+          pekko.projection.jdbc.blocking-jdbc-dispatcher.thread-pool-executor.fixed-pool-size = 4
+          """);
+
+  private record Row(String persistenceId, long sequenceNr) {}
+
+  private final AtomicInteger handled = new AtomicInteger();
+
+  @BeforeAll
+  static void createTables() throws SQLException {
+    await(JdbcProjection.createTablesIfNotExists(Session::new, fixture.system()));
+    try (Connection connection = DriverManager.getConnection(URL);
+        Statement statement = connection.createStatement()) {
+      // No unique key, so that a duplicate shows up.
+      statement.execute("CREATE TABLE seen (n IDENTITY, id VARCHAR, sequence_nr BIGINT)");
+    }
+  }
+
+  @Test
+  void byTag() {
+    check(
+        "tagged",
+        () ->
+            List.of(
+                spawn(
+                    "tag",
+                    EventSourcedProvider.<String>eventsByTag(
+                        fixture.system(), CairnReadJournal.IDENTIFIER, "tagged"),
+                    envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr()))));
+  }
+
+  @Test
+  void bySlices() {
+    check(
+        "sliced",
+        () ->
+            EventSourcedProvider.sliceRanges(fixture.system(), CairnReadJournal.IDENTIFIER, 4)
+                .stream()
+                .map(
+                    range ->
+                        spawn(
+                            "slices-" + range.first(),
+                            EventSourcedProvider.<String>eventsBySlices(
+                                fixture.system(),
+                                CairnReadJournal.IDENTIFIER,
+                                "sliced",
+                                range.first(),
+                                range.second()),
+                            envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr())))
+                .toList());
+  }
+
+  private void check(String type, Supplier<List<ActorRef<ProjectionBehavior.Command>>> start) {
+    List<String> ids = IntStream.range(0, ACTORS).mapToObj(n -> type + "|" + n * 7919).toList();
+    var actors = ids.stream().map(id -> fixture.kit().spawn(new Log(id))).toList();
+    for (int round = 0; round < ROUNDS; round++) {
+      var projections = start.get();
+      int before = handled.get();
+      int from = round * EVENTS_PER_ROUND + 1;
+      List<CompletionStage<String>> writes =
+          actors.stream()
+              .map(actor -> Log.count(fixture.system(), actor, from, from + EVENTS_PER_ROUND - 1))
+              .toList();
+      Eventually.holds("the projection is running", () -> handled.get() > before);
+      fixture.cluster().killLeader(round % 2);
+      writes.forEach(Eventually::await);
+      // The last round waits for everything. The others stop the projection wherever it is.
+      if (round == ROUNDS - 1) {
+        long last = ROUNDS * EVENTS_PER_ROUND;
+        Eventually.holds(
+            "every last event is seen",
+            () ->
+                seen(type).values().stream().filter(numbers -> numbers.contains(last)).count()
+                    == ACTORS);
+      }
+      for (var projection : projections) {
+        projection.tell(ProjectionBehavior.stopMessage());
+        fixture.kit().createTestProbe().expectTerminated(projection);
+      }
+      fixture.cluster().restartStoppedNodes();
+    }
+    List<Long> expected = LongStream.rangeClosed(1, ROUNDS * EVENTS_PER_ROUND).boxed().toList();
+    Map<String, List<Long>> seen = seen(type);
+    ids.forEach(id -> assertEquals(expected, seen.get(id), id));
+    assertTrue(handled.get() > ACTORS * expected.size(), "some transactions were rolled back");
+  }
+
+  private <E> ActorRef<ProjectionBehavior.Command> spawn(
+      String key, SourceProvider<Offset, E> source, Function<E, Row> toRow) {
+    JdbcHandler<E, Session> handler =
+        JdbcHandler.fromFunction(
+            (session, envelope) -> {
+              session.insert(toRow.apply(envelope));
+              if (handled.incrementAndGet() % 50 == 0) {
+                throw new IllegalStateException("a planned failure, which restarts the projection");
+              }
+            });
+    var projection =
+        JdbcProjection.exactlyOnce(
+                ProjectionId.of("test", key), source, Session::new, () -> handler, fixture.system())
+            .withRestartBackoff(Duration.ofMillis(20), Duration.ofMillis(100), 0);
+    return fixture.kit().spawn(ProjectionBehavior.create(projection));
+  }
+
+  private static Map<String, List<Long>> seen(String type) {
+    Map<String, List<Long>> seen = new TreeMap<>();
+    try (Connection connection = DriverManager.getConnection(URL);
+        PreparedStatement select =
+            connection.prepareStatement(
+                "SELECT id, sequence_nr FROM seen WHERE id LIKE ? ORDER BY n")) {
+      select.setString(1, type + "|%");
+      ResultSet rows = select.executeQuery();
+      while (rows.next()) {
+        seen.computeIfAbsent(rows.getString(1), id -> new ArrayList<>()).add(rows.getLong(2));
+      }
+      return seen;
+    } catch (SQLException error) {
+      throw new IllegalStateException(error);
+    }
+  }
+
+  private static final class Session implements JdbcSession {
+    private final Connection connection;
+
+    Session() {
+      try {
+        connection = DriverManager.getConnection(URL);
+        connection.setAutoCommit(false);
+      } catch (SQLException error) {
+        throw new IllegalStateException(error);
+      }
+    }
+
+    void insert(Row row) {
+      try (PreparedStatement insert =
+          connection.prepareStatement("INSERT INTO seen (id, sequence_nr) VALUES (?, ?)")) {
+        insert.setString(1, row.persistenceId);
+        insert.setLong(2, row.sequenceNr);
+        insert.execute();
+      } catch (SQLException error) {
+        throw new IllegalStateException(error);
+      }
+    }
+
+    @Override
+    public <R> R withConnection(org.apache.pekko.japi.function.Function<Connection, R> action)
+        throws Exception {
+      return action.apply(connection);
+    }
+
+    @Override
+    public void commit() throws SQLException {
+      connection.commit();
+    }
+
+    @Override
+    public void rollback() throws SQLException {
+      connection.rollback();
+    }
+
+    @Override
+    public void close() throws SQLException {
+      connection.close();
+    }
+  }
+}
