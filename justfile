@@ -23,6 +23,11 @@ compat:
 fuzz seconds="600":
     client/api/fuzz/run {{seconds}}
 
+# Run the JVM tests that need PostgreSQL or an optimized binary: JournalPerfSpec, the migration and the comparison with JDBC.
+jvm-manual:
+    cargo build --release
+    mvn -f client/jvm -pl pekko -am test -Dgroups=manual -DexcludedGroups= -Dcairn.binary=target/release/cairn
+
 # Run the checks that are too slow for `check`.
 slow: compat (fuzz "60")
     cargo simulate run --seeds 200

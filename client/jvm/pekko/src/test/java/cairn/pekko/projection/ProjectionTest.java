@@ -4,6 +4,7 @@ import static cairn.testing.Eventually.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import cairn.pekko.query.CairnOffset;
 import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.Log;
@@ -27,6 +28,7 @@ import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import org.apache.pekko.actor.typed.ActorRef;
 import org.apache.pekko.persistence.query.Offset;
+import org.apache.pekko.persistence.query.PersistenceQuery;
 import org.apache.pekko.projection.ProjectionBehavior;
 import org.apache.pekko.projection.ProjectionId;
 import org.apache.pekko.projection.eventsourced.javadsl.EventSourcedProvider;
@@ -99,6 +101,39 @@ class ProjectionTest {
                                 range.second()),
                             envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr())))
                 .toList());
+  }
+
+  /** The manual's steps for a projection that continues after a migration. */
+  @Test
+  void offsetOfAnotherPluginIsReplacedInTheTable() throws SQLException {
+    var actor = fixture.kit().spawn(new Log("moved|1"));
+    await(Log.append(fixture.system(), actor, "imported", "imported too"));
+    var queries =
+        PersistenceQuery.get(fixture.system())
+            .getReadJournalFor(CairnReadJournal.class, CairnReadJournal.IDENTIFIER);
+    Offset last =
+        fixture.all(queries.currentEventsByTag("moved", Offset.noOffset())).get(1).offset();
+    try (Connection connection = DriverManager.getConnection(URL);
+        Statement statement = connection.createStatement()) {
+      statement.execute(
+          "INSERT INTO \"pekko_projection_offset_store\" VALUES ('test', 'moved', '1', 'SEQ',"
+              + " false, 0)");
+      var projection =
+          spawn(
+              "moved",
+              EventSourcedProvider.<String>eventsByTag(
+                  fixture.system(), CairnReadJournal.IDENTIFIER, "moved"),
+              envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr()));
+      statement.execute(
+          "UPDATE \"pekko_projection_offset_store\" SET \"manifest\" = '77:C', \"current_offset\" ="
+              + " '"
+              + ((CairnOffset) last).toBase64()
+              + "' WHERE \"projection_key\" = 'moved'");
+      await(Log.append(fixture.system(), actor, "new"));
+      Eventually.holds("the projection continues", () -> !seen("moved").isEmpty());
+      assertEquals(Map.of("moved|1", List.of(3L)), seen("moved"));
+      projection.tell(ProjectionBehavior.stopMessage());
+    }
   }
 
   private void check(String type, Supplier<List<ActorRef<ProjectionBehavior.Command>>> start) {
