@@ -21,7 +21,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use super::{Io, Listener};
+use super::{ConnectionSecurity, Io, Listener};
 
 /// Backoff after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -123,7 +123,8 @@ impl Acceptor {
         }
         let pending = Arc::new(PendingConnection { permit: Mutex::new(Some(permit)), abort: self.settings.abort.child_token() });
         self.pending.push_back(Arc::downgrade(&pending));
-        Connection::new(io, pending, &self.settings)
+        let security = ConnectionSecurity::default();
+        Connection::new(io, security, pending, &self.settings)
     }
 
     /// The accepted connections as a stream, for a gRPC server.
@@ -142,6 +143,7 @@ impl Acceptor {
 /// An accepted connection, with handshake and write timeouts.
 pub(crate) struct Connection {
     io: Io,
+    security: ConnectionSecurity,
     /// `None` until the handshake completes.
     _permit: Option<OwnedSemaphorePermit>,
     handshake: Option<Handshake>,
@@ -159,11 +161,16 @@ struct Handshake {
 }
 
 impl Connection {
-    fn new(io: Io, pending: Arc<PendingConnection>, settings: &AcceptorSettings) -> Self {
+    fn new(io: Io, security: ConnectionSecurity, pending: Arc<PendingConnection>, settings: &AcceptorSettings) -> Self {
         let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + settings.handshake_deadline));
         let (abort_token, abort) = (pending.abort.clone(), Box::pin(pending.abort.clone().cancelled_owned()));
         let handshake = Some(Handshake { bytes_missing: PREFACE_BYTES, deadline, pending });
-        Self { io, _permit: None, handshake, abort_token, abort, stall_max: settings.stall_max, stalled: None }
+        Self { io, security, _permit: None, handshake, abort_token, abort, stall_max: settings.stall_max, stalled: None }
+    }
+
+    /// Whether the connection uses TLS, and who the client is.
+    pub(crate) fn security(&self) -> ConnectionSecurity {
+        self.security.clone()
     }
 
     /// A token that aborts this connection.
