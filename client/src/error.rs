@@ -126,6 +126,19 @@ pub enum Error {
         /// Why the change is unsafe.
         message: String,
     },
+    /// The client and the node did not accept each other's credentials: a token, a certificate or the use of TLS. The command was
+    /// not applied. Retrying does not help until the configuration changes.
+    #[error("not authenticated: {message}")]
+    Unauthenticated {
+        /// What was wrong.
+        message: String,
+    },
+    /// The caller lacks a grant. The command was not applied.
+    #[error("denied: {message}")]
+    Denied {
+        /// Names the principal and the missing grant.
+        message: String,
+    },
     /// The server sent a response that this client version does not understand. The outcome of a command is unknown.
     #[error("protocol: {message}")]
     Protocol {
@@ -152,7 +165,13 @@ impl Error {
     pub(crate) fn is_per_attempt(&self) -> bool {
         matches!(
             self,
-            Self::ReadOnly { .. } | Self::Unsafe { .. } | Self::TooMany { .. } | Self::Invalid { .. } | Self::Unavailable { .. }
+            Self::ReadOnly { .. }
+                | Self::Unsafe { .. }
+                | Self::TooMany { .. }
+                | Self::Invalid { .. }
+                | Self::Unavailable { .. }
+                | Self::Unauthenticated { .. }
+                | Self::Denied { .. }
         )
     }
 
@@ -172,6 +191,8 @@ impl Error {
             Reason::Damaged => Self::Damaged { message },
             Reason::NotFound => Self::NotFound { message },
             Reason::Unsafe => Self::Unsafe { message },
+            Reason::Unauthenticated => Self::Unauthenticated { message },
+            Reason::Denied => Self::Denied { message },
             Reason::NotLeader
             | Reason::NoLeader
             | Reason::Overloaded

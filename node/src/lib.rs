@@ -45,8 +45,9 @@ pub use error::{DigestError, Failed, StartError};
 pub use network::{Addresses, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
 pub use node::{Node, ShardDigest};
 pub use settings::{
-    AdvertiseSettings, BackupSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat,
-    MemorySettings, NodeSettings, Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings,
+    AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings,
+    ListenSettings, LogFormat, MemorySettings, NodeSettings, Problem, RaftSettings, Secret, Settings, StorageSettings,
+    TelemetrySettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
 

@@ -13,9 +13,11 @@ use cairn_storage::FjallSettings;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+mod auth;
 mod secret;
 mod validate;
 
+pub use auth::AuthSettings;
 pub use secret::Secret;
 pub use validate::Problem;
 pub(crate) use validate::is_loopback;
@@ -34,6 +36,8 @@ pub struct Settings {
     pub advertise: AdvertiseSettings,
     /// The data directory. Default: none, which keeps all data in memory and loses it on exit.
     pub data_dir: Option<PathBuf>,
+    /// Access control for clients.
+    pub auth: AuthSettings,
     /// Resource limits for clients.
     pub limits: LimitSettings,
     /// The memory budget for clients.
@@ -286,6 +290,7 @@ impl Default for Settings {
             listen: ListenSettings::default(),
             advertise: AdvertiseSettings::default(),
             data_dir: None,
+            auth: AuthSettings::default(),
             limits: LimitSettings::default(),
             memory: MemorySettings::default(),
             raft: RaftSettings::default(),

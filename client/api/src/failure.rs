@@ -53,6 +53,8 @@ pub fn code_of(reason: Reason) -> Code {
         Reason::Gone => Code::OutOfRange,
         Reason::Damaged => Code::DataLoss,
         Reason::NotFound => Code::NotFound,
+        Reason::Unauthenticated => Code::Unauthenticated,
+        Reason::Denied => Code::PermissionDenied,
     }
 }
 
@@ -68,6 +70,7 @@ impl Reason {
             Self::Invalid | Self::TooLarge => true,
             Self::NotLeader | Self::NoLeader | Self::Overloaded | Self::ReadOnly | Self::Unavailable | Self::Behind => true,
             Self::Gone | Self::NotFound | Self::Unsafe => true,
+            Self::Unauthenticated | Self::Denied => true,
         }
     }
 
@@ -87,6 +90,7 @@ impl Reason {
             // The conversion from `Refusal` makes an exception for upload slots.
             Self::TooMany => Retry::No,
             Self::Invalid | Self::TooLarge | Self::ReadOnly | Self::Unsafe => Retry::No,
+            Self::Unauthenticated | Self::Denied => Retry::No,
             Self::Gone | Self::Damaged | Self::NotFound | Self::Unspecified => Retry::No,
         }
     }

@@ -414,7 +414,7 @@ impl Window {
         let (first, first_ticket) = (self.entries[index].first, self.entries[index].ticket);
         let unknown = Error::Unknown { message: message.to_owned() };
         let behind = match error {
-            Error::ReadOnly { .. } | Error::Unsafe { .. } => error.clone(),
+            Error::ReadOnly { .. } | Error::Unsafe { .. } | Error::Unauthenticated { .. } | Error::Denied { .. } => error.clone(),
             _ => Error::Unavailable { message: format!("{EARLIER_WRITE_FAILED}: {message}") },
         };
         let (mut is_certain, mut tickets) = (true, Vec::new());

@@ -98,6 +98,7 @@ fn exit_of_backup(error: &cairn_backup::Error) -> Exit {
 fn exit_of_client(error: &Error) -> Exit {
     match error {
         Error::Invalid { .. } | Error::Rewind { .. } => Exit::Input,
+        Error::Unauthenticated { .. } | Error::Denied { .. } => Exit::Input,
         Error::Conflict { .. } | Error::Fenced { .. } | Error::TooMany { .. } | Error::Unsafe { .. } => Exit::Rejected,
         Error::Unavailable { .. }
         | Error::ReadOnly { .. }

@@ -31,7 +31,7 @@ fn refusals() -> Vec<Refusal> {
 
 #[test]
 fn every_reason_has_a_code_and_round_trips() {
-    assert_eq!(reasons().len(), 21, "20 and the unspecified one");
+    assert_eq!(reasons().len(), 23, "22 and the unspecified one");
     for reason in reasons() {
         assert_ne!(code_of(reason), Code::Ok, "{reason:?}");
         let failure = Failure::new(reason, format!("what {reason:?} says"));
@@ -54,6 +54,8 @@ fn codes_that_clients_rely_on_are_stable() {
         (Reason::Unknown, Code::Unknown),
         (Reason::Damaged, Code::DataLoss),
         (Reason::NotFound, Code::NotFound),
+        (Reason::Unauthenticated, Code::Unauthenticated),
+        (Reason::Denied, Code::PermissionDenied),
     ];
     for (reason, code) in table {
         assert_eq!(code_of(reason), code, "{reason:?}");

@@ -68,6 +68,8 @@ fn attempt_level_rejection_leaves_an_earlier_attempt_unknown() {
         (Reason::ReadOnly, true),
         (Reason::TooMany, true),
         (Reason::Invalid, true),
+        (Reason::Unauthenticated, true),
+        (Reason::Denied, true),
         (Reason::Fenced, false),
     ] {
         let failure = Failure::new(reason, "test");
