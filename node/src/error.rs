@@ -63,6 +63,9 @@ pub enum StartError {
     /// The WAL thread cannot be spawned.
     #[error("cannot start the WAL thread: {0}")]
     LogThread(io::Error),
+    /// The thread that reads certificate, access control and secret files cannot be spawned.
+    #[error("cannot start the thread that reads configuration files: {0}")]
+    ReloadThread(io::Error),
     /// The engine cannot be opened.
     #[error("cannot open the state store: {0}")]
     Engine(#[from] EngineError),

@@ -25,6 +25,7 @@ mod node;
 mod outcome;
 mod proposer;
 mod purge;
+mod reload;
 pub mod restore;
 mod rpc_error;
 mod server;

@@ -43,6 +43,7 @@ use crate::lifecycle::tasks::Background;
 use crate::memory::Budget;
 use crate::network::connector::{CONNECT_MAX, NetworkConnector};
 use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, TlsNetwork};
+use crate::reload::Reloader;
 use crate::server;
 use crate::service::BASES_MAX;
 use crate::settings::Settings;
@@ -305,6 +306,7 @@ async fn start(
     let metrics = Metrics::new(settings.cluster.shards);
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
     let Resources { stop, abort, .. } = &*resources;
+    let reloader = Reloader::new(&metrics, &resources);
 
     let peer_network = peer_network(&settings, &components);
     let ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;

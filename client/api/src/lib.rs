@@ -32,6 +32,7 @@ pub mod write;
 pub use cairn_machine::limits::{MESSAGE_BYTES_MAX, PIPELINE_MESSAGE_REQUESTS_MAX};
 pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
+pub use net::crypto::crypto_provider;
 pub use net::tcp::connect_tcp;
 pub use number::sequence_number;
 pub use offset::Offset;

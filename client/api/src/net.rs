@@ -1,4 +1,5 @@
 //! TCP connections and DNS caching, shared by clients and nodes.
 
+pub(crate) mod crypto;
 pub(crate) mod dns_cache;
 pub(crate) mod tcp;

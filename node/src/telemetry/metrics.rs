@@ -5,7 +5,9 @@
 
 use cairn_machine::ShardId;
 use prometheus::core::Collector;
-use prometheus::{Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder};
+use prometheus::{
+    Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+};
 use tokio::time::Instant;
 
 /// Histogram buckets for durations, in seconds.
@@ -21,6 +23,7 @@ pub(crate) struct Metrics {
     shards: Vec<ShardMetrics>,
     replication_lag: GaugeVec,
     requests: IntCounterVec,
+    config_file_invalid: IntGaugeVec,
     pub overloaded: IntCounter,
     pub forwarded: IntCounter,
     pub replayed_events: IntCounter,
@@ -75,7 +78,10 @@ impl Metrics {
             Opts::new("cairn_replication_lag_entries", "Entries that a follower is behind. Reported by the shard's leader.");
         let requests =
             Opts::new("cairn_grpc_requests_total", "Client RPCs by method and status code. A stream counts once, when it opens.");
+        let invalid =
+            Opts::new("cairn_config_file_invalid", "1 while a reloaded file is invalid and its old contents are in use.");
         Self {
+            config_file_invalid: node.register(IntGaugeVec::new(invalid, &["files"])),
             shards: (0..shards).map(of_shard).collect(),
             replication_lag: node.register(GaugeVec::new(lag, &["shard", "node"])),
             requests: node.register(IntCounterVec::new(requests, &["method", "code"])),
@@ -126,6 +132,11 @@ impl Metrics {
     pub(crate) fn replication_lag(&self, shard: ShardId, node_id: u64, entries: u64) {
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         self.replication_lag.with_label_values(&[shard.to_string(), node_id.to_string()]).set(entries as f64);
+    }
+
+    /// The gauge that says whether a group of reloaded files is invalid.
+    pub(crate) fn config_file_invalid(&self, files: &'static str) -> IntGauge {
+        self.config_file_invalid.with_label_values(&[files])
     }
 
     /// Records the free disk space.
@@ -229,6 +240,7 @@ mod tests {
     fn monitoring_page_lists_exactly_the_served_metrics() {
         let metrics = Metrics::new(1);
         metrics.replication_lag(ShardId(0), 2, 0);
+        metrics.config_file_invalid("tls").set(0);
         metrics.disk_free(0);
         metrics.request("Journal/Write", tonic::Code::Ok);
         let families = metrics.registry.gather();

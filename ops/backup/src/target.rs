@@ -97,7 +97,8 @@ impl Target {
             Self::Directory(path) => open_directory(path, options.create),
             Self::S3 { bucket, prefix } => {
                 // reqwest is built without a provider, and uses the process's default. It is an error only to install a second.
-                drop(rustls::crypto::ring::default_provider().install_default());
+                let provider = cairn_api::crypto_provider().map_err(|error| Error::InvalidTarget(error.to_string()))?;
+                drop(rustls::crypto::CryptoProvider::install_default(Arc::unwrap_or_clone(provider)));
                 let store = s3_builder(options)?.with_bucket_name(bucket).build();
                 let store = store.map_err(|error| Error::InvalidTarget(format!("check the AWS_* variables: {error}")))?;
                 Ok(Arc::new(PrefixStore::new(store, prefix.clone())))
