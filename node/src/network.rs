@@ -10,13 +10,14 @@ use tokio::net::{TcpListener, TcpSocket, lookup_host};
 mod acceptor;
 pub(crate) mod connector;
 mod in_process;
+mod peer_keys;
 mod security;
 mod tls;
 
 pub(crate) use acceptor::{Acceptor, AcceptorSettings, Connection};
 pub use in_process::DuplexNetwork;
 pub(crate) use security::ConnectionSecurity;
-pub(crate) use tls::TlsNetwork;
+pub(crate) use tls::{CurrentPeerTls, PeerTls, TlsNetwork};
 
 /// The listen backlog, capped by the OS. After a failover all clients connect together, and one that finds the backlog full
 /// retries only after 1 s.

@@ -42,7 +42,7 @@ use crate::lifecycle::startup;
 use crate::lifecycle::tasks::Background;
 use crate::memory::Budget;
 use crate::network::connector::{CONNECT_MAX, NetworkConnector};
-use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, TlsNetwork};
+use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, PeerTls, TlsNetwork};
 use crate::reload::Reloader;
 use crate::server;
 use crate::service::BASES_MAX;
@@ -308,7 +308,11 @@ async fn start(
     let Resources { stop, abort, .. } = &*resources;
     let reloader = Reloader::new(&metrics, &resources);
 
-    let peer_network = peer_network(&settings, &components);
+    let peer_tls = PeerTls::start(&settings, &reloader).await?;
+    let peer_network: Arc<dyn Network> = match peer_tls.clone() {
+        Some(current) => Arc::new(TlsNetwork::new(Arc::clone(&components.network), current)),
+        None => Arc::clone(&components.network),
+    };
     let ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;
     let addresses = ports.addresses();
     if let Some(http) = ports.http {
@@ -376,6 +380,7 @@ async fn start(
         own: groups.card().node.clone(),
         groups: Arc::clone(&groups),
         peers: Arc::clone(&peers),
+        peer_tls,
         metrics: metrics.clone(),
         disk,
         readiness: readiness.clone(),
@@ -438,15 +443,6 @@ async fn open_data_dir(
     }
     let birth_id = uuid::Builder::from_random_bytes(rand::Rng::random(random)).into_uuid();
     Ok(identity::create(&*components.fs, dir, settings, birth_id).await?)
-}
-
-/// The network for peer traffic, wrapped in TLS if a cluster secret is set.
-fn peer_network(settings: &Settings, components: &Components) -> Arc<dyn Network> {
-    let (network, cluster) = (Arc::clone(&components.network), &settings.cluster);
-    if cluster.secret.is_empty() {
-        return network;
-    }
-    Arc::new(TlsNetwork::new(network, cluster.secret.reveal(), cluster.secret_accepted.reveal()))
 }
 
 /// The listeners. They are bound before storage is opened, so that a port conflict fails fast.

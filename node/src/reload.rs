@@ -21,6 +21,7 @@ use tokio::sync::{OnceCell, watch};
 
 use crate::error::StartError;
 use crate::lifecycle::shutdown::Resources;
+use crate::network::PeerTls;
 use crate::settings::{Problem, Settings};
 use crate::telemetry::metrics::Metrics;
 
@@ -59,6 +60,7 @@ impl Settings {
     #[must_use]
     pub fn check_files(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
+        problems.extend(PeerTls::check_file(self));
         problems
     }
 }

@@ -18,6 +18,7 @@ mod secret;
 mod validate;
 
 pub use auth::AuthSettings;
+pub(crate) use secret::SECRET_CHARACTERS_MIN;
 pub use secret::Secret;
 pub use validate::Problem;
 pub(crate) use validate::is_loopback;

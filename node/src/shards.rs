@@ -24,6 +24,7 @@ use crate::clock::Clock;
 use crate::forwarding::{Channels, Relay, Routing};
 use crate::health::disk_space::DiskState;
 use crate::memory::Budget;
+use crate::network::CurrentPeerTls;
 use crate::proposer::Proposer;
 use crate::purge::Purges;
 use crate::rpc_error::{self, RETRY_LATER};
@@ -80,6 +81,8 @@ pub(crate) struct Core {
     /// This node with its currently configured addresses.
     pub own: NodeInfo,
     pub peers: Arc<Peers>,
+    /// `None` without a cluster secret.
+    pub peer_tls: Option<CurrentPeerTls>,
     pub forwarding: Arc<Channels>,
     pub groups: Arc<Groups>,
     pub shards: Vec<Shard>,

@@ -6,102 +6,135 @@
 //! Invariants
 //! - No data from an unauthenticated peer reaches the server, and such a peer learns only the public key. That key allows offline
 //!   guessing, so the secret must be random.
-//! - During secret rotation, the keys of both secrets are accepted.
+//! - During secret rotation, the keys of all listed secrets are accepted. Dropping a secret closes the connections whose other
+//!   end authenticated with it.
 
 use std::io;
-use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
 use cairn_raft::LogThrottle;
-use ring::pbkdf2;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::server::TlsStream;
-use tokio_rustls::{Accept, TlsAcceptor, TlsConnector};
+use tokio::sync::watch;
+use tokio_rustls::{Accept, TlsAcceptor, TlsConnector, TlsStream};
 
+use super::peer_keys::{derive_key, fingerprint, secrets_in};
 use super::{Io, Listener, Network};
+use crate::error::StartError;
+use crate::reload::{self, File, Reloader, Source};
+use crate::settings::{Problem, Settings};
 
-/// PBKDF2 iterations, to slow down guessing of a weak secret. They take about 50 ms, once per start.
-const ROUNDS: NonZeroU32 = NonZeroU32::new(100_000).expect("not zero");
-const SALT: &[u8] = b"cairn peers, version 1";
-/// The PKCS #8 prefix of a 32-byte Ed25519 private key (RFC 8410, section 7).
-const KEY_HEADER: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 /// Placeholder server name. Peers are authenticated by key.
 const NAME: &str = "cairn";
+
+/// The TLS configuration for a list of secrets.
+pub(crate) struct PeerTls {
+    known: Arc<KnownKeys>,
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
+}
+
+/// The configuration in use, which follows `auth.cluster_secret_file`.
+pub(crate) type CurrentPeerTls = watch::Receiver<Arc<PeerTls>>;
+
+impl PeerTls {
+    /// The configuration for a node's settings, or `None` if it has no secret.
+    pub(crate) async fn start(settings: &Settings, reloader: &Reloader<'_>) -> Result<Option<CurrentPeerTls>, StartError> {
+        if let Some(source) = secret_file(settings) {
+            return Ok(Some(reloader.watch("cluster_secret", vec![source], Self::parse).await?));
+        }
+        let (secret, accepted) = (settings.cluster.secret.reveal(), settings.cluster.secret_accepted.reveal());
+        if secret.is_empty() {
+            return Ok(None);
+        }
+        let tls = Self::new(secret, (!accepted.is_empty()).then_some(accepted).as_slice()).map_err(|error| {
+            let problem = Problem { key: "cluster.secret".to_owned(), beside: None, reason: error.to_string() };
+            StartError::Settings { problems: vec![problem] }
+        })?;
+        Ok(Some(watch::channel(Arc::new(tls)).1))
+    }
+
+    /// The problem with `auth.cluster_secret_file`, if any.
+    pub(crate) fn check_file(settings: &Settings) -> Option<Problem> {
+        reload::load(&[secret_file(settings)?], Self::parse).err()
+    }
+
+    fn parse(files: &[File]) -> Result<Self, Problem> {
+        let secrets = secrets_in(&files[0])?;
+        Self::new(secrets[0], &secrets[1..]).map_err(|error| files[0].invalid(error))
+    }
+
+    /// Authenticates with `secret`. Accepts peers that use it or one of `accepted`.
+    fn new(secret: &str, accepted: &[&str]) -> Result<Self, Error> {
+        let provider = cairn_api::crypto_provider()?;
+        let own = Arc::new(derive_key(secret, &provider)?);
+        let mut keys = own.cert.clone();
+        for secret in accepted {
+            keys.extend(derive_key(secret, &provider)?.cert);
+        }
+        let known = Arc::new(KnownKeys { keys, provider: Arc::clone(&provider) });
+        let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
+        let server = server.with_client_cert_verifier(Arc::clone(&known) as _);
+        let mut server = server.with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
+        // Connections are long-lived, so session resumption is not needed.
+        server.send_tls13_tickets = 0;
+        let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
+        let client = client.dangerous().with_custom_certificate_verifier(Arc::clone(&known) as _);
+        let mut client = client.with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
+        client.resumption = Resumption::disabled();
+        Ok(Self { known, acceptor: TlsAcceptor::from(Arc::new(server)), connector: TlsConnector::from(Arc::new(client)) })
+    }
+
+    /// The fingerprints of the accepted secrets, starting with the one in use.
+    pub(crate) fn fingerprints(&self) -> Vec<String> {
+        self.known.keys.iter().map(fingerprint).collect()
+    }
+}
+
+fn secret_file(settings: &Settings) -> Option<Source> {
+    Some(("auth.cluster_secret_file", settings.auth.cluster_secret_file.clone()?))
+}
 
 /// Wraps a network in mutual TLS.
 pub(crate) struct TlsNetwork {
     inner: Arc<dyn Network>,
-    acceptor: TlsAcceptor,
-    connector: TlsConnector,
+    current: CurrentPeerTls,
     /// Separate throttles for inbound and outbound failures, so that neither hides the other.
     inbound_log: Arc<LogThrottle>,
     outbound_log: LogThrottle,
 }
 
 impl TlsNetwork {
-    /// Authenticates with `secret`. Accepts peers that use `secret` or, if it is not empty, `accepted`.
-    pub(crate) fn new(inner: Arc<dyn Network>, secret: &str, accepted: &str) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let own = Arc::new(derive_key(secret));
-        let mut known = vec![own.cert[0].clone()];
-        if !accepted.is_empty() {
-            known.push(derive_key(accepted).cert[0].clone());
-        }
-        let known = Arc::new(KnownKeys { keys: known, provider: Arc::clone(&provider) });
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
-        let server = server.expect("the provider has TLS 1.3").with_client_cert_verifier(Arc::clone(&known) as _);
-        let mut server = server.with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
-        // Connections are long-lived, so session resumption is not needed.
-        server.send_tls13_tickets = 0;
-        let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let client = client.expect("the provider has TLS 1.3").dangerous().with_custom_certificate_verifier(known);
-        let mut client = client.with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
-        client.resumption = Resumption::disabled();
-        Self {
-            inner,
-            acceptor: TlsAcceptor::from(Arc::new(server)),
-            connector: TlsConnector::from(Arc::new(client)),
-            inbound_log: Arc::default(),
-            outbound_log: LogThrottle::default(),
-        }
+    pub(crate) fn new(inner: Arc<dyn Network>, current: CurrentPeerTls) -> Self {
+        Self { inner, current, inbound_log: Arc::default(), outbound_log: LogThrottle::default() }
     }
-}
-
-/// Derives the key pair from a secret.
-fn derive_key(secret: &str) -> CertifiedKey {
-    let mut key = [0; KEY_HEADER.len() + 32];
-    let (header, seed) = key.split_at_mut(KEY_HEADER.len());
-    header.copy_from_slice(&KEY_HEADER);
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, SALT, secret.as_bytes(), seed);
-    let key = rustls::crypto::ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&key[..])).expect("32 bytes are a key");
-    let public = key.public_key().expect("an Ed25519 key has a public key");
-    CertifiedKey::new(vec![CertificateDer::from(public.as_ref().to_vec())], key)
 }
 
 #[async_trait]
 impl Network for TlsNetwork {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         let inner = self.inner.listen(address).await?;
-        Ok(Box::new(TlsListener { inner, acceptor: self.acceptor.clone(), inbound_log: Arc::clone(&self.inbound_log) }))
+        Ok(Box::new(TlsListener { inner, current: self.current.clone(), inbound_log: Arc::clone(&self.inbound_log) }))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
         let io = self.inner.connect(address).await?;
         let name = ServerName::try_from(NAME).expect("valid server name");
-        match self.connector.connect(name, io).await {
-            Ok(tls) => Ok(Box::new(tls)),
+        let handshake = self.current.borrow().connector.connect(name, io);
+        match handshake.await {
+            Ok(stream) => Ok(Box::new(PeerStream::open(stream.into(), self.current.clone()))),
             // Other error kinds are connection failures.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 if self.outbound_log.is_due() {
@@ -119,7 +152,7 @@ impl Network for TlsNetwork {
 
 struct TlsListener {
     inner: Box<dyn Listener>,
-    acceptor: TlsAcceptor,
+    current: CurrentPeerTls,
     inbound_log: Arc<LogThrottle>,
 }
 
@@ -131,20 +164,46 @@ impl Listener for TlsListener {
 
     async fn accept(&mut self) -> io::Result<Io> {
         let io = self.inner.accept().await?;
-        Ok(Box::new(Accepted::Handshaking { handshake: self.acceptor.accept(io), inbound_log: Arc::clone(&self.inbound_log) }))
+        let handshake = self.current.borrow().acceptor.accept(io);
+        Ok(Box::new(PeerStream::Accepting {
+            handshake,
+            current: self.current.clone(),
+            inbound_log: Arc::clone(&self.inbound_log),
+        }))
     }
 }
 
-/// An accepted connection. Reads and writes drive its TLS handshake, so the accept loop does not wait for it.
-enum Accepted {
-    Handshaking { handshake: Accept<Io>, inbound_log: Arc<LogThrottle> },
-    Open(TlsStream<Io>),
-    Refused,
+/// A connection to or from a peer.
+enum PeerStream {
+    /// Reads and writes drive the handshake, so the accept loop does not wait for it.
+    Accepting {
+        handshake: Accept<Io>,
+        current: CurrentPeerTls,
+        inbound_log: Arc<LogThrottle>,
+    },
+    /// `revoked` resolves once the peer's key is no longer accepted.
+    Open {
+        stream: TlsStream<Io>,
+        revoked: BoxFuture<'static, ()>,
+    },
+    Closed,
 }
 
-impl Accepted {
+impl PeerStream {
+    fn open(stream: TlsStream<Io>, mut current: CurrentPeerTls) -> Self {
+        let Some([key]) = stream.get_ref().1.peer_certificates() else { return Self::Closed };
+        let key = key.clone();
+        let revoked = async move {
+            // Without a sender, the secrets never change.
+            if current.wait_for(|tls| tls.known.check(&key).is_err()).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        Self::Open { stream, revoked: revoked.boxed() }
+    }
+
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut TlsStream<Io>>>> {
-        if let Self::Handshaking { handshake, inbound_log } = self {
+        if let Self::Accepting { handshake, current, inbound_log } = self {
             let result = ready!(Pin::new(handshake).poll(cx));
             let result = result.inspect_err(|error| {
                 if error.kind() == io::ErrorKind::InvalidData && inbound_log.is_due() {
@@ -152,27 +211,34 @@ impl Accepted {
                 }
             });
             match result {
-                Ok(stream) => *self = Self::Open(stream),
+                Ok(stream) => *self = Self::open(stream.into(), current.clone()),
                 Err(error) => {
-                    *self = Self::Refused;
+                    *self = Self::Closed;
                     return Poll::Ready(Err(error));
                 }
             }
         }
+        // Checked before every read, so that a peer cannot stay connected by never pausing.
+        if let Self::Open { revoked, .. } = self
+            && revoked.poll_unpin(cx).is_ready()
+        {
+            *self = Self::Closed;
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's cluster secret was dropped")));
+        }
         match self {
-            Self::Open(stream) => Poll::Ready(Ok(Pin::new(stream))),
-            Self::Handshaking { .. } | Self::Refused => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+            Self::Open { stream, .. } => Poll::Ready(Ok(Pin::new(stream))),
+            Self::Accepting { .. } | Self::Closed => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for PeerStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_open(cx))?.poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for PeerStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?.poll_write(cx, bytes)
     }
@@ -287,10 +353,18 @@ mod tests {
     const OLD: &str = "the secret until today";
     const NEW: &str = "the secret from today on";
 
+    fn config((own, accepted): (&str, &str)) -> Arc<PeerTls> {
+        Arc::new(PeerTls::new(own, (!accepted.is_empty()).then_some(accepted).as_slice()).expect("a provider"))
+    }
+
+    fn fixed(inner: &DuplexNetwork, secrets: (&str, &str)) -> TlsNetwork {
+        TlsNetwork::new(Arc::new(inner.clone()), watch::channel(config(secrets)).1)
+    }
+
     /// Whether one byte and its response get through between a client and a server with these secrets.
     async fn can_exchange(caller: (&str, &str), called: (&str, &str)) -> bool {
         let inner = DuplexNetwork::new();
-        let tls = |(own, accepted): (&str, &str)| TlsNetwork::new(Arc::new(inner.clone()), own, accepted);
+        let tls = |secrets| fixed(&inner, secrets);
         let mut listener = tls(called).listen("a:1").await.expect("listens");
         let response = async {
             let mut io = listener.accept().await?;
@@ -327,7 +401,7 @@ mod tests {
     #[tokio::test]
     async fn plaintext_client_receives_at_most_a_tls_alert() {
         let inner = DuplexNetwork::new();
-        let mut listener = TlsNetwork::new(Arc::new(inner.clone()), NEW, "").listen("a:1").await.expect("listens");
+        let mut listener = fixed(&inner, (NEW, "")).listen("a:1").await.expect("listens");
         let mut plaintext = inner.connect("a:1").await.expect("connects");
         let mut accepted = listener.accept().await.expect("accepts");
         plaintext.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("writes");
@@ -339,11 +413,38 @@ mod tests {
         assert!(received.first().is_none_or(|kind| *kind == 21) && received.len() < 10, "{received:?}");
     }
 
-    /// Nodes of different versions must authenticate each other, so key derivation must never change.
-    #[test]
-    fn key_derivation_is_stable() {
-        let key = derive_key(NEW).cert[0].clone();
-        let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "302a300506032b6570032100d0b291d6ed9ea606748164316fe3c7bf2d88ccb331886fd150c80b063160588b");
+    /// The client's and the server's end of a new connection.
+    async fn connected(caller: &TlsNetwork, called: &TlsNetwork, address: &str) -> (Io, Io) {
+        let mut listener = called.listen(address).await.expect("listens");
+        let accept = async {
+            let mut io = listener.accept().await.expect("accepts");
+            io.flush().await.expect("completes the handshake");
+            io
+        };
+        tokio::join!(caller.connect(address).map(|io| io.expect("connects")), accept)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dropping_a_secret_closes_only_the_connections_that_it_authenticated() {
+        let inner = DuplexNetwork::new();
+        let (secrets, current) = watch::channel(config((NEW, OLD)));
+        let node = TlsNetwork::new(Arc::new(inner.clone()), current);
+        let (stale, rotated) = (fixed(&inner, (OLD, NEW)), fixed(&inner, (NEW, OLD)));
+        let (mut stale_caller, mut inbound) = connected(&stale, &node, "a:1").await;
+        let (mut outbound, _stale_server) = connected(&node, &stale, "a:2").await;
+        let (mut rotated_caller, mut kept) = connected(&rotated, &node, "a:3").await;
+        let idle = tokio::spawn(async move { outbound.read_u8().await });
+        tokio::task::yield_now().await;
+        for caller in [&mut stale_caller, &mut rotated_caller] {
+            caller.write_u8(7).await.expect("writes");
+            caller.flush().await.expect("flushes");
+        }
+
+        secrets.send_replace(config((NEW, "")));
+        let idle = tokio::time::timeout(std::time::Duration::from_secs(60), idle).await.expect("an idle reader is woken");
+        for read in [idle.expect("no panic"), inbound.read_u8().await] {
+            assert_eq!(read.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionAborted));
+        }
+        assert_eq!(kept.read_u8().await.expect("stays open"), 7);
     }
 }

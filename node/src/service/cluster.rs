@@ -108,6 +108,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
         uptime_seconds: core.started.elapsed().as_secs(),
         cpu_micros: usage.cpu_micros,
         memory_bytes: usage.memory_bytes,
+        secret_fingerprints: core.peer_tls.as_ref().map(|tls| tls.borrow().fingerprints()).unwrap_or_default(),
         open_to_anyone: false,
         policy_hash: String::new(),
     }

@@ -9,6 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
 
+/// A shorter secret can be guessed.
+pub(crate) const SECRET_CHARACTERS_MIN: usize = 16;
 /// Printed in place of a secret. It is too short to pass validation as one.
 const HIDDEN: &str = "(hidden)";
 

@@ -8,10 +8,8 @@ use cairn_machine::limits::SHARDS_MAX;
 use cairn_storage::log::{SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX};
 use tokio::sync::Semaphore;
 
-use super::Settings;
+use super::{SECRET_CHARACTERS_MIN, Settings};
 
-/// A shorter secret can be guessed.
-const SECRET_CHARACTERS_MIN: usize = 16;
 /// 1.5 times the space that a compaction leaves free.
 const RESERVE_BYTES_MIN: u64 = 96 * 1024 * 1024;
 
@@ -91,6 +89,12 @@ impl Settings {
             cluster.secret_accepted.is_empty() || !cluster.secret.is_empty(),
             "cluster.secret_accepted",
             "requires cluster.secret to be set",
+        );
+        // A secret in the settings could not be dropped without a restart.
+        problems.require(
+            self.auth.cluster_secret_file.is_none() || cluster.secret.is_empty(),
+            "cluster.secret",
+            "cannot be set with auth.cluster_secret_file: move the secret into that file",
         );
         if cluster.join {
             problems.require(cluster.founders.is_empty(), "cluster.founders", "must be empty for a node that joins");
@@ -181,10 +185,14 @@ impl Settings {
             ),
         );
         problems.require(
-            self.insecure || !self.cluster.secret.is_empty() || is_loopback(&self.listen.peer),
+            self.insecure
+                || !self.cluster.secret.is_empty()
+                || self.auth.cluster_secret_file.is_some()
+                || is_loopback(&self.listen.peer),
             "listen.peer",
             format_args!(
-                "{} can be reached from other machines: set cluster.secret on every node, listen on loopback, or set insecure",
+                "{} can be reached from other machines: set cluster.secret or auth.cluster_secret_file on every node, \
+                 listen on loopback, or set insecure",
                 self.listen.peer
             ),
         );
@@ -477,7 +485,11 @@ mod tests {
             settings.insecure = true;
             assert_eq!(settings.validate(), vec![], "{address}");
             settings.insecure = false;
+            settings.auth.cluster_secret_file = Some("secrets".into());
+            assert_eq!(settings.validate(), vec![], "{address}");
             settings.cluster.secret = "known to the nodes alone".into();
+            assert_eq!(settings.validate()[0].key, "cluster.secret", "only one of the two");
+            settings.auth.cluster_secret_file = None;
             assert_eq!(settings.validate(), vec![], "{address}");
         }
         for address in ["127.0.0.1:1", "[::1]:1", "localhost:1"] {

@@ -191,6 +191,11 @@ pub fn run(command: &ConfigCommand, output: Format) -> anyhow::Result<()> {
     match command {
         ConfigCommand::Check(arguments) => {
             let loaded = arguments.load()?;
+            let in_files = loaded.settings.check_files();
+            if !in_files.is_empty() {
+                let problems: Vec<_> = in_files.iter().map(|problem| loaded.problem(&problem.key, &problem.reason)).collect();
+                return Err(invalid_settings(&problems));
+            }
             for warning in &loaded.warnings {
                 eprint_line(format_args!("cairn: warning: {warning}"));
             }

@@ -1,6 +1,7 @@
 //! `cairn cluster status`: queries every node, so that disagreements between nodes are visible. A node that does not respond at
 //! its advertised address is queried through an endpoint.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ struct NodeView {
     uptime_seconds: u64,
     memory_bytes: u64,
     cpu_micros: u64,
+    /// The accepted cluster secrets, starting with the one in use.
+    secret_fingerprints: Vec<String>,
     disk_free_bytes: u64,
     read_only: bool,
 }
@@ -174,9 +177,29 @@ impl ClusterView {
                 options.output.rows(&self.nodes)?;
                 line(format_args!(""))?;
                 options.output.rows(&self.shards)?;
+                if let Some(secrets) = self.secrets() {
+                    line(format_args!("\n{secrets}"))?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Which nodes have which cluster secrets, one line per combination. `None` if no node reports any.
+    fn secrets(&self) -> Option<String> {
+        let mut nodes_of = BTreeMap::<_, Vec<_>>::new();
+        for node in &self.nodes {
+            nodes_of.entry(&node.secret_fingerprints[..]).or_default().push(node.node_id.to_string());
+        }
+        let lines = nodes_of.iter().map(|(fingerprints, nodes)| {
+            let secrets = match fingerprints {
+                [] => "not reported".to_owned(),
+                [used] => format!("uses {used}"),
+                [used, others @ ..] => format!("uses {used}, also accepts {}", others.join(", ")),
+            };
+            format!("cluster secret of node {}: {secrets}", nodes.join(","))
+        });
+        nodes_of.keys().any(|fingerprints| !fingerprints.is_empty()).then(|| lines.collect::<Vec<_>>().join("\n"))
     }
 
     fn verdict(&self, check: bool) -> anyhow::Result<()> {
@@ -380,6 +403,7 @@ fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
         uptime_seconds: status.uptime_seconds,
         memory_bytes: status.memory_bytes,
         cpu_micros: status.cpu_micros,
+        secret_fingerprints: status.secret_fingerprints,
         disk_free_bytes: status.disk_free_bytes,
         read_only: status.read_only,
     }
