@@ -31,4 +31,5 @@ jvm-manual:
 # Run the checks that are too slow for `check`.
 slow: compat (fuzz "60")
     cargo simulate run --seeds 200
+    cargo simulate run --seeds 50 --backup
     cargo simulate harness

@@ -1,5 +1,6 @@
 //! Checkers: invariants while a run is in progress, and properties of its history afterwards.
 
+pub(crate) mod backup;
 pub(crate) mod final_reads;
 pub(crate) mod history;
 pub(crate) mod index;

@@ -99,6 +99,9 @@ pub(crate) struct DeterminismArguments {
     /// Number of short warm-up runs in the reused process. Each takes about one second.
     #[arg(long, default_value_t = 32)]
     behind: u64,
+    /// Also runs a continuous backup in each seed.
+    #[arg(long)]
+    backup: bool,
     /// Only prints the traces, after the warm-up runs.
     #[arg(long, hide = true)]
     print: bool,
@@ -251,7 +254,7 @@ impl Batch {
 fn replay(arguments: &ReplayArguments) -> anyhow::Result<bool> {
     let detail = if arguments.trace { Detail::TracePrinted } else { Detail::Lines };
     let job = Job { seed: arguments.seed, shape: arguments.shape.clone() };
-    let report = cairn_simulation::run(job.plan()?, detail)?;
+    let report = job.run(detail)?;
     // Write the file before printing, in case standard output is closed. Report its error last, so that a bad path does not hide
     // the result.
     let written = arguments.history.as_ref().map_or(Ok(()), |file| {

@@ -10,6 +10,7 @@
 //! - Without a bug, nothing here takes part in a run.
 //! - Wrappers draw nothing from the simulation's RNG, so a seed's faults and workload stay the same.
 
+mod backup;
 mod client;
 mod engine;
 mod files;
@@ -23,9 +24,10 @@ mod wire;
 
 use std::sync::Arc;
 
-use cairn_node::{Components, LimitSettings, Settings, WrapRelay};
+use cairn_node::{Components, LimitSettings, Settings, WrapBackupReplica, WrapRelay};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use backup::rules_of_restore;
 pub(crate) use client::{freshness, reported_outcome, shows};
 pub(crate) use wire::connect as connect_over_bad_wire;
 
@@ -216,6 +218,14 @@ bugs! {
         "A leader proposes commands that were forwarded to it in an earlier term.",
     HighestNotFlushed "highest-not-flushed" ["F3"]
         "A relay reads the highest sequence number without waiting for the writes that it has forwarded.",
+    MarkNotPaused "mark-not-paused" ["B2"]
+        "A restore point is a sample of applied indexes, without a pause or a second round.",
+    MarkLeaderUnconfirmed "mark-leader-unconfirmed" ["B2"]
+        "A leader vouches for a restore point without confirming its leadership with a quorum.",
+    BackupReadsUncommitted "backup-reads-uncommitted" ["B1"]
+        "A backup is given entries that are not committed.",
+    RestoreDoesNotFence "restore-does-not-fence" ["B4"]
+        "A restore does not claim the journals.",
 }
 
 impl Bug {
@@ -223,6 +233,12 @@ impl Bug {
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|bug| bug.name() == name)
+    }
+
+    /// Whether only a backup shows the bug. A run with such a bug always [has one](crate::run_with_backup).
+    #[must_use]
+    pub fn needs_backup(self) -> bool {
+        ["B1", "B2", "B3", "B4"].into_iter().any(|property| self.is_caught_by(property))
     }
 }
 
@@ -250,6 +266,12 @@ impl BugInjector {
     pub(crate) fn wrap_relay(&self) -> WrapRelay {
         let bug = self.bug;
         Arc::new(move |real| relay::wrap(bug, real))
+    }
+
+    /// Wraps the shards of a node for backups.
+    pub(crate) fn wrap_backup(&self) -> WrapBackupReplica {
+        let bug = self.bug;
+        Arc::new(move |real| backup::wrap(bug, real))
     }
 
     /// Wraps the component that the bug affects, and leaves the others unchanged.
@@ -293,6 +315,20 @@ mod tests {
         assert!(Bug::WriteSplit.is_caught_by("J2") && !Bug::WriteSplit.is_caught_by("R18"));
         assert!(Bug::PaceStops.is_caught_by("L1") && !Bug::PaceStops.is_caught_by("J1"));
         assert!(Bug::ALL.iter().all(|bug| !bug.is_caught_by("panic") && !bug.is_caught_by("H1")));
+    }
+
+    #[test]
+    fn short_backup_passes_and_its_bugs_are_caught() {
+        let violation = |seed, bug| {
+            let plan = Plan { bug, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::draw(seed) };
+            crate::run_with_backup(plan, Detail::Lines).expect("runs are deterministic").violation
+        };
+        assert_eq!(violation(1, None), None);
+        // The fourth needs a deposed leader, and is left to the harness.
+        for bug in [Bug::MarkNotPaused, Bug::BackupReadsUncommitted, Bug::RestoreDoesNotFence] {
+            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|broken| bug.is_caught_by(broken.property));
+            assert!((1..=10).any(is_caught), "{}", bug.name());
+        }
     }
 
     #[test]

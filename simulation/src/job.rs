@@ -1,7 +1,7 @@
 //! A job identifies one run: on the command line, in messages to workers, and in the failures file.
 
 use anyhow::Context as _;
-use cairn_simulation::{Bug, Plan, scenarios};
+use cairn_simulation::{Bug, Detail, Plan, Report, scenarios};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,10 @@ pub(crate) struct Shape {
     #[arg(long, value_parser = PossibleValuesParser::new(scenarios::ALL.iter().map(|scenario| scenario.name)))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
+    /// Also run a continuous backup, and restore it
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backup: bool,
     /// Inject this bug
     #[arg(long, hide = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,12 +59,18 @@ impl Job {
         }
     }
 
+    pub(crate) fn run(&self, detail: Detail) -> anyhow::Result<Report> {
+        let run = if self.shape.backup { cairn_simulation::run_with_backup } else { cairn_simulation::run };
+        Ok(run(self.plan()?, detail)?)
+    }
+
     /// The command that reproduces this run.
     pub(crate) fn replay_command(&self) -> String {
         let nodes = self.shape.nodes.map_or_else(String::new, |nodes| format!(" --nodes {nodes}"));
         let scenario = self.shape.scenario.as_ref().map_or_else(String::new, |name| format!(" --scenario {name}"));
         let bug = self.shape.bug.as_ref().map_or_else(String::new, |name| format!(" --bug {name}"));
-        format!("cargo simulate replay --seed {}{nodes}{scenario}{bug}", self.seed)
+        let backup = if self.shape.backup { " --backup" } else { "" };
+        format!("cargo simulate replay --seed {}{nodes}{scenario}{backup}{bug}", self.seed)
     }
 }
 
@@ -70,7 +80,8 @@ mod tests {
 
     #[test]
     fn job_round_trips_and_its_options_are_optional() {
-        let job = Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), bug: None } };
+        let job =
+            Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), backup: true, bug: None } };
         let line = serde_json::to_string(&job).expect("serializes");
         assert_eq!(serde_json::from_str::<Job>(&line).expect("reads"), job);
         assert_eq!(serde_json::from_str::<Job>(r#"{"seed":7}"#).expect("reads"), Job { seed: 7, shape: Shape::default() });
@@ -78,8 +89,9 @@ mod tests {
 
     #[test]
     fn replay_command_includes_every_option() {
-        let job = Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), bug: None } };
-        assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --nodes 5 --scenario all-down");
+        let job =
+            Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), backup: true, bug: None } };
+        assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --nodes 5 --scenario all-down --backup");
     }
 
     #[test]
@@ -88,8 +100,8 @@ mod tests {
         let unknown = plan(Shape { scenario: Some("none".to_owned()), ..Shape::default() }).expect_err("is unknown");
         assert!(unknown.contains("leader-isolated"), "{unknown}");
         assert!(plan(Shape { nodes: Some(4), ..Shape::default() }).is_err());
-        let other =
-            plan(Shape { nodes: Some(3), scenario: Some("one-follower".to_owned()), bug: None }).expect_err("are too few");
+        let other = plan(Shape { nodes: Some(3), scenario: Some("one-follower".to_owned()), backup: true, bug: None })
+            .expect_err("are too few");
         assert!(other.contains("need 5 nodes"), "{other}");
         assert!(plan(Shape { bug: Some("none".to_owned()), ..Shape::default() }).is_err());
     }

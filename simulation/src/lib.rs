@@ -18,6 +18,7 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("the simulation requires Linux, where it intercepts the `getrandom` and `clock_gettime` calls of libraries");
 
+mod backup;
 mod blocking;
 mod check;
 mod clock;
@@ -61,7 +62,7 @@ pub use simulation::Simulation;
 pub use summary::{Broken, Summary};
 pub use trace::{Chronicled, Detail, Line};
 pub use workload::payload::Stamp;
-pub use world::{Report, Violation, run};
+pub use world::{Report, Violation, run, run_with_backup};
 
 // Names from 0.1.0, kept as aliases.
 pub use self::SimRng as Dice;

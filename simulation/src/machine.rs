@@ -204,7 +204,7 @@ impl Machine {
         let stop_max = Duration::from_millis(settings.shutdown_deadline_ms) + STOP_OVERDUE_MAX;
         let started = match &self.inner.injector {
             None => Node::start(settings, components).await,
-            Some(injector) => Node::start_with_relay(settings, components, injector.wrap_relay()).await,
+            Some(injector) => Node::start_wrapped(settings, components, injector.wrap_relay(), injector.wrap_backup()).await,
         };
         let ended = match started {
             Err(error) => ExitReason::NotStarted(error.to_string()),
@@ -297,7 +297,7 @@ impl EngineFactory for Backend {
 }
 
 /// Reports zero resource usage.
-struct NoProcess;
+pub(crate) struct NoProcess;
 
 impl cairn_node::Process for NoProcess {
     fn usage(&self) -> cairn_node::Usage {

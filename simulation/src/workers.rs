@@ -73,7 +73,7 @@ pub(crate) fn run_all(jobs: impl Iterator<Item = Job> + Send, on_result: impl Fn
 pub(crate) fn serve() -> anyhow::Result<()> {
     for line in std::io::stdin().lines() {
         let job: Job = serde_json::from_str(&line.context("read a job")?).context("parse a job")?;
-        let summary = Summary::of(&cairn_simulation::run(job.plan()?, Detail::LinesPrinted)?);
+        let summary = Summary::of(&job.run(Detail::LinesPrinted)?);
         println!("{}", serde_json::to_string(&summary).context("serialize a summary")?);
     }
     Ok(())

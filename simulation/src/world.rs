@@ -3,6 +3,7 @@
 //! Time advances in ticks. Between ticks only fjall's background compaction runs, and the simulator acts from outside the hosts:
 //! it kills nodes, cuts power and links, corrupts disks, and samples every node.
 
+mod backup;
 mod corrupt_wal;
 mod exit_check;
 mod faults;
@@ -32,6 +33,7 @@ use futures::future::OptionFuture;
 use tokio::sync::oneshot;
 use turmoil::Sim;
 
+use crate::backup::Backup;
 use crate::check::final_reads;
 use crate::check::invariants::{InvariantChecker, Seen};
 use crate::entropy::{self, Hold, NotDeterministic};
@@ -39,6 +41,7 @@ use crate::fault::{NEARLY_FULL_BYTES, SEGMENT_BYTES};
 use crate::faults::partition::Links;
 use crate::fjall::FjallFiles;
 use crate::history::{History, Operation};
+use crate::injected_bugs::Bug;
 use crate::machine::{Backend, Machine, client_address, peer_address};
 use crate::panics;
 use crate::plan::Plan;
@@ -94,7 +97,7 @@ pub struct Report {
 pub struct Violation {
     /// The property's name:
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
-    ///   (liveness), or H1 (a vacuous run).
+    ///   (liveness), B1 to B4 (backups), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows` or `freshness`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.
@@ -117,7 +120,16 @@ static RUN_LOCK: Mutex<()> = Mutex::new(());
 /// # Panics
 /// If the thread cannot be spawned, or a tick never ends.
 pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
-    run_with(plan, detail, UserTest::default())
+    let backup = plan.bug.is_some_and(Bug::needs_backup);
+    run_with(plan, detail, UserTest { backup, ..UserTest::default() })
+}
+
+/// Like [`run`], with a continuous backup that is restored and checked at the end.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_with_backup(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
+    run_with(plan, detail, UserTest { backup: true, ..UserTest::default() })
 }
 
 /// Like [`run`], with the user's closures, if any, instead of the built-in workload.
@@ -145,7 +157,11 @@ fn run_here(plan: Plan, detail: Detail, mut user_clients: UserTest, heartbeat: H
     let mut report = chronicle.record(|| {
         let hold = Hold::take(plan.seed);
         entropy::align_task_ids();
+        let has_backup = user_clients.backup;
         let mut world = World::new(plan, hold, user_clients, heartbeat);
+        if has_backup {
+            world.start_backup();
+        }
         let outcome = catch_unwind(AssertUnwindSafe(|| world.run_phases()));
         let violation = match outcome {
             Ok(outcome) => outcome.err(),
@@ -190,6 +206,7 @@ pub(crate) struct World {
     rolling: Rolling,
     /// The host of the client that probes a healed quorum while the other nodes are faulty. Faults affect it like any client.
     probe_host: Option<&'static str>,
+    backup: Option<Rc<Backup>>,
     history: History,
     until: Until,
     /// Number of clients that have finished.
@@ -250,6 +267,7 @@ impl World {
             losing: None,
             rolling: Rolling::default(),
             probe_host: None,
+            backup: None,
             operator,
             leader_transfers: Vec::new(),
             user_clients,
@@ -297,8 +315,10 @@ impl World {
             Ok(())
         });
         self.step_until("L1", "a healed cluster serves requests", AUDIT_MAX, |_| audited.get())?;
+        self.audit_backup()?;
         self.step_until("L3", "nothing is in flight once all clients have finished", IDLE_MAX, World::is_idle)?;
         self.check_history(&fired)?;
+        self.check_restore_points()?;
         self.converge()
     }
 
@@ -377,7 +397,7 @@ impl World {
     }
 
     fn clients_have_ended(&self) -> bool {
-        self.ended.get() == self.plan.load.clients
+        self.ended.get() == self.plan.load.clients && self.backup.as_ref().is_none_or(|backup| backup.have_clients_ended.get())
     }
 
     /// Whether no node has client requests in flight.
@@ -531,6 +551,7 @@ fn settings(plan: &Plan, id: u64) -> Settings {
     if plan.trailing {
         settings.raft.trailing_ms_max = settings.raft.heartbeat_interval_ms;
     }
+    settings.backup = crate::backup::settings(plan);
     settings.disk.read_only_below_bytes = NEARLY_FULL_BYTES;
     settings.disk.writable_above_bytes = 30_000;
     // At the default interval, most disk-full faults would end before the node notices them.

@@ -25,14 +25,14 @@ const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Takes a restore point.
 pub(crate) async fn take(core: &Core, deadline: Instant) -> Result<MarkResponse, Failure> {
-    if let [shard] = core.shards.as_slice() {
-        core.barrier_of_member(shard, deadline).await?;
-        return Ok(stamped(core, vec![applied_point(shard)?]));
-    }
     // This attempt suffices for an idle cluster. It also fails if a shard has no leader, before any other has paused in vain.
     let local = core.shards.iter().map(applied_point).collect::<Result<_, _>>()?;
     if let Some(mark) = confirm(core, local, deadline.min(Instant::now() + LEADERS_WAIT_MAX)).await? {
         return Ok(mark);
+    }
+    if let [shard] = core.shards.as_slice() {
+        core.barrier_of_member(shard, deadline).await?;
+        return Ok(stamped(core, vec![applied_point(shard)?]));
     }
     let deadline = deadline.min(Instant::now() + core.settings.backup.pause_max());
     let paused = timeout_at(deadline, try_join_all(core.shards.iter().map(|shard| pause_leader(core, shard)))).await;

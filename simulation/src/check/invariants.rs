@@ -229,6 +229,31 @@ impl InvariantChecker {
         self.lock().thin_writes.clone()
     }
 
+    /// The highest index that any node has applied.
+    pub(crate) fn applied_to(&self, shard: ShardId) -> u64 {
+        self.lock().applied_to.get(&shard).copied().unwrap_or(0)
+    }
+
+    /// The entry that was applied at an index, and the state hash after it.
+    pub(crate) fn applied_at(&self, shard: ShardId, index: u64) -> Option<(EntryId, u128)> {
+        self.lock().applied.get(&(shard, index)).map(|applied| (applied.entry, applied.state_hash))
+    }
+
+    /// The position of the last atomic write in the entries up to an index, or 0.
+    pub(crate) fn last_write_position(&self, shard: ShardId, index: u64) -> u64 {
+        self.lock().applied.range((shard, 0)..=(shard, index)).map(|(_, applied)| applied.position).max().unwrap_or(0)
+    }
+
+    /// Ends the run with a violation that a host has found.
+    pub(crate) fn report(&self, broken: Broken) {
+        self.check(|_| Err(broken));
+    }
+
+    /// Counts a situation for coverage.
+    pub(crate) fn mark(&self, mark: &'static str) {
+        self.lock().mark(mark);
+    }
+
     /// Coverage counters for situations that nodes do not log.
     pub(crate) fn marks(&self) -> BTreeMap<&'static str, u64> {
         let known = self.lock();

@@ -27,17 +27,17 @@ const SHOWN_MAX: usize = 300;
 
 /// Returns whether every seed was reproducible.
 pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
-    let DeterminismArguments { seeds, from, behind, print } = *arguments;
+    let DeterminismArguments { seeds, from, behind, backup, print } = *arguments;
     let all = from..from + seeds;
     if print {
-        print_traces(all, behind)?;
+        print_traces(all, behind, backup)?;
         return Ok(true);
     }
     println!("running {seeds} seeds in a fresh process and after {behind} warm-up runs");
-    let mut reused = Traces::of(all.clone(), behind)?;
+    let mut reused = Traces::of(all.clone(), behind, backup)?;
     let mut repeated = 0;
     for seed in all {
-        let mut fresh = Traces::of(seed..seed + 1, 0)?;
+        let mut fresh = Traces::of(seed..seed + 1, 0, backup)?;
         match compare(&mut fresh.printed, &mut reused.printed).with_context(|| format!("compare two traces of seed {seed}"))? {
             Ok(end) => {
                 println!("seed {seed}: {end}");
@@ -53,12 +53,13 @@ pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
 }
 
 /// Performs `behind` warm-up runs, then runs `seeds` and prints their traces.
-fn print_traces(seeds: Range<u64>, behind: u64) -> anyhow::Result<()> {
+fn print_traces(seeds: Range<u64>, behind: u64, backup: bool) -> anyhow::Result<()> {
     for seed in 1..=behind {
         cairn_simulation::run(Plan { faults_end: SHORT, ..Plan::draw(seed) }, Detail::Lines)?;
     }
+    let run = if backup { cairn_simulation::run_with_backup } else { cairn_simulation::run };
     for seed in seeds {
-        let (hash, lines) = cairn_simulation::run(Plan::draw(seed), Detail::TracePrinted)?.chronicle.trace;
+        let (hash, lines) = run(Plan::draw(seed), Detail::TracePrinted)?.chronicle.trace;
         println!("{}{lines} lines, {hash:032x}", String::from_utf8_lossy(END));
     }
     Ok(())
@@ -71,12 +72,12 @@ struct Traces {
 }
 
 impl Traces {
-    fn of(seeds: Range<u64>, behind: u64) -> anyhow::Result<Self> {
+    fn of(seeds: Range<u64>, behind: u64, backup: bool) -> anyhow::Result<Self> {
         let program = crate::workers::this_program()?;
         let numbers = [("from", seeds.start), ("seeds", seeds.end - seeds.start), ("behind", behind)];
         let options = numbers.map(|(name, number)| format!("--{name}={number}"));
         let mut command = Command::new(program);
-        command.args(["determinism", "--print"]).args(options).stdout(Stdio::piped());
+        command.args(["determinism", "--print"]).args(options).args(backup.then_some("--backup")).stdout(Stdio::piped());
         let mut process = command.spawn().context("start a trace process")?;
         let printed = BufReader::new(process.stdout.take().expect("it is piped"));
         Ok(Self { process, printed })

@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &HarnessArguments) -> anyhow::Result<bool> {
     workers::run_all(jobs, |job, summary| {
         let bug = job.shape.bug.clone().and_then(|name| Bug::named(&name)).expect("every harness job has a bug");
         let is_own = summary.broken.as_ref().is_some_and(|broken| bug.is_caught_by(&broken.property))
-            && passes_without_bug(job.seed, &clean);
+            && passes_without_bug(job.seed, bug.needs_backup(), &clean);
         searches.lock().expect("lock is not poisoned").take(bug, &summary, is_own);
     })?;
     let searches = searches.into_inner().expect("lock is not poisoned");
@@ -86,12 +86,12 @@ fn sample(count: u64, drawn_from: &str) -> Vec<Bug> {
 }
 
 /// Whether a seed passes without an injected bug. The result is cached.
-fn passes_without_bug(seed: u64, known: &Mutex<BTreeMap<u64, bool>>) -> bool {
+fn passes_without_bug(seed: u64, backup: bool, known: &Mutex<BTreeMap<(u64, bool), bool>>) -> bool {
     let mut known = known.lock().expect("lock is not poisoned");
-    *known.entry(seed).or_insert_with(|| {
-        let plan = cairn_simulation::Plan::draw(seed);
+    *known.entry((seed, backup)).or_insert_with(|| {
+        let job = Job { seed, shape: Shape { backup, ..Shape::default() } };
         // Determinism was already checked before the workers started.
-        cairn_simulation::run(plan, cairn_simulation::Detail::Lines).is_ok_and(|report| report.violation.is_none())
+        job.run(cairn_simulation::Detail::Lines).is_ok_and(|report| report.violation.is_none())
     })
 }
 
@@ -210,7 +210,9 @@ mod tests {
 
     #[test]
     fn sample_is_stable_per_date_and_varies_between_dates() {
-        let days: Vec<_> = (1..=28).map(|day| sample(12, &format!("2026-02-{day:02}"))).collect();
+        // Enough days that a uniform sample misses a bug only once in thousands of lists.
+        let dates = (2..=4).flat_map(|month| (1..=28).map(move |day| format!("2026-{month:02}-{day:02}")));
+        let days: Vec<_> = dates.map(|date| sample(12, &date)).collect();
         assert!(days.iter().all(|bugs| bugs.iter().collect::<BTreeSet<_>>().len() == 12));
         assert_eq!(days.iter().flatten().collect::<BTreeSet<_>>().len(), Bug::ALL.len(), "every bug is sampled on some day");
         assert_eq!(sample(12, "2026-02-01"), days[0]);

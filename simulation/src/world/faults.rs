@@ -481,7 +481,8 @@ impl World {
     fn hosts(&self) -> (Vec<String>, Vec<String>) {
         let nodes = self.present().into_iter().map(|id| self.machine(id).host()).collect();
         let clients = (1..=self.plan.load.clients).map(super::client_host);
-        (nodes, clients.chain(self.probe_host.map(str::to_owned)).collect())
+        let others = self.probe_host.into_iter().chain(self.backup.is_some().then_some(crate::backup::HOST));
+        (nodes, clients.chain(others.map(str::to_owned)).collect())
     }
 
     /// Counts the injected I/O errors that fired, and kills the nodes that have reached a crash point.

@@ -39,6 +39,8 @@ pub(crate) struct UserTest {
     pub tolerates_ineffective_faults: bool,
     /// Target prefixes of the user's log lines.
     pub lines_of: Vec<String>,
+    /// Whether the backup workload runs beside the built-in one.
+    pub backup: bool,
 }
 
 /// The state of the user's closures during a run.

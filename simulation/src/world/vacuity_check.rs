@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::backup::CHAIN_CLIENT;
 use crate::fault::{Fault, Scheduled};
 use crate::history::Operation;
 use crate::plan::KINDS_MIN;
@@ -34,8 +35,9 @@ impl Happened<'_> {
     pub(super) fn why_vacuous(&self) -> Option<String> {
         let Self { operations, worked_for, planned, fired, durability_checks, forwarded } = self;
         let is_in_time = |operation: &&Operation| operation.ended.is_some_and(|ended| ended <= *worked_for);
-        // The thin client's writes must not make up for real clients that are never served.
-        let counts = |operation: &&Operation| operation.is_acknowledged() && operation.client != THIN_CLIENT;
+        // The writes of the thin client and the chain must not make up for real clients that are never served.
+        let counts =
+            |operation: &&Operation| operation.is_acknowledged() && ![THIN_CLIENT, CHAIN_CLIENT].contains(&operation.client);
         let acknowledged = operations.iter().filter(is_in_time).filter(counts).count();
         if (acknowledged as f64) < ACKNOWLEDGED_PER_SECOND_MIN * worked_for.as_secs_f64() {
             return Some(format!("only {acknowledged} changes were acknowledged under faults"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-use cairn_machine::ShardId;
+use cairn_machine::{Reply, ShardId, WriteOutcome};
 use cairn_node::{AppliedEntry, EntryId};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -24,6 +24,8 @@ pub(super) struct Applied {
     pub state_hash: u128,
     /// Hash of the replies to its callers.
     pub replies_hash: u64,
+    /// The highest position at which it acknowledged an atomic write, or 0.
+    pub position: u64,
 }
 
 impl Applied {
@@ -33,8 +35,18 @@ impl Applied {
             let _ = write!(replies, "{:?};", decision.reply);
         }
         let (shard, state_hash, replies_hash) = (entry.shard, entry.state_hash, replies.0.digest());
-        Self { node, shard, entry: entry.entry, under, state_hash, replies_hash }
+        let position = entry.decisions.iter().map(|decision| position(&decision.reply)).max().unwrap_or(0);
+        Self { node, shard, entry: entry.entry, under, state_hash, replies_hash, position }
     }
+}
+
+fn position(reply: &Reply) -> u64 {
+    let Reply::Write(reply) = reply else { return 0 };
+    let positions = reply.outcomes.iter().map(|outcome| match outcome {
+        WriteOutcome::Stored { position, .. } => position.0,
+        WriteOutcome::Refused(_) => 0,
+    });
+    positions.max().unwrap_or(0)
 }
 
 /// Hashes what is formatted into it.

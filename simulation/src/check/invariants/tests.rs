@@ -37,7 +37,7 @@ fn frame(batch: u64) -> Frame {
 
 /// An entry that was applied while `term` was the highest term.
 fn applied(entry: EntryId, term: u64) -> Applied {
-    Applied { node: 2, shard: SHARD, entry, under: Ballot { term, node: NODE }, state_hash: 0, replies_hash: 0 }
+    Applied { node: 2, shard: SHARD, entry, under: Ballot { term, node: NODE }, state_hash: 0, replies_hash: 0, position: 0 }
 }
 
 /// A node with entries of term 1 at `indexes`, one per batch. Entries up to `applied_to` are applied.

@@ -1,0 +1,77 @@
+//! Runs the real agent as a supervisor would. Until the faults end, it is also killed at random, and sometimes a second one
+//! competes with it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_backup::{Agent, AgentSettings, Error};
+use cairn_node::Clock;
+use tokio::time::{sleep, timeout};
+
+use super::store::{self, FaultyStore};
+use super::{Backup, audit};
+use crate::check::invariants::Broken;
+use crate::clock::SimulatedClock;
+use crate::rng::SimRng;
+use crate::site::Site;
+
+const LIFE_MAX: Duration = Duration::from_secs(30);
+const DOWN_MAX: Duration = Duration::from_secs(4);
+/// Probability that a second agent starts during the life of the first.
+const SECOND_AGENT_CHANCE: f64 = 0.2;
+
+/// Returns only with a violation.
+pub(super) async fn supervise(backup: &Backup) -> Broken {
+    let mut rng = backup.rng.stream("agent");
+    let store = FaultyStore::new(backup.objects.clone(), rng.stream("store"), backup.plan.faults_end, backup.until.clone());
+    let settings = settings(&mut rng.stream("settings"));
+    loop {
+        let (first, second) = (agent(backup, &store, &settings, &mut rng), agent(backup, &store, &settings, &mut rng));
+        let life = rng.time(Duration::from_secs(1), LIFE_MAX);
+        let second_at = Some(rng.time(Duration::ZERO, life)).filter(|_| rng.chance(SECOND_AGENT_CHANCE));
+        let competing = async {
+            sleep(second_at?).await;
+            if backup.until.is_over() { None } else { timeout(DOWN_MAX, second.run()).await.ok() }
+        };
+        let killed = async {
+            sleep(life).await;
+            if backup.until.is_over() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let error = tokio::select! {
+            biased;
+            error = first.run() => Some(error),
+            Some(error) = competing => Some(error),
+            () = killed => None,
+        };
+        match error {
+            // A request of a killed agent can also arrive after its successor has started.
+            Some(Error::SecondAgent { .. } | Error::Disappeared { .. }) => backup.checker.mark("backup agent displaced"),
+            Some(error) => return ("B1", format!("the agent stopped: {error}")),
+            None => backup.checker.mark("backup agent killed"),
+        }
+        // Checked now too, because later pruning may remove the evidence.
+        if let Err(broken) = audit::check_archive(backup).await {
+            return broken;
+        }
+        sleep(rng.time(Duration::ZERO, DOWN_MAX)).await;
+    }
+}
+
+fn agent(backup: &Backup, store: &FaultyStore, settings: &AgentSettings, rng: &mut SimRng) -> Agent {
+    let (cairn, clock) = (Site::World.connect(&backup.plan, rng), SimulatedClock::default());
+    Agent::new(Arc::new(store.clone()), cairn, Arc::new(move || clock.now()), rng.any().max(1), settings.clone())
+}
+
+/// Short intervals and small objects, so that one minute has new bases, split increments and pruning.
+fn settings(rng: &mut SimRng) -> AgentSettings {
+    let mut settings = AgentSettings::default();
+    settings.interval = rng.time(Duration::from_millis(500), Duration::from_secs(3));
+    settings.keep = rng.chance(0.5).then(|| rng.time(Duration::from_secs(2), Duration::from_secs(20)));
+    settings.base_interval = Duration::from_secs(*rng.pick(&[8, 25, 3_600]));
+    settings.object_bytes = *rng.pick(&[16 * 1024, 1024 * 1024]);
+    settings.store_timeout = store::TIMEOUT;
+    settings.deadline = Duration::from_secs(5);
+    settings
+}
