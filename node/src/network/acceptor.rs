@@ -301,7 +301,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn handshake_timeout_applies_when_the_server_writes_first() {
         let network = DuplexNetwork::new();
-        let tls = TlsNetwork::new(Arc::new(network.clone()), "known to the nodes alone", "");
+        let tls = TlsNetwork::with_secrets(Arc::new(network.clone()), "known to the nodes alone", "");
         let mut acceptor = acceptor_on(&tls, 2, 100).await;
         let _idle = network.connect("a:1").await.expect("connects");
         let error = acceptor.accept().await.write_all(b"welcome").await.expect_err("the client sends nothing");

@@ -120,6 +120,11 @@ impl TlsNetwork {
     pub(crate) fn new(inner: Arc<dyn Network>, current: CurrentPeerTls) -> Self {
         Self { inner, current, inbound_log: Arc::default(), outbound_log: LogThrottle::default() }
     }
+
+    #[cfg(test)]
+    pub(crate) fn with_secrets(inner: Arc<dyn Network>, secret: &str, accepted: &str) -> Self {
+        Self::new(inner, watch::channel(tests::config((secret, accepted))).1)
+    }
 }
 
 #[async_trait]
@@ -353,12 +358,12 @@ mod tests {
     const OLD: &str = "the secret until today";
     const NEW: &str = "the secret from today on";
 
-    fn config((own, accepted): (&str, &str)) -> Arc<PeerTls> {
+    pub(super) fn config((own, accepted): (&str, &str)) -> Arc<PeerTls> {
         Arc::new(PeerTls::new(own, (!accepted.is_empty()).then_some(accepted).as_slice()).expect("a provider"))
     }
 
     fn fixed(inner: &DuplexNetwork, secrets: (&str, &str)) -> TlsNetwork {
-        TlsNetwork::new(Arc::new(inner.clone()), watch::channel(config(secrets)).1)
+        TlsNetwork::with_secrets(Arc::new(inner.clone()), secrets.0, secrets.1)
     }
 
     /// Whether one byte and its response get through between a client and a server with these secrets.
