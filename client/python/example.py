@@ -1,15 +1,22 @@
-"""Appends, handles a conflict, reads backward and subscribes. Usage: python example.py HOST:PORT"""
+"""Appends, handles a conflict, reads backward and subscribes. Usage: python example.py HOST:PORT
+
+For TLS set CAIRN_TLS_CA. For a client certificate add CAIRN_TLS_CERT and CAIRN_TLS_KEY, and for a token CAIRN_TOKEN_FILE.
+"""
 
 import math
+import os
 import sys
 import time
 import uuid
 from collections.abc import Callable
+from pathlib import Path
 from typing import TypeVar
 
 import grpc
 from grpc_status import rpc_status
 
+from cairn.v1.cluster_pb2 import StatusRequest
+from cairn.v1.cluster_pb2_grpc import ClusterStub
 from cairn.v1.common_pb2 import APPLIED_NO, REASON_CONFLICT, REASON_FORGOTTEN, RETRY_NO, Event, Failure, Payload
 from cairn.v1.journal_pb2 import AtomicWrite, HighestRequest, WriteRequest
 from cairn.v1.journal_pb2_grpc import JournalStub
@@ -22,6 +29,27 @@ WRITER_ID = str(uuid.uuid4())  # New for each process: it lets Cairn recognize a
 
 class OutcomeUnknownError(Exception):
     """The request may have been applied, or may still be applied."""
+
+
+class TokenFile(grpc.AuthMetadataPlugin):
+    """Reads the token for each call, so that it can be rotated."""
+
+    def __call__(self, context: grpc.AuthMetadataContext, callback: grpc.AuthMetadataPluginCallback) -> None:
+        token = Path(os.environ["CAIRN_TOKEN_FILE"]).read_text(encoding="utf-8-sig").strip()
+        callback((("authorization", f"Bearer {token}"),), None)
+
+
+def connect(address: str) -> grpc.Channel:
+    """grpcio reads certificates once: open a new channel after they are renewed."""
+    options = [("grpc.max_receive_message_length", 8 << 20), ("grpc.enable_retries", 0)]
+    paths = [os.environ.get(f"CAIRN_TLS_{name}") for name in ("CA", "KEY", "CERT")]
+    credentials = grpc.ssl_channel_credentials(*(Path(path).read_bytes() if path else None for path in paths))
+    if has_token := "CAIRN_TOKEN_FILE" in os.environ:
+        credentials = grpc.composite_channel_credentials(credentials, grpc.metadata_call_credentials(TokenFile()))
+    is_secure = any(paths) or has_token
+    channel = grpc.secure_channel(address, credentials, options) if is_secure else grpc.insecure_channel(address, options)
+    ClusterStub(channel).Status(StatusRequest(), timeout=30)  # Not retried: to grpcio, a failed handshake looks like an outage.
+    return channel
 
 
 def retrying(call: Callable[[], T], seconds: float = 30) -> T:
@@ -52,7 +80,7 @@ def append(journal: JournalStub, persistence_id: str, after: int, data: bytes) -
 
 
 def main(address: str) -> None:
-    channel = grpc.insecure_channel(address, [("grpc.max_receive_message_length", 8 << 20), ("grpc.enable_retries", 0)])
+    channel = connect(address)
     journal, streams, cart = JournalStub(channel), StreamsStub(channel), f"cart|{uuid.uuid4()}"
 
     for after, item in [(0, "apple"), (1, "pear"), (1, "plum")]:  # The last one is stale.

@@ -26,6 +26,7 @@ use crate::routing::request::Request;
 use crate::routing::router::{Effect, Router, Target};
 use crate::snapshot::save_queue::SaveQueues;
 use crate::timer::deadline_in;
+use crate::tls::Tls;
 use crate::transport::connector::Connector;
 use crate::transport::pipeline::RequestKind;
 use crate::write::{ReturnedWrite, Write, parse_persistence_id, reply_to_write};
@@ -168,6 +169,7 @@ impl Cairn {
         let learn = |_| async {
             // Resolves when the discovery round ends, whether or not it succeeded.
             drop(router.refresh().await);
+            router.check_not_refused()?;
             router.shards().ok_or_else(|| Failed::NotSent(router.obstacle("no response from the cluster")))
         };
         router.call(&Target::Any, Effect::Read, self.deadline(), learn).await
@@ -334,6 +336,7 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
 pub struct Builder {
     endpoints: Vec<String>,
     connector: Arc<dyn Connector>,
+    tls: Option<Tls>,
     deadline: Duration,
     attempt_timeout: Duration,
     in_flight_bytes_max: usize,
@@ -346,6 +349,7 @@ impl Default for Builder {
         Self {
             endpoints: Vec::new(),
             connector: Arc::new(cairn_api::connect_tcp),
+            tls: None,
             deadline: DEADLINE_DEFAULT,
             attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX_DEFAULT,
@@ -366,9 +370,27 @@ impl Builder {
     /// Calls go directly to the addresses that the shard leaders advertise. While a leader is unreachable there, they go to an
     /// endpoint, which relays them. An endpoint can therefore be a tunnel, a mapped port or a load balancer. Nodes of version 0.1
     /// do not relay.
+    ///
+    /// An endpoint that starts with `https://` turns on [TLS](Self::tls) for all connections.
     #[must_use]
     pub fn endpoints<A: Into<String>>(mut self, endpoints: impl IntoIterator<Item = A>) -> Self {
         self.endpoints = endpoints.into_iter().map(Into::into).collect();
+        for endpoint in &mut self.endpoints {
+            if let Some(address) = endpoint.strip_prefix("https://") {
+                *endpoint = address.trim_end_matches('/').to_owned();
+                self.tls.get_or_insert_default();
+            }
+        }
+        self
+    }
+
+    /// Uses TLS for all connections, also over a custom [connector](Self::connector). The client never falls back to plain text.
+    ///
+    /// A node whose TLS settings do not fit is treated as if it were down. If no node accepts the client and most refuse it, calls
+    /// fail at once with [`Error::Unauthenticated`].
+    #[must_use]
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
         self
     }
 
@@ -436,7 +458,7 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if there is no endpoint, an endpoint is not `host:port`, or the [attempt
+    /// [`Error::Invalid`] if there is no endpoint, an endpoint is not `host:port`, a TLS file is invalid, or the [attempt
     /// timeout](Self::attempt_timeout) is zero.
     pub fn build(self) -> Result<Cairn, Error> {
         if self.endpoints.is_empty() {
@@ -446,10 +468,14 @@ impl Builder {
         if self.attempt_timeout.is_zero() {
             return Err(Error::Invalid { message: "attempt_timeout: must be above zero".to_owned() });
         }
+        let connector = match self.tls {
+            Some(tls) => tls.wrap(self.connector)?,
+            None => self.connector,
+        };
         // OS entropy is the production default. Callers that need reproducible runs pass a seed.
         let seed = self.seed.unwrap_or_else(|| StdRng::from_os_rng().next_u64());
         let inner = Inner {
-            router: Arc::new(Router::new(self.endpoints, self.connector, self.attempt_timeout, seed, self.may_members_change)),
+            router: Arc::new(Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change)),
             admission: Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR)),
             save_limits: Mutex::default(),
             save_queues: SaveQueues::default(),
@@ -461,7 +487,8 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// The errors of [`Builder::build`], or [`Error::Unavailable`] if no member responds before the deadline.
+    /// The errors of [`Builder::build`], [`Error::Unauthenticated`] if the nodes refuse the client, or [`Error::Unavailable`] if
+    /// no member responds before the deadline.
     pub async fn connect(self) -> Result<Cairn, Error> {
         let cairn = self.build()?;
         cairn.shards().await?;

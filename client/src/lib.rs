@@ -47,6 +47,7 @@ mod snapshot;
 mod stream;
 mod subscribe;
 mod timer;
+mod tls;
 mod transport;
 mod unsupported;
 mod write;
@@ -78,6 +79,7 @@ pub use stream::resumable::attended;
 pub use subscribe::{SubscribeRequest, SubscribedEvent, Subscription, SubscriptionOffset};
 #[doc(hidden)]
 pub use timer::lazy::LazyTimer;
+pub use tls::Tls;
 pub use transport::activity::ServerActivity;
 pub use write::{Appended, NewEvent, ReturnedWrite, Write, check_atomic_write};
 pub use writer::{JournalWriter, Submitted};

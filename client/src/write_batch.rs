@@ -120,7 +120,7 @@ async fn send(
             };
             let failed = match &kind {
                 response::Kind::Failure(failure) if rejected_check(&writes[index], &kind).is_none() => {
-                    Some(Failed::Responded(Box::new(failure.clone())))
+                    Some(Failed::from(failure.clone()))
                 }
                 _ => None,
             };

@@ -48,7 +48,7 @@ pub use node::{Node, ShardDigest};
 pub use settings::{
     AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, DiskSettings, FounderSettings, LimitSettings,
     ListenSettings, LogFormat, MemorySettings, NodeSettings, Problem, RaftSettings, Secret, Settings, StorageSettings,
-    TelemetrySettings,
+    TelemetrySettings, TlsMode, TlsSettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
 

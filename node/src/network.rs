@@ -11,6 +11,7 @@ mod acceptor;
 pub(crate) mod connector;
 mod in_process;
 mod peer_keys;
+pub(crate) mod port_tls;
 mod security;
 mod tls;
 

@@ -42,6 +42,7 @@ use crate::lifecycle::startup;
 use crate::lifecycle::tasks::Background;
 use crate::memory::Budget;
 use crate::network::connector::{CONNECT_MAX, NetworkConnector};
+use crate::network::port_tls::{Certificates, Port, PortTls};
 use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, PeerTls, TlsNetwork};
 use crate::reload::Reloader;
 use crate::server;
@@ -313,7 +314,13 @@ async fn start(
         Some(current) => Arc::new(TlsNetwork::new(Arc::clone(&components.network), current)),
         None => Arc::clone(&components.network),
     };
-    let ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;
+    let certificates = Certificates::watch(&settings, &reloader, &metrics, &components.clock).await?;
+    let mut ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;
+    if let Some(certificates) = certificates {
+        let tls = |port| PortTls::new(port, settings.tls.mode(), certificates.clone(), stop.clone());
+        ports.client = ports.client.with_tls(tls(Port::Client));
+        ports.http = ports.http.map(|http| http.with_tls(tls(Port::Http)));
+    }
     let addresses = ports.addresses();
     if let Some(http) = ports.http {
         let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);

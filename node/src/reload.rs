@@ -61,6 +61,7 @@ impl Settings {
     pub fn check_files(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         problems.extend(PeerTls::check_file(self));
+        problems.extend(crate::network::port_tls::check_files(self));
         problems
     }
 }

@@ -15,11 +15,13 @@ use uuid::Uuid;
 
 mod auth;
 mod secret;
+mod tls;
 mod validate;
 
 pub use auth::AuthSettings;
 pub(crate) use secret::SECRET_CHARACTERS_MIN;
 pub use secret::Secret;
+pub use tls::{TlsMode, TlsSettings};
 pub use validate::Problem;
 pub(crate) use validate::is_loopback;
 
@@ -37,6 +39,8 @@ pub struct Settings {
     pub advertise: AdvertiseSettings,
     /// The data directory. Default: none, which keeps all data in memory and loses it on exit.
     pub data_dir: Option<PathBuf>,
+    /// TLS for clients.
+    pub tls: TlsSettings,
     /// Access control for clients.
     pub auth: AuthSettings,
     /// Resource limits for clients.
@@ -291,6 +295,7 @@ impl Default for Settings {
             listen: ListenSettings::default(),
             advertise: AdvertiseSettings::default(),
             data_dir: None,
+            tls: TlsSettings::default(),
             auth: AuthSettings::default(),
             limits: LimitSettings::default(),
             memory: MemorySettings::default(),

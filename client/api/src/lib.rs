@@ -34,6 +34,9 @@ pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
 pub use net::crypto::crypto_provider;
 pub use net::tcp::connect_tcp;
+// For the node, the client and the CLI.
+#[doc(hidden)]
+pub use net::x509;
 pub use number::sequence_number;
 pub use offset::Offset;
 pub use read::{Count, Read};

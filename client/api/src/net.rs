@@ -3,3 +3,4 @@
 pub(crate) mod crypto;
 pub(crate) mod dns_cache;
 pub(crate) mod tcp;
+pub mod x509;

@@ -1,16 +1,19 @@
 //! Classifies a failed attempt: whether it may have been applied, and whether to retry it.
 
-use cairn_api::v1::{Failure, Reason, TooMany};
+use cairn_api::v1::{Applied, Failure, Reason, TooMany};
 use tonic::Status;
 
 use crate::error::Error;
-use crate::transport::connector::is_not_connected;
+use crate::transport::connector::not_connected;
 
 /// Why an attempt produced no result.
 #[derive(Clone, Debug)]
 pub(crate) enum Failed {
     /// The server responded with a failure.
     Responded(Box<Failure>),
+    /// One node refused the client's credentials or TLS settings, so the request was not applied. Another node may accept them:
+    /// the router turns this into a final `Responded` once none does.
+    Refused(String),
     /// The request was never sent, so it was definitely not applied.
     NotSent(String),
     /// The request may have arrived, but there was no response.
@@ -20,12 +23,24 @@ pub(crate) enum Failed {
 impl From<Status> for Failed {
     fn from(status: Status) -> Self {
         if let Some(failure) = Failure::from_status(&status) {
-            return Self::Responded(Box::new(failure));
+            return failure.into();
         }
-        if is_not_connected(&status) {
-            return Self::NotSent(status.message().to_owned());
+        match not_connected(&status) {
+            Some(cause) if cause.is_tls_mismatch() => Self::Refused(cause.to_string()),
+            Some(_) => Self::NotSent(status.message().to_owned()),
+            None => Self::Lost(format!("{:?}: {}", status.code(), status.message())),
         }
-        Self::Lost(format!("{:?}: {}", status.code(), status.message()))
+    }
+}
+
+impl From<Failure> for Failed {
+    fn from(failure: Failure) -> Self {
+        match failure.reason() {
+            // A revocation ended an open stream. Opening it again gets the final answer.
+            Reason::Unauthenticated | Reason::Denied if failure.applied() == Applied::Maybe => Self::Lost(failure.message),
+            Reason::Unauthenticated => Self::Refused(failure.message),
+            _ => Self::Responded(Box::new(failure)),
+        }
     }
 }
 
@@ -35,7 +50,7 @@ impl Failed {
         match self {
             // `Forgotten` means that an earlier attempt may have been applied, but this one was not.
             Self::Responded(failure) => failure.reason() == Reason::Forgotten || failure.reason().is_not_applied(),
-            Self::NotSent(_) => true,
+            Self::Refused(_) | Self::NotSent(_) => true,
             Self::Lost(_) => false,
         }
     }
@@ -46,14 +61,14 @@ impl Failed {
             // Upload slots free up as other uploads finish or expire.
             Self::Responded(failure) if failure.reason() == Reason::TooMany => failure.too_many() == TooMany::Uploads,
             Self::Responded(failure) => failure.reason() == Reason::Overloaded,
-            Self::NotSent(_) | Self::Lost(_) => false,
+            Self::Refused(_) | Self::NotSent(_) | Self::Lost(_) => false,
         }
     }
 
     /// Whether the call may succeed later or on another node.
     pub(crate) fn is_retryable(&self) -> bool {
         match self {
-            Self::NotSent(_) | Self::Lost(_) => true,
+            Self::Refused(_) | Self::NotSent(_) | Self::Lost(_) => true,
             Self::Responded(_) if self.is_overload() => true,
             Self::Responded(failure) => matches!(
                 failure.reason(),
@@ -65,7 +80,7 @@ impl Failed {
     /// Whether the node may be down, stopping or cut off from the others, so that another node may do better.
     pub(crate) fn is_fault_of_node(&self) -> bool {
         match self {
-            Self::NotSent(_) | Self::Lost(_) => true,
+            Self::Refused(_) | Self::NotSent(_) | Self::Lost(_) => true,
             Self::Responded(failure) => {
                 matches!(failure.reason(), Reason::NotLeader | Reason::NoLeader | Reason::Unavailable | Reason::Behind)
             }
@@ -83,14 +98,18 @@ impl Failed {
     /// The error of a call that ran out of time after this attempt. `may_be_applied` covers this attempt and all earlier ones.
     pub(crate) fn deadline_error(&self, may_be_applied: bool) -> Error {
         let message = self.message().to_owned();
-        if may_be_applied { Error::Unknown { message } } else { Error::Unavailable { message } }
+        match self {
+            _ if may_be_applied => Error::Unknown { message },
+            Self::Refused(_) => Error::Unauthenticated { message },
+            _ => Error::Unavailable { message },
+        }
     }
 
     /// A human-readable description.
     pub(crate) fn message(&self) -> &str {
         match self {
             Self::Responded(failure) => &failure.message,
-            Self::NotSent(message) | Self::Lost(message) => message,
+            Self::Refused(message) | Self::NotSent(message) | Self::Lost(message) => message,
         }
     }
 }

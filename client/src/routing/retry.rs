@@ -48,7 +48,7 @@ impl Retry {
                 let delay = next(&mut self.unsent_delays);
                 return if self.unsent <= RETRIES_UNSENT_QUICK_MAX { delay.min(RETRY_DELAY_UNSENT_MAX) } else { delay };
             }
-            Failed::Lost(_) => Duration::ZERO,
+            Failed::Refused(_) | Failed::Lost(_) => Duration::ZERO,
         };
         next(&mut self.delays).max(requested)
     }

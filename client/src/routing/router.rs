@@ -6,6 +6,7 @@
 //! A leader that does not respond at its advertised address is reached through an endpoint: see [`fallback`].
 
 mod fallback;
+mod refusals;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -37,6 +38,7 @@ use crate::transport::connector::{Address, Connector, Headers};
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::IsDeposed;
 use fallback::Fallback;
+use refusals::Refusals;
 
 /// Which node can serve a call.
 #[derive(Clone, Debug)]
@@ -73,6 +75,8 @@ pub(crate) struct Router {
     refreshing: Mutex<Option<(Refreshing, Instant)>>,
     /// The last error in discovery, for use in error messages.
     obstacle: Mutex<String>,
+    /// Why the cluster refused the credentials in the last round, if it did.
+    refusal: Mutex<Option<String>>,
     /// Lets one round at a time keep waiting for late responses.
     late_responses: Semaphore,
     may_members_change: bool,
@@ -122,7 +126,7 @@ fn is_wrong_node(address: &str, status: &Result<StatusResponse, Failed>) -> bool
             let mut there = status.nodes.iter().filter(|member| member.client_address == address).peekable();
             there.peek().is_some() && there.all(|member| member.node_id != status.node_id)
         }
-        Err(failed) => matches!(failed, Failed::Responded(_)),
+        Err(failed) => matches!(failed, Failed::Responded(_) | Failed::Refused(_)),
     }
 }
 
@@ -152,6 +156,7 @@ impl Router {
             fallback: Mutex::default(),
             refreshing: Mutex::default(),
             obstacle: Mutex::default(),
+            refusal: Mutex::default(),
             late_responses: Semaphore::new(1),
             may_members_change,
             member_refresh: Mutex::default(),
@@ -213,7 +218,12 @@ impl Router {
             Ok(tried) => tried,
             Err(_) => self.wait_for_node(target, &node, deadline, attempt).await,
         };
-        tried.inspect_err(|failed| self.note(target, node.address(), failed))
+        let message = match tried.inspect_err(|failed| self.note(target, node.address(), failed)) {
+            Err(Failed::Refused(message)) => message,
+            tried => return tried,
+        };
+        // Boxed, because every call's future would otherwise have room for this rare step.
+        Err(Box::pin(self.judge_refusal(target, message, deadline)).await)
     }
 
     /// Backs off before the next attempt, or returns the call's error if there will be none.
@@ -298,6 +308,7 @@ impl Router {
             if tokio::time::timeout_at(deadline, self.refresh()).await.is_err() {
                 return Err(self.not_located(target, "no response from the cluster"));
             }
+            self.check_not_refused()?;
             self.check_exists(target)?;
         }
         match (self.address_of(target), target) {
@@ -379,7 +390,7 @@ impl Router {
                 (_, Reason::NotLeader | Reason::NoLeader | Reason::Unavailable) => map.suspect(shard, address, Instant::now()),
                 _ => {}
             },
-            Failed::NotSent(_) | Failed::Lost(_) => map.suspect(shard, address, Instant::now()),
+            Failed::Refused(_) | Failed::NotSent(_) | Failed::Lost(_) => map.suspect(shard, address, Instant::now()),
         }
     }
 
@@ -444,7 +455,7 @@ impl Router {
         let mut queries: FuturesUnordered<_> = addresses.into_iter().map(query).collect();
         let (count, mut responded, mut accepted) = (queries.len(), 0, Vec::new());
         let mut round_deadline = Instant::now() + STATUS_TIMEOUT;
-        let mut has_error = false;
+        let (mut has_error, mut refusals, endpoints) = (false, Refusals::default(), endpoints_left);
         // Give the current `Target::Any` node its grace period. Cluster changes should stay on that node while it responds,
         // because it serializes them.
         let mut awaited = self.map().any();
@@ -462,6 +473,10 @@ impl Router {
                     responded += 1;
                     self.learn(&address, &status)
                 }
+                Err(Failed::Refused(message)) => {
+                    refusals.add(&message, self.map().is_endpoint(&address));
+                    Err(message)
+                }
                 Err(failed) => Err(failed.message().to_owned()),
             };
             match outcome {
@@ -478,6 +493,8 @@ impl Router {
             }
         }
         self.map().prefer_responders(&accepted);
+        let refusal = refusals.of_majority(count, endpoints).filter(|_| responded == 0);
+        *self.refusal.lock().unwrap_or_else(PoisonError::into_inner) = refusal;
         // If no node responded, keep the previous error.
         if responded > 0 {
             self.summarize_round(has_error, count - responded - queries.len(), count);

@@ -18,6 +18,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::tls::Mismatch;
+
 /// A bidirectional byte stream that can carry a connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
@@ -108,6 +110,13 @@ pub(crate) struct NotConnected {
     error: io::Error,
 }
 
+impl NotConnected {
+    /// Whether the TLS settings of the client and the node do not fit.
+    pub(crate) fn is_tls_mismatch(&self) -> bool {
+        self.error.get_ref().is_some_and(|cause| cause.is::<Mismatch>())
+    }
+}
+
 /// Opens a connection for a channel, with a timeout.
 pub(crate) async fn connect(
     connector: Arc<dyn Connector>,
@@ -122,7 +131,7 @@ pub(crate) async fn connect(
     connected.map(TokioIo::new).map_err(|error| NotConnected { address, error })
 }
 
-/// Whether `error` was caused by a failure to connect.
-pub(crate) fn is_not_connected(error: &(dyn std::error::Error + 'static)) -> bool {
-    std::iter::successors(Some(error), |error| error.source()).any(|error| error.is::<NotConnected>())
+/// The failure to connect that caused `error`, if any.
+pub(crate) fn not_connected<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a NotConnected> {
+    std::iter::successors(Some(error), |error| error.source()).find_map(|error| error.downcast_ref())
 }

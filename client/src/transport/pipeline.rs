@@ -210,7 +210,7 @@ async fn dispatch_responses(calls: Calls, outbound: Outbound, waiting: &Mutex<Wa
         Ok(Err(status)) => {
             return match Failed::from(status) {
                 // The node rejected the stream, and with it every request already sent.
-                refused @ Failed::Responded(_) if refused.is_not_applied() => refused,
+                refused @ (Failed::Responded(_) | Failed::Refused(_)) if refused.is_not_applied() => refused,
                 failed => lost(failed),
             };
         }
@@ -228,7 +228,7 @@ async fn dispatch_responses(calls: Calls, outbound: Outbound, waiting: &Mutex<Wa
                     // The request has already timed out.
                     let Some(waiter) = waiter else { continue };
                     waiter.complete(match response.kind {
-                        Some(response::Kind::Failure(failure)) => Err(Failed::Responded(Box::new(failure))),
+                        Some(response::Kind::Failure(failure)) => Err(failure.into()),
                         Some(kind) => Ok(kind),
                         None => {
                             Err(Failed::Lost("received a response type that this client version does not support".to_owned()))

@@ -344,7 +344,7 @@ impl Window {
     pub(crate) fn resend_failed(&mut self, failed: Failed) {
         self.is_held = true;
         if let Some(front) = self.entries.iter_mut().find(|entry| !entry.is_stored) {
-            front.failed = Some(Problem::Transient(failed));
+            front.failed = Some(failed.into());
         }
     }
 

@@ -21,6 +21,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
+use super::port_tls::PortTls;
 use super::{ConnectionSecurity, Io, Listener};
 
 /// Backoff after a failed accept, for example when file descriptors are exhausted.
@@ -45,6 +46,7 @@ pub(crate) struct AcceptorSettings {
 pub(crate) struct Acceptor {
     listener: Box<dyn Listener>,
     settings: AcceptorSettings,
+    tls: Option<Arc<PortTls>>,
     permits: Arc<Semaphore>,
     /// Connections in their handshake, oldest first. Entries of established or closed connections are pruned lazily.
     pending: VecDeque<Weak<PendingConnection>>,
@@ -78,11 +80,16 @@ impl Acceptor {
         Self {
             listener,
             settings,
+            tls: None,
             permits,
             pending: VecDeque::new(),
             limit_log: LogThrottle::default(),
             error_log: LogThrottle::default(),
         }
+    }
+
+    pub(crate) fn with_tls(self, tls: Arc<PortTls>) -> Self {
+        Self { tls: Some(tls), ..self }
     }
 
     /// Returns the next connection that gets a permit.
@@ -124,6 +131,10 @@ impl Acceptor {
         let pending = Arc::new(PendingConnection { permit: Mutex::new(Some(permit)), abort: self.settings.abort.child_token() });
         self.pending.push_back(Arc::downgrade(&pending));
         let security = ConnectionSecurity::default();
+        let io = match &self.tls {
+            Some(tls) => tls.secure(io, security.clone()),
+            None => io,
+        };
         Connection::new(io, security, pending, &self.settings)
     }
 

@@ -37,6 +37,7 @@ impl Settings {
         let mut problems = Problems::default();
         self.validate_cluster(&mut problems);
         self.validate_addresses(&mut problems);
+        problems.0.extend(self.tls.problems());
         self.validate_limits(&mut problems);
         self.validate_raft(&mut problems);
         self.validate_storage(&mut problems);

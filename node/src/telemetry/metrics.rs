@@ -41,6 +41,8 @@ pub(crate) struct Metrics {
     started: Instant,
     /// A vector without labels, so that it is absent until the first poll. A value of 0 would trigger alerts.
     disk_free: GaugeVec,
+    /// Absent without TLS.
+    certificate_expiry: GaugeVec,
     pub read_only: Gauge,
     pub journals_to_reclaim: Gauge,
     pub corruption: IntCounter,
@@ -109,6 +111,10 @@ impl Metrics {
             started: Instant::now(),
             disk_free: node
                 .register(GaugeVec::new(Opts::new("cairn_disk_free_bytes", "Free space for the data directory."), &[])),
+            certificate_expiry: node.register(GaugeVec::new(
+                Opts::new("cairn_tls_certificate_expiry_timestamp_seconds", "When the node's TLS certificate expires."),
+                &[],
+            )),
             read_only: node.gauge(
                 "cairn_read_only",
                 "1 while the node rejects writes because its disk, or too many disks of a shard that it leads, are nearly \
@@ -143,6 +149,12 @@ impl Metrics {
     pub(crate) fn disk_free(&self, bytes: u64) {
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         self.disk_free.with_label_values::<&str>(&[]).set(bytes as f64);
+    }
+
+    /// Records when the certificate in use expires.
+    pub(crate) fn certificate_expiry(&self, unix_seconds: u64) {
+        #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
+        self.certificate_expiry.with_label_values::<&str>(&[]).set(unix_seconds as f64);
     }
 
     /// Counts a client RPC. Both labels come from fixed sets.
@@ -242,6 +254,7 @@ mod tests {
         metrics.replication_lag(ShardId(0), 2, 0);
         metrics.config_file_invalid("tls").set(0);
         metrics.disk_free(0);
+        metrics.certificate_expiry(0);
         metrics.request("Journal/Write", tonic::Code::Ok);
         let families = metrics.registry.gather();
         let served: BTreeSet<_> = families.iter().map(|family| family.name()).collect();

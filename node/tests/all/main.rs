@@ -36,4 +36,5 @@ mod slow_links;
 mod streams;
 mod stress;
 mod subscribe;
+mod tls;
 mod waiting_reads;

@@ -6,19 +6,23 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::{backup, bench, cluster, config, demo, dev, journal, node, restore, snapshot};
+use crate::client::credentials;
+use crate::commands::{backup, bench, certs, cluster, config, demo, dev, journal, node, restore, snapshot};
 use crate::exit;
 use crate::global_options::GlobalOptions;
 
-/// Argument ids of [`GlobalOptions`].
+/// Argument ids of [`GlobalOptions`], without the credentials.
 const GLOBAL_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];
 
-/// clap's layout without its first two blank lines, so that the list of commands fits one screen.
-const HELP_TEMPLATE: &str = "{about}\n{usage-heading} {usage}\n{all-args}{after-help}";
+/// clap's layout without its blank lines, so that the list of commands fits one screen.
+fn help_template() -> String {
+    let lists = "{about}\n{usage-heading} {usage}\nCommands:\n{subcommands}\nOptions:\n{options}";
+    [lists, credentials::HELP, exit::HELP].join("\n")
+}
 
 /// A replicated store for the events and snapshots of persistent actors.
 #[derive(Debug, Parser)]
-#[command(name = "cairn", version, after_help = exit::HELP, max_term_width = 110, help_template = HELP_TEMPLATE)]
+#[command(name = "cairn", version, max_term_width = 110, help_template = help_template())]
 pub struct Arguments {
     /// Options common to all commands.
     #[command(flatten)]
@@ -37,8 +41,8 @@ impl Arguments {
     pub fn read(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self, clap::Error> {
         let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
         // The first pass finds the subcommand, which determines the environment variables that apply.
-        let alone = Self::read_without_variables(&line, GLOBAL_OPTIONS);
-        Self::read_without_variables(&line, alone.map_or(&[], |arguments| arguments.command.unused_options()))
+        let alone = Self::read_without_variables(&line, &[GLOBAL_OPTIONS, credentials::OPTIONS].concat());
+        Self::read_without_variables(&line, &alone.map(|arguments| arguments.command.unused_options()).unwrap_or_default())
     }
 
     /// Parses without reading the environment variables of the given global options.
@@ -47,11 +51,12 @@ impl Arguments {
         let mut commands = options.iter().fold(Self::command(), without);
         let matches = commands.try_get_matches_from_mut(line)?;
         let mut arguments = Self::from_arg_matches(&matches)?;
-        arguments.options.remove_empty_endpoints();
+        arguments.options.normalize_endpoints();
         let is_given = |option: &&&str| matches.value_source(option) == Some(ValueSource::CommandLine);
         match arguments.command.unused_options().iter().find(is_given) {
             Some(option) => {
-                Err(commands.error(ErrorKind::ArgumentConflict, format!("--{option} does not apply to this command")))
+                let message = format!("--{} does not apply to this command", option.replace('_', "-"));
+                Err(commands.error(ErrorKind::ArgumentConflict, message))
             }
             None => Ok(arguments),
         }
@@ -72,6 +77,9 @@ pub enum Command {
     /// Check settings or print the defaults.
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// Issue TLS certificates for nodes and clients.
+    #[command(subcommand, after_help = certs::HELP)]
+    Certs(certs::CertsCommand),
     /// Show cluster status, change membership or transfer leadership.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -101,13 +109,14 @@ impl Command {
     }
 
     /// The [global options](GlobalOptions) that the command does not use.
-    fn unused_options(&self) -> &'static [&'static str] {
-        match self {
+    fn unused_options(&self) -> Vec<&'static str> {
+        let unused: &[&str] = match self {
             Self::Demo(_) | Self::Dev(_) | Self::Node(_) => GLOBAL_OPTIONS,
-            Self::Config(_) => &["endpoints", "deadline"],
+            Self::Config(_) | Self::Certs(_) => &["endpoints", "deadline"],
             Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
             Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
-        }
+        };
+        [unused, if unused.contains(&"endpoints") { credentials::OPTIONS } else { &[] }].concat()
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::client::credentials::Credentials;
 use crate::output::Format;
 use crate::text::values;
 
@@ -57,6 +58,9 @@ pub struct GlobalOptions {
         display_order = 102
     )]
     pub deadline: Duration,
+    /// How to secure connections.
+    #[command(flatten)]
+    pub credentials: Credentials,
 }
 
 /// The default of `--deadline`.
@@ -65,8 +69,12 @@ pub fn default_deadline() -> Duration {
 }
 
 impl GlobalOptions {
-    /// Removes the empty endpoints that extra commas leave. A list without any address is left for the client to reject.
-    pub fn remove_empty_endpoints(&mut self) {
+    /// Removes `https://`, and the empty endpoints that extra commas leave. A list without any address is left for the client to
+    /// reject.
+    pub fn normalize_endpoints(&mut self) {
+        for endpoint in &mut self.endpoints {
+            *endpoint = self.credentials.take_scheme(endpoint).to_owned();
+        }
         if self.endpoints.iter().any(|endpoint| !endpoint.is_empty()) {
             self.endpoints.retain(|endpoint| !endpoint.is_empty());
         }

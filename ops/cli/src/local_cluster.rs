@@ -22,6 +22,7 @@ pub use layout::{CLUSTER_FILE, Ports};
 use layout::{Layout, NodeFiles};
 pub use process::NodeProcess;
 
+use crate::client::credentials::Credentials;
 use crate::client::direct::NodeClient;
 use crate::exit::ExitError;
 
@@ -208,7 +209,7 @@ impl LocalNode {
     fn of(files: NodeFiles) -> anyhow::Result<Self> {
         Ok(Self {
             node_id: files.node_id,
-            client: NodeClient::new(&files.client_address, STATUS_DEADLINE)?,
+            client: NodeClient::new(&files.client_address, STATUS_DEADLINE, &Credentials::default())?,
             http_address: files.http_address.clone(),
             files,
             process: None,

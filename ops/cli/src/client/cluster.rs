@@ -24,7 +24,7 @@ const CONNECT_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// # Errors
 /// If no member responds.
 pub async fn connect(options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    connect_with(Cairn::builder(), "", options).await
+    connect_with(options.credentials.builder()?, "", options).await
 }
 
 /// Like [`connect`], but also logs what the filter directive `logged` selects.
@@ -32,7 +32,7 @@ pub async fn connect(options: &GlobalOptions) -> anyhow::Result<Cairn> {
 /// # Errors
 /// See [`connect`].
 pub async fn connect_with_log_filter(logged: &str, options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    connect_with(Cairn::builder(), &format!(",{logged}"), options).await
+    connect_with(options.credentials.builder()?, &format!(",{logged}"), options).await
 }
 
 /// Like [`connect`], but scales the attempt timeout with the deadline, so that large requests can complete on a slow link.
@@ -40,7 +40,7 @@ pub async fn connect_with_log_filter(logged: &str, options: &GlobalOptions) -> a
 /// # Errors
 /// See [`connect`].
 pub async fn connect_for_upload(options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    connect_with(Cairn::builder().attempt_timeout(options.part_of_deadline(ATTEMPT_DIVISOR)), "", options).await
+    connect_with(options.credentials.builder()?.attempt_timeout(options.part_of_deadline(ATTEMPT_DIVISOR)), "", options).await
 }
 
 async fn connect_with(builder: Builder, more_filter: &str, options: &GlobalOptions) -> anyhow::Result<Cairn> {
@@ -55,7 +55,11 @@ async fn connect_with(builder: Builder, more_filter: &str, options: &GlobalOptio
             connecting.await
         }
     };
-    connected.with_context(|| format!("connect to {}", options.cluster()))
+    match connected {
+        // The endpoints are right, so the hint about them would mislead.
+        Err(error @ Error::Unauthenticated { .. }) => Err(error).context(format!("connect to {}", options.endpoints.join(", "))),
+        connected => connected.with_context(|| format!("connect to {}", options.cluster())),
+    }
 }
 
 impl Target for Cairn {

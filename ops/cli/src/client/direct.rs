@@ -9,6 +9,7 @@ use cairn_api::v1::{PurgeRequest, PurgeResponse, StatusResponse};
 use cairn_client::{Cairn, Error};
 use cairn_machine::NodeId;
 
+use crate::client::credentials::Credentials;
 use crate::client::source::Source;
 
 /// A client for the node at one client address.
@@ -22,9 +23,11 @@ impl NodeClient {
     /// Creates a client that connects lazily and reconnects as needed. `deadline` applies to each request.
     ///
     /// # Errors
-    /// If the address is invalid.
-    pub fn new(address: &str, deadline: Duration) -> Result<Self, Error> {
-        let cairn = Cairn::builder().endpoints([address]).deadline(deadline).build()?;
+    /// If the address or a file of the credentials is invalid.
+    pub fn new(address: &str, deadline: Duration, credentials: &Credentials) -> Result<Self, Error> {
+        let mut credentials = credentials.clone();
+        let address = credentials.take_scheme(address);
+        let cairn = credentials.builder()?.endpoints([address]).deadline(deadline).build()?;
         Ok(Self { address: address.to_owned(), cairn })
     }
 

@@ -208,7 +208,7 @@ impl Nodes {
         // Skip unreachable nodes. Each measurement would wait for them twice and sample the others late.
         for (node, response) in crate::commands::cluster::members(options).await? {
             match response {
-                Ok(_) => nodes.push(NodeClient::new(&node.client_address, GAUGE_DEADLINE)?),
+                Ok(_) => nodes.push(NodeClient::new(&node.client_address, GAUGE_DEADLINE, &options.credentials)?),
                 Err(error) => eprint_line(format_args!("CPU and memory figures exclude node {}: {error}", node.node_id)),
             }
         }

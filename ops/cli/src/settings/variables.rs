@@ -8,6 +8,7 @@ use figment::value::{Dict, Map, Value};
 use figment::{Metadata, Profile, Provider};
 
 use super::Problem;
+use crate::client::credentials;
 
 /// Prefix of all settings variables. Two underscores separate sections and keys.
 pub const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -31,7 +32,7 @@ pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
     let mut sorted = Sorted::default();
     for (name, value) in variables {
         let Some(rest) = name.strip_prefix(VARIABLE_PREFIX).map(str::to_lowercase) else { continue };
-        if CLI_VARIABLES.contains(&rest.as_str()) || is_kubernetes_variable(&rest, value) {
+        if [CLI_VARIABLES, credentials::OPTIONS].concat().contains(&rest.as_str()) || is_kubernetes_variable(&rest, value) {
             continue;
         }
         let key = rest.replace("__", ".");

@@ -14,3 +14,4 @@ mod layering;
 mod membership;
 mod moved_actors;
 mod signals_and_pipes;
+mod tls;

@@ -114,14 +114,14 @@ async fn purge(options: &GlobalOptions) -> anyhow::Result<BTreeMap<u64, Member>>
     }
     let mut endpoints = VecDeque::from([endpoint.clone()]);
     for address in options.endpoints.iter().filter(|address| *address != endpoint.address()) {
-        endpoints.push_back(NodeClient::new(address, deadline)?);
+        endpoints.push_back(NodeClient::new(address, deadline, &options.credentials)?);
     }
     let (high, low) = Uuid::new_v4().as_u64_pair();
     let request = PurgeRequest { purge_id: (high ^ low).max(1), node_id: 0, cluster_id: status.cluster_id };
     let member = |node: &Node| {
         let mut routes = endpoints.clone();
         if !options.endpoints.contains(&node.client_address) {
-            routes.extend(NodeClient::new(&node.client_address, deadline).ok());
+            routes.extend(NodeClient::new(&node.client_address, deadline, &options.credentials).ok());
         }
         let request = PurgeRequest { node_id: node.node_id, ..request.clone() };
         Member { request, routes, progress: PurgeResponse::default(), silence: None }

@@ -14,6 +14,7 @@ use futures::future::{join_all, select_ok};
 use futures::{FutureExt, Stream, StreamExt, stream};
 use serde::Serialize;
 
+use crate::client::credentials::Credentials;
 use crate::client::direct::NodeClient;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::{GlobalOptions, default_deadline};
@@ -151,7 +152,7 @@ pub async fn run(check: bool, options: &GlobalOptions) -> anyhow::Result<()> {
             first.node_id
         ));
     }
-    let view = view(&endpoint, &first, deadline).await;
+    let view = view(&endpoint, &first, deadline, &options.credentials).await;
     let printed = view.print(options);
     // The check's result takes precedence, because a broken pipe (as with `head`) exits with 0.
     view.verdict(check).and(printed)
@@ -236,7 +237,7 @@ impl ClusterView {
 pub async fn shards(options: &GlobalOptions) -> Vec<ShardView> {
     let deadline = node_deadline(options);
     match any_status(options, deadline).await {
-        Ok((endpoint, first)) => view(&endpoint, &first, deadline).await.shards,
+        Ok((endpoint, first)) => view(&endpoint, &first, deadline, &options.credentials).await.shards,
         Err(_) => Vec::new(),
     }
 }
@@ -247,7 +248,7 @@ pub async fn shards(options: &GlobalOptions) -> Vec<ShardView> {
 /// If no endpoint responds.
 pub async fn members(options: &GlobalOptions) -> anyhow::Result<Vec<(Node, Result<StatusResponse, String>)>> {
     let deadline = node_deadline(options);
-    Ok(query_members(&any_status(options, deadline).await?.1, None, deadline).await)
+    Ok(query_members(&any_status(options, deadline).await?.1, None, deadline, &options.credentials).await)
 }
 
 pub(super) fn node_deadline(options: &GlobalOptions) -> Duration {
@@ -273,7 +274,7 @@ async fn response_of(endpoint: NodeClient) -> Result<Response, Error> {
 
 /// Validates all endpoints up front. Otherwise an invalid one would be reported only when those before it are down.
 fn clients(options: &GlobalOptions, deadline: Duration) -> anyhow::Result<Vec<NodeClient>> {
-    options.endpoints.iter().map(|address| Ok(NodeClient::new(address, deadline)?)).collect()
+    options.endpoints.iter().map(|address| Ok(NodeClient::new(address, deadline, &options.credentials)?)).collect()
 }
 
 /// The first response from a cluster member, or else the first response.
@@ -287,12 +288,16 @@ async fn first_member_status(
             // A node that has not joined yet knows no members.
             Ok(response) if response.1.nodes.is_empty() => waiting = waiting.or(Some(response)),
             Ok(response) => return Ok(response),
-            Err(error) => failures.push(failure_reason(error)),
+            Err(error) => failures.push(error),
         }
     }
     if let Some(response) = waiting {
         return Ok(response);
     }
+    if let Some(refusal) = failures.iter().find(|error| matches!(error, Error::Unauthenticated { .. })) {
+        return Err(refusal.clone().into());
+    }
+    let failures: Vec<_> = failures.into_iter().map(failure_reason).collect();
     let message = format!("no response from {}: {}", options.cluster(), failures.join("; "));
     Err(anyhow!(ExitError::new(Exit::Unavailable, message)))
 }
@@ -305,13 +310,13 @@ pub(super) fn failure_reason(error: Error) -> String {
     }
 }
 
-async fn view(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration) -> ClusterView {
-    let mut responses = query_members(first, Some(endpoint), deadline).await;
+async fn view(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration, credentials: &Credentials) -> ClusterView {
+    let mut responses = query_members(first, Some(endpoint), deadline, credentials).await;
     let newest = responses.iter().filter_map(|(_, status)| status.as_ref().ok()).max_by_key(|status| status.committed_in_all());
     if let Some(newest) =
         newest.filter(|newest| newest.committed_in_all() > first.committed_in_all() && newest.nodes != first.nodes)
     {
-        responses = query_members(newest, Some(endpoint), deadline).await;
+        responses = query_members(newest, Some(endpoint), deadline, credentials).await;
     }
     responses.iter_mut().filter_map(|(_, status)| status.as_mut().ok()).for_each(|status| merge_not_ready(first, status));
     let statuses: Vec<&StatusResponse> = responses.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
@@ -333,17 +338,24 @@ async fn query_members(
     known: &StatusResponse,
     relay: Option<&NodeClient>,
     deadline: Duration,
+    credentials: &Credentials,
 ) -> Vec<(Node, Result<StatusResponse, String>)> {
-    let query = async |node: &Node| (node.clone(), query(node, &known.cluster_id, relay, deadline).await);
+    let query = async |node: &Node| (node.clone(), query(node, &known.cluster_id, relay, deadline, credentials).await);
     let mut responses = join_all(known.nodes.iter().map(query)).await;
     responses.sort_by_key(|(node, _)| node.node_id);
     responses
 }
 
 /// If both routes fail, the error is that of the advertised address.
-async fn query(node: &Node, cluster_id: &str, relay: Option<&NodeClient>, deadline: Duration) -> Result<StatusResponse, String> {
+async fn query(
+    node: &Node,
+    cluster_id: &str,
+    relay: Option<&NodeClient>,
+    deadline: Duration,
+    credentials: &Credentials,
+) -> Result<StatusResponse, String> {
     let direct = async {
-        let client = NodeClient::new(&node.client_address, deadline).map_err(|error| error.to_string())?;
+        let client = NodeClient::new(&node.client_address, deadline, credentials).map_err(|error| error.to_string())?;
         verify_member(cluster_id, node, client.status().await.map_err(failure_reason)?)
     };
     let Some(relay) = relay else { return direct.await };

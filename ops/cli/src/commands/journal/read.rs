@@ -58,7 +58,7 @@ impl FromNode {
     /// Connects to the read source that the flags select.
     pub async fn source(&self, options: &GlobalOptions) -> anyhow::Result<Source> {
         let Some(address) = &self.from_node else { return Ok(Source::cluster(connect(options).await?)) };
-        let node = NodeClient::new(address, options.deadline)?;
+        let node = NodeClient::new(address, options.deadline, &options.credentials)?;
         // A status request gives the clearest error if the address is not a Cairn node.
         let status = node.status().await?;
         if status.nodes.is_empty() {
