@@ -27,6 +27,7 @@ use crate::routing::router::{Effect, Router, Target};
 use crate::snapshot::save_queue::SaveQueues;
 use crate::timer::deadline_in;
 use crate::tls::Tls;
+use crate::token::TokenOptions;
 use crate::transport::connector::Connector;
 use crate::transport::pipeline::RequestKind;
 use crate::write::{ReturnedWrite, Write, parse_persistence_id, reply_to_write};
@@ -342,6 +343,7 @@ pub struct Builder {
     in_flight_bytes_max: usize,
     seed: Option<u64>,
     may_members_change: bool,
+    pub(crate) token: TokenOptions,
 }
 
 impl Default for Builder {
@@ -355,6 +357,7 @@ impl Default for Builder {
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX_DEFAULT,
             seed: None,
             may_members_change: true,
+            token: TokenOptions::default(),
         }
     }
 }
@@ -458,13 +461,14 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if there is no endpoint, an endpoint is not `host:port`, a TLS file is invalid, or the [attempt
+    /// [`Error::Invalid`] if there is no endpoint, an endpoint is not `host:port`, a TLS file or the token is invalid, or the [attempt
     /// timeout](Self::attempt_timeout) is zero.
     pub fn build(self) -> Result<Cairn, Error> {
         if self.endpoints.is_empty() {
             return Err(Error::Invalid { message: "no endpoint is configured; at least one host:port is required".to_owned() });
         }
         self.endpoints.iter().try_for_each(|endpoint| check_address("endpoint", endpoint))?;
+        let token = self.token.open(self.tls.is_some())?;
         if self.attempt_timeout.is_zero() {
             return Err(Error::Invalid { message: "attempt_timeout: must be above zero".to_owned() });
         }
@@ -475,7 +479,9 @@ impl Builder {
         // OS entropy is the production default. Callers that need reproducible runs pass a seed.
         let seed = self.seed.unwrap_or_else(|| StdRng::from_os_rng().next_u64());
         let inner = Inner {
-            router: Arc::new(Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change)),
+            router: Arc::new(
+                Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change).with_token(token),
+            ),
             admission: Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR)),
             save_limits: Mutex::default(),
             save_queues: SaveQueues::default(),

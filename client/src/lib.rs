@@ -48,6 +48,7 @@ mod stream;
 mod subscribe;
 mod timer;
 mod tls;
+mod token;
 mod transport;
 mod unsupported;
 mod write;

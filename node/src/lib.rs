@@ -8,6 +8,7 @@
 //! - A fatal error is reported through [`Node::failed`]. A failed node is never repaired in place.
 //! - Every queue, stream, wait and retry is bounded. Every limit is checked before a command is proposed.
 
+mod access;
 mod admission;
 mod backup;
 mod clock;
@@ -34,6 +35,7 @@ mod settings;
 mod shards;
 mod telemetry;
 
+pub use access::token_hash;
 pub use admission::InFlight;
 pub use cairn_raft::{GroupMembers, GroupStatus, NodeInfo, Replication, Role, TimeControl, Voted};
 pub use cairn_storage::EntryId;

@@ -20,7 +20,7 @@ mod request;
 mod response;
 
 pub(crate) use budget::{Account, Budget, Charge, Reservation};
-pub(crate) use connection::MeteredConnection;
+pub(crate) use connection::{ConnectionInfo, MeteredConnection};
 pub(crate) use layer::{BudgetLayer, account_of, framed_response, requests_of};
 pub(crate) use request::Requests;
 pub(crate) use response::{Frames, ResponseStream};

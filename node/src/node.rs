@@ -25,6 +25,7 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::{self, Gate};
 use crate::admission::descriptors::Descriptors;
 use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::PermitPool;
@@ -315,6 +316,7 @@ async fn start(
         None => Arc::clone(&components.network),
     };
     let certificates = Certificates::watch(&settings, &reloader, &metrics, &components.clock).await?;
+    let gate = Gate::open(&settings.auth, &reloader, &metrics).await?;
     let mut ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;
     if let Some(certificates) = certificates {
         let tls = |port| PortTls::new(port, settings.tls.mode(), certificates.clone(), stop.clone());
@@ -322,10 +324,16 @@ async fn start(
         ports.http = ports.http.map(|http| http.with_tls(tls(Port::Http)));
     }
     let addresses = ports.addresses();
+    let is_open_to_anyone = access::is_open_to_anyone(&settings.auth, &addresses.client);
+    if is_open_to_anyone {
+        let address = &addresses.client;
+        tracing::warn!(address, "anyone who can reach the client port can read and delete everything: set auth.file");
+    }
     if let Some(http) = ports.http {
         let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
         resources.track(crate::telemetry::http::serve(
             http,
+            gate.clone(),
             metrics.clone(),
             readiness.clone(),
             headers_deadline,
@@ -372,6 +380,8 @@ async fn start(
         backup_holds: Holds::new(groups.all(), &settings.backup),
         bases: PermitPool::new(BASES_MAX),
         forwarding,
+        gate,
+        is_open_to_anyone,
         admission: Admission::new(settings.limits.in_flight_commands_max, command_bytes_max),
         memory: Budget::new(settings.memory.buffer_bytes_max, &metrics),
         random: Mutex::new(request_random),

@@ -62,6 +62,7 @@ impl Settings {
         let mut problems = Vec::new();
         problems.extend(PeerTls::check_file(self));
         problems.extend(crate::network::port_tls::check_files(self));
+        problems.extend(crate::access::check_file(&self.auth));
         problems
     }
 }

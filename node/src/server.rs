@@ -21,6 +21,7 @@ use tonic::transport::Server;
 use tonic::{Request, Status};
 use tower::util::MapResponseLayer;
 
+use crate::access::AccessLayer;
 use crate::error::Failed;
 use crate::lifecycle::shutdown::Resources;
 use crate::memory::{BudgetLayer, MeteredConnection};
@@ -64,10 +65,11 @@ fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
 }
 
 /// Serves the client port until the node's streams have ended.
-pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, resources: &Resources) {
+pub(crate) fn spawn(mut port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, resources: &Resources) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let (stopping, budget) = (core.stopping.clone(), Arc::clone(&core.memory));
     resources.track(grpc_health::report(reporter, readiness, core.stopping.clone()));
+    port.await_authentication(core.gate.is_some());
     let limits = &core.settings.limits;
     let mut server = Server::builder()
         .max_concurrent_streams(Some(streams_per_connection_max(limits)))
@@ -82,6 +84,7 @@ pub(crate) fn spawn(port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<
         .initial_connection_window_size(Some(CONNECTION_WINDOW_BYTES))
         .max_frame_size(Some(FRAME_BYTES))
         .layer(InterceptorLayer::new(for_this_cluster(&core)))
+        .layer(AccessLayer(core.gate.clone()))
         .layer(crate::admission::decode_turns::layer())
         .layer(BudgetLayer)
         .layer(MapResponseLayer::new(with_reason));

@@ -1,17 +1,18 @@
 //! The public gRPC API, with one module per group of RPCs.
 //!
-//! Each handler parses its request, calls the shard and converts the result to wire messages. Syntax and limits are checked only
-//! during parsing. [`respond`] converts all failures to statuses.
+//! Each handler parses and [authorizes](crate::access) its request, calls the shard and converts the result to wire messages.
+//! Syntax and limits are checked only during parsing. [`respond`] converts all failures to statuses.
 
 use std::time::Duration;
 
 use cairn_api::OPEN_TIMEOUT_METADATA;
 use cairn_api::v1::Failure;
-use cairn_machine::{Command, Invalid};
+use cairn_machine::{Command, Invalid, PersistenceId};
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
+use crate::access::{Access, Caller};
 use crate::forwarding::Routing;
 use crate::memory::{ResponseStream, framed_response};
 use crate::outcome::Outcome;
@@ -80,8 +81,25 @@ where
     Output: TryFrom<Outcome, Error = Failure>,
 {
     let (deadline, routing) = (deadline(core, request.metadata()), Routing::of(request.metadata()));
-    let outcome = async { core.execute(wrap(Parsed::try_from(request.into_inner())?), routing?, deadline).await };
+    let caller = Caller::of(core, &request);
+    let outcome = async {
+        let command = wrap(Parsed::try_from(request.into_inner())?);
+        caller.authorize(Access::of_command(&command), command.persistence_id())?;
+        core.execute(command, routing?, deadline).await
+    };
     respond(core, method, outcome.await)
+}
+
+/// Parses a request that reads one journal, and authorizes it.
+fn authorized_read<Message, Parsed: TryFrom<Message, Error = Invalid>>(
+    core: &Core,
+    request: Request<Message>,
+    journal: impl FnOnce(&Parsed) -> &PersistenceId,
+) -> Result<Parsed, Failure> {
+    let caller = Caller::of(core, &request);
+    let read = Parsed::try_from(request.into_inner())?;
+    caller.authorize(Access::Read, journal(&read))?;
+    Ok(read)
 }
 
 /// The deadline of a request, or of opening a stream: the earlier of the caller's and the node's.

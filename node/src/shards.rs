@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::Gate;
 use crate::admission::pipeline_window::Pipelined;
 use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::{Permit, PermitPool};
@@ -86,6 +87,9 @@ pub(crate) struct Core {
     pub forwarding: Arc<Channels>,
     pub groups: Arc<Groups>,
     pub shards: Vec<Shard>,
+    /// `None` without access control.
+    pub gate: Option<Arc<Gate>>,
+    pub is_open_to_anyone: bool,
     pub admission: Arc<Admission>,
     pub memory: Arc<Budget>,
     /// For the ids of streamed snapshot saves.

@@ -33,6 +33,7 @@ use crate::routing::attempt::Failed;
 use crate::routing::retry::Retry;
 use crate::routing::shard_map::{Route, ShardMap};
 use crate::timer::deadline_in;
+use crate::token::Token;
 use crate::transport::activity::ServerActivity;
 use crate::transport::connector::{Address, Connector, Headers};
 use crate::transport::node_channels::Node;
@@ -66,6 +67,7 @@ type Refreshing = Shared<oneshot::Receiver<()>>;
 /// Tracks the nodes and shard leaders, and routes calls to them.
 pub(crate) struct Router {
     connector: Arc<dyn Connector>,
+    token: Option<Arc<Token>>,
     attempt_timeout: Duration,
     random: Mutex<StdRng>,
     map: Mutex<ShardMap>,
@@ -149,6 +151,7 @@ impl Router {
     ) -> Self {
         Self {
             connector,
+            token: None,
             attempt_timeout,
             random: Mutex::new(StdRng::seed_from_u64(seed)),
             map: Mutex::new(ShardMap::new(endpoints)),
@@ -161,6 +164,10 @@ impl Router {
             may_members_change,
             member_refresh: Mutex::default(),
         }
+    }
+
+    pub(crate) fn with_token(self, token: Option<Token>) -> Self {
+        Self { token: token.map(Arc::new), ..self }
     }
 
     /// Retries `attempt` until it succeeds, fails permanently or the deadline expires.
@@ -586,7 +593,7 @@ impl Router {
         let node = Node::new(
             &named,
             &self.connector,
-            &Headers { cluster, forward: false },
+            &Headers { cluster, forward: false, token: self.token.clone() },
             self.attempt_timeout,
             self.is_deposed(address),
         )

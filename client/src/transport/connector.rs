@@ -19,6 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::tls::Mismatch;
+use crate::token::Token;
 
 /// A bidirectional byte stream that can carry a connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -69,10 +70,14 @@ pub(crate) struct Headers {
     pub(crate) cluster: OfCluster,
     /// Asks the node to relay commands to their leaders.
     pub(crate) forward: bool,
+    pub(crate) token: Option<Arc<Token>>,
 }
 
 impl Interceptor for Headers {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("authorization", token.header());
+        }
         if self.forward {
             request.metadata_mut().insert(FORWARD_METADATA, AsciiMetadataValue::from_static("true"));
         }

@@ -9,7 +9,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::{Account, Budget};
+use crate::access::Remote;
 use crate::network::Connection;
+
+/// What every call knows about its connection.
+#[derive(Clone)]
+pub(crate) struct ConnectionInfo {
+    pub account: Account,
+    pub remote: Arc<Remote>,
+}
+
+impl ConnectionInfo {
+    pub(crate) fn of(extensions: &http::Extensions) -> &Self {
+        extensions.get().expect("every client connection has its info")
+    }
+}
 
 /// Counts the bytes that it writes, which show that the client is reading.
 pub(crate) struct MeteredConnection {
@@ -31,10 +45,10 @@ impl MeteredConnection {
 }
 
 impl Connected for MeteredConnection {
-    type ConnectInfo = Account;
+    type ConnectInfo = ConnectionInfo;
 
-    fn connect_info(&self) -> Account {
-        self.account.clone()
+    fn connect_info(&self) -> ConnectionInfo {
+        ConnectionInfo { account: self.account.clone(), remote: Arc::new(Remote::of(&self.connection)) }
     }
 }
 

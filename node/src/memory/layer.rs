@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use tower::{Layer, Service};
 
 use super::response::{self, Start};
-use super::{Account, Requests, ResponseStream};
+use super::{Account, ConnectionInfo, Requests, ResponseStream};
 
 /// The methods whose handlers read their own [requests](requests_of).
 const CLIENT_STREAMS: [&str; 2] = ["/cairn.v1.Journal/Pipeline", "/cairn.v1.Streams/SaveSnapshot"];
@@ -41,7 +41,7 @@ impl<T> Clone for Slot<T> {
 
 /// The account of a call's connection.
 pub(crate) fn account_of<T>(request: &Request<T>) -> Account {
-    request.extensions().get::<Account>().expect("every client connection has an account").clone()
+    ConnectionInfo::of(request.extensions()).account.clone()
 }
 
 /// The messages of a method in [`CLIENT_STREAMS`].
@@ -86,7 +86,7 @@ where
         // The clone is not known to be ready.
         let clone = self.0.clone();
         let mut inner = std::mem::replace(&mut self.0, clone);
-        let account = request.extensions().get::<Account>().expect("every client connection has an account").clone();
+        let account = ConnectionInfo::of(request.extensions()).account.clone();
         async move {
             let (mut head, body) = request.into_parts();
             let body = match head.uri.path() {

@@ -2,13 +2,15 @@
 //!
 //! Invariants
 //! - At the limit, a new connection evicts the oldest one that has not completed its handshake, so idle connects cannot hold
-//!   permits for long. With TLS, only a peer that knows the secret can complete it.
+//!   permits for long. With TLS, only a peer that knows the secret can complete it. With access control, it takes an authenticated
+//!   call.
 //! - An established connection keeps its permit until it closes or a write stalls for too long. Without that timeout, a server
 //!   that drops a frozen client would wait indefinitely to write its last frames.
 
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -50,6 +52,7 @@ pub(crate) struct Acceptor {
     permits: Arc<Semaphore>,
     /// Connections in their handshake, oldest first. Entries of established or closed connections are pruned lazily.
     pending: VecDeque<Weak<PendingConnection>>,
+    awaits_authentication: bool,
     limit_log: LogThrottle,
     error_log: LogThrottle,
 }
@@ -59,11 +62,17 @@ struct PendingConnection {
     /// `None` once evicted.
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     abort: CancellationToken,
+    /// Whether it can still be evicted after its preface, until `is_authenticated` is set.
+    awaits_authentication: bool,
+    is_authenticated: Arc<AtomicBool>,
 }
 
 impl PendingConnection {
     /// Aborts the connection and returns its permit, unless it has just completed its handshake.
     fn evict(&self) -> Option<OwnedSemaphorePermit> {
+        if self.is_authenticated.load(Ordering::Relaxed) {
+            return None;
+        }
         let permit = self.take_permit()?;
         self.abort.cancel();
         Some(permit)
@@ -83,6 +92,7 @@ impl Acceptor {
             tls: None,
             permits,
             pending: VecDeque::new(),
+            awaits_authentication: false,
             limit_log: LogThrottle::default(),
             error_log: LogThrottle::default(),
         }
@@ -90,6 +100,11 @@ impl Acceptor {
 
     pub(crate) fn with_tls(self, tls: Arc<PortTls>) -> Self {
         Self { tls: Some(tls), ..self }
+    }
+
+    /// Sets whether a connection can be evicted until [its flag](Connection::authenticated_flag) is set.
+    pub(crate) fn await_authentication(&mut self, awaits: bool) {
+        self.awaits_authentication = awaits;
     }
 
     /// Returns the next connection that gets a permit.
@@ -128,7 +143,12 @@ impl Acceptor {
         if self.pending.len() >= 2 * self.settings.connections_max {
             self.pending.retain(|pending| pending.strong_count() > 0);
         }
-        let pending = Arc::new(PendingConnection { permit: Mutex::new(Some(permit)), abort: self.settings.abort.child_token() });
+        let pending = Arc::new(PendingConnection {
+            permit: Mutex::new(Some(permit)),
+            abort: self.settings.abort.child_token(),
+            awaits_authentication: self.awaits_authentication,
+            is_authenticated: Arc::default(),
+        });
         self.pending.push_back(Arc::downgrade(&pending));
         let security = ConnectionSecurity::default();
         let io = match &self.tls {
@@ -157,6 +177,8 @@ pub(crate) struct Connection {
     security: ConnectionSecurity,
     /// `None` until the handshake completes.
     _permit: Option<OwnedSemaphorePermit>,
+    /// Holds the permit until then.
+    pending: Arc<PendingConnection>,
     handshake: Option<Handshake>,
     abort_token: CancellationToken,
     abort: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -168,20 +190,24 @@ pub(crate) struct Connection {
 struct Handshake {
     bytes_missing: usize,
     deadline: Pin<Box<Sleep>>,
-    pending: Arc<PendingConnection>,
 }
 
 impl Connection {
     fn new(io: Io, security: ConnectionSecurity, pending: Arc<PendingConnection>, settings: &AcceptorSettings) -> Self {
         let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + settings.handshake_deadline));
         let (abort_token, abort) = (pending.abort.clone(), Box::pin(pending.abort.clone().cancelled_owned()));
-        let handshake = Some(Handshake { bytes_missing: PREFACE_BYTES, deadline, pending });
-        Self { io, security, _permit: None, handshake, abort_token, abort, stall_max: settings.stall_max, stalled: None }
+        let handshake = Some(Handshake { bytes_missing: PREFACE_BYTES, deadline });
+        Self { io, security, _permit: None, pending, handshake, abort_token, abort, stall_max: settings.stall_max, stalled: None }
     }
 
     /// Whether the connection uses TLS, and who the client is.
     pub(crate) fn security(&self) -> ConnectionSecurity {
         self.security.clone()
+    }
+
+    /// Set this once the client has authenticated. It protects the connection from eviction.
+    pub(crate) fn authenticated_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.pending.is_authenticated)
     }
 
     /// A token that aborts this connection.
@@ -231,8 +257,10 @@ impl AsyncRead for Connection {
         if let Some(handshake) = &mut this.handshake {
             let bytes = buf.filled().len() - before;
             handshake.bytes_missing = handshake.bytes_missing.saturating_sub(bytes);
-            if handshake.bytes_missing == 0 {
-                let Some(permit) = handshake.pending.take_permit() else {
+            if handshake.bytes_missing == 0 && this.pending.awaits_authentication {
+                this.handshake = None;
+            } else if handshake.bytes_missing == 0 {
+                let Some(permit) = this.pending.take_permit() else {
                     return Poll::Ready(Err(io::Error::new(
                         io::ErrorKind::ConnectionAborted,
                         "the connection was evicted by a newer one",
@@ -379,6 +407,20 @@ mod tests {
         drop(first);
         let _third = network.connect("a:1").await.expect("connects");
         acceptor.accept().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_can_be_evicted_until_it_has_authenticated() {
+        let (network, mut acceptor) = new_acceptor(2, 100).await;
+        acceptor.await_authentication(true);
+        let (mut near, mut authenticated) = established(&network, &mut acceptor).await;
+        authenticated.authenticated_flag().store(true, Ordering::Relaxed);
+        let (_near, mut stranger) = established(&network, &mut acceptor).await;
+        assert!(tokio::time::timeout(Duration::from_secs(60), stranger.read_u8()).await.is_err(), "it may stay below the limit");
+        let _newcomer = established(&network, &mut acceptor).await;
+        assert_eq!(stranger.read_u8().await.expect_err("it was evicted").kind(), io::ErrorKind::ConnectionAborted);
+        near.write_all(&[8]).await.expect("writes");
+        assert_eq!(authenticated.read_u8().await.expect("it is still served"), 8);
     }
 
     #[tokio::test(start_paused = true)]

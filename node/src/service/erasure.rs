@@ -9,7 +9,11 @@ use tonic::{Request, Response, Status};
 
 use super::cluster::{member, nodes};
 use super::respond;
+use crate::access::Caller;
 use crate::shards::Core;
+
+/// Replaces a persistence id that the caller may not read.
+const HIDDEN_ID: &str = "(hidden)";
 
 pub(crate) struct ErasureService {
     pub core: Arc<Core>,
@@ -18,7 +22,16 @@ pub(crate) struct ErasureService {
 #[tonic::async_trait]
 impl Erasure for ErasureService {
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeResponse>, Status> {
-        respond(&self.core, "Erasure/Purge", route(&self.core, request.into_inner()).await)
+        let caller = Caller::of(&self.core, &request);
+        let outcome = async {
+            let grants = caller.grants()?;
+            let mut response = route(&self.core, request.into_inner()).await?;
+            for upload in response.uploads.iter_mut().filter(|upload| !grants.may_see(&upload.persistence_id)) {
+                HIDDEN_ID.clone_into(&mut upload.persistence_id);
+            }
+            Ok(response)
+        };
+        respond(&self.core, "Erasure/Purge", outcome.await)
     }
 }
 

@@ -18,11 +18,12 @@ use cairn_api::{Follow, FollowShard};
 use cairn_machine::{PersistenceId, Position, SequenceNumber};
 use cairn_raft::ReadError;
 use cairn_storage::StoreError;
-use cairn_storage::store::{PositionsRead, Replay as PageRead};
+use cairn_storage::store::{PositionsPage, PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
 use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
 use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce};
+use crate::access::Visible;
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -171,6 +172,7 @@ async fn journal_pages(
 pub(crate) async fn open_shard(
     core: &Arc<Core>,
     follow: FollowShard,
+    visible: Visible,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::FollowShardResponse>, Failure> {
     let shard = core.shard(follow.shard)?.clone();
@@ -181,7 +183,7 @@ pub(crate) async fn open_shard(
     Ok(produce(core, permit, move |sink| async move {
         let stopping = shared.stopping.clone();
         let due = Due::Now;
-        let mut cursor = Cursor { core: &shared, shard: &shard, follow: &follow, end, followed_to: follow.after, due };
+        let mut cursor = Cursor { core: &shared, shard: &shard, follow: &follow, visible, end, followed_to: follow.after, due };
         tokio::select! {
             biased;
             () = stopping.cancelled() => Ok(()),
@@ -198,6 +200,7 @@ struct Cursor<'a> {
     core: &'a Core,
     shard: &'a Shard,
     follow: &'a FollowShard,
+    visible: Visible,
     /// The last position to send, inclusive. `None` tails indefinitely.
     end: Option<Position>,
     followed_to: Position,
@@ -267,17 +270,27 @@ impl Cursor<'_> {
 
     /// Returns the page after the cursor, the next position, and whether the end was reached.
     async fn page(&self, bytes_max: usize) -> Result<(ShardPage, Position, bool), Failure> {
-        let failed = |error| rpc_error::from_store_error(&error);
+        let failed = |error| self.visible.failure(&error);
         let (store, from) = (self.shard.store(), Position(self.followed_to.0 + 1));
         let to = self.end.unwrap_or(PositionsRead::ALL.to);
         if self.follow.beginnings {
             let page = store.read_beginnings(from, SHARD_PAGE_EVENTS_MAX, bytes_max).await.map_err(failed)?;
-            let beginnings = page.beginnings.into_iter().filter(|beginning| beginning.position <= to).map(Into::into).collect();
+            let beginnings =
+                page.beginnings.into_iter().filter(|first| first.position <= to && self.visible.contains(&first.persistence_id));
+            let beginnings = beginnings.map(Into::into).collect();
             return Ok((ShardPage { beginnings, ..ShardPage::default() }, page.next, page.is_at_end));
         }
         let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
         let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, include_deleted: false, slices };
-        let page = store.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?;
+        let page = if self.visible.is_restricted() {
+            let page = store.read_matching(tag, self.visible.common_prefix(), read).await.map_err(failed)?;
+            let PositionsPage { events: found, next, is_at_end, is_cut } = self.visible.filter(page);
+            let mut events = v1::EncodedShardEvents::default();
+            events.extend(found.iter().map(|found| (&found.persistence_id, &found.event)));
+            PositionsPage { events, next, is_at_end, is_cut }
+        } else {
+            store.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?
+        };
         let write_goes_on_at = page.is_cut.then(|| page.next.to_wire());
         Ok((ShardPage { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end))
     }
@@ -304,7 +317,8 @@ mod tests {
             let permit = core.follow_permit(&shard).expect("is free");
             let mut responses = produce(node.core(), permit, move |sink| async move {
                 let (end, followed_to, due) = (Some(Position(1)), follow.after, Due::next(&core));
-                Cursor { core: &core, shard: &shard, follow: &follow, end, followed_to, due }.run(&sink).await
+                let visible = Visible::all_with("");
+                Cursor { core: &core, shard: &shard, follow: &follow, visible, end, followed_to, due }.run(&sink).await
             })
             .messages();
             let failed = loop {

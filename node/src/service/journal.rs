@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use cairn_api::v1::journal_server::Journal;
 use cairn_api::v1::{self, Failure};
-use cairn_api::{Freshness, List, Listing, MESSAGE_BYTES_MAX, ReadHighest, Replay};
+use cairn_api::{Follow, Freshness, List, Listing, MESSAGE_BYTES_MAX, ReadHighest, Recover, Replay};
 use cairn_machine::{Command, PersistenceId};
+use cairn_storage::StoreError;
 use futures::future::try_join_all;
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Framed, command, deadline, follow, pipeline, recover, replay, respond, respond_with_stream};
+use super::{Framed, authorized_read, command, deadline, follow, pipeline, recover, replay, respond, respond_with_stream};
+use crate::access::{Access, Caller, Visible};
 use crate::forwarding::Routing;
 use crate::memory::{Account, account_of, requests_of};
-use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
 /// A listing page ends once it reaches this size, to stay within gRPC's default limit of 4 MiB.
@@ -40,7 +41,7 @@ impl Journal for JournalService {
         respond_with_stream(
             &self.core,
             "Journal/Pipeline",
-            routing.map(|routing| pipeline::open(&self.core, requests_of(&request), routing)),
+            routing.map(|routing| pipeline::open(&self.core, requests_of(&request), Caller::of(&self.core, &request), routing)),
         )
     }
 
@@ -55,7 +56,7 @@ impl Journal for JournalService {
     async fn highest(&self, request: Request<v1::HighestRequest>) -> Result<Response<v1::HighestResponse>, Status> {
         let (deadline, routing) = (deadline(&self.core, request.metadata()), Routing::of(request.metadata()));
         let outcome = async {
-            let read = ReadHighest::try_from(request.into_inner())?;
+            let read = authorized_read(&self.core, request, |read: &ReadHighest| &read.persistence_id)?;
             let shard = self.core.shard_of(&read.persistence_id);
             if let Freshness::AtLeast(number) = read.freshness {
                 let permit = self.core.waiting_read_permit(&self.core.waiting_reads, shard)?;
@@ -70,28 +71,35 @@ impl Journal for JournalService {
 
     async fn replay(&self, request: Request<v1::ReplayRequest>) -> Result<Response<Self::ReplayStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let outcome = match Replay::try_from(request.into_inner()) {
+        let outcome = match authorized_read(&self.core, request, |read: &Replay| &read.persistence_id) {
             Ok(read) => replay::open(&self.core, read, deadline).await,
-            Err(invalid) => Err(invalid.into()),
+            Err(failure) => Err(failure),
         };
         respond_with_stream(&self.core, "Journal/Replay", outcome)
     }
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<Self::RecoverStream>, Status> {
         let (deadline, routing) = (deadline(&self.core, request.metadata()), Routing::of(request.metadata()));
-        let outcome = async { recover::open(&self.core, request.into_inner().try_into()?, routing?, deadline).await };
+        let caller = Caller::of(&self.core, &request);
+        let outcome = async {
+            let recover = Recover::try_from(request.into_inner())?;
+            caller.authorize(Access::of_recovery(&recover), &recover.persistence_id)?;
+            recover::open(&self.core, recover, routing?, deadline).await
+        };
         respond_with_stream(&self.core, "Journal/Recover", outcome.await)
     }
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let outcome = async { follow::open(&self.core, request.into_inner().try_into()?, deadline).await };
+        let follow = authorized_read(&self.core, request, |follow: &Follow| &follow.persistence_id);
+        let outcome = async { follow::open(&self.core, follow?, deadline).await };
         respond_with_stream(&self.core, "Journal/Follow", outcome.await)
     }
 
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let outcome = async { follow::open_shard(&self.core, request.into_inner().try_into()?, deadline).await };
+        let visible = Caller::of(&self.core, &request).authorize_prefix("");
+        let outcome = async { follow::open_shard(&self.core, request.into_inner().try_into()?, visible?, deadline).await };
         respond_with_stream(&self.core, "Journal/FollowShard", outcome.await)
     }
 
@@ -102,13 +110,20 @@ impl Journal for JournalService {
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let account = account_of(&request);
-        let outcome = async { list(&self.core, &account, request.into_inner().try_into()?, deadline).await };
+        let visible = Caller::of(&self.core, &request).authorize_prefix(&request.get_ref().prefix);
+        let outcome = async { list(&self.core, &account, request.into_inner().try_into()?, &visible?, deadline).await };
         respond(&self.core, "Journal/List", outcome.await)
     }
 }
 
-/// Lists one page across all shards in bytewise order, by merging a page from each shard.
-async fn list(core: &Core, account: &Account, list: List, deadline: tokio::time::Instant) -> Result<v1::ListResponse, Failure> {
+/// Lists one page across all shards in bytewise order.
+async fn list(
+    core: &Core,
+    account: &Account,
+    list: List,
+    visible: &Visible,
+    deadline: tokio::time::Instant,
+) -> Result<v1::ListResponse, Failure> {
     let _permit = core.list_request_permit()?;
     if list.freshness == Freshness::Local {
         // A node that was added to only some shards may hold the only surviving data.
@@ -120,14 +135,40 @@ async fn list(core: &Core, account: &Account, list: List, deadline: tokio::time:
     let _listing = core.read_budgets.listing_permit(deadline).await?;
     let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let limit = list.limit as usize;
+    let (mut journals, mut more) = (Vec::new(), false);
+    let has_ids_after = |prefix: &&String| {
+        after
+            .as_ref()
+            .map(PersistenceId::as_str)
+            .is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
+    };
+    for prefix in visible.prefixes().iter().filter(has_ids_after) {
+        let found = list_prefix(core, prefix, after.as_ref(), limit).await.map_err(|error| visible.failure(&error))?;
+        journals.extend(found.journals);
+        more = found.more;
+        if more || journals.len() > limit {
+            break;
+        }
+    }
+    let page = page(journals, limit);
+    Ok(v1::ListResponse { more: more || page.more, ..page })
+}
+
+/// The first journals with a prefix, in order and without a gap.
+struct Listed {
+    journals: Vec<Listing>,
+    more: bool,
+}
+
+/// Merges a page from each shard.
+async fn list_prefix(core: &Core, prefix: &str, after: Option<&PersistenceId>, limit: usize) -> Result<Listed, StoreError> {
     let shard_limit = limit.min(2 * limit / core.shards.len() + SHARD_JOURNALS_SPARE);
     let mut journals = Vec::new();
     // If a shard's page ends early, later ids from other shards must wait for the next page.
     let mut complete_to: Option<PersistenceId> = None;
     let mut more = false;
     for shard in &core.shards {
-        let page = shard.store().list_journals(&list.prefix, after.as_ref(), shard_limit).await;
-        let page = page.map_err(|error| rpc_error::from_store_error(&error))?;
+        let page = shard.store().list_journals(prefix, after, shard_limit).await?;
         if page.has_more {
             more = true;
             let last = page.journals.last().map(|journal| journal.persistence_id.clone());
@@ -138,8 +179,7 @@ async fn list(core: &Core, account: &Account, list: List, deadline: tokio::time:
     }
     journals.retain(|journal| complete_to.as_ref().is_none_or(|end| journal.persistence_id <= *end));
     journals.sort_by(|left, right| left.persistence_id.cmp(&right.persistence_id));
-    let page = page(journals, limit);
-    Ok(v1::ListResponse { more: more || page.more, ..page })
+    Ok(Listed { journals, more })
 }
 
 /// The first `limit` journals, or as many as fit in a message.

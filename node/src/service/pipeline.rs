@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
-use cairn_api::{Freshness, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest};
+use cairn_api::{Freshness, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest, Recover, Replay};
 use cairn_machine::{Claim, Command, Invalid, ShardId, Write};
 use futures::StreamExt;
 use futures::future::join_all;
@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::inline_read::InlineRead;
+use crate::access::{Access, Caller, Grants};
 use crate::admission::pipeline_window::Window;
 use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::dispatch::{self, OUTCOMES_MAX};
@@ -55,14 +56,27 @@ type Kind = pipeline_request::request::Kind;
 type ResponseKind = pipeline_response::response::Kind;
 
 /// Opens a pipeline.
-pub(super) fn open(core: &Arc<Core>, requests: Requests, routing: Routing) -> ResponseStream<v1::PipelineResponse> {
+pub(super) fn open(
+    core: &Arc<Core>,
+    requests: Requests,
+    caller: Caller,
+    routing: Routing,
+) -> ResponseStream<v1::PipelineResponse> {
     let (responses, from_proposers) = mpsc::unbounded_channel();
     let (reads, read) = mpsc::unbounded_channel();
     let window = Arc::new(Window::within(&core.pipelined));
     let (end, ended) = oneshot::channel();
     let waiting_reads = PermitPool::new(core.settings.limits.pipeline_requests_max);
-    let inbound =
-        Inbound { core: Arc::clone(core), routing, requests, responses, reads, window: Arc::clone(&window), waiting_reads };
+    let inbound = Inbound {
+        core: Arc::clone(core),
+        caller,
+        routing,
+        requests,
+        responses,
+        reads,
+        window: Arc::clone(&window),
+        waiting_reads,
+    };
     tokio::spawn(async move {
         // The client may be gone.
         if let Err(failure) = inbound.run().await {
@@ -97,6 +111,7 @@ impl ReadyResponse {
 /// The half of a pipeline that reads requests.
 struct Inbound {
     core: Arc<Core>,
+    caller: Caller,
     routing: Routing,
     requests: Requests,
     responses: mpsc::UnboundedSender<Responses>,
@@ -159,24 +174,24 @@ impl Inbound {
                 let (found, limit) = (found as u64, PIPELINE_MESSAGE_REQUESTS_MAX as u64);
                 return Err(Invalid::TooLarge { what: "requests of one message", found, limit }.into());
             }
-            let sorted = self.sort(message);
+            let sorted = self.sort(message, &self.caller.grants()?);
             self.window.grow(sorted.outcomes());
             self.dispatch(sorted);
         }
     }
 
-    fn sort(&self, message: v1::PipelineRequest) -> Sorted {
+    fn sort(&self, message: v1::PipelineRequest, grants: &Grants<'_>) -> Sorted {
         let mut sorted = Sorted::default();
         for request in message.requests {
             let request_id = request.request_id;
-            if let Err(failure) = self.sort_one(request_id, request.kind, &mut sorted) {
+            if let Err(failure) = self.sort_one(request_id, request.kind, grants, &mut sorted) {
                 sorted.rejected.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), ResponseKind::Failure(failure)));
             }
         }
         sorted
     }
 
-    fn sort_one(&self, request_id: u64, kind: Option<Kind>, sorted: &mut Sorted) -> Result<(), Failure> {
+    fn sort_one(&self, request_id: u64, kind: Option<Kind>, grants: &Grants<'_>, sorted: &mut Sorted) -> Result<(), Failure> {
         let command = match kind {
             Some(Kind::Write(write)) => Command::Write(Write::try_from(write)?),
             Some(Kind::Claim(claim)) => Command::Claim(Claim::try_from(claim)?),
@@ -185,6 +200,7 @@ impl Inbound {
             Some(Kind::DeleteSnapshots(delete)) => Command::DeleteSnapshots(delete.try_into()?),
             Some(Kind::Highest(highest)) => {
                 let read = ReadHighest::try_from(highest)?;
+                grants.check(Access::Read, &read.persistence_id)?;
                 let shard = self.core.shard_of(&read.persistence_id);
                 if let Freshness::AtLeast(number) = read.freshness {
                     let stream_permit = self.core.waiting_read_permit(&self.waiting_reads, shard)?;
@@ -196,15 +212,20 @@ impl Inbound {
                 return Ok(());
             }
             Some(Kind::Replay(replay)) => {
-                self.sort_inline(request_id, InlineRead::Replay(replay.try_into()?), sorted);
+                let replay = Replay::try_from(replay)?;
+                grants.check(Access::Read, &replay.persistence_id)?;
+                self.sort_inline(request_id, InlineRead::Replay(replay), sorted);
                 return Ok(());
             }
             Some(Kind::Recover(recover)) => {
-                self.sort_inline(request_id, InlineRead::Recover((*recover).try_into()?), sorted);
+                let recover = Recover::try_from(*recover)?;
+                grants.check(Access::of_recovery(&recover), &recover.persistence_id)?;
+                self.sort_inline(request_id, InlineRead::Recover(recover), sorted);
                 return Ok(());
             }
             None => return Err(Failure::new(Reason::Invalid, "kind: missing or unknown to this node")),
         };
+        grants.check(Access::of_command(&command), command.persistence_id())?;
         let shard = self.core.shard_of(command.persistence_id());
         sorted.commands.entry(shard.id).or_default().push_back(dispatch::item(request_id, command));
         Ok(())

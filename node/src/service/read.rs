@@ -21,12 +21,7 @@ use crate::shards::Core;
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// Opens a read. On return, the replica has the requested freshness.
-pub(super) async fn open(
-    core: &Arc<Core>,
-    request: v1::ReadRequest,
-    deadline: Instant,
-) -> Result<ResponseStream<v1::ReadResponse>, Failure> {
-    let read = Read::try_from(request)?;
+pub(super) async fn open(core: &Arc<Core>, read: Read, deadline: Instant) -> Result<ResponseStream<v1::ReadResponse>, Failure> {
     let permit = core.fresh_replay_permit(&read.persistence_id, read.freshness, deadline).await?;
     let shared = Arc::clone(core);
     Ok(produce(core, permit, |mut sink| async move {

@@ -15,6 +15,7 @@ use cairn_machine::{Command, Invalid, SaveSnapshot, SnapshotChunk, SnapshotData,
 use rand::Rng;
 use tokio::time::Instant;
 
+use crate::access::{Access, Caller};
 use crate::forwarding::Routing;
 use crate::memory::Requests;
 use crate::rpc_error;
@@ -24,19 +25,33 @@ use crate::shards::Core;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) async fn save(core: &Arc<Core>, mut requests: Requests, routing: Routing) -> Result<v1::SaveResponse, Failure> {
+pub(super) async fn save(
+    core: &Arc<Core>,
+    mut requests: Requests,
+    caller: &Caller,
+    routing: Routing,
+) -> Result<v1::SaveResponse, Failure> {
     let mut upload: Option<Upload> = None;
     // The bytes of the next chunk, and their memory.
     let (mut chunk, mut memory) = (Vec::new(), None);
     loop {
-        let next = core.stopping.run_until_cancelled(tokio::time::timeout(IDLE_MAX, requests.next())).await;
+        let next = tokio::select! {
+            biased;
+            // Only here, where nothing can have been saved.
+            failure = caller.revoked() => return Err(failure),
+            next = core.stopping.run_until_cancelled(tokio::time::timeout(IDLE_MAX, requests.next())) => next,
+        };
         let idle = |_| Failure::new(Reason::Unavailable, "timed out: no part of the snapshot arrived for 60 s");
         let next = next.ok_or_else(rpc_error::stopping)?.map_err(idle)??;
         let (v1::SaveSnapshotRequest { header, mut data, last }, _held) =
             next.ok_or(Invalid::Field { field: "last", reason: "must be set in the final message; nothing was saved" })?;
         let upload = match (&mut upload, header) {
             (Some(upload), None) => upload,
-            (slot @ None, Some(header)) => slot.insert(Upload::new(core, header, routing)?),
+            (slot @ None, Some(header)) => {
+                let upload = Upload::new(core, header, routing)?;
+                caller.authorize(Access::Write, &upload.save.persistence_id)?;
+                slot.insert(upload)
+            }
             _ => {
                 return Err(Invalid::Field { field: "header", reason: "must be set in the first message, and only there" }.into());
             }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::stream::{End, Outlet, ResponseStream, produce};
-use super::{Framed, command, deadline, respond, respond_with_stream};
+use super::{Framed, authorized_read, command, deadline, respond, respond_with_stream};
 use crate::memory::{Account, account_of};
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
@@ -44,14 +44,16 @@ impl Snapshots for SnapshotsService {
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let outcome = async { load(&self.core, request.into_inner().try_into()?, deadline).await };
+        let read = authorized_read(&self.core, request, |read: &LoadSnapshot| &read.persistence_id);
+        let outcome = async { load(&self.core, read?, deadline).await };
         respond_with_stream(&self.core, "Snapshots/Load", outcome.await)
     }
 
     async fn list(&self, request: Request<v1::ListSnapshotsRequest>) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let account = account_of(&request);
-        let outcome = async { list(&self.core, &account, request.into_inner().try_into()?, deadline).await };
+        let read = authorized_read(&self.core, request, |read: &ListSnapshots| &read.persistence_id);
+        let outcome = async { list(&self.core, &account, read?, deadline).await };
         respond(&self.core, "Snapshots/List", outcome.await)
     }
 

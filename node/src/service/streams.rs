@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use cairn_api::v1;
 use cairn_api::v1::streams_server::Streams;
+use cairn_api::{Read, v1};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Framed, deadline, read, respond, respond_with_stream, save_snapshot, subscribe};
+use super::{Framed, authorized_read, deadline, read, respond, respond_with_stream, save_snapshot, subscribe};
+use crate::access::Caller;
 use crate::forwarding::Routing;
 use crate::memory::requests_of;
 use crate::shards::Core;
@@ -23,12 +24,16 @@ impl Streams for StreamsService {
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        respond_with_stream(&self.core, "Streams/Read", read::open(&self.core, request.into_inner(), deadline).await)
+        let read = authorized_read(&self.core, request, |read: &Read| &read.persistence_id);
+        let outcome = async { read::open(&self.core, read?, deadline).await };
+        respond_with_stream(&self.core, "Streams/Read", outcome.await)
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        respond_with_stream(&self.core, "Streams/Subscribe", subscribe::open(&self.core, request.into_inner(), deadline).await)
+        let visible = Caller::of(&self.core, &request).authorize_prefix(&request.get_ref().persistence_id_prefix);
+        let outcome = async { subscribe::open(&self.core, request.into_inner(), visible?, deadline).await };
+        respond_with_stream(&self.core, "Streams/Subscribe", outcome.await)
     }
 
     async fn save_snapshot(
@@ -36,7 +41,8 @@ impl Streams for StreamsService {
         request: Request<Streaming<v1::SaveSnapshotRequest>>,
     ) -> Result<Response<v1::SaveResponse>, Status> {
         let (requests, routing) = (requests_of(&request), Routing::of(request.metadata()));
-        let outcome = async { save_snapshot::save(&self.core, requests, routing?).await };
+        let caller = Caller::of(&self.core, &request);
+        let outcome = async { save_snapshot::save(&self.core, requests, &caller, routing?).await };
         respond(&self.core, "Streams/SaveSnapshot", outcome.await)
     }
 }

@@ -22,6 +22,7 @@ use super::follow::{
     Due, EMPTY_POLL_PAUSE, POLL_PAUSE, SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX, confirm_leader_contact, next_progress,
 };
 use super::stream::{End, Outlet, ResponseStream, Sink, produce};
+use crate::access::Visible;
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
@@ -29,6 +30,7 @@ use crate::shards::{Core, Shard};
 pub(super) async fn open(
     core: &Arc<Core>,
     request: v1::SubscribeRequest,
+    visible: Visible,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
     let mut subscribe = Subscribe::try_from(request)?;
@@ -47,7 +49,8 @@ pub(super) async fn open(
         let (core, shards, progress_due) = (&*shared, &shared.shards[indexes], Notify::new());
         // A `current` stream needs no further commits.
         let tailed = if subscribe.current { &[] } else { shards };
-        let mut subscriber = Subscriber { core, shards, subscribe, cursor, sink: &mut sink, has_reported_caught_up: false };
+        let mut subscriber =
+            Subscriber { core, shards, subscribe, visible, cursor, sink: &mut sink, has_reported_caught_up: false };
         tokio::select! {
             biased;
             () = core.stopping.cancelled() => Err(rpc_error::stopping().into()),
@@ -87,6 +90,8 @@ struct Subscriber<'a> {
     /// The shards that are read.
     shards: &'a [Shard],
     subscribe: Subscribe,
+    /// Includes the request's prefix.
+    visible: Visible,
     cursor: SubscribeCursor,
     sink: &'a mut Sink<v1::SubscribeResponse>,
     has_reported_caught_up: bool,
@@ -161,7 +166,7 @@ impl Subscriber<'_> {
         let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
         // The store does not count what a message adds to each event. That gets the same limit again.
         let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
-        let Subscribe { current, tag, slices, prefix, .. } = &self.subscribe;
+        let Subscribe { current, tag, slices, .. } = &self.subscribe;
         let read = PositionsRead {
             from: Position(position.0 + 1),
             to: if *current { opened_at } else { PositionsRead::ALL.to },
@@ -170,8 +175,8 @@ impl Subscriber<'_> {
             include_deleted: false,
             slices: *slices,
         };
-        let page = shard.store().read_matching(tag.as_deref(), prefix, read).await;
-        let page = page.map_err(|error| rpc_error::from_store_error(&error))?;
+        let page = shard.store().read_matching(tag.as_deref(), self.visible.common_prefix(), read).await;
+        let page = self.visible.filter(page.map_err(|error| self.visible.failure(&error))?);
         let reached = Position(page.next.0 - 1);
         if page.is_at_end && reached < opened_at {
             return Err(rpc_error::from_store_error(&StoreError::Replaced).into());

@@ -38,6 +38,7 @@ impl Settings {
         self.validate_cluster(&mut problems);
         self.validate_addresses(&mut problems);
         problems.0.extend(self.tls.problems());
+        self.validate_access(&mut problems);
         self.validate_limits(&mut problems);
         self.validate_raft(&mut problems);
         self.validate_storage(&mut problems);
@@ -196,6 +197,16 @@ impl Settings {
                  listen on loopback, or set insecure",
                 self.listen.peer
             ),
+        );
+    }
+
+    fn validate_access(&self, problems: &mut Problems) {
+        let Some(file) = &self.auth.file else { return };
+        problems.require(!file.as_os_str().is_empty(), "auth.file", "must not be empty");
+        problems.require(
+            !self.cluster.secret.is_empty() || self.auth.cluster_secret_file.is_some(),
+            "auth.file",
+            "requires auth.cluster_secret_file or cluster.secret, because the peer port carries forwarded calls",
         );
     }
 
@@ -388,6 +399,7 @@ mod tests {
             check(|s| s.advertise.client = Some(address.into()), "advertise.client");
         }
         check(|s| s.data_dir = Some("".into()), "data_dir");
+        check(|s| (s.auth.file, s.insecure) = (Some("auth.toml".into()), true), "auth.file");
         check(|s| s.limits.replays_max = 0, "limits.replays_max");
         check(|s| s.raft.election_timeout_ms_min = 10, "raft.election_timeout_ms_min");
         check(|s| s.raft.election_timeout_ms_max = 10, "raft.election_timeout_ms_max");

@@ -1,25 +1,30 @@
 //! The HTTP port: `/livez`, `/readyz` and `/serving` with their reasons, and `/metrics`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use cairn_api::readiness::NotReady;
+use cairn_api::v1::Reason;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::watch;
+use tower::Layer;
 
-use crate::network::Acceptor;
+use crate::access::Gate;
+use crate::network::{Acceptor, ConnectionSecurity};
 use crate::telemetry::grpc_health::prevents_serving;
 use crate::telemetry::metrics::Metrics;
 
 #[derive(Clone)]
 struct HttpState {
+    gate: Option<Arc<Gate>>,
     metrics: Metrics,
     readiness: watch::Receiver<Vec<NotReady>>,
 }
@@ -28,18 +33,20 @@ struct HttpState {
 /// within `headers_deadline` is closed, because connections are limited.
 pub(crate) async fn serve(
     mut acceptor: Acceptor,
+    gate: Option<Arc<Gate>>,
     metrics: Metrics,
     readiness: watch::Receiver<Vec<NotReady>>,
     headers_deadline: Duration,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
+    // Requests are short, so no connection needs protection from eviction.
+    acceptor.await_authentication(gate.is_some());
     let routes = Router::new()
         .route("/livez", get(live))
         .route("/readyz", get(ready))
         .route("/serving", get(serving))
         .route("/metrics", get(metrics_text))
-        .with_state(HttpState { metrics, readiness });
-    let routes = TowerToHyperService::new(routes);
+        .with_state(HttpState { gate, metrics, readiness });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(headers_deadline);
     let connections = GracefulShutdown::new();
@@ -48,9 +55,10 @@ pub(crate) async fn serve(
         let connection = tokio::select! {
             biased;
             () = &mut stop => break,
-            connection = acceptor.accept() => TokioIo::new(connection),
+            connection = acceptor.accept() => connection,
         };
-        let serving = connections.watch(http.serve_connection(connection, routes.clone()));
+        let routes = TowerToHyperService::new(Extension(connection.security()).layer(routes.clone()));
+        let serving = connections.watch(http.serve_connection(TokioIo::new(connection), routes));
         tokio::spawn(async move {
             if let Err(error) = serving.await {
                 tracing::debug!(%error, "HTTP connection failed");
@@ -82,6 +90,17 @@ fn probe(state: &HttpState, counts: impl Fn(&NotReady) -> bool) -> (StatusCode, 
     (StatusCode::SERVICE_UNAVAILABLE, lines)
 }
 
-async fn metrics_text(State(state): State<HttpState>) -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], state.metrics.render())
+async fn metrics_text(
+    State(state): State<HttpState>,
+    Extension(security): Extension<ConnectionSecurity>,
+    headers: HeaderMap,
+) -> Response {
+    let Some(refusal) = state.gate.and_then(|gate| gate.check_monitor(&headers, &security).err()) else {
+        return ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], state.metrics.render()).into_response();
+    };
+    let message = format!("{}\n", refusal.message);
+    match refusal.reason() {
+        Reason::Denied => (StatusCode::FORBIDDEN, message).into_response(),
+        _ => (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], message).into_response(),
+    }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Metrics {
     config_file_invalid: IntGaugeVec,
     pub overloaded: IntCounter,
     pub forwarded: IntCounter,
+    pub unauthenticated: IntCounter,
+    pub denied: IntCounter,
     pub replayed_events: IntCounter,
     pub short_reads: IntCounter,
     pub short_reads_declined: IntCounter,
@@ -89,6 +91,9 @@ impl Metrics {
             requests: node.register(IntCounterVec::new(requests, &["method", "code"])),
             overloaded,
             forwarded: node.counter("cairn_forwarded_commands_total", "Commands that this node forwarded to a shard's leader."),
+            unauthenticated: node
+                .counter("cairn_auth_unauthenticated_total", "Calls refused for missing or unknown credentials."),
+            denied: node.counter("cairn_auth_denied_total", "Calls and pipelined requests denied for lack of a grant."),
             replayed_events: node.counter("cairn_replayed_events_total", "Events sent to readers."),
             short_reads: node.counter(
                 "cairn_short_reads_total",

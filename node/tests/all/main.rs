@@ -6,6 +6,7 @@ mod common;
 #[path = "../common/raw_http2.rs"]
 mod raw_http2;
 
+mod access;
 mod addresses;
 mod backup;
 mod bad_input;

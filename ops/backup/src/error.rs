@@ -108,6 +108,11 @@ impl Error {
 
     /// Whether the same request may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self, Self::Store { .. } | Self::Cluster(_))
+        matches!(self, Self::Store { .. } | Self::Cluster(_)) && !self.is_access_refused()
+    }
+
+    /// Whether the cluster refused the agent's credentials, or its call.
+    pub(crate) fn is_access_refused(&self) -> bool {
+        matches!(self, Self::Cluster(cairn_client::Error::Unauthenticated { .. } | cairn_client::Error::Denied { .. }))
     }
 }

@@ -7,7 +7,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::client::credentials;
-use crate::commands::{backup, bench, certs, cluster, config, demo, dev, journal, node, restore, snapshot};
+use crate::commands::{auth, backup, bench, certs, cluster, config, demo, dev, journal, node, restore, snapshot};
 use crate::exit;
 use crate::global_options::GlobalOptions;
 
@@ -16,8 +16,8 @@ const GLOBAL_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];
 
 /// clap's layout without its blank lines, so that the list of commands fits one screen.
 fn help_template() -> String {
-    let lists = "{about}\n{usage-heading} {usage}\nCommands:\n{subcommands}\nOptions:\n{options}";
-    [lists, credentials::HELP, exit::HELP].join("\n")
+    let commands = "{about}\n{usage-heading} {usage}\nCommands:\n{subcommands}";
+    [commands, credentials::HELP, "{options}", exit::HELP].join("\n")
 }
 
 /// A replicated store for the events and snapshots of persistent actors.
@@ -52,6 +52,7 @@ impl Arguments {
         let matches = commands.try_get_matches_from_mut(line)?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         arguments.options.normalize_endpoints();
+        arguments.options.credentials.read_token_variable();
         let is_given = |option: &&&str| matches.value_source(option) == Some(ValueSource::CommandLine);
         match arguments.command.unused_options().iter().find(is_given) {
             Some(option) => {
@@ -80,6 +81,9 @@ pub enum Command {
     /// Issue TLS certificates for nodes and clients.
     #[command(subcommand, after_help = certs::HELP)]
     Certs(certs::CertsCommand),
+    /// Make a token for a client.
+    #[command(subcommand, after_help = auth::HELP)]
+    Auth(auth::AuthCommand),
     /// Show cluster status, change membership or transfer leadership.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -112,11 +116,14 @@ impl Command {
     fn unused_options(&self) -> Vec<&'static str> {
         let unused: &[&str] = match self {
             Self::Demo(_) | Self::Dev(_) | Self::Node(_) => GLOBAL_OPTIONS,
-            Self::Config(_) | Self::Certs(_) => &["endpoints", "deadline"],
+            Self::Config(_) | Self::Certs(_) | Self::Auth(_) => &["endpoints", "deadline"],
             Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
             Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
         };
-        [unused, if unused.contains(&"endpoints") { credentials::OPTIONS } else { &[] }].concat()
+        let mut unused = [unused, if unused.contains(&"endpoints") { credentials::OPTIONS } else { &[] }].concat();
+        // `auth token` has an option of that name.
+        unused.retain(|option| !matches!((self, *option), (Self::Auth(_), "token_file")));
+        unused
     }
 }
 

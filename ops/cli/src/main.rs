@@ -56,6 +56,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Node(node) => commands::node::run(node).await,
         Command::Config(config) => commands::config::run(config, options.output),
         Command::Certs(certs) => commands::certs::run(certs, options.output),
+        Command::Auth(auth) => commands::auth::run(auth, options.output),
         Command::Cluster(cluster) => commands::cluster::run(cluster, options).await,
         Command::Journal(journal) => commands::journal::run(journal, options).await,
         Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, options).await,

@@ -62,6 +62,8 @@ pub(super) struct Writer {
     cluster_time: Option<i64>,
     /// Since when steps have failed without a base or a restore point being stored.
     failing_since: Option<Instant>,
+    /// Whether it has stored a base or a restore point, which shows that its credentials were right.
+    has_stored: bool,
 }
 
 impl Writer {
@@ -80,6 +82,7 @@ impl Writer {
             bases_requested: 0,
             cluster_time: None,
             failing_since: None,
+            has_stored: false,
             agent,
             goal,
             archive,
@@ -179,6 +182,7 @@ impl Writer {
     fn tolerate(&mut self, error: Error) -> Result<(), Error> {
         let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
         let may_retry = match (&error, self.goal) {
+            _ if error.is_access_refused() && !self.has_stored => false,
             (Error::Cluster(_), Goal::Continuous) => true,
             (Error::Cluster(cairn_client::Error::Unavailable { .. }), _) => failing_for < self.agent.settings.deadline,
             _ => false,
@@ -234,7 +238,7 @@ impl Writer {
     fn adopt_base(&mut self, shard: u16, base: Base) {
         tracing::info!(shard, index = base.index, bytes = base.bytes, "stored a base");
         self.next.shards[usize::from(shard)].base = Some(base);
-        self.failing_since = None;
+        (self.failing_since, self.has_stored) = (None, true);
         self.agent.status.send_modify(|status| status.bases += 1);
     }
 
@@ -334,7 +338,7 @@ impl Writer {
         }
         self.store_increment(time).await?;
         let point = RestorePoint::new(self.archive.last, self.archive.manifest.clone())?;
-        self.failing_since = None;
+        (self.failing_since, self.has_stored) = (None, true);
         self.agent.status.send_modify(|status| (status.last_point, status.points) = (Some(point.time), status.points + 1));
         Ok(point)
     }

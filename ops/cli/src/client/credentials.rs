@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 
 use cairn_client::{Builder, Cairn, Error, Tls};
+use cairn_node::Secret;
 use clap::Args;
+use clap::builder::BoolishValueParser;
 
 const HTTPS: &str = "https://";
 
 /// Argument ids of [`Credentials`], which are also the names of their variables.
-pub const OPTIONS: &[&str] = &["tls_ca", "tls_cert", "tls_key", "tls_server_name"];
+pub const OPTIONS: &[&str] = &["tls_ca", "tls_cert", "tls_key", "tls_server_name", "token_file", "allow_plaintext_token"];
 
-/// A line of `cairn --help`. The options are hidden, so that each command's help fits one screen.
-pub const HELP: &str = "Credentials: --tls-ca, --tls-cert, --tls-key. See `cairn certs --help`";
+/// The heading of the options in `cairn --help`. These are hidden, so that each command's help fits one screen.
+pub const HELP: &str = "Options (for credentials, see `cairn certs --help` and `cairn auth --help`):";
 
 /// How to secure connections. The default is plain text.
 #[derive(Clone, Debug, Default, Args)]
@@ -28,6 +30,15 @@ pub struct Credentials {
     /// The name to expect in every node's certificate.
     #[arg(long, global = true, hide = true, env = "CAIRN_TLS_SERVER_NAME", value_name = "NAME")]
     tls_server_name: Option<String>,
+    /// The file that holds the token.
+    #[arg(long, global = true, hide = true, env = "CAIRN_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Send the token even without TLS.
+    #[arg(long, global = true, hide = true, env = "CAIRN_ALLOW_PLAINTEXT_TOKEN", value_parser = BoolishValueParser::new())]
+    allow_plaintext_token: bool,
+    /// From `CAIRN_TOKEN`. It has no flag, because all users of a machine can see those.
+    #[arg(skip)]
+    token: Secret,
     /// An address was given with `https://`.
     #[arg(skip)]
     is_https: bool,
@@ -45,16 +56,33 @@ impl Credentials {
         }
     }
 
+    /// Reads `CAIRN_TOKEN`, which applies unless there is a token file.
+    pub fn read_token_variable(&mut self) {
+        self.token = std::env::var_os("CAIRN_TOKEN").unwrap_or_default().to_string_lossy().as_ref().into();
+    }
+
     /// A client builder with these credentials.
     ///
     /// # Errors
     /// If the options contradict each other.
     pub fn builder(&self) -> Result<Builder, Error> {
         let mut builder = Cairn::builder();
-        if let Some(tls) = self.tls()? {
-            builder = builder.tls(tls);
+        let has_token = self.token_file.is_some() || !self.token.is_empty();
+        match self.tls()? {
+            Some(tls) => builder = builder.tls(tls),
+            None if self.allow_plaintext_token => builder = builder.allow_plaintext_token(),
+            None if has_token => {
+                let message =
+                    "the token would be sent without TLS: set --tls-ca, use https:// endpoints, or pass --allow-plaintext-token";
+                return Err(Error::Invalid { message: message.to_owned() });
+            }
+            None => {}
         }
-        Ok(builder)
+        Ok(match &self.token_file {
+            Some(path) => builder.token_file(path),
+            None if has_token => builder.token(self.token.reveal()),
+            None => builder,
+        })
     }
 
     fn tls(&self) -> Result<Option<Tls>, Error> {

@@ -5,6 +5,7 @@
 mod support;
 
 mod acceptance;
+mod auth;
 mod commands;
 mod config;
 mod demo;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_api::v1::purge_response::State;
 use cairn_api::v1::{Node, PurgeRequest, PurgeResponse};
 use cairn_client::Error;
-use futures::future::join_all;
+use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -61,14 +61,18 @@ impl Member {
         self.progress.state() == State::Failed || self.progress.state() == State::Done && self.silence.is_none()
     }
 
-    /// Gives up once every route has failed and `deadline` has passed without a response.
-    async fn poll(&mut self, deadline: Duration) {
+    /// Gives up once every route has failed and `deadline` has passed without a response. Only a denial is an error.
+    async fn poll(&mut self, deadline: Duration) -> Result<(), Error> {
         if self.progress.state() == State::Failed {
-            return;
+            return Ok(());
         }
         let started = Instant::now();
         let error = match self.routes[0].purge(self.request.clone()).await {
-            Ok(progress) => return (self.progress, self.silence) = (progress, None),
+            Ok(progress) => {
+                (self.progress, self.silence) = (progress, None);
+                return Ok(());
+            }
+            Err(denied @ Error::Denied { .. }) => return Err(denied),
             Err(error) => error,
         };
         let (since, reasons) = self.silence.get_or_insert((started, Vec::new()));
@@ -79,6 +83,7 @@ impl Member {
             self.progress.detail = format!("unreachable: {}", Vec::from_iter(distinct).join("; "));
             self.progress.set_state(State::Failed);
         }
+        Ok(())
     }
 }
 
@@ -134,7 +139,7 @@ async fn purge(options: &GlobalOptions) -> anyhow::Result<BTreeMap<u64, Member>>
                 new.insert(member(node));
             }
         }
-        join_all(members.values_mut().map(|member| member.poll(options.deadline))).await;
+        try_join_all(members.values_mut().map(|member| member.poll(options.deadline))).await?;
         nodes = members.values().flat_map(|member| member.progress.nodes.clone()).collect();
         let has_ended = members.values().all(Member::has_ended) && nodes.iter().all(|node| members.contains_key(&node.node_id));
         // A second round shows that no member received a checkpoint from another before that one was done.

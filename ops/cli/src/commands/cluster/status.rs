@@ -1,6 +1,8 @@
 //! `cairn cluster status`: queries every node, so that disagreements between nodes are visible. A node that does not respond at
 //! its advertised address is queried through an endpoint.
 
+mod access;
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
@@ -58,6 +60,9 @@ struct NodeView {
     secret_fingerprints: Vec<String>,
     disk_free_bytes: u64,
     read_only: bool,
+    open_to_anyone: bool,
+    /// Identifies its `auth.file`. Empty without one, and `None` if the node did not respond.
+    policy_hash: Option<String>,
 }
 
 /// The status of one shard, preferably as reported by its leader.
@@ -181,7 +186,11 @@ impl ClusterView {
                 if let Some(secrets) = self.secrets() {
                     line(format_args!("\n{secrets}"))?;
                 }
+                access::summary(&self.nodes).iter().try_for_each(|files| line(format_args!("{files}")))?;
             }
+        }
+        for warning in access::warnings(&self.nodes) {
+            eprint_line(format_args!("cairn: warning: {warning}"));
         }
         Ok(())
     }
@@ -402,6 +411,7 @@ fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
         Ok(status) => status.not_ready.join(", "),
         Err(error) => format!("unreachable: {error}"),
     };
+    let policy_hash = status.as_ref().ok().map(|status| status.policy_hash.clone());
     let status = status.as_ref().ok().cloned().unwrap_or_default();
     let led = status.shard_states.iter().filter(|shard| shard.leader == node.node_id);
     NodeView {
@@ -418,6 +428,8 @@ fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
         secret_fingerprints: status.secret_fingerprints,
         disk_free_bytes: status.disk_free_bytes,
         read_only: status.read_only,
+        open_to_anyone: status.open_to_anyone,
+        policy_hash,
     }
 }
 

@@ -1,0 +1,24 @@
+//! Access control for the client port and `/metrics`, from the file that `auth.file` names.
+//!
+//! The `layer` authenticates each call from its headers and applies its method's rule, before any of its body is read. A handler
+//! then checks the persistence id with its [`Caller`]. The node that receives a call authorizes it; a leader trusts what is
+//! forwarded to it, because the peer port requires the cluster secret.
+//!
+//! Invariants
+//! - Every call and every pipelined request is authorized before admission. A method without a rule is denied.
+//! - No response shows the id or the data of a journal outside the caller's grants. Positions and counts are not secret.
+//! - Every check uses the current policy, and a stream ends once that no longer allows it.
+//! - No token is stored or logged.
+
+mod caller;
+mod gate;
+mod layer;
+mod policy;
+mod prefixes;
+mod rules;
+
+pub(crate) use caller::{Caller, Grants, Visible};
+pub(crate) use gate::{Gate, check_file, is_open_to_anyone};
+pub(crate) use layer::{AccessLayer, Remote};
+pub(crate) use policy::Access;
+pub use policy::token_hash;

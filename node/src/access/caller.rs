@@ -1,0 +1,178 @@
+//! The caller of one RPC, as its handler sees it.
+
+use std::sync::{Arc, OnceLock};
+
+use cairn_api::v1::{Applied, Failure, Reason, Retry};
+use cairn_machine::PersistenceId;
+use cairn_storage::StoreError;
+use cairn_storage::store::PositionsPage;
+use http::Uri;
+
+use super::gate::{Credentials, Gate};
+use super::policy::{Access, Principal};
+use super::prefixes::Prefixes;
+use super::rules::Need;
+use crate::rpc_error;
+use crate::shards::Core;
+
+/// Allows everything on a node without access control.
+#[derive(Clone)]
+pub(crate) struct Caller(Option<Arc<Call>>);
+
+struct Call {
+    gate: Arc<Gate>,
+    credentials: Credentials,
+    uri: Uri,
+    need: Need,
+    /// The journals that the handler was allowed to use, and that its stream therefore depends on.
+    held: OnceLock<(Access, Prefixes)>,
+}
+
+impl Call {
+    /// The principal under the current policy, if that still allows everything that this call was allowed.
+    fn principal(&self) -> Result<Arc<Principal>, Failure> {
+        let principal = self.gate.authenticate(&self.credentials, self.uri.path())?;
+        self.need.check(&principal).map_err(|lack| self.gate.denied(&principal, self.uri.path(), lack, None))?;
+        if let Some((access, held)) = self.held.get() {
+            held.as_slice().iter().try_for_each(|id| self.check(&principal, *access, id))?;
+        }
+        Ok(principal)
+    }
+
+    fn check(&self, principal: &Principal, access: Access, id: &str) -> Result<(), Failure> {
+        if principal.prefixes(access).contains(id) {
+            return Ok(());
+        }
+        let lack = format_args!("has no `{access}` grant for this persistence id");
+        Err(self.gate.denied(principal, self.uri.path(), lack, Some(id)))
+    }
+
+    fn hold(&self, access: Access, prefixes: Prefixes) {
+        assert!(self.held.set((access, prefixes)).is_ok(), "a call is authorized once");
+    }
+}
+
+impl Caller {
+    pub(super) fn new(gate: Arc<Gate>, credentials: Credentials, uri: Uri, need: Need) -> Self {
+        Self(Some(Arc::new(Call { gate, credentials, uri, need, held: OnceLock::new() })))
+    }
+
+    pub(crate) fn of<T>(core: &Core, request: &tonic::Request<T>) -> Self {
+        if core.gate.is_none() {
+            return Self(None);
+        }
+        request.extensions().get::<Self>().expect("every call has passed the access layer").clone()
+    }
+
+    /// Authorizes a call that is about one journal.
+    pub(crate) fn authorize(&self, access: Access, id: &PersistenceId) -> Result<(), Failure> {
+        let Some(call) = &self.0 else { return Ok(()) };
+        call.check(&*call.principal()?, access, id.as_str())?;
+        call.hold(access, Prefixes::new([id.as_str()]));
+        Ok(())
+    }
+
+    /// Authorizes a listing or a subscription of the journals that start with `prefix`. Fails if the caller may read none.
+    pub(crate) fn authorize_prefix(&self, prefix: &str) -> Result<Visible, Failure> {
+        let Some(call) = &self.0 else { return Ok(Visible::all_with(prefix)) };
+        let principal = call.principal()?;
+        let readable = principal.prefixes(Access::Read);
+        let prefixes = readable.within(prefix);
+        if prefixes.is_empty() {
+            return Err(call.gate.denied(&principal, call.uri.path(), "has no `read` grant within this prefix", Some(prefix)));
+        }
+        call.hold(Access::Read, prefixes.clone());
+        Ok(Visible { prefixes, is_restricted: !readable.contains("") })
+    }
+
+    /// The current grants, for a call that is about many journals. An error must end the call.
+    pub(crate) fn grants(&self) -> Result<Grants<'_>, Failure> {
+        let Some(call) = &self.0 else { return Ok(Grants(None)) };
+        Ok(Grants(Some((call, call.principal().map_err(interrupted)?))))
+    }
+
+    /// Resolves once the policy no longer allows this call.
+    pub(crate) async fn revoked(&self) -> Failure {
+        if let Some(call) = &self.0 {
+            let mut policy = call.gate.policy.clone();
+            policy.mark_changed();
+            while policy.changed().await.is_ok() {
+                if let Err(failure) = call.principal() {
+                    return failure;
+                }
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+/// Restates a refusal for a stream that is already open. Its commands may have been applied, and the client may have a newer
+/// token to reopen it with.
+pub(super) fn interrupted(failure: Failure) -> Failure {
+    Failure { applied: Applied::Maybe.into(), retry: Retry::Yes.into(), ..failure }
+}
+
+/// A caller's grants at one moment.
+pub(crate) struct Grants<'a>(Option<(&'a Call, Arc<Principal>)>);
+
+impl Grants<'_> {
+    #[inline]
+    pub(crate) fn check(&self, access: Access, id: &PersistenceId) -> Result<(), Failure> {
+        self.0.as_ref().map_or(Ok(()), |(call, principal)| call.check(principal, access, id.as_str()))
+    }
+
+    /// Whether a response may show this id. Unlike a failed check, `false` is not a denial.
+    pub(crate) fn may_see(&self, id: &str) -> bool {
+        self.0.as_ref().is_none_or(|(_, principal)| principal.prefixes(Access::Read).contains(id))
+    }
+}
+
+/// The journals that a listing or a subscription shows: those that it asks for and its caller may read.
+pub(crate) struct Visible {
+    prefixes: Prefixes,
+    /// Whether there are journals that the caller may not read.
+    is_restricted: bool,
+}
+
+impl Visible {
+    /// Every journal that starts with `prefix`.
+    pub(crate) fn all_with(prefix: &str) -> Self {
+        Self { prefixes: Prefixes::new([prefix]), is_restricted: false }
+    }
+
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.is_restricted
+    }
+
+    /// Disjoint, in ascending order.
+    pub(crate) fn prefixes(&self) -> &[String] {
+        self.prefixes.as_slice()
+    }
+
+    /// The prefix to read a shard with. Pass each page to [`Self::filter`].
+    pub(crate) fn common_prefix(&self) -> &str {
+        self.prefixes.common()
+    }
+
+    pub(crate) fn contains(&self, id: &PersistenceId) -> bool {
+        self.prefixes.contains(id.as_str())
+    }
+
+    pub(crate) fn filter(&self, mut page: PositionsPage) -> PositionsPage {
+        if self.is_restricted {
+            page.is_cut &= page.events.last().is_some_and(|last| self.contains(&last.persistence_id));
+            page.events.retain(|found| self.contains(&found.persistence_id));
+        }
+        page
+    }
+
+    /// Maps an error of a read across journals. A description of damage may name any of them.
+    pub(crate) fn failure(&self, error: &StoreError) -> Failure {
+        match error {
+            StoreError::Damaged { .. } if self.is_restricted => {
+                Failure::new(Reason::Damaged, "stored data is corrupt; the node's log has the details")
+            }
+            error => rpc_error::from_store_error(error),
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The current policy: authenticates credentials against it, and counts and logs refusals.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use cairn_api::v1::{Failure, Reason};
+use cairn_raft::LogThrottle;
+use http::HeaderMap;
+use tokio::sync::watch;
+
+use super::policy::{Policy, Principal, Role, token_hash};
+use super::rules::Need;
+use crate::error::StartError;
+use crate::network::ConnectionSecurity;
+use crate::reload::{self, File, Reloader, Source};
+use crate::settings::{AuthSettings, Problem};
+use crate::telemetry::metrics::Metrics;
+
+/// Whether a client port that is bound to `address` serves other machines without access control. Only TCP has IP addresses.
+pub(crate) fn is_open_to_anyone(settings: &AuthSettings, address: &str) -> bool {
+    settings.file.is_none() && address.parse::<SocketAddr>().is_ok_and(|address| !address.ip().to_canonical().is_loopback())
+}
+
+/// The problem with `auth.file`, if it has one. This blocks.
+pub(crate) fn check_file(settings: &AuthSettings) -> Option<Problem> {
+    reload::load(&[source(settings)?], parse).err()
+}
+
+fn source(settings: &AuthSettings) -> Option<Source> {
+    Some(("auth.file", settings.file.clone()?))
+}
+
+fn parse(files: &[File]) -> Result<Policy, Problem> {
+    Policy::parse(files[0].text()?).map_err(|reason| files[0].invalid(reason))
+}
+
+/// What a call presents.
+pub(super) struct Credentials {
+    token_hash: Option<String>,
+    security: ConnectionSecurity,
+}
+
+/// The access control of one node.
+pub(crate) struct Gate {
+    pub(super) policy: watch::Receiver<Arc<Policy>>,
+    allows_plaintext_tokens: bool,
+    metrics: Metrics,
+    unauthenticated_log: LogThrottle,
+}
+
+impl Gate {
+    /// Loads `auth.file` and keeps it current. Returns `None` if it is not set.
+    pub(crate) async fn open(
+        settings: &AuthSettings,
+        reloader: &Reloader<'_>,
+        metrics: &Metrics,
+    ) -> Result<Option<Arc<Self>>, StartError> {
+        let Some(source) = source(settings) else { return Ok(None) };
+        Ok(Some(Arc::new(Self {
+            policy: reloader.watch("auth", vec![source], parse).await?,
+            allows_plaintext_tokens: settings.allow_plaintext_tokens,
+            metrics: metrics.clone(),
+            unauthenticated_log: LogThrottle::default(),
+        })))
+    }
+
+    pub(crate) fn policy_hash(&self) -> String {
+        self.policy.borrow().hash.clone()
+    }
+
+    /// Authorizes a request for `/metrics`.
+    pub(crate) fn check_monitor(&self, headers: &HeaderMap, security: &ConnectionSecurity) -> Result<(), Failure> {
+        const PATH: &str = "/metrics";
+        let principal = self.authenticate(&self.credentials(headers, security, PATH)?, PATH)?;
+        Need::Role(Role::Monitor).check(&principal).map_err(|lack| self.denied(&principal, PATH, lack, None))
+    }
+
+    pub(super) fn credentials(
+        &self,
+        headers: &HeaderMap,
+        security: &ConnectionSecurity,
+        method: &str,
+    ) -> Result<Credentials, Failure> {
+        let security = security.clone();
+        let Some(header) = headers.get(http::header::AUTHORIZATION) else {
+            return Ok(Credentials { token_hash: None, security });
+        };
+        let parts = header.to_str().ok().and_then(|text| text.split_once(' '));
+        let Some((_, token)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
+            return Err(self.unauthenticated(method, "the `authorization` header must be `Bearer TOKEN`"));
+        };
+        if !security.is_tls() && !self.allows_plaintext_tokens {
+            let message = "the token was sent without TLS: connect with TLS, or set auth.allow_plaintext_tokens on the node";
+            return Err(self.unauthenticated(method, message));
+        }
+        Ok(Credentials { token_hash: Some(token_hash(token.trim())), security })
+    }
+
+    /// A token takes precedence over a certificate. An unknown token is refused even if `anonymous` has grants, so that a mistake
+    /// shows before those are removed.
+    pub(super) fn authenticate(&self, credentials: &Credentials, method: &str) -> Result<Arc<Principal>, Failure> {
+        let names = credentials.security.names();
+        let found = {
+            let policy = self.policy.borrow();
+            match &credentials.token_hash {
+                Some(hash) => policy.by_token.get(hash).cloned(),
+                None => names.iter().find_map(|name| policy.by_certificate.get(name)).or(policy.anonymous.as_ref()).cloned(),
+            }
+        };
+        found.ok_or_else(|| match (&credentials.token_hash, names) {
+            (Some(_), _) => {
+                self.unauthenticated(method, "the token is unknown or was revoked: its hash is not in the node's auth.file")
+            }
+            (None, []) => {
+                self.unauthenticated(method, "the node requires a token or a client certificate, and the call has neither")
+            }
+            (None, names) => {
+                let message = format!("the call has no token, and auth.file lists none of the certificate's names {names:?}");
+                self.unauthenticated(method, &message)
+            }
+        })
+    }
+
+    fn unauthenticated(&self, method: &str, message: &str) -> Failure {
+        self.metrics.unauthenticated.inc();
+        if self.unauthenticated_log.is_due() {
+            tracing::warn!(method, reason = message, "refused an unauthenticated call");
+        }
+        Failure::new(Reason::Unauthenticated, message)
+    }
+
+    /// `lack` continues a sentence about the principal. The persistence id or prefix is only logged.
+    pub(super) fn denied(&self, principal: &Principal, method: &str, lack: impl fmt::Display, id: Option<&str>) -> Failure {
+        self.metrics.denied.inc();
+        if principal.denial_log.is_due() {
+            tracing::warn!(principal = principal.name, method, reason = %lack, persistence_id = id, "denied a call");
+        }
+        let message = if principal.is_anonymous() {
+            format!("a caller without a token or a listed certificate {lack}")
+        } else {
+            format!("principal {:?} {lack}", principal.name)
+        };
+        Failure::new(Reason::Denied, message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_tcp_port_beyond_loopback_without_a_file_is_open_to_anyone() {
+        let secured = AuthSettings { file: Some("auth.toml".into()), ..AuthSettings::default() };
+        for (address, is_open) in [
+            ("0.0.0.0:1", true),
+            ("10.0.0.1:1", true),
+            ("[::]:1", true),
+            ("127.0.0.1:1", false),
+            ("[::1]:1", false),
+            ("pipe:1", false),
+        ] {
+            assert_eq!(is_open_to_anyone(&AuthSettings::default(), address), is_open, "{address}");
+            assert!(!is_open_to_anyone(&secured, address));
+        }
+    }
+}

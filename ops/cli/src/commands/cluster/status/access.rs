@@ -1,0 +1,70 @@
+//! What `cairn cluster status` says about access control.
+
+use std::collections::BTreeMap;
+
+use super::NodeView;
+
+/// The ids of the nodes that responded, by the hash of their file.
+fn by_file(nodes: &[NodeView]) -> BTreeMap<&str, Vec<String>> {
+    let mut ids = BTreeMap::<_, Vec<_>>::new();
+    for node in nodes {
+        if let Some(hash) = &node.policy_hash {
+            ids.entry(hash.as_str()).or_default().push(node.node_id.to_string());
+        }
+    }
+    ids
+}
+
+/// One line for each version of the file. Empty if no node has one.
+pub(super) fn summary(nodes: &[NodeView]) -> Vec<String> {
+    let files = by_file(nodes);
+    let line = |(hash, ids): (&&str, &Vec<String>)| {
+        format!("access file of node {}: {}", ids.join(","), if hash.is_empty() { "none" } else { hash })
+    };
+    if files.keys().all(|hash| hash.is_empty()) { Vec::new() } else { files.iter().map(line).collect() }
+}
+
+pub(super) fn warnings(nodes: &[NodeView]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let open: Vec<_> = nodes.iter().filter(|node| node.open_to_anyone).map(|node| node.node_id.to_string()).collect();
+    if !open.is_empty() {
+        let open = open.join(",");
+        warnings
+            .push(format!("anyone who can reach the client port of node {open} can read and delete everything: set auth.file"));
+    }
+    if by_file(nodes).len() > 1 {
+        warnings.push("the nodes' access files differ, so what a client may do depends on the node that it reaches".to_owned());
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes(hashes: [Option<&str>; 3]) -> Vec<NodeView> {
+        let node = |(hash, node_id): (Option<&str>, u64)| NodeView {
+            node_id,
+            policy_hash: hash.map(str::to_owned),
+            ..NodeView::default()
+        };
+        hashes.into_iter().zip(1..).map(node).collect()
+    }
+
+    #[test]
+    fn different_files_and_open_ports_are_reported_but_unreachable_nodes_are_not() {
+        let same = nodes([Some("aa"), None, Some("aa")]);
+        assert_eq!((summary(&same), warnings(&same)), (vec!["access file of node 1,3: aa".to_owned()], vec![]));
+        let without = nodes([Some(""); 3]);
+        assert!(summary(&without).is_empty() && warnings(&without).is_empty());
+
+        let mut mixed = nodes([Some("aa"), Some(""), Some("bb")]);
+        mixed[1].open_to_anyone = true;
+        assert_eq!(summary(&mixed), ["access file of node 2: none", "access file of node 1: aa", "access file of node 3: bb"]);
+        let found = warnings(&mixed);
+        assert!(
+            matches!(&found[..], [open, differ] if open.contains("port of node 2 ") && differ.contains("differ")),
+            "{found:?}"
+        );
+    }
+}
