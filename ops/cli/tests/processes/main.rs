@@ -14,6 +14,7 @@ mod import_order;
 mod lost_majority;
 mod one_address;
 mod purge;
+mod rotation;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrade;
