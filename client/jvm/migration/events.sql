@@ -2,6 +2,19 @@
 -- Usage: psql -X -q -f events.sql DATABASE > events.jsonl
 \ir settings.sql
 
+SELECT to_regclass('durable_state') IS NOT NULL AS has_states \gset
+\if :has_states
+-- Cairn keeps a durable state in the journal of its persistence id, so an id cannot have both.
+DO $$
+DECLARE
+    shared text := (SELECT min(persistence_id) FROM durable_state JOIN event_journal USING (persistence_id));
+BEGIN
+    IF shared IS NOT NULL THEN
+        RAISE 'persistence id "%" has both events and a durable state; rename one of them', shared;
+    END IF;
+END $$;
+\endif
+
 -- Deleted events are left out. `ordering` keeps the order across journals.
 SELECT json_strip_nulls(json_build_object(
     'persistence_id', persistence_id,
@@ -16,18 +29,7 @@ FROM event_journal
 WHERE NOT deleted
 ORDER BY ordering;
 
-SELECT to_regclass('durable_state') IS NOT NULL AS has_states \gset
 \if :has_states
--- Cairn keeps a durable state in the journal of its persistence id, so an id cannot have both.
-DO $$
-DECLARE
-    shared text := (SELECT min(persistence_id) FROM durable_state JOIN event_journal USING (persistence_id));
-BEGIN
-    IF shared IS NOT NULL THEN
-        RAISE 'persistence id "%" has both events and a durable state; rename one of them', shared;
-    END IF;
-END $$;
-
 SELECT json_strip_nulls(json_build_object(
     'persistence_id', persistence_id,
     'sequence_number', revision,

@@ -20,6 +20,8 @@ SELECT json_strip_nulls(json_build_object(
         'serializer_id', snapshot_ser_id, 'manifest', snapshot_ser_manifest, 'base64', encode(snapshot_payload, 'base64')),
     'metadata', CASE WHEN meta_payload IS NOT NULL THEN json_build_object(
         'serializer_id', meta_ser_id, 'manifest', coalesce(meta_ser_manifest, ''), 'base64', encode(meta_payload, 'base64')) END))
-FROM snapshot
+-- Cairn holds at most 10,000 snapshots per persistence id. Taking the newest 5,000 leaves room for more.
+FROM (SELECT *, row_number() OVER (PARTITION BY persistence_id ORDER BY sequence_number DESC) AS age FROM snapshot) AS ranked
+WHERE age <= 5000
 ORDER BY persistence_id, sequence_number;
 \endif

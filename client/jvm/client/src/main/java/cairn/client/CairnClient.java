@@ -170,7 +170,11 @@ public final class CairnClient implements AutoCloseable {
   /** Reads a journal's newest event, unless it has none or that is deleted. */
   public CompletionStage<Optional<StoredEvent>> readLast(String persistenceId) {
     ReadRequest request =
-        ReadRequest.newBuilder().setPersistenceId(persistenceId).setLast(1).build();
+        ReadRequest.newBuilder()
+            .setPersistenceId(persistenceId)
+            .setBackward(true)
+            .setLimit(1)
+            .build();
     return call(
         "read of",
         persistenceId,

@@ -20,6 +20,10 @@ final class Endpoints {
     current = ThreadLocalRandom.current().nextInt(all.size());
   }
 
+  int size() {
+    return all.size();
+  }
+
   Endpoint current() {
     return all.get(current);
   }

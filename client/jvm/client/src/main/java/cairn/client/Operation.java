@@ -36,6 +36,7 @@ final class Operation<T> {
   private long attemptNanos;
   private long extraNanos;
   private long pauseMillis = PAUSE_MILLIS_MIN;
+  private int nodeFaults;
   private boolean mayBeApplied;
 
   Operation(
@@ -74,7 +75,7 @@ final class Operation<T> {
     return timeoutNanos + extraNanos - (System.nanoTime() - started);
   }
 
-  private void retryOrGiveUp(Endpoint endpoint, Failure failure) {
+  private void retryOrGiveUp(Endpoint endpoint, Failure failure, boolean sent) {
     switch (failure.getReason()) {
       case REASON_NOT_LEADER,
           REASON_NO_LEADER,
@@ -83,9 +84,18 @@ final class Operation<T> {
           REASON_UNKNOWN,
           REASON_DAMAGED ->
           endpoints.failOver(endpoint);
+      case REASON_OVERLOADED -> {
+        // Any node serves a read. A command would meet the same leader.
+        if (!sent) {
+          endpoints.failOver(endpoint);
+        }
+      }
       default -> {}
     }
-    if (failure.getRetry() == Retry.RETRY_NO) {
+    // Another replica may have an intact copy.
+    boolean tryAnother =
+        failure.getReason() == Reason.REASON_DAMAGED && ++nodeFaults < endpoints.size();
+    if (failure.getRetry() == Retry.RETRY_NO && !tryAnother) {
       giveUp(failure, "");
       return;
     }
@@ -173,7 +183,7 @@ final class Operation<T> {
       if (end()) {
         release.run();
         mayBeApplied |= sent && failure.getApplied() != Applied.APPLIED_NO;
-        retryOrGiveUp(endpoint, failure);
+        retryOrGiveUp(endpoint, failure, sent);
       }
     }
 

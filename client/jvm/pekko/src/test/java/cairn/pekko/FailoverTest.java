@@ -1,6 +1,7 @@
 package cairn.pekko;
 
 import static cairn.pekko.support.JournalDriver.Result.FAILED;
+import static cairn.pekko.support.JournalDriver.Result.STORED;
 import static cairn.testing.Eventually.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
@@ -117,7 +118,10 @@ class FailoverTest {
 
       fixture.cluster().restartStoppedNodes();
       Eventually.holds("the plugin reconnects", () -> recovers(driver));
-      assertEquals(List.of("a"), driver.store("a").recover());
+      Eventually.holds(
+          "the plugin writes",
+          () -> recovers(driver) && driver.persist("a").equals(List.of(STORED)));
+      assertEquals("a", new JournalDriver(fixture.system(), "outage").recover().get(0));
     } finally {
       kit.shutdownTestKit();
     }

@@ -8,8 +8,7 @@ import cairn.api.v1.WriteResponse;
 import cairn.client.CairnClient;
 import cairn.client.CairnException;
 import cairn.client.Limits;
-import java.util.Collections;
-import java.util.LinkedHashMap;
+import cairn.pekko.internal.BoundedMaps;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -22,20 +21,19 @@ import java.util.concurrent.CompletionStage;
  * <p>The condition is {@code after}, the highest sequence number that the writer knows. That is
  * usually one below the batch's first number. It is lower if numbers were skipped: by a rejected
  * write, or by a snapshot above the highest number. Two bounded maps remember those cases. Without
- * its entry, a write behind such a gap conflicts and the actor recovers again.
+ * its entry, a write behind such a gap conflicts and the actor recovers again, unless it is the
+ * first write of its incarnation and another writer has filled exactly that gap.
  */
 final class Appender {
-  private static final int REMEMBERED_MAX = 65_536;
-
   private record Writer(String persistenceId, String writerId) {}
 
   private final CairnClient client;
 
   /** The highest number of each journal that was recovered and has not been written since. */
-  private final Map<String, Long> recovered = boundedMap();
+  private final Map<String, Long> recovered = BoundedMaps.create();
 
   /** The highest number known to each writer whose last atomic write was rejected. */
-  private final Map<Writer, Long> beforeRejection = boundedMap();
+  private final Map<Writer, Long> beforeRejection = BoundedMaps.create();
 
   Appender(CairnClient client) {
     this.client = client;
@@ -128,17 +126,5 @@ final class Appender {
       count++;
     }
     return count;
-  }
-
-  private static <K> Map<K, Long> boundedMap() {
-    return Collections.synchronizedMap(
-        new LinkedHashMap<>(16, 0.75f, true) {
-          private static final long serialVersionUID = 1;
-
-          @Override
-          protected boolean removeEldestEntry(Map.Entry<K, Long> eldest) {
-            return size() > REMEMBERED_MAX;
-          }
-        });
   }
 }

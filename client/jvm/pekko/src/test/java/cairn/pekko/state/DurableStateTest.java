@@ -105,12 +105,31 @@ class DurableStateTest {
   void behaviorContinuesAfterDeletingItsState() {
     askNewIncarnation("deleted", "a");
     assertEquals("", askNewIncarnation("deleted", "delete"));
-    Eventually.holds(
-        "the state is deleted", () -> await(store.getObject("deleted")).value().isEmpty());
+
     assertEquals("b", askNewIncarnation("deleted", "b"));
     assertInstanceOf(
         org.apache.pekko.persistence.state.exception.DeleteRevisionException.class,
         awaitFailure(store.deleteObject("deleted", 99)));
+  }
+
+  @Test
+  void changeDoesNotOvertakeTheDeletionBeforeIt() {
+    ActorRef<Append> actor = fixture.kit().spawn(new Text("overtaken"));
+    var probe = fixture.kit().createTestProbe(String.class);
+    List.of("a", "delete", "b").forEach(text -> actor.tell(new Append(text, probe.getRef())));
+    assertEquals(List.of("a", "", "b"), probe.receiveSeveralMessages(3));
+  }
+
+  @Test
+  void failedDeletionDoesNotLetAStaleBehaviorOverwrite() {
+    ActorRef<Append> stale = fixture.kit().spawn(new Text("stale"));
+    ask(stale, "a");
+    askNewIncarnation("stale", "b");
+    ask(stale, "delete");
+    var probe = fixture.kit().createTestProbe(String.class);
+    stale.tell(new Append("c", probe.getRef()));
+    probe.expectTerminated(stale);
+    assertEquals("abd", askNewIncarnation("stale", "d"));
   }
 
   // END Pekko only

@@ -7,14 +7,17 @@ import cairn.api.v1.WriteRequest;
 import cairn.client.CairnClient;
 import cairn.client.CairnException;
 import cairn.client.UnknownOutcomeException;
+import cairn.pekko.internal.BoundedMaps;
 import cairn.pekko.internal.Clients;
 import cairn.pekko.internal.Payloads;
 import cairn.pekko.internal.Revisions;
+import cairn.pekko.internal.Sequencer;
 import cairn.pekko.internal.Settings;
 import cairn.pekko.internal.Sources;
 import cairn.pekko.internal.Sources.Delivery;
 import com.typesafe.config.Config;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
@@ -58,6 +61,15 @@ public final class CairnDurableStateStore<A>
   private final Persistence persistence;
   private final LoggingAdapter log;
 
+  /** An actor does not wait for its deletion, so its next change or recovery could overtake it. */
+  private final Sequencer sequencer = new Sequencer();
+
+  /**
+   * The revision of each deletion that failed. Its actor ignores that, and would build on another
+   * writer's revision.
+   */
+  private final Map<String, Long> failedDeletions = BoundedMaps.create();
+
   /** Use {@code DurableStateStoreRegistry.getDurableStateStoreFor} instead. */
   public CairnDurableStateStore(ExtendedActorSystem system, Config config, String path) {
     client = Clients.get(system, new Settings(config, path));
@@ -74,7 +86,13 @@ public final class CairnDurableStateStore<A>
 
   @Override
   public CompletionStage<GetObjectResult<A>> getObject(String persistenceId) {
-    return latest(persistenceId)
+    return sequencer
+        .run(
+            persistenceId,
+            () -> {
+              failedDeletions.remove(persistenceId);
+              return latest(persistenceId);
+            })
         .thenApply(
             latest ->
                 new GetObjectResult<>(
@@ -91,21 +109,37 @@ public final class CairnDurableStateStore<A>
     } catch (Exception unserializable) {
       return CompletableFuture.failedFuture(unserializable);
     }
-    return store(
-        persistenceId, revision, tag == null || tag.isEmpty() ? event : event.addTags(tag));
+    return sequencer.run(
+        persistenceId,
+        () ->
+            store(
+                persistenceId,
+                revision,
+                tag == null || tag.isEmpty() ? event : event.addTags(tag)));
   }
 
   @Override
   public CompletionStage<Done> deleteObject(String persistenceId, long revision) {
-    return latest(persistenceId)
-        .thenCompose(latest -> store(persistenceId, revision, deletionOf(latest)))
-        .exceptionallyCompose(error -> CompletableFuture.failedFuture(deletionError(error)));
+    return sequencer.run(
+        persistenceId,
+        () ->
+            latest(persistenceId)
+                .thenCompose(latest -> store(persistenceId, revision, deletionOf(latest)))
+                .exceptionallyCompose(
+                    error -> {
+                      failedDeletions.put(persistenceId, revision);
+                      return CompletableFuture.failedFuture(deletionError(error));
+                    }));
   }
 
   /** Deletes whatever revision is stored. The next change continues the numbering. */
   @Override
   @SuppressWarnings("deprecation")
   public CompletionStage<Done> deleteObject(String persistenceId) {
+    return sequencer.run(persistenceId, () -> deleteLatest(persistenceId));
+  }
+
+  private CompletionStage<Done> deleteLatest(String persistenceId) {
     return latest(persistenceId)
         .thenCompose(
             latest ->
@@ -190,6 +224,15 @@ public final class CairnDurableStateStore<A>
   }
 
   private CompletionStage<Done> store(String persistenceId, long revision, Event.Builder event) {
+    if (Long.valueOf(revision - 1).equals(failedDeletions.get(persistenceId))) {
+      return CompletableFuture.failedFuture(
+          new IllegalStateException(
+              "Revision "
+                  + revision
+                  + " of ["
+                  + persistenceId
+                  + "] follows a deletion that failed; read the state again"));
+    }
     WriteRequest request =
         WriteRequest.newBuilder()
             .setPersistenceId(persistenceId)
