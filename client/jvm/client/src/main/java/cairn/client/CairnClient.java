@@ -42,7 +42,7 @@ import java.util.function.Consumer;
 import java.util.function.Function;
 
 /**
- * A thread-safe client for one cluster. No method blocks.
+ * A thread-safe client for one cluster. No call blocks.
  *
  * <p>A call is retried, on other endpoints too, until its outcome is known or its timeout ends. It
  * then fails with a {@link CairnException}, or an {@link UnknownOutcomeException} if it may have
@@ -61,6 +61,8 @@ public final class CairnClient implements AutoCloseable {
 
   /**
    * Creates a client that completes its stages in the common pool. It connects on the first call.
+   *
+   * @throws IllegalArgumentException if {@link ClientSettings#checked} does
    */
   public static CairnClient create(ClientSettings settings) {
     return create(settings, ForkJoinPool.commonPool());
@@ -68,9 +70,11 @@ public final class CairnClient implements AutoCloseable {
 
   /**
    * Creates a client that completes its stages on {@code callbacks}. It connects on the first call.
+   *
+   * @throws IllegalArgumentException if {@link ClientSettings#checked} does
    */
   public static CairnClient create(ClientSettings settings, Executor callbacks) {
-    return new CairnClient(new Scheduler(settings, callbacks));
+    return new CairnClient(new Scheduler(settings.checked(), callbacks));
   }
 
   /**

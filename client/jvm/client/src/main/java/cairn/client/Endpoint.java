@@ -3,11 +3,11 @@ package cairn.client;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
 import io.grpc.ConnectivityState;
-import io.grpc.Grpc;
-import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
@@ -17,25 +17,42 @@ final class Endpoint {
   private static final long RECONNECT_INTERVAL_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
 
   final String address;
-  private final ManagedChannel channel;
+  private final List<ManagedChannel> retired = new ArrayList<>();
   private final Executor loop;
   private final Supplier<Metadata> headers;
+  private ManagedChannel channel;
   private Pipeline pipeline;
   private long lastReconnect = System.nanoTime();
 
-  Endpoint(String address, Executor loop, Supplier<Metadata> headers) {
+  Endpoint(String address, Credentials credentials, Executor loop, Supplier<Metadata> headers) {
     this.address = address;
     this.loop = loop;
     this.headers = headers;
-    this.channel =
-        Grpc.newChannelBuilder("dns:///" + address, InsecureChannelCredentials.create())
-            .executor(loop)
-            .maxInboundMessageSize(Limits.MESSAGE_BYTES_MAX)
-            // gRPC's own retries would hide attempts that may have been applied.
-            .disableRetry()
-            .keepAliveTime(10, TimeUnit.SECONDS)
-            .keepAliveTimeout(10, TimeUnit.SECONDS)
-            .build();
+    this.channel = newChannel(credentials);
+  }
+
+  private ManagedChannel newChannel(Credentials credentials) {
+    return credentials
+        .channelTo("dns:///" + address)
+        .executor(loop)
+        .maxInboundMessageSize(Limits.MESSAGE_BYTES_MAX)
+        // gRPC's own retries would hide attempts that may have been applied.
+        .disableRetry()
+        .keepAliveTime(10, TimeUnit.SECONDS)
+        .keepAliveTimeout(10, TimeUnit.SECONDS)
+        .build();
+  }
+
+  /** Uses new credentials for later calls. Calls in progress finish on the old connection. */
+  void reconnect(Credentials credentials) {
+    ManagedChannel next = newChannel(credentials);
+    retired.removeIf(ManagedChannel::isTerminated);
+    retired.add(channel.shutdown());
+    channel = next;
+    if (pipeline != null) {
+      pipeline.retire();
+      pipeline = null;
+    }
   }
 
   <Q, R> ClientCall<Q, R> start(MethodDescriptor<Q, R> method, ClientCall.Listener<R> listener) {
@@ -69,5 +86,6 @@ final class Endpoint {
 
   void close() {
     channel.shutdownNow();
+    retired.forEach(ManagedChannel::shutdownNow);
   }
 }

@@ -8,11 +8,21 @@ import com.google.protobuf.Any;
 import com.google.protobuf.InvalidProtocolBufferException;
 import io.grpc.Metadata;
 import io.grpc.Status;
+import java.security.cert.CertificateException;
+import java.util.Optional;
+import java.util.regex.Pattern;
+import javax.net.ssl.SSLException;
 
 /** Expresses every error of an attempt as a {@link Failure}. */
 final class Failures {
   private static final Metadata.Key<byte[]> DETAILS =
       Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
+
+  // The wordings of BoringSSL and of the JDK, which have no exception types for these cases.
+  private static final Pattern NOT_TLS =
+      Pattern.compile("not an SSL/TLS record|WRONG_VERSION_NUMBER|Unrecognized SSL message");
+  private static final Pattern CERTIFICATE_ALERT =
+      Pattern.compile("(?i)alert.*(certificate|unknown_ca|decrypt_error)");
 
   private Failures() {}
 
@@ -31,7 +41,33 @@ final class Failures {
         message += " (the error details are malformed)";
       }
     }
-    return unavailable(message);
+    if (status.getCode() == Status.Code.UNAUTHENTICATED) {
+      return permanent(Reason.REASON_UNAUTHENTICATED, message);
+    }
+    return tlsMismatch(status.getCause())
+        .map(text -> permanent(Reason.REASON_UNAUTHENTICATED, text))
+        .orElse(unavailable(message));
+  }
+
+  /** Tells a handshake that cannot succeed from one that was interrupted. */
+  private static Optional<String> tlsMismatch(Throwable error) {
+    for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+      String text = String.valueOf(cause.getMessage());
+      if (cause instanceof CertificateException) {
+        return Optional.of(
+            "the node's certificate was refused; check the CA file, the host name and the expiry"
+                + " date: "
+                + text);
+      }
+      if (cause instanceof SSLException && NOT_TLS.matcher(text).find()) {
+        return Optional.of(
+            "the endpoint does not use TLS; turn it on in the node, or off in the client");
+      }
+      if (cause instanceof SSLException && CERTIFICATE_ALERT.matcher(text).find()) {
+        return Optional.of("the node refused the client certificate, or needs one: " + text);
+      }
+    }
+    return Optional.empty();
   }
 
   /** A retryable failure that says nothing about whether a sent command was applied. */

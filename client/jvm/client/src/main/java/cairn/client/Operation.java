@@ -36,7 +36,7 @@ final class Operation<T> {
   private long attemptNanos;
   private long extraNanos;
   private long pauseMillis = PAUSE_MILLIS_MIN;
-  private int nodeFaults;
+  private int refusals;
   private boolean mayBeApplied;
 
   Operation(
@@ -84,6 +84,10 @@ final class Operation<T> {
           REASON_UNKNOWN,
           REASON_DAMAGED ->
           endpoints.failOver(endpoint);
+      case REASON_UNAUTHENTICATED -> {
+        endpoints.failOver(endpoint);
+        endpoints.reloadSoon();
+      }
       case REASON_OVERLOADED -> {
         // Any node serves a read. A command would meet the same leader.
         if (!sent) {
@@ -92,13 +96,11 @@ final class Operation<T> {
       }
       default -> {}
     }
-    // Another replica may have an intact copy.
-    boolean tryAnother =
-        failure.getReason() == Reason.REASON_DAMAGED && ++nodeFaults < endpoints.size();
-    if (failure.getRetry() == Retry.RETRY_NO && !tryAnother) {
+    if (failure.getRetry() == Retry.RETRY_NO && !mayDifferElsewhere(failure)) {
       giveUp(failure, "");
       return;
     }
+
     long jittered = pauseMillis / 2 + ThreadLocalRandom.current().nextLong(pauseMillis / 2 + 1);
     long pause = TimeUnit.MILLISECONDS.toNanos(Math.max(jittered, failure.getRetryAfterMillis()));
     pauseMillis = Math.min(2 * pauseMillis, PAUSE_MILLIS_MAX);
@@ -109,6 +111,17 @@ final class Operation<T> {
     } else {
       loop.schedule(this::attempt, pause, TimeUnit.NANOSECONDS);
     }
+  }
+
+  /**
+   * Another node may have an intact copy, or accept the credentials during a rolling change. The
+   * call fails at the first refusal after every endpoint has refused, which also gives reloaded
+   * credentials a try.
+   */
+  private boolean mayDifferElsewhere(Failure failure) {
+    return (failure.getReason() == Reason.REASON_DAMAGED
+            || failure.getReason() == Reason.REASON_UNAUTHENTICATED)
+        && ++refusals <= endpoints.size();
   }
 
   private void giveUp(Failure failure, String context) {

@@ -40,6 +40,7 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
   private long nextId;
   private boolean accepted;
   private boolean flushScheduled;
+  private boolean retired;
   private boolean closed;
 
   Pipeline(Endpoint endpoint, Executor loop) {
@@ -69,6 +70,12 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
     }
   }
 
+  /** Ends the stream once the requests that it already has are answered. */
+  void retire() {
+    retired = true;
+    flush();
+  }
+
   private void flush() {
     while (accepted
         && !closed
@@ -76,6 +83,10 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
         && inFlight.size() < IN_FLIGHT_MAX
         && call.isReady()) {
       call.sendMessage(nextBatch());
+    }
+    if (retired && !closed && queued.isEmpty() && inFlight.isEmpty()) {
+      closed = true;
+      call.cancel("the credentials have changed", null);
     }
   }
 
@@ -133,7 +144,13 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
   public void onClose(Status status, Metadata trailers) {
     closed = true;
     // The status describes the stream. Unanswered requests may have been applied, whatever it says.
-    Failure failure = Failures.unavailable(Failures.of(status, trailers).getMessage());
+    Failure cause = Failures.of(status, trailers);
+    Failure failure =
+        switch (cause.getReason()) {
+          case REASON_UNAUTHENTICATED, REASON_DENIED ->
+              Failures.permanent(cause.getReason(), cause.getMessage());
+          default -> Failures.unavailable(cause.getMessage());
+        };
     List<Pending> unanswered = new ArrayList<>(inFlight.values());
     unanswered.addAll(queued.values());
     inFlight.clear();

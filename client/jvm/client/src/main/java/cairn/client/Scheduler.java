@@ -30,7 +30,7 @@ final class Scheduler {
     // The thread ends when it is idle. A shutdown would reject gRPC's last callbacks.
     loop.setKeepAliveTime(5, TimeUnit.SECONDS);
     loop.allowCoreThreadTimeOut(true);
-    this.endpoints = new Endpoints(settings.endpoints(), loop);
+    this.endpoints = new Endpoints(settings, loop);
     this.timeout = settings.timeout();
     this.callbacks = callbacks;
   }

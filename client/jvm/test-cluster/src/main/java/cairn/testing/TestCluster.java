@@ -11,10 +11,12 @@ import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.ProcessBuilder.Redirect;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
@@ -34,6 +36,8 @@ public final class TestCluster implements AutoCloseable {
   private final Path dir;
   private final List<String> endpoints;
   private final Process[] nodes = new Process[NODES];
+
+  private Map<String, String> variables = Map.of();
 
   private TestCluster(Path dir, List<String> endpoints) {
     this.dir = dir;
@@ -111,6 +115,15 @@ public final class TestCluster implements AutoCloseable {
     return endpoints;
   }
 
+  /** Restarts every node with these variables, such as {@code CAIRN_TLS__MODE}. */
+  public void restartWith(Map<String, String> variables) {
+    this.variables = variables;
+    for (int node = 1; node <= NODES; node++) {
+      kill(node);
+    }
+    restartStoppedNodes();
+  }
+
   /** Runs a command of the CLI against this cluster, and returns its output. */
   public String run(String... arguments) {
     ProcessBuilder builder = command(arguments);
@@ -150,13 +163,16 @@ public final class TestCluster implements AutoCloseable {
     for (int node = 1; node <= NODES; node++) {
       if (nodes[node - 1] == null || !nodes[node - 1].isAlive()) {
         // The node stops when its standard input closes, so none outlives the tests.
+        ProcessBuilder builder =
+            command(
+                "node",
+                "--stop-with-parent",
+                "--config",
+                dir.resolve("node-" + node + ".toml").toString());
+        builder.environment().putAll(variables);
         nodes[node - 1] =
             Processes.start(
-                command(
-                        "node",
-                        "--stop-with-parent",
-                        "--config",
-                        dir.resolve("node-" + node + ".toml").toString())
+                builder
                     .redirectErrorStream(true)
                     .redirectOutput(
                         Redirect.appendTo(dir.resolve("node-" + node + ".log").toFile())));
@@ -164,11 +180,20 @@ public final class TestCluster implements AutoCloseable {
     }
     Eventually.holds(
         "all nodes are ready, with their logs in " + dir,
-        () ->
-            Stream.of(1, 2, 3)
-                .allMatch(
-                    node ->
-                        status(node).filter(status -> status.getNotReadyCount() == 0).isPresent()));
+        () -> Stream.of(1, 2, 3).allMatch(this::isReady));
+  }
+
+  /** A node with other settings may demand credentials, so it only has to accept connections. */
+  private boolean isReady(int node) {
+    if (variables.isEmpty()) {
+      return status(node).filter(status -> status.getNotReadyCount() == 0).isPresent();
+    }
+    String[] address = endpoints.get(node - 1).split(":");
+    try (Socket socket = new Socket(address[0], Integer.parseInt(address[1]))) {
+      return socket.isConnected();
+    } catch (IOException refused) {
+      return false;
+    }
   }
 
   private Optional<StatusResponse> status(int node) {

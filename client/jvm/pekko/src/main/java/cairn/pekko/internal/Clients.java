@@ -34,7 +34,7 @@ public final class Clients implements Extension {
     return ID.get(system)
         .bySettings
         .computeIfAbsent(
-            plugin.client(system),
+            ClientConfig.read(system, plugin),
             settings -> CairnClient.create(settings, system.getDispatcher()));
   }
 }

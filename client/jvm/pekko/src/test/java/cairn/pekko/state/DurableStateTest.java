@@ -32,7 +32,9 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
 class DurableStateTest {
-  @RegisterExtension static final Fixture fixture = new Fixture("");
+  @RegisterExtension
+  static final Fixture fixture =
+      new Fixture("pekko.persistence.typed.recurse-when-unstashing-read-only-commands = true");
 
   private record Append(String text, ActorRef<String> replyTo) {}
 
@@ -115,6 +117,12 @@ class DurableStateTest {
   @Test
   void changeDoesNotOvertakeTheDeletionBeforeIt() {
     ActorRef<Append> actor = fixture.kit().spawn(new Text("overtaken"));
+    for (int round = 0; round < 10; round++) {
+      assertEquals("a", ask(actor, "a"));
+      // The reply does not wait for the store.
+      assertEquals("", ask(actor, "delete"));
+    }
+    // Stashed commands, which need the setting above.
     var probe = fixture.kit().createTestProbe(String.class);
     List.of("a", "delete", "b").forEach(text -> actor.tell(new Append(text, probe.getRef())));
     assertEquals(List.of("a", "", "b"), probe.receiveSeveralMessages(3));
@@ -154,8 +162,8 @@ class DurableStateTest {
           CairnException.class,
           awaitFailure(store.upsertObject("checked", wrong, "b", "")).getClass());
       awaitFailure(store.deleteObject("checked", wrong));
+      assertEquals(new GetObjectResult<>(Optional.of("a"), 1), await(store.getObject("checked")));
     }
-    assertEquals(new GetObjectResult<>(Optional.of("a"), 1), await(store.getObject("checked")));
     await(store.deleteObject("checked", 2));
     assertEquals(new GetObjectResult<>(Optional.empty(), 2), await(store.getObject("checked")));
     await(store.upsertObject("checked", 3, "c", ""));
