@@ -6,6 +6,7 @@ import cairn.pekko.support.Fixture;
 import cairn.testing.Eventually;
 import cairn.testing.TestCluster;
 import com.typesafe.config.Config;
+import com.typesafe.config.ConfigFactory;
 import java.io.IOException;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -29,9 +30,17 @@ import org.junit.jupiter.api.Timeout;
 class ComparisonTest {
   private static final int ACTORS = 1000;
   private static final int EVENTS_PER_ACTOR = 100;
-  private static final int WARM_UP_ROUNDS = 2;
+  private static final int WARM_UP_ROUNDS = 3;
   private static final int ROUNDS = 5;
   private static final String EVENT = "x".repeat(256);
+
+  /** Shows what the actors alone cost. */
+  private static final Config IN_MEMORY =
+      ConfigFactory.parseString(
+          """
+          pekko.persistence.journal.plugin = pekko.persistence.journal.inmem
+          pekko.persistence.snapshot-store.plugin = ""
+          """);
 
   /** Asks for events to be persisted, one at a time, until there are {@code count}. */
   private record Fill(int count, CompletableFuture<Integer> done) {}
@@ -72,7 +81,8 @@ class ComparisonTest {
       List<ActorTestKit> kits =
           List.of(
               ActorTestKit.create("cairn", config),
-              ActorTestKit.create("jdbc", postgres.config().withFallback(config)));
+              ActorTestKit.create("jdbc", postgres.config().withFallback(config)),
+              ActorTestKit.create("inmem", IN_MEMORY.withFallback(config)));
       try {
         for (int round = 1 - WARM_UP_ROUNDS; round <= ROUNDS; round++) {
           for (ActorTestKit kit : kits) {
