@@ -103,6 +103,18 @@ class SettingsTest {
   }
 
   @Test
+  void ownTokenReplacesTheSharedTokenFile() {
+    with(
+        """
+        cairn.client.token-file = nowhere
+        cairn.journal.client { token = own, allow-plaintext-token = on }
+        """,
+        kit ->
+            assertEquals(
+                List.of("a"), new JournalDriver(kit.system(), "token").store("a").recover()));
+  }
+
+  @Test
   void queryIsRefusedIfItsOffsetsCouldOutgrowTheirColumn() {
     with(
         "cairn.offset.column-width = 30",

@@ -67,7 +67,9 @@ final class ClientConfig {
     applyTls("tls.ca-file", () -> tls.withCaFile(path("tls.ca-file")));
     applyTls("tls.cert-file", () -> tls.withIdentity(path("tls.cert-file"), path("tls.key-file")));
     applyTls("tls.server-name", () -> tls.withServerName(text("tls.server-name")));
-    if (isSet("token-file")) {
+    // A plugin's own token must win over a shared file, which may be meant for another cluster.
+    boolean ownToken = own.config().hasPath("token") && !own.config().hasPath("token-file");
+    if (isSet("token-file") && !ownToken) {
       apply("token-file", () -> settings.withTokenFile(path("token-file")));
     } else if (isSet("token")) {
       apply("token", () -> settings.withToken(text("token")));
