@@ -34,8 +34,9 @@ class Secured(unittest.TestCase):
 
     @classmethod
     def run_with(cls, variables: dict[str, str], *command: str) -> subprocess.CompletedProcess[str]:
-        environment = ENVIRONMENT | variables
-        return subprocess.run(command, cwd=cls.directory, env=environment, capture_output=True, text=True, timeout=TIMEOUT)
+        return subprocess.run(
+            command, check=False, cwd=cls.directory, env=ENVIRONMENT | variables, capture_output=True, text=True, timeout=TIMEOUT
+        )
 
     @classmethod
     def cairn(cls, line: str) -> str:

@@ -243,6 +243,26 @@ async fn certificates_are_reloaded_and_invalid_files_keep_the_old_ones() {
 }
 
 #[tokio::test]
+async fn client_authority_is_replaced_through_a_bundle() {
+    let (files, new) = (Files::new(), authority("new"));
+    files.issue(&new, "renewed", &["orders"], VALID);
+    files.write("clients.crt", &files.ca.pem());
+    let cluster = start(1, |settings| {
+        files.secure(settings, "node");
+        settings.tls.client_ca_file = Some(files.path("clients.crt"));
+    })
+    .await;
+    let connect = async |name| soon(builder(&cluster).tls(files.tls(name)).connect()).await;
+    assert_refused(connect("renewed").await, "not issued by a CA");
+    files.write("clients.crt", &(files.ca.pem() + &new.pem()));
+    eventually("the new CA is trusted", async || connect("renewed").await.ok()).await;
+    connect("client").await.expect("the old CA is still trusted");
+    files.write("clients.crt", &new.pem());
+    assert_refused(Err::<(), _>(eventually("the old CA is dropped", async || connect("client").await.err()).await), "not issued");
+    connect("renewed").await.expect("the new CA is still trusted");
+}
+
+#[tokio::test]
 async fn client_reads_its_files_again_and_keeps_the_last_valid_ones() {
     let files = Files::new();
     let mut cluster = start(1, |settings| files.secure(settings, "node")).await;
