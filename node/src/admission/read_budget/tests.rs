@@ -54,7 +54,13 @@ async fn subscribers_woken_by_one_commit_yield_to_other_tasks() {
             if tails_shard {
                 let (shard, slices) = (core.shards[0].id, (reader % 2 == 0).then_some((0, 1_023)));
                 let request = FollowShard { shard, after: Position(0), tag: None, slices, current: false, beginnings: false };
-                tokio::spawn(follow::open_shard(core, request, deadline).await.expect("opens").messages().count());
+                tokio::spawn(
+                    follow::open_shard(core, request, crate::access::Visible::all_with(""), deadline)
+                        .await
+                        .expect("opens")
+                        .messages()
+                        .count(),
+                );
             } else {
                 let request = Follow { persistence_id: PersistenceId::new("a").expect("is one"), from: SequenceNumber(1) };
                 tokio::spawn(follow::open(core, request, deadline).await.expect("opens").messages().count());
