@@ -2,6 +2,7 @@
 //!
 //! Each shard comes from the survivor with the greatest last log id, as in an election, and includes that whole log. The tail may
 //! not be committed, but any of it may have been acknowledged, because the commit index is saved lazily.
+//! A quarantined directory could not stand in an election, so it is the last resort.
 //!
 //! Invariants
 //! - A survivor's files are only read. The engine has no read-only mode, so it opens a temporary copy of the state store.
@@ -22,7 +23,8 @@ use super::read_only_fs::ReadOnlyFs;
 use super::{Restore, RestoreError, Source, wait_until_store_is_closed};
 use crate::components::Components;
 use crate::data_dir::identity::{self, IdentityError};
-use crate::data_dir::{log_dir, restore_marker, store_dir};
+use crate::data_dir::{log_dir, quarantine, restore_marker, store_dir};
+use crate::error::StartError;
 use crate::lifecycle::startup::open_engine;
 
 /// The temporary directory, inside the new data directory, for the copy of a survivor's state store.
@@ -43,7 +45,7 @@ pub struct Salvage {
 pub struct ShardPlan {
     /// The shard.
     pub shard: ShardId,
-    /// The data directory with the most recent log.
+    /// The data directory with the most recent log. It is a quarantined one only if no other has anything of the shard.
     pub dir: PathBuf,
     /// The node that it belonged to.
     pub node_id: NodeId,
@@ -75,6 +77,7 @@ struct Survivor {
     dir: PathBuf,
     source: Source,
     node_id: NodeId,
+    is_quarantined: bool,
     log: Log,
     /// Never run. Dropping it would stop the log.
     _writer: LogWriter,
@@ -106,6 +109,11 @@ impl Salvage {
     #[must_use]
     pub fn plan(&self) -> &[ShardPlan] {
         &self.plan
+    }
+
+    /// The directories that are known to have lost acknowledged entries. They do not count toward a majority.
+    pub fn quarantined(&self) -> impl Iterator<Item = &Path> {
+        self.survivors.iter().filter(|survivor| survivor.is_quarantined).map(|survivor| survivor.dir.as_path())
     }
 
     /// Checks that a restore into `target` leaves the survivors unchanged. Call it before [`Restore::begin`]. Blocks.
@@ -164,12 +172,12 @@ fn plan(shard: ShardId, survivors: &[Survivor]) -> Result<ShardPlan, RestoreErro
         let state = survivor.log.shard(shard).state();
         let (last, committed) = (state.last?, state.committed.max(state.purged));
         let uncommitted = committed.map_or(last.index + 1, |committed| last.index.saturating_sub(committed.index));
-        Some(ShardPlan { shard, dir: survivor.dir.clone(), node_id: survivor.node_id, last, uncommitted })
+        Some((survivor, ShardPlan { shard, dir: survivor.dir.clone(), node_id: survivor.node_id, last, uncommitted }))
     });
     let reason = "none of the directories has any of its data; restore from another node's directory, or from a backup";
     // Of equal logs, the first.
-    let best = plans.min_by_key(|plan| (std::cmp::Reverse(plan.last), plan.uncommitted));
-    best.ok_or_else(|| RestoreError::Damaged { shard, reason: reason.to_owned() })
+    let best = plans.min_by_key(|(survivor, plan)| (survivor.is_quarantined, std::cmp::Reverse(plan.last), plan.uncommitted));
+    best.map(|(_, plan)| plan).ok_or_else(|| RestoreError::Damaged { shard, reason: reason.to_owned() })
 }
 
 impl Survivor {
@@ -199,12 +207,17 @@ impl Survivor {
             io::ErrorKind::WouldBlock => refused(dir, "it is in use; stop its node first"),
             _ => refused(dir, error),
         })?;
+        let is_quarantined = match quarantine::check(&*fs, dir).await {
+            Ok(()) => false,
+            Err(StartError::Condemned { .. }) => true,
+            Err(error) => return Err(refused(dir, error)),
+        };
         let settings = LogSettings { shards_max: source.shards, ..LogSettings::default() };
         let (log, writer, _) = Log::open(fs, log_dir(dir), settings).await.map_err(|error| match error {
             LogError::Damaged { .. } => damaged(error.to_string()),
             _ => refused(dir, error),
         })?;
-        Ok(Self { dir: dir.to_owned(), source, node_id, log, _writer: writer, _lock: lock })
+        Ok(Self { dir: dir.to_owned(), source, node_id, is_quarantined, log, _writer: writer, _lock: lock })
     }
 
     async fn feed_checkpoint(

@@ -101,6 +101,29 @@ async fn writers_of_the_old_cluster_are_fenced_with_or_without_an_epoch() {
 }
 
 #[tokio::test]
+async fn quarantined_survivor_is_flagged_and_is_the_last_resort() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let dirs = ["1", "2"].map(|name| root.path().join(name));
+    let mut old = Cluster::of_founders_on(3, SHARDS, |id| files(&root.path().join(id.to_string()))).await;
+    append_to_all(&client(&old).await, "first").await;
+    old.all_ready().await;
+    old.stop(2).await;
+    append_to_all(&client(&old).await, "second").await;
+    old.stop(1).await;
+    let components = Components::files().expect("threads");
+    let plan = async |dirs: &[PathBuf]| {
+        let salvage = Salvage::open(dirs, &components).await.expect("opens");
+        let sources: Vec<_> = salvage.plan().iter().map(|plan| plan.dir.clone()).collect();
+        (sources, salvage.quarantined().map(Path::to_owned).collect::<Vec<_>>())
+    };
+    let all_from = |at: usize| vec![dirs[at].clone(); SHARDS.into()];
+    assert_eq!(plan(&dirs).await, (all_from(0), vec![]));
+    std::fs::write(dirs[0].join("condemned"), "a corrupt marker counts too").expect("writes");
+    assert_eq!(plan(&dirs).await, (all_from(1), vec![dirs[0].clone()]));
+    assert_eq!(plan(&dirs[..1]).await, (all_from(0), vec![dirs[0].clone()]));
+}
+
+#[tokio::test]
 async fn offsets_are_valid_up_to_the_fork_on_joined_nodes_and_after_another_restore() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let dir = |name: &str| root.path().join(name);

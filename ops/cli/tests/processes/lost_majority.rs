@@ -141,7 +141,8 @@ fn unusable_directories_are_refused_with_the_remedy() {
     // A complete WAL is enough without the state store. The WAL of a restored directory is not complete.
     let damaged = dir.join("damaged");
     std::fs::remove_dir_all(other.join("tables")).expect("it exists");
-    restore(&[&other], &damaged).ok();
+    std::fs::write(other.join("condemned"), "").expect("writes");
+    refused(restore(&[&other], &damaged), 0, "It does not count toward a majority");
     std::fs::remove_dir_all(damaged.join("tables")).expect("it exists");
     let failed = restore(&[&damaged], &target);
     assert!(failed.err.contains("empty it before the next attempt"), "{failed:?}");

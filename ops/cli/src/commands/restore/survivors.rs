@@ -14,6 +14,9 @@ use crate::progress;
 const RISKS: &str = "\
 Unless these directories are a majority of the voters, acknowledged writes may be missing, and shards may end at different times.
 Writes with an unknown outcome may take effect.";
+const QUARANTINED: &str = "\
+is quarantined, because it lost acknowledged writes. It does not count toward a majority, and is used only for shards that no \
+other directory has.";
 
 /// Prints the plan and, if the risks are accepted, feeds the survivors into a new restore.
 pub(super) async fn feed(dirs: &[PathBuf], accepts_data_loss: bool, target: &Target) -> anyhow::Result<Restore> {
@@ -53,6 +56,9 @@ fn print_plan(salvage: &Salvage, target: &Target) {
         };
         let (shard, node_id, dir, index) = (plan.shard, plan.node_id, plan.dir.display(), plan.last.index);
         eprint_line(format_args!("  shard {shard}: from node {node_id} in {dir}, up to entry {index}{tail}"));
+    }
+    for dir in salvage.quarantined() {
+        eprint_line(format_args!("Warning: {} {QUARANTINED}", dir.display()));
     }
     eprint_line(format_args!("{RISKS}"));
 }
