@@ -55,7 +55,20 @@ impl Backup {
     ///
     /// [`Error::NotFound`] if there is no such shard.
     pub async fn base(&self, shard: ShardId) -> Result<Base, Error> {
-        let request = BaseRequest { shard: shard.0.into(), agent_id: self.agent_id };
+        self.open_base(shard, false).await
+    }
+
+    /// Like [`Self::base`], for a backup that can continue with an earlier base. Nodes that are low on disk space refuse it.
+    ///
+    /// # Errors
+    ///
+    /// Like [`Self::base`].
+    pub async fn deferrable_base(&self, shard: ShardId) -> Result<Base, Error> {
+        self.open_base(shard, true).await
+    }
+
+    async fn open_base(&self, shard: ShardId, deferrable: bool) -> Result<Base, Error> {
+        let request = BaseRequest { shard: shard.0.into(), agent_id: self.agent_id, deferrable };
         let open = |node: Arc<Node>| async move {
             let opened = node.backup_streams().base(node.request(request)).await;
             Ok((opened.map_err(|status| open_failure(&node, "backup", status))?.into_inner(), node))

@@ -69,6 +69,10 @@ async fn read_entries(
 
 async fn base(core: &Arc<Core>, request: v1::BaseRequest, deadline: Instant) -> Result<ResponseStream<BaseResponse>, Failure> {
     let shard = core.shard_numbered(request.shard)?.clone();
+    let shortage_at_start = shortage(core, &core.disk.borrow());
+    if request.deferrable && shortage_at_start != Shortage::None {
+        return Err(low_on_space());
+    }
     let permit = core.bases.take().ok_or_else(|| Failure::overloaded("bases of backups", RETRY_LATER))?;
     core.barrier_of_member(&shard, deadline).await?;
     let core = Arc::clone(core);
@@ -76,9 +80,7 @@ async fn base(core: &Arc<Core>, request: v1::BaseRequest, deadline: Instant) -> 
         tokio::select! {
             biased;
             () = core.stopping.cancelled() => Err(rpc_error::stopping().into()),
-            () = space_runs_low(&core) => {
-                Err(Failure::new(Reason::Unavailable, "the node is running low on disk space, and a base pins files").into())
-            }
+            () = space_runs_low(&core, shortage_at_start) => Err(low_on_space().into()),
             sent = send_base(&core, &shard, request.agent_id, &sink) => sent,
         }
     }))
@@ -111,18 +113,39 @@ fn base_failure(error: StoreError) -> Failure {
     }
 }
 
+fn low_on_space() -> Failure {
+    Failure::new(Reason::Unavailable, "the node is running low on disk space, and a base pins files")
+}
+
+/// The lowest threshold of `disk` that free space is below.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Shortage {
+    None,
+    Low,
+    NearlyFull,
+}
+
+fn shortage(core: &Core, disk: &DiskState) -> Shortage {
+    if disk.nearly_full {
+        Shortage::NearlyFull
+    } else if disk.free_bytes.is_some_and(|free| free < core.settings.disk.writable_above_bytes) {
+        Shortage::Low
+    } else {
+        Shortage::None
+    }
+}
+
 /// Resolves when free space falls below either threshold of `disk`. A base that starts below one is served, so that a cluster
 /// with full disks can still be backed up.
-async fn space_runs_low(core: &Core) {
-    let shortage =
-        |disk: &DiskState| (disk.nearly_full, disk.free_bytes.is_some_and(|free| free < core.settings.disk.writable_above_bytes));
+async fn space_runs_low(core: &Core, mut before: Shortage) {
     let mut disk = core.disk.clone();
-    let mut before = shortage(&disk.borrow_and_update());
-    while disk.changed().await.is_ok() {
-        let now = shortage(&disk.borrow_and_update());
+    loop {
+        let now = shortage(core, &disk.borrow_and_update());
         if now > std::mem::replace(&mut before, now) {
             return;
         }
+        if disk.changed().await.is_err() {
+            return std::future::pending().await;
+        }
     }
-    std::future::pending().await
 }

@@ -300,14 +300,23 @@ async fn base_of_a_dead_agent_ends() {
 }
 
 #[tokio::test]
-async fn base_ends_when_space_runs_low_but_a_new_one_is_served() {
+async fn base_ends_when_space_runs_low_and_only_a_necessary_one_is_served() {
     let cluster = purging_cluster(1, |_| {}).await;
     let base = large_base(&cluster).await;
     cluster.members[&1].free_space.store(1, Ordering::Relaxed);
     eventually("the node is read-only", async || cluster.status(1).await.read_only.then_some(())).await;
     assert!(failure_of(base).await.contains("low on disk space"));
-    let base = client_of(&cluster, 1).backup(AGENT).base(SHARD).await.unwrap();
+    let cairn = client_of(&cluster, 1);
+    let base = cairn.backup(AGENT).base(SHARD).await.unwrap();
     assert_eq!(install(SHARD, base).await.newest_position().borrow().0, 8);
+
+    let impatient = cairn.with_deadline(Duration::from_secs(1)).backup(AGENT);
+    eventually("a deferrable base is refused", async || {
+        impatient.deferrable_base(SHARD).await.unwrap_err().to_string().contains("low on disk space").then_some(())
+    })
+    .await;
+    cluster.members[&1].free_space.store(1 << 40, Ordering::Relaxed);
+    cairn.backup(AGENT).deferrable_base(SHARD).await.unwrap();
 }
 
 #[tokio::test]

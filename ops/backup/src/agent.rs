@@ -11,6 +11,7 @@ mod base;
 mod prune;
 pub(crate) mod source;
 mod start;
+mod time;
 mod writer;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use cairn_client::Cairn;
 use cairn_machine::Timestamp;
 use object_store::ObjectStore;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::agent::source::{ClusterSource, Source};
 use crate::agent::writer::{Goal, Writer};
@@ -73,6 +75,8 @@ impl Default for AgentSettings {
 pub struct Status {
     /// The time of the archive's newest restore point, once the archive is open.
     pub last_point: Option<Timestamp>,
+    /// When this agent took the last restore point that it has stored. Unlike `last_point`, a wrong clock cannot affect it.
+    pub last_point_taken: Option<Instant>,
     /// Restore points stored.
     pub points: u64,
     /// Bases stored.

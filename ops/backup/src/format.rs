@@ -76,7 +76,7 @@ pub(crate) struct Header {
 /// The state of the whole archive after an increment, so that a reader or a restarted agent needs only the last one.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Manifest {
-    /// Microseconds since the Unix epoch, after the last write in this increment was sent. It never decreases.
+    /// When the agent last took a restore point, in microseconds since the Unix epoch. It never decreases.
     #[prost(int64, tag = "1")]
     pub time: i64,
     #[prost(message, repeated, tag = "2")]
@@ -153,7 +153,8 @@ pub(crate) struct Base {
     /// When the base was requested, in microseconds since the Unix epoch.
     #[prost(int64, tag = "7")]
     pub time: i64,
-    /// No earlier increment holds an entry after `index`. It advances while the shard is idle.
+    /// No earlier increment holds an entry after `index`. It advances while the shard is idle, and never
+    /// decreases from one base of a shard to the next.
     #[prost(uint64, tag = "8")]
     pub entries_from: u64,
     /// [`Manifest::cost`] before `entries_from`.

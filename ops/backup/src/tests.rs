@@ -3,6 +3,7 @@
 mod agent;
 mod damage;
 mod model;
+mod retention;
 mod store;
 mod target;
 
@@ -48,8 +49,8 @@ impl World {
 
     fn agent(&mut self) -> Agent {
         self.agents += 1;
-        let started = self.started;
-        let clock = Arc::new(move || Timestamp(started.elapsed().as_micros() as i64));
+        let (started, cluster) = (self.started, self.cluster.clone());
+        let clock = Arc::new(move || Timestamp(started.elapsed().as_micros() as i64 + cluster.state().agent_skew * 1_000_000));
         Agent::with_source(self.store.clone(), self.cluster.clone(), clock, self.agents, self.settings.clone())
     }
 

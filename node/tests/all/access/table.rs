@@ -100,7 +100,7 @@ fn table(id: &str) -> Vec<Row> {
         row("Cluster/Replace", None, ADMIN, v1::ReplaceRequest { node_id: 99, peer_address: String::new() }),
         row("Cluster/TransferLeader", None, ADMIN, v1::TransferLeaderRequest { shard: None, node_id: 99 }),
         row("Erasure/Purge", None, ADMIN, ()),
-        row("Backup/Base", None, BACKUP, v1::BaseRequest { shard: 0, agent_id: 1 }),
+        row("Backup/Base", None, BACKUP, v1::BaseRequest { shard: 0, agent_id: 1, deferrable: false }),
         row("Backup/Entries", None, BACKUP, v1::EntriesRequest { agent_id: 1, ..Default::default() }),
         row("Backup/Mark", None, BACKUP, ()),
         row("grpc.health.v1.Health/Check", None, Anyone, ()),

@@ -21,8 +21,14 @@ pub(super) enum Step {
 
 impl Agent {
     /// Requests a base. `archived` is the shard's last index in the archive, if the writer is following its log.
-    pub(super) async fn open_base(self, shard: u16, base: Base, archived: Option<u64>) -> Result<Step, Error> {
-        let (point, frames) = self.source.base(shard).await?;
+    pub(super) async fn open_base(
+        self,
+        shard: u16,
+        base: Base,
+        archived: Option<u64>,
+        is_deferrable: bool,
+    ) -> Result<Step, Error> {
+        let (point, frames) = self.source.base(shard, is_deferrable).await?;
         // The entries after an older base would be in increments before `entries_from`.
         if archived.is_some_and(|archived| point.index < archived) {
             let message = format!("received a base of shard {shard} that is older than the archive");

@@ -13,24 +13,35 @@ use uuid::Uuid;
 
 pub(crate) type FrameStream = BoxStream<'static, Result<Bytes, Error>>;
 
-/// See [`Backup`] for the meaning of the calls.
+/// See [`Backup`] for the meaning of the calls. A `deadline` replaces the client's.
 #[async_trait]
 pub(crate) trait Source: Send + Sync {
     /// The cluster's id and its number of shards.
     async fn identity(&self) -> Result<(Uuid, u16), Error>;
-    async fn base(&self, shard: u16) -> Result<(ShardPoint, FrameStream), Error>;
-    async fn entries(&self, shard: u16, after: u64, acknowledged: u64, wait: Duration) -> Result<EntriesResponse, Error>;
-    async fn mark(&self) -> Result<MarkResponse, Error>;
+    async fn base(&self, shard: u16, is_deferrable: bool) -> Result<(ShardPoint, FrameStream), Error>;
+    async fn entries(
+        &self,
+        shard: u16,
+        after: u64,
+        acknowledged: u64,
+        wait: Duration,
+        deadline: Option<Duration>,
+    ) -> Result<EntriesResponse, Error>;
+    async fn mark(&self, deadline: Option<Duration>) -> Result<MarkResponse, Error>;
 }
 
 pub(super) struct ClusterSource {
     cairn: Cairn,
-    backup: Backup,
+    agent_id: u64,
 }
 
 impl ClusterSource {
     pub(super) fn new(cairn: Cairn, agent_id: u64) -> Self {
-        Self { backup: cairn.backup(agent_id), cairn }
+        Self { cairn, agent_id }
+    }
+
+    fn backup(&self, deadline: Option<Duration>) -> Backup {
+        deadline.map_or_else(|| self.cairn.clone(), |deadline| self.cairn.with_deadline(deadline)).backup(self.agent_id)
     }
 }
 
@@ -47,18 +58,26 @@ impl Source for ClusterSource {
         Ok((id, shards))
     }
 
-    async fn base(&self, shard: u16) -> Result<(ShardPoint, FrameStream), Error> {
-        let base = self.backup.base(ShardId(shard)).await?;
+    async fn base(&self, shard: u16, is_deferrable: bool) -> Result<(ShardPoint, FrameStream), Error> {
+        let (backup, shard) = (self.backup(None), ShardId(shard));
+        let base = if is_deferrable { backup.deferrable_base(shard).await? } else { backup.base(shard).await? };
         let point = base.point().clone();
         let frames = stream::try_unfold(base, |mut base| async { Ok(base.next_frame().await?.map(|frame| (frame, base))) });
         Ok((point, frames.boxed()))
     }
 
-    async fn entries(&self, shard: u16, after: u64, acknowledged: u64, wait: Duration) -> Result<EntriesResponse, Error> {
-        self.backup.entries(ShardId(shard), after, acknowledged, wait).await
+    async fn entries(
+        &self,
+        shard: u16,
+        after: u64,
+        acknowledged: u64,
+        wait: Duration,
+        deadline: Option<Duration>,
+    ) -> Result<EntriesResponse, Error> {
+        self.backup(deadline).entries(ShardId(shard), after, acknowledged, wait).await
     }
 
-    async fn mark(&self) -> Result<MarkResponse, Error> {
-        self.backup.mark().await
+    async fn mark(&self, deadline: Option<Duration>) -> Result<MarkResponse, Error> {
+        self.backup(deadline).mark().await
     }
 }

@@ -45,8 +45,8 @@ impl Agent {
     }
 
     /// Takes a restore point, which can never be behind the archive.
-    pub(super) async fn mark(&self, archive: &Archive) -> Result<MarkResponse, Error> {
-        let mark = self.source.mark().await?;
+    pub(super) async fn mark(&self, archive: &Archive, deadline: Option<Duration>) -> Result<MarkResponse, Error> {
+        let mark = self.source.mark(deadline).await?;
         let states = &archive.manifest.shards;
         if mark.shards.len() != states.len() || mark.shards.iter().any(|point| point.state_hash.len() != 16) {
             return Err(cairn_client::Error::Protocol { message: "received a malformed restore point".to_owned() }.into());
@@ -67,7 +67,7 @@ impl Agent {
         if archive.last == 0 {
             return Ok(gaps);
         }
-        let mark = self.mark(archive).await?;
+        let mark = self.mark(archive, None).await?;
         for ((shard, state), point) in (0..).zip(&archive.manifest.shards).zip(&mark.shards) {
             if state.base.is_none() || (point.index == state.index && point.state_hash == state.state_hash) {
                 continue;
@@ -92,7 +92,7 @@ impl Agent {
     pub(super) async fn next_entries(&self, shard: u16, after: u64, archived: u64) -> Result<EntriesResponse, Error> {
         let started = tokio::time::Instant::now();
         loop {
-            let response = self.source.entries(shard, after, acknowledged(archived), Duration::from_secs(1)).await?;
+            let response = self.source.entries(shard, after, acknowledged(archived), Duration::from_secs(1), None).await?;
             if response.gap || !response.entries.is_empty() {
                 return Ok(response);
             }

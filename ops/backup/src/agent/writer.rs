@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::agent::base::Step;
 use crate::agent::start::acknowledged;
+use crate::agent::time::Stamp;
 use crate::agent::{Agent, RETRY_DELAY, micros, prune};
 use crate::archive::{Archive, RestorePoint};
 use crate::error::Error;
@@ -24,6 +25,10 @@ use crate::format::{Base, Entries, Manifest, Name, ShardEntries, entry_checksum}
 /// What a request costs a restore, in bytes. It makes many small increments lead to a new base too.
 const REQUEST_COST: u64 = 16 << 10;
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// The longest pause before a base that replaces another is tried again.
+const REBASE_DELAY_MAX: Duration = Duration::from_secs(600);
+/// The deadline of a mark, and of the calls after a failure in a round. Busy shards use up their log hold meanwhile.
+const SHORT_DEADLINE: Duration = Duration::from_secs(5);
 /// The longest time between rounds. It keeps the sums of instants in range.
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -58,6 +63,13 @@ pub(super) struct Writer {
     /// Whether each shard's entries are being archived, which starts when a base is opened and ends at a gap.
     is_followed: Vec<bool>,
     bases_requested: u64,
+    /// The `begun` of the base that was requested last.
+    last_begun: u64,
+    /// No base is replaced before this time, and the pause that the next failure adds.
+    rebase_at: Instant,
+    rebase_delay: Duration,
+    /// When the last mark was taken.
+    stamp: Option<Stamp>,
     /// The node's clock at the last restore point, in microseconds.
     cluster_time: Option<i64>,
     /// Since when steps have failed without a base or a restore point being stored.
@@ -80,6 +92,10 @@ impl Writer {
             entries: no_entries(&archive),
             entries_bytes: 0,
             bases_requested: 0,
+            last_begun: 0,
+            rebase_at: Instant::now(),
+            rebase_delay: RETRY_DELAY,
+            stamp: None,
             cluster_time: None,
             failing_since: None,
             has_stored: false,
@@ -120,6 +136,11 @@ impl Writer {
                 Some(Err(error)) => {
                     self.tolerate(error)?;
                     base_at = Instant::now() + RETRY_DELAY;
+                    if self.next.shards[usize::from(base_shard)].base.is_some() {
+                        // Each attempt pins files on a node, which may be short of space.
+                        self.rebase_at = Instant::now() + self.rebase_delay;
+                        self.rebase_delay = REBASE_DELAY_MAX.min(self.rebase_delay * 2);
+                    }
                 }
                 None => {}
             }
@@ -165,7 +186,8 @@ impl Writer {
                 Ok(Some(point)) if self.goal == Goal::FullBackup => return Ok(point),
                 Ok(Some(_)) if matches!(pruning, MaybeDone::Gone) && Instant::now() >= prune_at => {
                     if let Some(keep) = self.agent.settings.keep {
-                        pruning = MaybeDone::Future(prune::prune(self.archive.clone(), self.cutoff(keep)).boxed());
+                        let copying = (!matches!(base, MaybeDone::Gone)).then_some(self.last_begun);
+                        pruning = MaybeDone::Future(prune::prune(self.archive.clone(), self.cutoff(keep), copying).boxed());
                         prune_at = Instant::now() + PRUNE_INTERVAL_MAX.min(keep / 8);
                     }
                 }
@@ -212,7 +234,9 @@ impl Writer {
             // A base that no restore point has used yet is never replaced, however short the interval.
             self.goal == Goal::Continuous
                 && base.begun <= self.archive.manifest.newest_point
-                && (now.saturating_sub(base.time) >= micros(settings.base_interval)
+                && Instant::now() >= self.rebase_at
+                // A base from the future was dated by a wrong clock.
+                && (now.saturating_sub(base.time).saturating_abs() >= micros(settings.base_interval)
                     || self.next.cost.saturating_sub(base.cost_before) > cost_max)
         };
         let due = (0..).zip(bases()).filter(|(_, base)| base.is_none_or(is_outdated));
@@ -223,6 +247,7 @@ impl Writer {
         let at = usize::from(shard);
         self.bases_requested += 1;
         let begun = self.archive.last + 1;
+        self.last_begun = begun;
         let base = Base {
             begun,
             id: xxhash_rust::xxh3::xxh3_64_with_seed(&self.bases_requested.to_be_bytes(), self.agent.id),
@@ -232,12 +257,18 @@ impl Writer {
             ..Base::default()
         };
         let archived = self.is_followed[at].then_some(self.next.shards[at].index);
-        self.agent.clone().open_base(shard, base, archived).boxed()
+        self.agent.clone().open_base(shard, base, archived, self.next.shards[at].base.is_some()).boxed()
     }
 
-    fn adopt_base(&mut self, shard: u16, base: Base) {
+    fn adopt_base(&mut self, shard: u16, mut base: Base) {
         tracing::info!(shard, index = base.index, bytes = base.bytes, "stored a base");
-        self.next.shards[usize::from(shard)].base = Some(base);
+        let slot = &mut self.next.shards[usize::from(shard)].base;
+        // The old base may have advanced during the copy. What holds no entry after it holds none after the new one either.
+        if let Some(old) = slot.as_ref().filter(|old| old.index <= base.index && old.entries_from > base.entries_from) {
+            (base.entries_from, base.cost_before) = (old.entries_from, old.cost_before);
+        }
+        *slot = Some(base);
+        self.rebase_delay = RETRY_DELAY;
         (self.failing_since, self.has_stored) = (None, true);
         self.agent.status.send_modify(|status| status.bases += 1);
     }
@@ -253,31 +284,38 @@ impl Writer {
 
     /// Archives the new entries, and returns the restore point at their end if there is one.
     async fn round(&mut self) -> Result<Option<RestorePoint>, Error> {
+        let short_deadline = SHORT_DEADLINE.min(self.agent.settings.deadline);
         // Without a restore point, the entries are still archived, so that the cluster can drop them.
         let (mark, mut failure) = match self.has_all_bases() {
             false => (None, None),
-            true => match self.agent.mark(&self.archive).await {
+            true => match self.agent.mark(&self.archive, Some(short_deadline)).await {
                 Ok(mark) => (Some(mark), None),
                 Err(error @ Error::Cluster(_)) => (None, Some(error)),
                 Err(error) => return Err(error),
             },
         };
-        let marked_at = mark.as_ref().map(|_| self.agent.now());
+        if let Some(mark) = &mark {
+            let stamp = Stamp::new(self.agent.now(), mark.unix_millis.saturating_mul(1_000), self.stamp);
+            (self.stamp, self.next.time) = (Some(stamp), self.next.time.max(stamp.time));
+        }
         for shard in 0..self.archive.shards() {
             let end = mark.as_ref().map(|mark| mark.shards[usize::from(shard)].index);
-            match self.fetch(shard, end, marked_at).await {
+            match self.fetch(shard, end, failure.is_some().then_some(short_deadline)).await {
                 Err(error @ Error::Cluster(_)) => {
                     failure = Some(error);
-                    break;
+                    // A full backup gives up in time instead of waiting for every shard.
+                    if self.goal == Goal::FullBackup {
+                        break;
+                    }
                 }
                 fetched => fetched?,
             }
         }
         match mark.filter(|mark| self.has_reached(mark)) {
-            Some(mark) => self.store_point(mark, marked_at).await.map(Some),
+            Some(mark) => self.store_point(mark).await.map(Some),
             None => {
                 if self.entries_bytes > 0 {
-                    self.store_increment(marked_at).await?;
+                    self.store_increment().await?;
                 }
                 failure.map_or(Ok(None), Err)
             }
@@ -291,14 +329,15 @@ impl Writer {
     }
 
     /// Fetches a shard's entries up to `end`, or else those that have been applied so far. Stores the increments that fill up.
-    async fn fetch(&mut self, shard: u16, end: Option<u64>, time: Option<i64>) -> Result<(), Error> {
+    /// `deadline` is that of the first call.
+    async fn fetch(&mut self, shard: u16, end: Option<u64>, deadline: Option<Duration>) -> Result<(), Error> {
         let at = usize::from(shard);
         if !self.is_followed[at] {
             return Ok(());
         }
         let mut archived = self.next.shards[at].index;
         // This call is made even for an idle shard, because it acknowledges the last round and renews the log hold.
-        let mut response = self.agent.source.entries(shard, archived, acknowledged(archived), Duration::ZERO).await?;
+        let mut response = self.agent.source.entries(shard, archived, acknowledged(archived), Duration::ZERO, deadline).await?;
         let end = end.unwrap_or(response.applied.as_ref().map_or(0, |applied| applied.index));
         loop {
             if response.gap {
@@ -307,7 +346,7 @@ impl Writer {
             }
             for entry in response.entries.into_iter().take_while(|entry| entry.index <= end) {
                 if self.entries_bytes > 0 && self.entries_bytes >= self.agent.settings.object_bytes {
-                    self.store_increment(time).await?;
+                    self.store_increment().await?;
                     archived = self.next.shards[at].index;
                 }
                 self.add(at, entry);
@@ -327,7 +366,7 @@ impl Writer {
         self.entries.shards[at].entries.push(entry);
     }
 
-    async fn store_point(&mut self, mark: MarkResponse, time: Option<i64>) -> Result<RestorePoint, Error> {
+    async fn store_point(&mut self, mark: MarkResponse) -> Result<RestorePoint, Error> {
         self.cluster_time = Some(mark.unix_millis.saturating_mul(1_000));
         for (state, point) in self.next.shards.iter_mut().zip(mark.shards) {
             state.state_hash = point.state_hash;
@@ -336,15 +375,17 @@ impl Writer {
         if self.next.oldest_point == 0 {
             self.next.oldest_point = self.next.newest_point;
         }
-        self.store_increment(time).await?;
+        self.store_increment().await?;
         let point = RestorePoint::new(self.archive.last, self.archive.manifest.clone())?;
         (self.failing_since, self.has_stored) = (None, true);
-        self.agent.status.send_modify(|status| (status.last_point, status.points) = (Some(point.time), status.points + 1));
+        self.agent.status.send_modify(|status| {
+            (status.last_point, status.last_point_taken) = (Some(point.time), self.stamp.map(|stamp| stamp.taken));
+            status.points += 1;
+        });
         Ok(point)
     }
 
-    /// Stores the next increment. `time` is that of the round's restore point.
-    async fn store_increment(&mut self, time: Option<i64>) -> Result<(), Error> {
+    async fn store_increment(&mut self) -> Result<(), Error> {
         let (previous, number) = (self.archive.last, self.archive.last + 1);
         let entries = std::mem::replace(&mut self.entries, no_entries(&self.archive));
         for (state, new) in self.next.shards.iter_mut().zip(&entries.shards) {
@@ -356,7 +397,6 @@ impl Writer {
                 (base.entries_from, base.cost_before) = (number, self.next.cost);
             }
         }
-        self.next.time = self.next.time.max(time.unwrap_or_else(|| self.agent.now()));
         self.next.cost += REQUEST_COST + std::mem::take(&mut self.entries_bytes) as u64;
         let object = self.archive.seal(Name::Increment(number), &self.next, &entries);
         drop(entries);

@@ -29,7 +29,7 @@ impl Archive {
     /// At the first object that is damaged or missing, and if there is no restore point.
     pub async fn verify(&self, mut progress: impl FnMut(&Verified)) -> Result<Verified, Error> {
         let oldest = self.oldest_point().await?;
-        let first = oldest.manifest.first_needed();
+        let mut first = oldest.manifest.first_needed();
         let mut verified = Verified::default();
         let mut count = |points: u64, bytes: u64| {
             verified =
@@ -40,7 +40,7 @@ impl Archive {
         let mut bases = BTreeMap::new();
         // The latest contiguous entries of each shard, among the increments from `read_from` on.
         let mut runs: Vec<Option<RangeInclusive<u64>>> = vec![None; self.shards.into()];
-        let mut read_from = first;
+        let mut read_from = 0;
         let increments = stream::iter(first..=self.last).map(|number| async move { (number, self.increment(number).await) });
         let mut increments = increments.buffered(OBJECTS_IN_FLIGHT);
         while let Some((number, increment)) = increments.next().await {
@@ -60,7 +60,16 @@ impl Archive {
                     bases.insert((base.begun, shard, base.id), base);
                 }
             }
-            let is_point = number >= oldest.number && manifest.newest_point == number && manifest.first_needed() >= read_from;
+            let is_retained_point = number >= oldest.number && manifest.newest_point == number;
+            // A restore reads from the point's own first increment, even if that is before the oldest point's.
+            while is_retained_point && manifest.first_needed().max(read_from) < first {
+                first -= 1;
+                match self.increment(first).await {
+                    Err(Error::Pruned { .. }) => read_from = first + 1,
+                    earlier => count(0, earlier?.2),
+                }
+            }
+            let is_point = is_retained_point && manifest.first_needed() >= read_from;
             if is_point {
                 check_continuity(&RestorePoint::new(number, manifest)?, &runs)?;
             }

@@ -285,3 +285,61 @@ async fn pruning_keeps_the_whole_window_and_bounds_the_archive() {
     let newest = crate::RestorePoint::new(early.manifest.newest_point, early.manifest.clone()).unwrap();
     assert!(matches!(restore(&early, &newest).await, Err(Error::Pruned { .. })), "pruning is not reported as damage");
 }
+
+#[tokio::test(start_paused = true)]
+async fn shard_without_a_leader_does_not_hold_up_the_others() {
+    let mut world = World::new();
+    world.spawn();
+    world.write_for(7).await;
+    world.cluster.state().leaderless = Some(0);
+    for _ in 0..100 {
+        world.write_for(1).await;
+        let state = world.cluster.state();
+        // Two entries a second. A round waits for the mark and for shard 0, and the next one acknowledges.
+        assert!(state.logs[1].len() as u64 - state.dropped[1] < 60);
+    }
+    world.cluster.state().leaderless = None;
+    world.check_caught_up().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_defer_only_the_bases_that_replace_others() {
+    let mut world = World::new();
+    world.settings.base_interval = 20 * SECOND;
+    world.cluster.state().is_low_on_space = true;
+    let (agent, _) = world.spawn();
+    world.write_for(300).await;
+    assert_eq!(agent.status().borrow().bases, 2);
+    assert!((2..12).contains(&world.cluster.state().refused_bases), "the agent backs off");
+
+    world.write_for(2).await;
+    world.cluster.drop_log(1);
+    world.check_caught_up().await;
+    assert_eq!(agent.status().borrow().bases, 3, "a gap is closed at once");
+    world.cluster.state().is_low_on_space = false;
+    sleep(600 * SECOND).await;
+    assert!(agent.status().borrow().bases > 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_wrong_clock_does_not_misdate_restore_points() {
+    const YEAR: i64 = 365 * 24 * 3600;
+    for (right_for, agent_skew, node_skew) in [(0, YEAR, 0), (12, YEAR, 0), (0, 0, YEAR), (12, 0, YEAR), (12, 0, -YEAR)] {
+        let mut world = World::new();
+        world.settings.base_interval = 100 * SECOND;
+        let (agent, _) = world.spawn();
+        for (seconds, skews) in [(right_for, (0, 0)), (20, (agent_skew, node_skew)), (20, (0, 0))] {
+            {
+                let mut state = world.cluster.state();
+                (state.agent_skew, state.node_skew) = skews;
+            }
+            world.write_for(seconds).await;
+            if seconds > 0 {
+                let age = world.now().0 - agent.status().borrow().last_point.unwrap().0;
+                assert!((0..6_000_000).contains(&age), "{skews:?}: the last point is {age} us old");
+            }
+        }
+        assert!(agent.status().borrow().last_point_taken.unwrap().elapsed() < 6 * SECOND);
+        assert!(world.check_caught_up().await[0].shards.iter().all(|shard| shard.base_time.0 <= world.now().0));
+    }
+}

@@ -16,6 +16,7 @@ use crate::tests::Logs;
 
 pub(super) const SHARDS: usize = 2;
 const LATENCY: Duration = Duration::from_millis(1);
+const CLIENT_DEADLINE: Duration = Duration::from_secs(30);
 
 pub(super) struct Model {
     started: Instant,
@@ -32,6 +33,14 @@ pub(super) struct State {
     pub dropped: [u64; SHARDS],
     pub is_down: bool,
     pub fails_marks: bool,
+    /// Marks and the entries of this shard fail at their deadline.
+    pub leaderless: Option<u16>,
+    /// Deferrable bases are refused.
+    pub is_low_on_space: bool,
+    pub refused_bases: u32,
+    /// The errors of the clocks, in seconds.
+    pub agent_skew: i64,
+    pub node_skew: i64,
     /// How many more bases break before their last frame.
     pub broken_bases: u32,
     pub frame_delay: Duration,
@@ -43,6 +52,11 @@ pub(super) fn hash_of(log: &[Bytes]) -> u128 {
 
 fn unavailable() -> Error {
     Error::Unavailable { message: "no leader".to_owned() }
+}
+
+async fn expire<T>(deadline: Option<Duration>) -> Result<T, Error> {
+    sleep(deadline.unwrap_or(CLIENT_DEADLINE)).await;
+    Err(unavailable())
 }
 
 impl State {
@@ -93,8 +107,12 @@ impl Source for Model {
         Ok((self.call().await?.id, SHARDS as u16))
     }
 
-    async fn base(&self, shard: u16) -> Result<(ShardPoint, FrameStream), Error> {
+    async fn base(&self, shard: u16, is_deferrable: bool) -> Result<(ShardPoint, FrameStream), Error> {
         let mut state = self.call().await?;
+        if is_deferrable && state.is_low_on_space {
+            state.refused_bases += 1;
+            return Err(unavailable());
+        }
         let mut frames: Vec<_> = state.logs[usize::from(shard)].iter().cloned().map(Ok).collect();
         if state.broken_bases > 0 {
             state.broken_bases -= 1;
@@ -108,7 +126,17 @@ impl Source for Model {
         Ok((state.point(shard.into()), frames.boxed()))
     }
 
-    async fn entries(&self, shard: u16, after: u64, acknowledged: u64, _: Duration) -> Result<EntriesResponse, Error> {
+    async fn entries(
+        &self,
+        shard: u16,
+        after: u64,
+        acknowledged: u64,
+        _: Duration,
+        deadline: Option<Duration>,
+    ) -> Result<EntriesResponse, Error> {
+        if self.state().leaderless == Some(shard) {
+            return expire(deadline).await;
+        }
         let (mut state, shard) = (self.call().await?, usize::from(shard));
         assert!(acknowledged <= after);
         state.dropped[shard] = state.dropped[shard].max(acknowledged);
@@ -118,13 +146,16 @@ impl Source for Model {
         Ok(EntriesResponse { entries, applied: Some(state.point(shard)), gap })
     }
 
-    async fn mark(&self) -> Result<MarkResponse, Error> {
+    async fn mark(&self, deadline: Option<Duration>) -> Result<MarkResponse, Error> {
+        if self.state().leaderless.is_some() {
+            return expire(deadline).await;
+        }
         let state = self.call().await?;
         let shards = (0..SHARDS).map(|shard| state.point(shard)).collect();
         if state.fails_marks {
             Err(unavailable())
         } else {
-            Ok(MarkResponse { shards, unix_millis: self.started.elapsed().as_millis() as i64 })
+            Ok(MarkResponse { shards, unix_millis: self.started.elapsed().as_millis() as i64 + state.node_skew * 1_000 })
         }
     }
 }

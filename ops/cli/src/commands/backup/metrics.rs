@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::exit::ExitError;
 
@@ -29,7 +30,7 @@ pub(super) async fn listen(address: Option<&str>) -> anyhow::Result<Option<TcpLi
 
 pub(super) async fn serve(listener: Option<TcpListener>, status: watch::Receiver<Status>) -> Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
-    let (started, mut connections) = (SystemClock.now(), JoinSet::new());
+    let (started, mut connections) = (Instant::now(), JoinSet::new());
     loop {
         if connections.len() == CONNECTIONS_MAX {
             connections.join_next().await;
@@ -42,7 +43,7 @@ pub(super) async fn serve(listener: Option<TcpListener>, status: watch::Receiver
         let respond = service_fn(move |request: Request<_>| {
             let response = Response::builder().header(header::CONTENT_TYPE, "text/plain; version=0.0.4");
             std::future::ready(match request.uri().path() {
-                "/metrics" => response.body(render(&status.borrow(), started, SystemClock.now())),
+                "/metrics" => response.body(render(&status.borrow(), started.elapsed(), SystemClock.now())),
                 _ => response.status(StatusCode::NOT_FOUND).body("see /metrics\n".to_owned()),
             })
         });
@@ -51,9 +52,15 @@ pub(super) async fn serve(listener: Option<TcpListener>, status: watch::Receiver
     }
 }
 
-/// Without a restore point, the age counts from `started`, so that an alert also fires if the first backup never completes.
-fn render(status: &Status, started: Timestamp, now: Timestamp) -> String {
-    let age = now.0.saturating_sub(status.last_point.unwrap_or(started).0).max(0) as f64 / 1e6;
+/// The wall clock counts only until this process has stored a restore point. Until then the age is at least `uptime`, so that an
+/// alert also fires if the first backup never completes, or if the archive's last point is dated in the future.
+fn age(status: &Status, uptime: Duration, now: Timestamp) -> Duration {
+    let by_clock = status.last_point.and_then(|time| u64::try_from(now.0.saturating_sub(time.0)).ok());
+    status.last_point_taken.map_or(uptime.max(Duration::from_micros(by_clock.unwrap_or(0))), |taken| taken.elapsed())
+}
+
+fn render(status: &Status, uptime: Duration, now: Timestamp) -> String {
+    let age = age(status, uptime, now).as_secs_f64();
     let metrics = [
         ("restore_point_age_seconds", "gauge", "Time since the last restore point.", age),
         ("restore_points_total", "counter", "Restore points stored.", status.points as f64),
@@ -76,12 +83,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn age_counts_from_the_last_restore_point_or_else_from_the_start() {
+    fn age_before_the_first_stored_point_is_at_least_the_uptime() {
         let mut status = Status::default();
-        let age = |status: &Status| render(status, Timestamp(1_000_000), Timestamp(9_000_000)).lines().nth(2).map(str::to_owned);
-        assert_eq!(age(&status).as_deref(), Some("cairn_backup_agent_restore_point_age_seconds 8"));
-        status.last_point = Some(Timestamp(6_500_000));
-        assert_eq!(age(&status).as_deref(), Some("cairn_backup_agent_restore_point_age_seconds 2.5"));
+        for (last_point, age) in [(None, "2"), (Some(6_500_000), "2.5"), (Some(i64::MAX), "2")] {
+            status.last_point = last_point.map(Timestamp);
+            let served = render(&status, Duration::from_secs(2), Timestamp(9_000_000));
+            assert!(served.contains(&format!("\ncairn_backup_agent_restore_point_age_seconds {age}\n")), "{served}");
+        }
+    }
+
+    #[test]
+    fn age_of_a_stored_point_ignores_the_wall_clock() {
+        let mut status = Status::default();
+        (status.last_point, status.last_point_taken) = (Some(Timestamp(1 << 50)), Some(Instant::now() - Duration::from_secs(7)));
+        for now in [0, i64::MAX] {
+            assert!((7..3_600).contains(&age(&status, Duration::from_secs(3_600), Timestamp(now)).as_secs()));
+        }
     }
 
     #[test]
@@ -90,7 +107,7 @@ mod tests {
             let words = text.split(|c: char| !c.is_ascii_lowercase() && c != '_');
             words.filter(|word| word.starts_with("cairn_backup_agent_")).map(str::to_owned).collect()
         };
-        let served = render(&Status::default(), Timestamp(0), Timestamp(0));
+        let served = render(&Status::default(), Duration::ZERO, Timestamp(0));
         assert_eq!(names(include_str!("../../../../docs/backup.md")), names(&served));
     }
 }
