@@ -46,15 +46,15 @@ mod tests {
     /// Compares every set of up to three short prefixes with the definition.
     #[test]
     fn sets_match_their_definition() {
-        let words = ["", "a", "aa", "aab", "ab", "b", "ä", "äa", "ö"];
-        let sets = words.iter().flat_map(|a| words.iter().flat_map(move |b| words.iter().map(move |c| [*a, *b, *c])));
+        let words = &["", "a", "aa", "aab", "ab", "b", "ä", "äa", "ö"];
+        let sets = words.iter().flat_map(move |a| words.iter().flat_map(move |b| words.iter().map(move |c| [*a, *b, *c])));
         for given in sets {
             let set = Prefixes::new(given);
-            for id in words {
+            for &id in words {
                 let expected = given.iter().any(|prefix| id.starts_with(prefix));
                 assert_eq!(set.contains(id), expected, "{id:?} in {given:?}");
                 assert!(!expected || id.starts_with(set.common()));
-                for prefix in words {
+                for &prefix in words {
                     assert_eq!(set.within(prefix).contains(id), expected && id.starts_with(prefix));
                 }
             }
