@@ -26,8 +26,12 @@ impl Builder {
 
     /// Like [`Self::token`], with the token in a file, as `cairn auth token` writes it.
     ///
-    /// The file is read again as calls start, so a token can be replaced while the client runs. No call fails if the nodes accept
-    /// the new token before the file changes, and the old one until it has changed.
+    /// The file is read again as calls start, so a token can be replaced while the client runs. The nodes must accept the
+    /// new token before the file changes, and the old one until it has changed.
+    ///
+    /// An open stream keeps the token that opened it, and so does the pipeline that carries writes. Removing the old token from
+    /// the nodes ends them. The client then reopens them with the new token and retries unanswered requests, as after a lost
+    /// connection.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.token.source = Some(TokenSource::File(path.into()));

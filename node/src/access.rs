@@ -1,8 +1,8 @@
 //! Access control for the client port and `/metrics`, from the file that `auth.file` names.
 //!
-//! The `layer` authenticates each call from its headers and applies its method's rule, before any of its body is read. A handler
-//! then checks the persistence id with its [`Caller`]. The node that receives a call authorizes it; a leader trusts what is
-//! forwarded to it, because the peer port requires the cluster secret.
+//! The `layer` authenticates each call from its headers and applies its method's rule, before any of its body is read, and
+//! `recheck` repeats that once the request has arrived. A handler then checks the persistence id with its [`Caller`]. The node
+//! that receives a call authorizes it; a leader trusts what is forwarded to it, because the peer port requires the cluster secret.
 //!
 //! Invariants
 //! - Every call and every pipelined request is authorized before admission. A method without a rule is denied.
@@ -15,6 +15,7 @@ mod gate;
 mod layer;
 mod policy;
 mod prefixes;
+mod recheck;
 mod rules;
 
 pub(crate) use caller::{Caller, Grants, Visible};
@@ -22,3 +23,4 @@ pub(crate) use gate::{Gate, check_file, is_open_to_anyone};
 pub(crate) use layer::{AccessLayer, Remote};
 pub(crate) use policy::Access;
 pub use policy::token_hash;
+pub(crate) use recheck::Rechecked;

@@ -316,7 +316,7 @@ async fn start(
         None => Arc::clone(&components.network),
     };
     let certificates = Certificates::watch(&settings, &reloader, &metrics, &components.clock).await?;
-    let gate = Gate::open(&settings.auth, &reloader, &metrics).await?;
+    let gate = Gate::open(&settings, &reloader, &metrics).await?;
     let mut ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;
     if let Some(certificates) = certificates {
         let tls = |port| PortTls::new(port, settings.tls.mode(), certificates.clone(), stop.clone());
@@ -324,10 +324,13 @@ async fn start(
         ports.http = ports.http.map(|http| http.with_tls(tls(Port::Http)));
     }
     let addresses = ports.addresses();
-    let is_open_to_anyone = access::is_open_to_anyone(&settings.auth, &addresses.client);
-    if is_open_to_anyone {
+    if access::is_open_to_anyone(&settings.tls, gate.as_deref(), &addresses.client) {
         let address = &addresses.client;
-        tracing::warn!(address, "anyone who can reach the client port can read and delete everything: set auth.file");
+        let risk = match gate {
+            Some(_) => "has the grants of [anonymous] in auth.file",
+            None => "can read and delete everything: set auth.file",
+        };
+        tracing::warn!(address, "anyone who can reach the client port {risk}");
     }
     if let Some(http) = ports.http {
         let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
@@ -381,7 +384,7 @@ async fn start(
         bases: PermitPool::new(BASES_MAX),
         forwarding,
         gate,
-        is_open_to_anyone,
+        listen_address: addresses.client.clone(),
         admission: Admission::new(settings.limits.in_flight_commands_max, command_bytes_max),
         memory: Budget::new(settings.memory.buffer_bytes_max, &metrics),
         random: Mutex::new(request_random),

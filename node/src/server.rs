@@ -21,7 +21,7 @@ use tonic::transport::Server;
 use tonic::{Request, Status};
 use tower::util::MapResponseLayer;
 
-use crate::access::AccessLayer;
+use crate::access::{AccessLayer, Rechecked};
 use crate::error::Failed;
 use crate::lifecycle::shutdown::Resources;
 use crate::memory::{BudgetLayer, MeteredConnection};
@@ -83,10 +83,12 @@ pub(crate) fn spawn(mut port: Acceptor, core: Arc<Core>, readiness: watch::Recei
         .initial_stream_window_size(Some(STREAM_WINDOW_BYTES))
         .initial_connection_window_size(Some(CONNECTION_WINDOW_BYTES))
         .max_frame_size(Some(FRAME_BYTES))
+        // Before access control, or a client that meets another cluster would blame its credentials.
         .layer(InterceptorLayer::new(for_this_cluster(&core)))
         .layer(AccessLayer(core.gate.clone()))
         .layer(crate::admission::decode_turns::layer())
         .layer(BudgetLayer)
+        .layer(tower::layer::layer_fn(Rechecked))
         .layer(MapResponseLayer::new(with_reason));
     let router = server
         .add_service(health)

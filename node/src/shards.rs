@@ -89,7 +89,8 @@ pub(crate) struct Core {
     pub shards: Vec<Shard>,
     /// `None` without access control.
     pub gate: Option<Arc<Gate>>,
-    pub is_open_to_anyone: bool,
+    /// The address that the client port is bound to.
+    pub listen_address: String,
     pub admission: Arc<Admission>,
     pub memory: Arc<Budget>,
     /// For the ids of streamed snapshot saves.

@@ -9,7 +9,7 @@ use cairn_storage::store::PositionsPage;
 use http::Uri;
 
 use super::gate::{Credentials, Gate};
-use super::policy::{Access, Principal};
+use super::policy::{Access, Principal, Role};
 use super::prefixes::Prefixes;
 use super::rules::Need;
 use crate::rpc_error;
@@ -62,6 +62,16 @@ impl Caller {
             return Self(None);
         }
         request.extensions().get::<Self>().expect("every call has passed the access layer").clone()
+    }
+
+    /// Applies the method's rule under the current policy, just before the handler runs.
+    pub(super) fn begin(&self) -> Result<(), Failure> {
+        let Some(call) = &self.0 else { return Ok(()) };
+        let principal = call.principal()?;
+        if call.need == Need::Role(Role::Admin) {
+            tracing::info!(principal = principal.name, method = call.uri.path(), "admin call");
+        }
+        Ok(())
     }
 
     /// Authorizes a call that is about one journal.

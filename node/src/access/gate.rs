@@ -14,12 +14,19 @@ use super::rules::Need;
 use crate::error::StartError;
 use crate::network::ConnectionSecurity;
 use crate::reload::{self, File, Reloader, Source};
-use crate::settings::{AuthSettings, Problem};
+use crate::settings::{AuthSettings, Problem, Settings, TlsMode, TlsSettings};
 use crate::telemetry::metrics::Metrics;
 
-/// Whether a client port that is bound to `address` serves other machines without access control. Only TCP has IP addresses.
-pub(crate) fn is_open_to_anyone(settings: &AuthSettings, address: &str) -> bool {
-    settings.file.is_none() && address.parse::<SocketAddr>().is_ok_and(|address| !address.ip().to_canonical().is_loopback())
+/// Whether other machines can use the client port, which is bound to `address`, without credentials. Only TCP has IP addresses.
+pub(crate) fn is_open_to_anyone(tls: &TlsSettings, gate: Option<&Gate>, address: &str) -> bool {
+    is_open(tls, gate.map(|gate| Arc::clone(&gate.policy.borrow())).as_deref(), address)
+}
+
+fn is_open(tls: &TlsSettings, policy: Option<&Policy>, address: &str) -> bool {
+    let is_reachable = address.parse::<SocketAddr>().is_ok_and(|address| !address.ip().to_canonical().is_loopback());
+    let requires_credentials = tls.mode() == TlsMode::Required && tls.client_ca_file.is_some();
+    let has_grants = policy.is_none_or(|policy| policy.anonymous.as_deref().is_some_and(Principal::has_grants));
+    is_reachable && !requires_credentials && has_grants
 }
 
 /// The problem with `auth.file`, if it has one. This blocks.
@@ -45,6 +52,7 @@ pub(super) struct Credentials {
 pub(crate) struct Gate {
     pub(super) policy: watch::Receiver<Arc<Policy>>,
     allows_plaintext_tokens: bool,
+    has_client_ca: bool,
     metrics: Metrics,
     unauthenticated_log: LogThrottle,
 }
@@ -52,14 +60,15 @@ pub(crate) struct Gate {
 impl Gate {
     /// Loads `auth.file` and keeps it current. Returns `None` if it is not set.
     pub(crate) async fn open(
-        settings: &AuthSettings,
+        settings: &Settings,
         reloader: &Reloader<'_>,
         metrics: &Metrics,
     ) -> Result<Option<Arc<Self>>, StartError> {
-        let Some(source) = source(settings) else { return Ok(None) };
+        let Some(source) = source(&settings.auth) else { return Ok(None) };
         Ok(Some(Arc::new(Self {
             policy: reloader.watch("auth", vec![source], parse).await?,
-            allows_plaintext_tokens: settings.allow_plaintext_tokens,
+            allows_plaintext_tokens: settings.auth.allow_plaintext_tokens,
+            has_client_ca: settings.tls.client_ca_file.is_some(),
             metrics: metrics.clone(),
             unauthenticated_log: LogThrottle::default(),
         })))
@@ -100,11 +109,16 @@ impl Gate {
     /// A token takes precedence over a certificate. An unknown token is refused even if `anonymous` has grants, so that a mistake
     /// shows before those are removed.
     pub(super) fn authenticate(&self, credentials: &Credentials, method: &str) -> Result<Arc<Principal>, Failure> {
-        let names = credentials.security.names();
+        let security = &credentials.security;
+        let names = security.names();
+        // `anonymous` covers only the connections that mutual TLS would accept without `auth.file`. That includes plain text
+        // unless `tls.mode` is `required`.
+        let lacks_certificate = self.has_client_ca && security.is_tls() && !security.has_certificate();
         let found = {
             let policy = self.policy.borrow();
             match &credentials.token_hash {
                 Some(hash) => policy.by_token.get(hash).cloned(),
+                None if lacks_certificate => None,
                 None => names.iter().find_map(|name| policy.by_certificate.get(name)).or(policy.anonymous.as_ref()).cloned(),
             }
         };
@@ -112,7 +126,7 @@ impl Gate {
             (Some(_), _) => {
                 self.unauthenticated(method, "the token is unknown or was revoked: its hash is not in the node's auth.file")
             }
-            (None, []) => {
+            (None, _) if !security.has_certificate() => {
                 self.unauthenticated(method, "the node requires a token or a client certificate, and the call has neither")
             }
             (None, names) => {
@@ -150,9 +164,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_tcp_port_beyond_loopback_without_a_file_is_open_to_anyone() {
-        let secured = AuthSettings { file: Some("auth.toml".into()), ..AuthSettings::default() };
-        for (address, is_open) in [
+    fn only_a_tcp_port_beyond_loopback_is_open_to_anyone() {
+        for (address, expected) in [
             ("0.0.0.0:1", true),
             ("10.0.0.1:1", true),
             ("[::]:1", true),
@@ -160,8 +173,31 @@ mod tests {
             ("[::1]:1", false),
             ("pipe:1", false),
         ] {
-            assert_eq!(is_open_to_anyone(&AuthSettings::default(), address), is_open, "{address}");
-            assert!(!is_open_to_anyone(&secured, address));
+            assert_eq!(is_open_to_anyone(&TlsSettings::default(), None, address), expected, "{address}");
+        }
+    }
+
+    #[test]
+    fn port_is_open_if_a_caller_without_credentials_connects_and_has_grants() {
+        for (text, has_grants) in [
+            (None, true),
+            (Some("[principals]"), false),
+            (Some("[anonymous]"), false),
+            (Some("[anonymous]\nwrite = ['a|']"), true),
+            (Some("[anonymous]\ndelete = ['']"), true),
+            (Some("[anonymous]\nroles = ['admin']"), true),
+        ] {
+            let policy = text.map(|text| Policy::parse(text).expect("is valid"));
+            for (mode, client_ca_file, connects) in [
+                (TlsMode::Off, Some("ca.crt"), true),
+                (TlsMode::Optional, Some("ca.crt"), true),
+                (TlsMode::Required, None, true),
+                (TlsMode::Required, Some("ca.crt"), false),
+            ] {
+                let tls =
+                    TlsSettings { mode: Some(mode), client_ca_file: client_ca_file.map(Into::into), ..TlsSettings::default() };
+                assert_eq!(is_open(&tls, policy.as_ref(), "0.0.0.0:1"), has_grants && connects, "{text:?} {tls:?}");
+            }
         }
     }
 }

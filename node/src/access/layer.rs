@@ -18,8 +18,7 @@ use tower::{Layer, Service};
 
 use super::caller::{Caller, interrupted};
 use super::gate::Gate;
-use super::policy::Role;
-use super::rules::{Need, Rule, rule_of};
+use super::rules::{Rule, rule_of};
 use crate::memory::ConnectionInfo;
 use crate::network::{Connection, ConnectionSecurity};
 use crate::rpc_error::RETRY_LATER;
@@ -122,9 +121,6 @@ async fn admit(gate: Arc<Gate>, request: &mut http::Request<Body>) -> Result<Adm
         return Err(gate.denied(&principal, method, "called a method that this node does not know", None));
     };
     need.check(&principal).map_err(|lack| gate.denied(&principal, method, lack, None))?;
-    if need == Need::Role(Role::Admin) {
-        tracing::info!(principal = principal.name, method, "admin call");
-    }
     let caller = Caller::new(gate, credentials, uri, need);
     request.extensions_mut().insert(caller.clone());
     Ok(if rule == Some(Rule::Stream(need)) { Admitted::Stream(caller) } else { Admitted::Unary })

@@ -118,6 +118,10 @@ impl Principal {
         self.roles.contains(&role)
     }
 
+    pub(super) fn has_grants(&self) -> bool {
+        !(self.read.is_empty() && self.delete.is_empty() && self.roles.is_empty())
+    }
+
     pub(super) fn is_anonymous(&self) -> bool {
         self.name == ANONYMOUS
     }

@@ -101,7 +101,7 @@ impl PortTls {
         match hello.into_stream(config).into_fallible().await {
             Ok(stream) => {
                 let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                security.establish(certificate.map(x509::names).unwrap_or_default());
+                security.establish(certificate.map(x509::names));
                 Ok(Box::new(stream))
             }
             Err((error, mut io)) => {

@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 /// Clones share one cell, because the handshake ends after the connection is handed to the server. It ends before the first
 /// request. The default is a plain-text connection.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ConnectionSecurity(Arc<OnceLock<Vec<String>>>);
+pub(crate) struct ConnectionSecurity(Arc<OnceLock<Option<Vec<String>>>>);
 
 impl ConnectionSecurity {
-    /// Records a completed handshake, with the names in the client's certificate.
-    pub(crate) fn establish(&self, names: Vec<String>) {
+    /// Records a completed handshake, with the names in the client's certificate if it presented one.
+    pub(crate) fn establish(&self, names: Option<Vec<String>>) {
         self.0.get_or_init(|| names);
     }
 
@@ -17,8 +17,13 @@ impl ConnectionSecurity {
         self.0.get().is_some()
     }
 
+    /// Whether the client presented a verified certificate, which may have no names.
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.0.get().is_some_and(Option::is_some)
+    }
+
     /// The DNS names, in lower case, and the URIs of the verified client certificate. Empty if there is none.
     pub(crate) fn names(&self) -> &[String] {
-        self.0.get().map_or(&[], Vec::as_slice)
+        self.0.get().and_then(Option::as_deref).unwrap_or_default()
     }
 }

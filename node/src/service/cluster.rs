@@ -109,7 +109,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
         cpu_micros: usage.cpu_micros,
         memory_bytes: usage.memory_bytes,
         secret_fingerprints: core.peer_tls.as_ref().map(|tls| tls.borrow().fingerprints()).unwrap_or_default(),
-        open_to_anyone: core.is_open_to_anyone,
+        open_to_anyone: crate::access::is_open_to_anyone(&core.settings.tls, core.gate.as_deref(), &core.listen_address),
         policy_hash: core.gate.as_ref().map(|gate| gate.policy_hash()).unwrap_or_default(),
     }
 }

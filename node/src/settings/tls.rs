@@ -16,8 +16,8 @@ pub struct TlsSettings {
     /// The certificate's private key, unencrypted. Default: none.
     pub key_file: Option<PathBuf>,
     /// The authorities that issue client certificates. Without `auth.file`, the client port requires such a certificate of every
-    /// TLS connection. With it, the certificate is optional and identifies a principal. Default: none, which requests no
-    /// certificate.
+    /// TLS connection. With it, the certificate identifies a principal, and a token can take its place. Default: none, which
+    /// requests no certificate.
     pub client_ca_file: Option<PathBuf>,
     /// Which connections are accepted. Default: `required` if `cert_file` is set, otherwise `off`.
     pub mode: Option<TlsMode>,

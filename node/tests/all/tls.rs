@@ -198,6 +198,30 @@ async fn plain_text_is_told_to_use_tls_unless_it_is_optional() {
 }
 
 #[tokio::test]
+async fn anonymous_grants_admit_nobody_whom_mutual_tls_refused() {
+    let files = Files::new();
+    files.issue(&files.ca, "nameless", &[], VALID);
+    files.write(
+        "auth.toml",
+        &format!("[anonymous]\nwrite = ['']\n[principals.app]\ntokens = ['{}']", cairn_node::token_hash("app")),
+    );
+    for mode in [TlsMode::Required, TlsMode::Optional] {
+        let cluster = start(1, |settings| {
+            files.secure(settings, "node");
+            (settings.tls.mode, settings.auth.file) = (Some(mode), Some(files.path("auth.toml")));
+        })
+        .await;
+        let write = async |client: Builder| append(&client.build().expect("builds"), "a").await;
+        assert_refused(write(builder(&cluster).tls(files.anonymous())).await, "requires a token or a client certificate");
+        write(builder(&cluster).tls(files.anonymous()).token("app")).await.expect("a token replaces the certificate");
+        for name in ["client", "nameless"] {
+            write(builder(&cluster).tls(files.tls(name))).await.expect("any verified certificate has the grants");
+        }
+        assert_eq!(write(builder(&cluster)).await.is_ok(), mode == TlsMode::Optional, "plain text");
+    }
+}
+
+#[tokio::test]
 async fn one_refusing_node_fails_no_call_even_if_it_leads() {
     let files = Files::new();
     files.issue(&authority("theirs"), "foreign", &NODES, VALID);

@@ -103,3 +103,43 @@ async fn invalid_file_keeps_the_policy_and_raises_a_metric_and_stops_a_start() {
     assert!(status(Some("new")).await.is_ok());
     eventually("the metric falls", async || (secured.metric(1, INVALID).await == 0).then_some(())).await;
 }
+
+#[tokio::test]
+async fn call_that_is_opened_before_a_revocation_and_completed_after_it_is_refused() {
+    const ROLES: &str = "roles = ['admin', 'backup']";
+    const METHODS: [&str; 8] = [
+        "Cluster/Add",
+        "Cluster/Remove",
+        "Cluster/Replace",
+        "Cluster/TransferLeader",
+        "Erasure/Purge",
+        "Backup/Base",
+        "Backup/Entries",
+        "Backup/Mark",
+    ];
+    let secured = Secured::start(1, 1, &policy(&[("gone", ROLES), ("demoted", ROLES)])).await;
+    let channel = secured.cluster.channel(1);
+    let mut opened = Vec::new();
+    for (token, reason) in [("gone", Reason::Unauthenticated), ("demoted", Reason::Denied)] {
+        for method in METHODS {
+            opened.push((method, reason, Call::start(channel.clone(), Some(token), &format!("cairn.v1.{method}"))));
+        }
+    }
+    // Its headers follow theirs on the connection.
+    Call::with(channel, Some(ROOT), "cairn.v1.Cluster/Status", &[]).await.next::<()>().await.unwrap();
+    secured.apply(&policy(&[("demoted", "")])).await;
+    for (method, reason, (body, call)) in opened {
+        body.send(framed(&[])).expect("the call is still open");
+        drop(body);
+        let failure = call.await.next::<()>().await.expect_err(method);
+        assert_eq!((failure.reason(), failure.applied()), (reason, Applied::No), "{method}");
+    }
+}
+
+#[tokio::test]
+async fn file_without_principals_refuses_everyone() {
+    let secured = Secured::start(1, 1, &policy(&[])).await;
+    std::fs::write(secured.file(), "[principals]\n").unwrap();
+    let refusal = eventually("the last token is refused", async || secured.unary::<()>(ROOT, "Cluster/Status", &()).await.err());
+    assert_eq!(refusal.await.reason(), Reason::Unauthenticated);
+}

@@ -26,11 +26,15 @@ pub(super) fn summary(nodes: &[NodeView]) -> Vec<String> {
 
 pub(super) fn warnings(nodes: &[NodeView]) -> Vec<String> {
     let mut warnings = Vec::new();
-    let open: Vec<_> = nodes.iter().filter(|node| node.open_to_anyone).map(|node| node.node_id.to_string()).collect();
-    if !open.is_empty() {
-        let open = open.join(",");
-        warnings
-            .push(format!("anyone who can reach the client port of node {open} can read and delete everything: set auth.file"));
+    for (has_file, risk) in
+        [(false, "can read and delete everything: set auth.file"), (true, "has the grants of [anonymous] in auth.file")]
+    {
+        let is_open =
+            |node: &&NodeView| node.open_to_anyone && node.policy_hash.as_ref().is_some_and(|hash| !hash.is_empty()) == has_file;
+        let open: Vec<_> = nodes.iter().filter(is_open).map(|node| node.node_id.to_string()).collect();
+        if !open.is_empty() {
+            warnings.push(format!("anyone who can reach the client port of node {} {risk}", open.join(",")));
+        }
     }
     if by_file(nodes).len() > 1 {
         warnings.push("the nodes' access files differ, so what a client may do depends on the node that it reaches".to_owned());
@@ -66,5 +70,7 @@ mod tests {
             matches!(&found[..], [open, differ] if open.contains("port of node 2 ") && differ.contains("differ")),
             "{found:?}"
         );
+        mixed[2].open_to_anyone = true;
+        assert!(warnings(&mixed)[1].contains("node 3 has the grants of [anonymous]"));
     }
 }
