@@ -25,7 +25,7 @@ const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Takes a restore point.
 pub(crate) async fn take(core: &Core, deadline: Instant) -> Result<MarkResponse, Failure> {
-    // This attempt suffices for an idle cluster. It also fails if a shard has no leader, before any other has paused in vain.
+    // This attempt suffices for an idle cluster. It also fails if a shard has no leader, before any other has paused needlessly.
     let local = core.shards.iter().map(applied_point).collect::<Result<_, _>>()?;
     if let Some(mark) = confirm(core, local, deadline.min(Instant::now() + LEADERS_WAIT_MAX)).await? {
         return Ok(mark);

@@ -415,10 +415,10 @@ mod tests {
         acceptor.await_authentication(true);
         let (mut near, mut authenticated) = established(&network, &mut acceptor).await;
         authenticated.authenticated_flag().store(true, Ordering::Relaxed);
-        let (_near, mut stranger) = established(&network, &mut acceptor).await;
-        assert!(tokio::time::timeout(Duration::from_secs(60), stranger.read_u8()).await.is_err(), "it may stay below the limit");
+        let (_near, mut unproven) = established(&network, &mut acceptor).await;
+        assert!(tokio::time::timeout(Duration::from_secs(60), unproven.read_u8()).await.is_err(), "it may stay below the limit");
         let _newcomer = established(&network, &mut acceptor).await;
-        assert_eq!(stranger.read_u8().await.expect_err("it was evicted").kind(), io::ErrorKind::ConnectionAborted);
+        assert_eq!(unproven.read_u8().await.expect_err("it was evicted").kind(), io::ErrorKind::ConnectionAborted);
         near.write_all(&[8]).await.expect("writes");
         assert_eq!(authenticated.read_u8().await.expect("it is still served"), 8);
     }

@@ -3,8 +3,8 @@
 mod clients;
 mod leaks;
 mod revocation;
-mod strangers;
 mod table;
+mod unauthenticated;
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Calls the `Backup` service of every node directly. An agent stays with a node that works, so it seldom meets a deposed leader or
+//! Calls the `Backup` service of every node directly. An agent stays with a node that works, so it rarely meets a deposed leader or
 //! a lagging replica, and its own checks hide some wrong responses.
 
 use std::time::Duration;
