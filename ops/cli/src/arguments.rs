@@ -14,10 +14,15 @@ use crate::global_options::GlobalOptions;
 /// Argument ids of [`GlobalOptions`], without the credentials.
 const GLOBAL_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];
 
-/// clap's layout without its blank lines, so that the list of commands fits one screen.
+/// The options in `cairn --help`. clap's own list would add a line each for `--help` and `--version`.
+const OPTIONS_HELP: &str = "      --endpoints <HOST:PORT>  Nodes, comma-separated [env: CAIRN_ENDPOINTS]
+  -o, --output <FORMAT>        Output format: table or json [default: table]
+      --deadline <DURATION>    Total time to retry a request [default: 30s]";
+
+/// A denser layout than clap's, so that the list of commands fits one screen.
 fn help_template() -> String {
-    let commands = "{about}\n{usage-heading} {usage}\nCommands:\n{subcommands}";
-    [commands, credentials::HELP, "{options}", exit::HELP].join("\n")
+    let commands = "{about}\n{usage-heading} {usage} | --help | --version\nCommands:\n{subcommands}";
+    [commands, credentials::HELP, OPTIONS_HELP, exit::HELP].join("\n")
 }
 
 /// A replicated store for the events and snapshots of persistent actors.
@@ -138,6 +143,13 @@ mod tests {
         assert!(read("cairn -o json dev").is_err_and(|error| error.contains("--output does not apply")));
         assert!(read("cairn config check --deadline 1s").is_err_and(|error| error.contains("--deadline does not apply")));
         assert_eq!([read("cairn demo"), read("cairn config check -o json")], [Ok(()), Ok(())]);
+    }
+
+    #[test]
+    fn top_level_help_describes_the_options_as_clap_does() {
+        let listed = Arguments::command().help_template("{options}").term_width(80).render_help().to_string();
+        let listed = listed.lines().filter(|line| !line.contains("--help") && !line.contains("--version"));
+        assert_eq!(Vec::from_iter(listed.map(str::trim)), Vec::from_iter(OPTIONS_HELP.lines().map(str::trim)));
     }
 
     #[test]
