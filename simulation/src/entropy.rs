@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn suggested_config_matches_the_workspace_config() {
-        let (text, ours) = (NotDeterministic::Scheduler.to_string(), include_str!("../../.cargo/config.toml"));
+        let (text, ours) = (NotDeterministic::Scheduler.to_string(), include_str!("../testdata/cargo-config.toml"));
         let shown: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("    ")).collect();
         assert_eq!(shown.len(), 2, "a table and a key: {text}");
         assert!(ours.contains(&shown.join("\n")), "{shown:?}");

@@ -263,7 +263,7 @@ mod tests {
         metrics.request("Journal/Write", tonic::Code::Ok);
         let families = metrics.registry.gather();
         let served: BTreeSet<_> = families.iter().map(|family| family.name()).collect();
-        let words = include_str!("../../../ops/docs/monitoring.md").split(|c: char| !c.is_ascii_lowercase() && c != '_');
+        let words = include_str!("../../testdata/monitoring.md").split(|c: char| !c.is_ascii_lowercase() && c != '_');
         assert_eq!(words.filter(|word| word.starts_with("cairn_")).collect::<BTreeSet<_>>(), served);
     }
 

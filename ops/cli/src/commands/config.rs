@@ -208,8 +208,8 @@ pub fn run(command: &ConfigCommand, output: Format) -> anyhow::Result<()> {
     }
 }
 
-/// The commented default settings file.
-const DEFAULT_FILE: &str = include_str!("../../../config/cairn.toml");
+/// The commented default settings file. The path is a symbolic link, so that `cargo package` copies the file into the crate.
+const DEFAULT_FILE: &str = include_str!("../../data/cairn.toml");
 
 #[cfg(test)]
 mod tests {

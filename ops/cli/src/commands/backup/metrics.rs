@@ -108,6 +108,6 @@ mod tests {
             words.filter(|word| word.starts_with("cairn_backup_agent_")).map(str::to_owned).collect()
         };
         let served = render(&Status::default(), Duration::ZERO, Timestamp(0));
-        assert_eq!(names(include_str!("../../../../docs/backup.md")), names(&served));
+        assert_eq!(names(include_str!("../../../testdata/backup.md")), names(&served));
     }
 }
