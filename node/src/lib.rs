@@ -24,6 +24,7 @@ mod memory;
 mod network;
 mod node;
 mod outcome;
+pub mod payload;
 mod proposer;
 mod purge;
 mod reload;
