@@ -2,7 +2,7 @@
 
 use cairn_machine::Timestamp;
 
-/// A source of wall-clock time. Only leaders read it, and they replicate the value in the log entry.
+/// A source of wall-clock time. A leader replicates its value in each log entry, and nodes compare theirs to report skew.
 pub trait Clock: Send + Sync + 'static {
     /// Microseconds since the Unix epoch. The value may jump: the state machine keeps stored timestamps non-decreasing.
     fn now(&self) -> Timestamp;

@@ -37,6 +37,7 @@ use crate::data_dir::{identity, log_dir, quarantine, restore_marker};
 use crate::error::{DigestError, Failed, StartError};
 use crate::forwarding::{Channels, CoreSlot, ShardRelay, WrapRelay};
 use crate::health::disk_space::{DiskState, LocalDisk};
+use crate::health::peers::PeerHealth;
 use crate::lifecycle::recovery_progress::Recovery;
 use crate::lifecycle::shutdown::{Resources, StartupGuard};
 use crate::lifecycle::startup;
@@ -403,6 +404,7 @@ async fn start(
         peer_tls,
         metrics: metrics.clone(),
         disk,
+        peer_health: PeerHealth::default(),
         readiness: readiness.clone(),
         process: Arc::clone(&components.process),
         clock: Arc::clone(&components.clock),

@@ -272,7 +272,8 @@ pub struct TelemetrySettings {
     /// The log format. Default: text.
     pub format: LogFormat,
     /// A `tracing` filter, such as `info` or `info,cairn_raft=debug`. Release builds omit the `trace` level. Default:
-    /// `info,openraft=error`, because openraft warns about every failed append to a node that is down.
+    /// `info,openraft=error,fjall=warn,lsm_tree=warn`, because openraft warns about every failed append to a node that is
+    /// down, and the storage engine reports every flush and compaction.
     pub filter: String,
 }
 
@@ -428,7 +429,7 @@ impl BackupSettings {
 
 impl Default for TelemetrySettings {
     fn default() -> Self {
-        Self { format: LogFormat::Text, filter: "info,openraft=error".into() }
+        Self { format: LogFormat::Text, filter: "info,openraft=error,fjall=warn,lsm_tree=warn".into() }
     }
 }
 

@@ -24,6 +24,7 @@ use crate::backup::holds::Holds;
 use crate::clock::Clock;
 use crate::forwarding::{Channels, Relay, Routing};
 use crate::health::disk_space::DiskState;
+use crate::health::peers::PeerHealth;
 use crate::memory::Budget;
 use crate::network::CurrentPeerTls;
 use crate::proposer::Proposer;
@@ -110,6 +111,7 @@ pub(crate) struct Core {
     pub purges: Purges,
     pub read_budgets: ReadBudgets,
     pub disk: watch::Receiver<DiskState>,
+    pub peer_health: PeerHealth,
     pub readiness: watch::Receiver<Vec<NotReady>>,
     pub process: Arc<dyn Process>,
     pub clock: Arc<dyn Clock>,

@@ -6,6 +6,7 @@
 //! - Once [`Group::failed`] reports a fatal error, the group is unusable: the node must exit and restart.
 
 mod backup;
+mod core_state;
 mod leadership;
 mod log_compaction;
 mod log_erasure;
@@ -52,6 +53,7 @@ use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 pub use leadership::transfer::TransferBackoff;
 pub use start::GroupParts;
 
+pub(crate) use core_state::read_core_state;
 #[cfg(test)]
 pub(crate) use membership::leave_joint;
 pub(crate) use membership::{put_members_error, take_change};

@@ -43,6 +43,7 @@ pub use log_throttle::LogThrottle;
 pub use runtime::time_control::TimeControl;
 pub use settings::{GroupSettings, Timing};
 pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted, is_majority};
+pub use transport::peers::ping::Pinger;
 pub use transport::peers::{Fitness, Hello, PeerConnector, Peers};
 
 // Names from 0.1.0, kept as aliases.

@@ -1,7 +1,6 @@
 //! Peer transport: connections, streams and protobuf conversion.
 
 pub(crate) mod append_timeout;
-pub(crate) mod failure_log;
 pub(crate) mod heartbeat_stream;
 pub(crate) mod peers;
 pub(crate) mod revocable_stream;

@@ -84,6 +84,9 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// How often a node sends a progress message on an idle subscription.
 pub const FOLLOW_PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 
+/// A node's clock that is at least this far from the others is reported.
+pub const CLOCK_SKEW_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// Whether `text` is a node address of the form `host:port`.
 #[must_use]
 pub fn is_address(text: &str) -> bool {

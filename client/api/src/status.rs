@@ -9,4 +9,10 @@ impl StatusResponse {
     pub fn committed_in_all(&self) -> u64 {
         self.shard_states.iter().map(|shard| shard.committed_index).fold(0, u64::saturating_add)
     }
+
+    /// Whether this node reports that its probes of the member `node_id` fail.
+    #[must_use]
+    pub fn cannot_reach(&self, node_id: u64) -> bool {
+        self.peers.iter().any(|peer| peer.node_id == node_id && !peer.reachable)
+    }
 }

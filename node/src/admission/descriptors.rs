@@ -15,7 +15,7 @@ use listener::LimitedListener;
 const OF_PROCESS: usize = 32;
 /// For the files that a shard writes while it installs a checkpoint.
 const PER_SHARD: usize = 2;
-/// Outgoing connections per peer: for Raft, checkpoints, forwarding, and a probe or a reconnect.
+/// Outgoing connections per peer: for Raft, checkpoints, forwarding and monitoring.
 const PER_PEER: usize = 4;
 /// Members can be added later, so descriptors are reserved for at least this many peers.
 const PEERS_MIN: usize = 8;

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::error::Failed;
+use crate::health::events::EventLog;
 use crate::health::replica_lag::{CommitSample, LagTracker};
 use crate::shards::{Core, Shard};
 use crate::telemetry::metrics::ShardMetrics;
@@ -180,8 +181,9 @@ impl Monitor {
     async fn poll_loop(&self) {
         let metrics: Vec<_> = self.core.shards.iter().map(|shard| self.core.metrics.shard(shard.id)).collect();
         let mut seen = vec![LastSample::default(); self.core.shards.len()];
+        let mut events = EventLog::new(self.core.shards.len());
         loop {
-            self.poll(&metrics, &mut seen);
+            self.poll(&metrics, &mut seen, &mut events);
             tokio::select! {
                 biased;
                 () = self.core.draining.cancelled(), if !self.is_draining_seen() => {}
@@ -204,7 +206,7 @@ impl Monitor {
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
-    fn poll(&self, metrics: &[ShardMetrics], seen: &mut [LastSample]) {
+    fn poll(&self, metrics: &[ShardMetrics], seen: &mut [LastSample], events: &mut EventLog) {
         let mut reasons = Vec::new();
         if self.failed.borrow().is_some() {
             reasons.push(NotReady::Failed);
@@ -221,15 +223,21 @@ impl Monitor {
         if self.core.disk.borrow().refuses_writes() {
             reasons.push(NotReady::ReadOnly);
         }
+        events.members(&statuses);
         for (index, seen) in seen.iter_mut().enumerate() {
-            self.sample(&self.core.shards[index], &statuses[index], self.health[index].probed(), &metrics[index], seen);
+            let probed = self.health[index].probed();
+            self.sample(&self.core.shards[index], &statuses[index], probed, &metrics[index], seen);
+            if probed.missing.is_some() {
+                events.leader(&statuses[index]);
+            }
         }
+        events.readiness(&reasons);
+        self.core.metrics.ready.set(reasons.is_empty().into());
         self.core.metrics.in_flight_commands.set(self.core.admission.commands() as f64);
         self.core.metrics.in_flight_bytes.set(self.core.admission.bytes() as f64);
         self.readiness.send_if_modified(|known| {
             let changed = *known != reasons;
             if changed {
-                tracing::info!(reasons = ?reasons.iter().map(ToString::to_string).collect::<Vec<_>>(), "readiness changed");
                 *known = reasons;
             }
             changed
@@ -279,14 +287,13 @@ impl Monitor {
             metrics.leader_changes.inc();
             seen.leader = leader;
         }
-        for (node, follower) in &status.replication {
-            self.core.metrics.replication_lag(shard.id, node.0, follower.lag_entries);
-        }
-        // Resets stale gauges after a leader change or a follower's removal.
-        for gone in seen.followers.iter().filter(|node| !status.replication.contains_key(node)) {
-            self.core.metrics.replication_lag(shard.id, gone.0, 0);
-        }
-        seen.followers = status.replication.keys().copied().collect();
+        seen.followers.extend(status.replication.keys());
+        seen.followers.retain(|node| {
+            // A former leader reports 0, and a removed follower has no gauge.
+            let lag = status.members.get(*node).map(|_| status.replication.get(node).map_or(0, |follower| follower.lag_entries));
+            self.core.metrics.replication_lag(shard.id, *node, lag);
+            lag.is_some()
+        });
     }
 
     async fn check_stores(&self, corruptions_counted: &mut u64) {

@@ -84,7 +84,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
     let groups = Arc::clone(resources.groups.get_or_init(|| Arc::new(Groups::new(card(&opening), &logs))));
     opening.disk.poll(&groups).await;
-    serve_peers(peer_port, &groups, opening.core, resources);
+    serve_peers(peer_port, &groups, &opening);
     release_log_pins(settings, &log, &groups, resources);
 
     // A cold read by position can take seconds, so one thread is reserved for the lookups that writes wait for.
@@ -268,8 +268,9 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
     if set == listen && set.ends_with(":0") { real.to_owned() } else { set.to_owned() }
 }
 
-fn serve_peers(port: Acceptor, groups: &Arc<Groups>, core: &CoreSlot, resources: &Resources) {
-    let service = PeerService::new(Arc::clone(groups));
+fn serve_peers(port: Acceptor, groups: &Arc<Groups>, opening: &Opening<'_>) {
+    let (core, resources, clock) = (opening.core, opening.resources, Arc::clone(&opening.components.clock));
+    let service = PeerService::new(Arc::clone(groups)).with_clock(move || clock.now());
     let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
     let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
     let serving = service.serve_with(routes, port.into_stream(), resources.stop.clone().cancelled_owned());

@@ -60,6 +60,7 @@ impl Background<'_> {
             shed_leadership_if_moved(Arc::clone(core)).boxed(),
             peer_hints::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
             holds::maintain(Arc::clone(core)).boxed(),
+            crate::health::peers::monitor(Arc::clone(core)).boxed(),
         ]);
         tasks.extend(Monitor::new(Arc::clone(core), self.readiness, failed.subscribe()).tasks());
         tasks

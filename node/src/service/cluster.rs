@@ -13,6 +13,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{membership, respond};
+use crate::health::peers::clock_skew_micros;
 use crate::shards::{Core, Shard};
 
 #[derive(Clone)]
@@ -91,7 +92,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
     {
         own.client_address.clone_from(&core.own.client_address);
     }
-    let usage = core.process.usage();
+    let (usage, peers) = (core.process.usage(), core.peer_health.statuses());
     let (disk, not_ready) = (core.disk.borrow().clone(), core.readiness.borrow().clone());
     v1::StatusResponse {
         cluster_id: core.identity.cluster_id.to_string(),
@@ -111,6 +112,8 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
         secret_fingerprints: core.peer_tls.as_ref().map(|tls| tls.borrow().fingerprints()).unwrap_or_default(),
         open_to_anyone: crate::access::is_open_to_anyone(&core.settings.tls, core.gate.as_deref(), &core.listen_address),
         policy_hash: core.gate.as_ref().map(|gate| gate.policy_hash()).unwrap_or_default(),
+        clock_skew_micros: clock_skew_micros(&peers),
+        peers,
     }
 }
 

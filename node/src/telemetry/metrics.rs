@@ -3,7 +3,8 @@
 //! Each node has its own registry, so that several nodes can share a process. Metrics use base units, and never have a
 //! persistence id as a label.
 
-use cairn_machine::ShardId;
+use cairn_api::v1::PeerStatus;
+use cairn_machine::{NodeId, ShardId};
 use prometheus::core::Collector;
 use prometheus::{
     Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
@@ -22,6 +23,11 @@ pub(crate) struct Metrics {
     registry: Registry,
     shards: Vec<ShardMetrics>,
     replication_lag: GaugeVec,
+    peer_reachable: GaugeVec,
+    peer_clock_offset: GaugeVec,
+    /// Absent while no peer's clock is known.
+    clock_skew: GaugeVec,
+    pub ready: IntGauge,
     requests: IntCounterVec,
     config_file_invalid: IntGaugeVec,
     pub overloaded: IntCounter,
@@ -88,6 +94,10 @@ impl Metrics {
             config_file_invalid: node.register(IntGaugeVec::new(invalid, &["files"])),
             shards: (0..shards).map(of_shard).collect(),
             replication_lag: node.register(GaugeVec::new(lag, &["shard", "node"])),
+            peer_reachable: node.gauges("cairn_peer_reachable", "1 if the peer responds to this node's probes.", &["peer"]),
+            peer_clock_offset: node.gauges("cairn_peer_clock_offset_seconds", "The peer's clock minus this node's.", &["peer"]),
+            clock_skew: node.gauges("cairn_clock_skew_seconds", "This node's clock minus the median clock of the members.", &[]),
+            ready: node.int_gauge("cairn_ready", "1 if the node is ready, as reported by /readyz."),
             requests: node.register(IntCounterVec::new(requests, &["method", "code"])),
             overloaded,
             forwarded: node.counter("cairn_forwarded_commands_total", "Commands that this node forwarded to a shard's leader."),
@@ -139,10 +149,27 @@ impl Metrics {
         self.shards[usize::from(shard.0)].clone()
     }
 
-    /// Records a follower's lag as seen by the leader.
-    pub(crate) fn replication_lag(&self, shard: ShardId, node_id: u64, entries: u64) {
-        #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-        self.replication_lag.with_label_values(&[shard.to_string(), node_id.to_string()]).set(entries as f64);
+    /// Records a follower's lag as seen by the leader. `None` removes the series.
+    pub(crate) fn replication_lag(&self, shard: ShardId, node_id: NodeId, entries: Option<u64>) {
+        set_or_remove(&self.replication_lag, &[shard.to_string(), node_id.to_string()], entries.map(|entries| entries as f64));
+    }
+
+    /// Records the results of probing the peers.
+    pub(crate) fn peers(&self, peers: &[PeerStatus], clock_skew_micros: Option<i64>) {
+        let seconds = |micros: i64| micros as f64 / 1e6;
+        for peer in peers {
+            let labels = [peer.node_id.to_string()];
+            set_or_remove(&self.peer_reachable, &labels, Some(peer.reachable.into()));
+            set_or_remove(&self.peer_clock_offset, &labels, peer.clock_offset_micros.map(seconds));
+        }
+        set_or_remove(&self.clock_skew, &[], clock_skew_micros.map(seconds));
+    }
+
+    /// Removes the series of a peer that is no longer a member.
+    pub(crate) fn forget_peer(&self, node_id: NodeId) {
+        for gauges in [&self.peer_reachable, &self.peer_clock_offset] {
+            set_or_remove(gauges, &[node_id.to_string()], None);
+        }
     }
 
     /// The gauge that says whether a group of reloaded files is invalid.
@@ -171,6 +198,14 @@ impl Metrics {
     pub(crate) fn render(&self) -> String {
         self.uptime.set(self.started.elapsed().as_secs_f64());
         TextEncoder::new().encode_to_string(&self.registry.gather()).expect("every gathered metric has a name and a value")
+    }
+}
+
+fn set_or_remove(gauges: &GaugeVec, labels: &[String], value: Option<f64>) {
+    match value {
+        Some(value) => gauges.with_label_values(labels).set(value),
+        // Fails if the series does not exist.
+        None => drop(gauges.remove_label_values(labels)),
     }
 }
 
@@ -228,6 +263,10 @@ impl Registrar<'_> {
         self.register(Gauge::with_opts(self.options(name, help)))
     }
 
+    fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+        self.register(GaugeVec::new(self.options(name, help), labels))
+    }
+
     fn int_gauge(&self, name: &str, help: &str) -> IntGauge {
         self.register(IntGauge::with_opts(self.options(name, help)))
     }
@@ -256,7 +295,8 @@ mod tests {
     #[test]
     fn monitoring_page_lists_exactly_the_served_metrics() {
         let metrics = Metrics::new(1);
-        metrics.replication_lag(ShardId(0), 2, 0);
+        metrics.replication_lag(ShardId(0), NodeId(2), Some(0));
+        metrics.peers(&[PeerStatus { clock_offset_micros: Some(0), ..PeerStatus::default() }], Some(0));
         metrics.config_file_invalid("tls").set(0);
         metrics.disk_free(0);
         metrics.certificate_expiry(0);

@@ -14,7 +14,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use cairn_machine::NodeId;
+use cairn_machine::{NodeId, Timestamp};
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderError};
@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::checkpoint::transfer;
 use crate::cluster::checkpoint_rpc;
 use crate::cluster::registry::Groups;
-use crate::group::{Group, put_members_error, take_change};
+use crate::group::{Group, put_members_error, read_core_state, take_change};
 use crate::identity::Party;
 use crate::limits::{
     BEAT_MESSAGES_QUEUED_MAX, BEATS_IN_FLIGHT_MAX, BEATS_PER_MESSAGE_MAX, CHECKPOINT_FRAME_MAX, PEER_CONNECTION_WINDOW_BYTES,
@@ -54,13 +54,20 @@ type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[derive(Clone)]
 pub struct PeerService {
     groups: Arc<Groups>,
+    clock: Option<Arc<dyn Fn() -> Timestamp + Send + Sync>>,
 }
 
 impl PeerService {
     /// Serves the shards that are open in `groups`.
     #[must_use]
     pub fn new(groups: Arc<Groups>) -> Self {
-        Self { groups }
+        Self { groups, clock: None }
+    }
+
+    /// Reports the wall clock `now` to [probes](crate::Pinger).
+    #[must_use]
+    pub fn with_clock(self, now: impl Fn() -> Timestamp + Send + Sync + 'static) -> Self {
+        Self { clock: Some(Arc::new(now)), ..self }
     }
 
     /// Serves peers on the `incoming` connections, with all limits applied, until `stop` completes.
@@ -180,7 +187,8 @@ impl PeerService {
 impl Peer for PeerService {
     async fn hello(&self, request: Request<proto::HelloRequest>) -> Result<Response<proto::HelloReply>, Status> {
         self.admit_cluster(request.metadata())?;
-        Ok(Response::new(put_hello(&self.groups.hello())))
+        let clock_micros = self.clock.as_ref().map(|now| now().0);
+        Ok(Response::new(proto::HelloReply { clock_micros, ..put_hello(&self.groups.hello()) }))
     }
 
     type AppendStream = ReplyStream<proto::AppendReply>;
@@ -399,7 +407,7 @@ async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u1
 /// Waits briefly until the core has drained its queue. Must run before the response headers are sent: a stream that its sender
 /// abandons later is not reset, and holds part of the connection's flow-control window until it [times out here](append_timeout).
 async fn wait_for_core(group: &Group) -> Result<(), Status> {
-    match tokio::time::timeout(STREAM_OPEN_MAX, group.runtime().scope(group.raft().with_raft_state(|_| ()))).await {
+    match tokio::time::timeout(STREAM_OPEN_MAX, group.runtime().scope(read_core_state(group.raft(), |_| ()))).await {
         Ok(response) => response.map_err(|fatal| stopped(&fatal)),
         Err(_) => Err(Status::new(NOT_NOW, "the Raft core is busy with earlier requests")),
     }

@@ -11,7 +11,7 @@ use cairn_storage::ShardStore;
 use cairn_storage::log::ShardLog;
 use cairn_storage::read_progress::Reads;
 
-use super::RaftGroup;
+use super::{RaftGroup, read_core_state};
 use crate::runtime;
 
 /// Interval between pings.
@@ -28,7 +28,7 @@ pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: Reads, st
     loop {
         runtime::sleep(PING_INTERVAL).await;
         // One ping at a time, because unanswered ones would pile up.
-        let mut response = pin!(raft.with_raft_state(|_| ()));
+        let mut response = pin!(read_core_state(&raft, |_| ()));
         let mut deadlock = pin!(deadlock(&log, &log_reads, &store));
         tokio::select! {
             biased;

@@ -5,6 +5,8 @@
 //! - An unreachable peer is backed off briefly, so nothing here spins. A peer that reports one shard as unavailable stays usable
 //!   for the others.
 
+pub(crate) mod ping;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -23,7 +25,6 @@ use crate::limits::{
 use crate::log_throttle::LogThrottle;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
-use crate::transport::failure_log::FailureLog;
 use crate::transport::heartbeat_stream::HeartbeatStream;
 use crate::transport::wire::{put_node, take_node, take_shard, take_uuid};
 
@@ -280,7 +281,6 @@ impl Peers {
             address: address.to_owned(),
             closed_until: Mutex::default(),
             refusals: LogThrottle::default(),
-            failure_log: FailureLog::default(),
             beats: Mutex::default(),
             transfers: Mutex::default(),
         }))
@@ -382,6 +382,7 @@ pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
         unsound_shards: hello.unsound_shards.iter().map(|shard| shard.0.into()).collect(),
         disk_nearly_full: hello.disk_nearly_full,
         heartbeat_ms: hello.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
+        clock_micros: None,
     }
 }
 
@@ -411,7 +412,6 @@ pub(crate) struct PeerLink {
     /// The end of the backoff after the peer was found unreachable.
     closed_until: Mutex<Option<Instant>>,
     refusals: LogThrottle,
-    failure_log: FailureLog,
     /// Keyed by node and instance: a node and its replacement may both be members at one address.
     beats: Mutex<BTreeMap<Party, HeartbeatStream>>,
     transfers: Mutex<Weak<TransferConnection>>,
@@ -456,27 +456,12 @@ impl PeerLink {
     {
         self.check_open()?;
         match tokio::time::timeout(deadline, call(self.client())).await {
-            Ok(Ok(response)) => {
-                self.failure_log.note_success();
-                Ok(response.into_inner())
-            }
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => {
                 self.note(&status);
                 Err(with_cause(status))
             }
-            Err(_) => {
-                let timed_out = Status::deadline_exceeded("the peer did not respond in time");
-                self.note_unreachable(&timed_out);
-                Err(timed_out)
-            }
-        }
-    }
-
-    /// Logs a persistently unreachable peer. Between two nodes that lead no shard, nothing else would reveal it.
-    fn note_unreachable(&self, status: &Status) {
-        if let Some(lasts) = self.failure_log.note_failure() {
-            let reason = with_cause(status.clone());
-            tracing::warn!(peer = self.address, ?lasts, reason = reason.message(), "a peer is unreachable");
+            Err(_) => Err(Status::deadline_exceeded("the peer did not respond in time")),
         }
     }
 
@@ -498,7 +483,6 @@ impl PeerLink {
         // A status with a source comes from the transport: the peer may have disconnected after the handshake.
         if status.code() == Code::Unavailable || std::error::Error::source(status).is_some() {
             *self.closed_until.lock().expect("lock is not poisoned") = Some(Instant::now() + UNREACHABLE_PAUSE);
-            self.note_unreachable(status);
         } else if status.code() == Code::PermissionDenied {
             self.reconnect();
             if self.refusals.is_due() {

@@ -67,7 +67,7 @@ impl QuorumWatch {
     }
 
     async fn watch(&self) {
-        let mut trusted = 0;
+        let (mut trusted, mut logged_term) = (0, None);
         while let Some(term) = self.leading().await {
             let (alone, acked) = (self.is_alone(), self.acked());
             runtime::sleep(self.timing.election_max * UNACKED_ELECTIONS).await;
@@ -88,10 +88,14 @@ impl QuorumWatch {
             if !self.is_unacked(term, acked) {
                 continue;
             }
-            tracing::warn!(
-                term,
-                "no quorum responds to this leader: suspending heartbeats so that another leader can be elected"
-            );
+            // The suspension repeats for as long as the quorum is lost.
+            if logged_term.replace(term) != Some(term) {
+                tracing::warn!(
+                    shard = %self.shard,
+                    term,
+                    "no quorum responds to this leader: suspending heartbeats so that another leader can be elected"
+                );
+            }
             self.replication
                 .suspension
                 .suspend(Cause::LostQuorum, term, self.timing.election_max, self.quorum_back(is_trusted))

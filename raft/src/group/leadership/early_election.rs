@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_machine::NodeId;
 use tokio::sync::watch;
 
-use crate::group::{Group, RaftGroup};
+use crate::group::{Group, RaftGroup, read_core_state};
 use crate::identity::NodeInfo;
 use crate::runtime;
 use crate::settings::GroupSettings;
@@ -99,7 +99,7 @@ impl EarlyElection {
             return false;
         }
         // Ask the core itself: its metrics omit a vote that is still being synced.
-        let term = raft.with_raft_state(|state| state.vote_ref().leader_id.term).await;
+        let term = read_core_state(raft, |state| state.vote_ref().leader_id.term).await;
         term.is_ok_and(|term| term == self.term)
     }
 }

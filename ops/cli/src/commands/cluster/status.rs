@@ -2,6 +2,7 @@
 //! its advertised address is queried through an endpoint.
 
 mod access;
+mod peers;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -63,6 +64,10 @@ struct NodeView {
     open_to_anyone: bool,
     /// Identifies its `auth.file`. Empty without one, and `None` if the node did not respond.
     policy_hash: Option<String>,
+    /// Its clock minus the median of the members' clocks, if known.
+    clock_skew_micros: Option<i64>,
+    /// The other members, as it sees them.
+    peers: Vec<peers::PeerView>,
 }
 
 /// The status of one shard, preferably as reported by its leader.
@@ -87,11 +92,13 @@ pub struct ShardView {
 pub struct LagView {
     pub node_id: u64,
     pub entries: u64,
+    /// Whether the follower responds, to its leader and to this command. If not, a lag of 0 only means that the shard is idle.
+    reachable: bool,
 }
 
 impl Row for NodeView {
     const COLUMNS: &'static [&'static str] =
-        &["node", "clients", "peers", "voter", "state", "leads", "version", "up", "memory", "disk free"];
+        &["node", "clients", "peers", "voter", "state", "leads", "version", "up", "memory", "disk free", "clock"];
 
     fn cells(&self) -> Vec<String> {
         let leads: Vec<_> = self.leads.iter().map(ToString::to_string).collect();
@@ -106,6 +113,7 @@ impl Row for NodeView {
             humantime::format_duration(Duration::from_secs(self.uptime_seconds)).to_string(),
             ByteSize(self.memory_bytes).to_string(),
             ByteSize(self.disk_free_bytes).to_string(),
+            peers::clock_cell(self.clock_skew_micros),
         ]
     }
 }
@@ -116,7 +124,10 @@ impl Row for ShardView {
 
     fn cells(&self) -> Vec<String> {
         let ids = |ids: &[u64]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let lags: Vec<_> = self.lags.iter().map(|lag| format!("{}:{}", lag.node_id, lag.entries)).collect();
+        let lag = |LagView { node_id, entries, reachable }: &LagView| {
+            if *reachable { format!("{node_id}:{entries}") } else { format!("{node_id}:unreachable") }
+        };
+        let lags: Vec<_> = self.lags.iter().map(lag).collect();
         let leader = match self.leader {
             None => "none".to_owned(),
             Some(leader) if self.leader_answers => leader.to_string(),
@@ -189,7 +200,7 @@ impl ClusterView {
                 access::summary(&self.nodes).iter().try_for_each(|files| line(format_args!("{files}")))?;
             }
         }
-        for warning in access::warnings(&self.nodes) {
+        for warning in access::warnings(&self.nodes).into_iter().chain(peers::warnings(&self.nodes)) {
             eprint_line(format_args!("cairn: warning: {warning}"));
         }
         Ok(())
@@ -430,6 +441,8 @@ fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
         read_only: status.read_only,
         open_to_anyone: status.open_to_anyone,
         policy_hash,
+        clock_skew_micros: status.clock_skew_micros,
+        peers: status.peers.into_iter().map(Into::into).collect(),
     }
 }
 
@@ -440,10 +453,13 @@ fn shard_view(shard: u32, statuses: &[&StatusResponse]) -> Option<ShardView> {
         states.map(|state| (state.leader == status.node_id, state))
     });
     let (_, state): (bool, &Shard) = reports.max_by_key(|(leads, state)| (state.term, *leads, state.applied_index))?;
+    let status_of = |node_id| statuses.iter().find(|status| status.node_id == node_id);
+    let reachable =
+        |node_id| status_of(node_id).is_some() && !status_of(state.leader).is_some_and(|leader| leader.cannot_reach(node_id));
     Some(ShardView {
         shard,
         leader: (state.leader != 0).then_some(state.leader),
-        leader_answers: statuses.iter().any(|status| status.node_id == state.leader),
+        leader_answers: status_of(state.leader).is_some(),
         term: state.term,
         committed_index: state.committed_index,
         applied_index: state.applied_index,
@@ -451,7 +467,11 @@ fn shard_view(shard: u32, statuses: &[&StatusResponse]) -> Option<ShardView> {
         position: state.position,
         voters: state.voters.clone(),
         learners: state.learners.clone(),
-        lags: state.lags.iter().map(|lag| LagView { node_id: lag.node_id, entries: lag.entries }).collect(),
+        lags: state
+            .lags
+            .iter()
+            .map(|lag| LagView { node_id: lag.node_id, entries: lag.entries, reachable: reachable(lag.node_id) })
+            .collect(),
     })
 }
 
@@ -538,6 +558,15 @@ mod tests {
         let view = shard_view(0, &[&old, &follower, &new]).expect("the shard is reported");
         assert_eq!((view.term, view.leader), (2, Some(2)));
         assert!(shard_view(1, &[&old]).is_none());
+    }
+
+    #[test]
+    fn follower_that_is_dead_or_cut_off_from_its_leader_shows_no_lag() {
+        let mut leader = status(1, 4, 1, 0, b"");
+        leader.shard_states[0].lags = [2, 3, 4].map(|node_id| cairn_api::v1::shard::Lag { node_id, entries: 0 }).to_vec();
+        leader.peers = vec![cairn_api::v1::PeerStatus { node_id: 3, reachable: false, ..Default::default() }];
+        let view = shard_view(0, &[&leader, &status(2, 4, 1, 0, b""), &status(3, 4, 1, 0, b"")]).expect("the shard is reported");
+        assert_eq!(view.cells()[9], "2:0 3:unreachable 4:unreachable");
     }
 
     #[test]

@@ -51,14 +51,17 @@ impl History {
 impl QuorumWatch {
     /// Runs until the group stops.
     pub(super) async fn watch_flapping(&self) {
-        let election_max = self.timing.election_max;
+        let (election_max, mut logged_term) = (self.timing.election_max, None);
         while let Some(term) = self.leading().await {
             if self.detect_flapping(term).await {
-                tracing::warn!(
-                    term,
-                    "this leader's quorum is flapping: suspending heartbeats so that a leader with stable links can be \
-                     elected"
-                );
+                if logged_term.replace(term) != Some(term) {
+                    tracing::warn!(
+                        shard = %self.shard,
+                        term,
+                        "this leader's quorum is flapping: suspending heartbeats so that a leader with stable links can be \
+                         elected"
+                    );
+                }
                 self.replication
                     .suspension
                     .suspend(Cause::FlappingQuorum, term, election_max, runtime::sleep(election_max * SUSPENSION_ELECTIONS))

@@ -39,6 +39,7 @@ impl QuorumWatch {
             let is_new_incident = watched_since.elapsed() > interval * (2 << BACKOFF_DOUBLINGS_MAX);
             suspensions = if is_new_incident { 1 } else { BACKOFF_DOUBLINGS_MAX.min(suspensions + 1) };
             tracing::warn!(
+                shard = %self.shard,
                 term,
                 heartbeat = ?self.timing.heartbeat,
                 "this leader's quorum takes longer than a heartbeat interval to respond: suspending heartbeats so that a \

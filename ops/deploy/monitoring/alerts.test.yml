@@ -1,0 +1,213 @@
+# Cases for alerts.yml: `promtool test rules alerts.test.yml`. Samples are one minute apart.
+rule_files:
+  - alerts.yml
+
+tests:
+  - name: a restart is quiet, a node that stays down is reported, and so is the last one
+    interval: 1m
+    input_series:
+      - series: up{job="cairn", instance="a"}
+        values: 1 0 1x8 0x20
+      - series: up{job="cairn", instance="b"}
+        values: 1x19 0x10
+    alert_rule_test:
+      - { eval_time: 2m, alertname: CairnNodeDown, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: CairnNodeDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, instance: a }
+            exp_annotations:
+              summary: a cannot be scraped
+              description: Start the node, or replace it (membership.md). If it runs, check listen.http and the scraper's token.
+      - { eval_time: 15m, alertname: CairnNoNodeUp, exp_alerts: [] }
+      - eval_time: 22m
+        alertname: CairnNoNodeUp
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: No Cairn node can be scraped
+              description: The cluster is down or unmonitored. Run `cairn cluster status`.
+
+  - name: a failover is quiet, and a shard that stays without a leader is not
+    interval: 1m
+    input_series:
+      - series: cairn_raft_is_leader{job="cairn", instance="a", shard="0"}
+        values: 1 0x10
+      - series: cairn_raft_is_leader{job="cairn", instance="b", shard="0"}
+        values: 0 0 1 1 0x7
+      - series: cairn_raft_is_leader{job="cairn", instance="a", shard="1"}
+        values: 1x11
+    alert_rule_test:
+      - { eval_time: 2m, alertname: CairnShardHasNoLeader, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: CairnShardHasNoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cairn, shard: "0" }
+            exp_annotations:
+              summary: Shard 0 has no leader with a quorum
+              description: Its journals accept no writes. Bring back a majority of the nodes (troubleshooting.md, "Majority lost").
+
+  - name: a lost peer gives one alert, which ends when it is removed
+    interval: 1m
+    input_series:
+      - series: cairn_peer_reachable{job="cairn", instance="a", peer="3"}
+        values: 1 0x9 stale
+      - series: cairn_peer_reachable{job="cairn", instance="b", peer="3"}
+        values: 1 0x9 stale
+      - series: cairn_peer_reachable{job="cairn", instance="a", peer="2"}
+        values: 1 0 1x12
+    alert_rule_test:
+      - { eval_time: 3m, alertname: CairnPeerUnreachable, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: CairnPeerUnreachable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, peer: "3" }
+            exp_annotations:
+              summary: Node 3 is unreachable from 2 of its peers
+              description: Another failure may halt the cluster. `cairn cluster status` says whether the node or a link is down.
+      - { eval_time: 11m, alertname: CairnPeerUnreachable, exp_alerts: [] }
+
+  - name: a flapping link is reported
+    interval: 1m
+    input_series:
+      - series: cairn_peer_reachable{job="cairn", instance="a", peer="2"}
+        values: 1 0 1 0 1 0 1 0 1
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: CairnPeerUnreachable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, peer: "2" }
+            exp_annotations:
+              summary: Node 2 is unreachable from 1 of its peers
+              description: Another failure may halt the cluster. `cairn cluster status` says whether the node or a link is down.
+
+  - name: a node has five minutes to become ready
+    interval: 1m
+    input_series:
+      - series: cairn_ready{job="cairn", instance="a"}
+        values: 0x10
+      - series: cairn_ready{job="cairn", instance="b"}
+        values: 0 0 0 1x7
+    alert_rule_test:
+      - { eval_time: 4m, alertname: CairnNodeNotReady, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: CairnNodeNotReady
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, instance: a }
+            exp_annotations:
+              summary: a is not ready
+              description: Its /readyz and `cairn cluster status` give the reasons (monitoring.md, "Readiness reasons").
+
+  - name: only the node with the wrong clock is named
+    interval: 1m
+    input_series:
+      - series: cairn_clock_skew_seconds{job="cairn", instance="a"}
+        values: 0.3x5
+      - series: cairn_clock_skew_seconds{job="cairn", instance="b"}
+        values: -90x5
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: CairnClockSkew
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, instance: b }
+            exp_annotations:
+              summary: The clock of b is 1m 30s away from the others
+              description: Synchronize it. Events keep their leader's timestamp, which never goes backward within a journal.
+
+  - name: a follower that is catching up is quiet
+    interval: 1m
+    input_series:
+      - series: cairn_replication_lag_entries{job="cairn", instance="a", shard="0", node="2"}
+        values: 90000-1000x20
+      - series: cairn_replication_lag_entries{job="cairn", instance="a", shard="0", node="3"}
+        values: 2000+100x20
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: CairnFollowerFallingBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, instance: a, shard: "0", node: "3" }
+            exp_annotations:
+              summary: Node 3 lacks 3500 entries of shard 0
+              description: Losing another node may halt the shard (troubleshooting.md, "A follower does not catch up").
+
+  - name: corruption is reported at once
+    interval: 1m
+    input_series:
+      - series: cairn_corruption_detected_total{job="cairn", instance="a"}
+        values: 0 0 1
+    alert_rule_test:
+      - { eval_time: 1m, alertname: CairnCorruption, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: CairnCorruption
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cairn, instance: a }
+            exp_annotations:
+              summary: a found corrupt data or a diverged replica
+              description: Read its log and check the disk (troubleshooting.md, "Corrupt state store" and "Replicas diverge").
+
+  - name: a disk that fills within a day is reported before it is read-only
+    interval: 1m
+    input_series:
+      - series: cairn_disk_free_bytes{job="cairn", instance="a"}
+        values: 1000000-1000x120
+      - series: cairn_disk_free_bytes{job="cairn", instance="b"}
+        values: 1000000-100x120
+      - series: cairn_read_only{job="cairn", instance="a"}
+        values: 0x100 1x20
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: CairnDiskFillingUp
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, instance: a }
+            exp_annotations:
+              summary: The disk of a will be full within a day
+              description: Add space or delete events. Writes stop earlier, at disk.read_only_below_bytes.
+      - { eval_time: 90m, alertname: CairnReadOnly, exp_alerts: [] }
+      - eval_time: 110m
+        alertname: CairnReadOnly
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cairn, instance: a }
+            exp_annotations:
+              summary: a rejects writes, because disks are nearly full
+              description: Free or add disk space (troubleshooting.md, "Disk nearly full").
+
+  - name: a certificate is reported 14 days before it expires
+    interval: 1m
+    input_series:
+      - series: cairn_tls_certificate_expiry_timestamp_seconds{job="cairn", instance="a"}
+        values: 864000
+      - series: cairn_tls_certificate_expiry_timestamp_seconds{job="cairn", instance="b"}
+        values: 2592000
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: CairnCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, instance: a }
+            exp_annotations:
+              summary: The TLS certificate of a expires in 10d 0h 0m 0s
+              description: Replace tls.cert_file and its key. The node reloads them (security.md, "Reloaded files").
+
+  - name: a backup that stops making restore points is reported, also if the agent dies
+    interval: 1m
+    input_series:
+      - series: cairn_backup_agent_restore_point_age_seconds{job="cairn-backup", instance="agent"}
+        values: 5x9 0+60x20 stale
+      - series: up{job="cairn-backup", instance="agent"}
+        values: 1x30 0x15
+    alert_rule_test:
+      - { eval_time: 20m, alertname: CairnRestorePointOld, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: CairnRestorePointOld
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cairn-backup, instance: agent }
+            exp_annotations:
+              summary: The last restore point is 20m 0s old
+              description: A restore would lose the writes since then. The agent's log has the cause (backup.md).
+      - { eval_time: 30m, alertname: CairnBackupAgentDown, exp_alerts: [] }
+      - eval_time: 45m
+        alertname: CairnBackupAgentDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cairn-backup, instance: agent }
+            exp_annotations:
+              summary: The backup agent at agent cannot be scraped
+              description: No restore points are taken while it is down. Start `cairn backup run` with --listen-http.

@@ -1,0 +1,68 @@
+//! Probes for monitoring: whether a member responds, and what its wall clock reads.
+//!
+//! They use a connection of their own, so they neither wait behind replication nor start the backoff of the link that Raft uses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_machine::Timestamp;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::{Peers, client_over, with_cause};
+use crate::identity::{NodeInfo, Party};
+use crate::proto;
+use crate::transport::wire::take_node;
+
+/// Probes one member repeatedly.
+pub struct Pinger {
+    peers: Arc<Peers>,
+    /// The connection, and the address that it leads to.
+    connection: Option<(String, Channel)>,
+}
+
+impl Pinger {
+    /// Connects on the first probe.
+    #[must_use]
+    pub fn new(peers: Arc<Peers>) -> Self {
+        Self { peers, connection: None }
+    }
+
+    /// Probes `member` and returns its wall clock, or `None` if its version does not report it.
+    ///
+    /// # Errors
+    /// The RPC's status, or `PermissionDenied` if another node responds at the member's address.
+    pub async fn ping(&mut self, member: &NodeInfo, timeout: Duration) -> Result<Option<Timestamp>, Status> {
+        let channel = self.channel(&member.peer_address)?;
+        let result = tokio::time::timeout(timeout, self.hello(channel, member)).await;
+        let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {timeout:?}"))));
+        // The name may have resolved to another node, and that connection would last indefinitely.
+        if result.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+            self.connection = None;
+        }
+        result
+    }
+
+    fn channel(&mut self, address: &str) -> Result<Channel, Status> {
+        if let Some((_, channel)) = self.connection.as_ref().filter(|(connected, _)| connected == address) {
+            return Ok(channel.clone());
+        }
+        let channel = self.peers.connector.channel(address).map_err(Status::invalid_argument)?;
+        self.connection = Some((address.to_owned(), channel.clone()));
+        Ok(channel)
+    }
+
+    async fn hello(&self, channel: Channel, member: &NodeInfo) -> Result<Option<Timestamp>, Status> {
+        // Names no recipient, because a node's bootstrap depends on how it is addressed.
+        let request = self.peers.request(proto::HelloRequest::default(), None);
+        let reply = client_over(channel).hello(request).await.map_err(with_cause)?.into_inner();
+        let found = take_node(reply.node)?;
+        if found.node_id != member.node_id {
+            return Err(Status::permission_denied(format!("the address belongs to node {}", found.node_id)));
+        }
+        if Party::from(&found) != Party::from(member) {
+            return Err(Status::permission_denied("the address belongs to a node with this id but another data directory"));
+        }
+        Ok(reply.clock_micros.map(Timestamp))
+    }
+}
