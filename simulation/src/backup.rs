@@ -1,14 +1,16 @@
 //! The backup workload: the real agent on a client host of its own, beside the built-in workload.
 //!
-//! [`agent`] keeps an agent running against a faulty [`store`]. [`chain`] makes writes that depend on each other across shards, and
-//! [`probe`] calls the service directly. After the faults, [`audit`] restores the archive. The properties are in
-//! [`crate::check::backup`].
+//! [`agent`] keeps an agent running against a faulty [`store`]. [`acknowledgements`] watches its calls. [`chain`] makes writes that
+//! depend on each other across shards, and [`probe`] calls the service directly. After the faults, [`audit`] restores the archive,
+//! and [`power_cuts`] interrupts further restores. The properties are in [`crate::check::backup`].
 //!
 //! Invariant: only [`crate::run_with_backup`] and the bugs that need it start any of this, so other runs are unaffected.
 
+mod acknowledgements;
 mod agent;
 mod audit;
 mod chain;
+mod power_cuts;
 mod probe;
 mod store;
 
@@ -86,7 +88,8 @@ impl Backup {
             broken = agent::supervise(self) => return Err(broken),
             contents = work => contents?,
         };
-        audit::run(self, &contents).await
+        let (archive, point) = audit::run(self, &contents).await?;
+        power_cuts::run(self, &archive, &point, &contents).await
     }
 }
 

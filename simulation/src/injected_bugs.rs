@@ -27,8 +27,9 @@ use std::sync::Arc;
 use cairn_node::{Components, LimitSettings, Settings, WrapBackupReplica, WrapRelay};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use backup::rules_of_restore;
+pub(crate) use backup::{rules_of_restore, source_of_agent};
 pub(crate) use client::{freshness, reported_outcome, shows};
+pub(crate) use files::files_of_restore;
 pub(crate) use wire::connect as connect_over_bad_wire;
 
 use engine::UndoLog;
@@ -226,6 +227,10 @@ bugs! {
         "A backup is given entries that are not committed.",
     RestoreDoesNotFence "restore-does-not-fence" ["B4"]
         "A restore does not claim the journals.",
+    AgentAcknowledgesEarly "agent-acknowledges-early" ["B5"]
+        "The backup agent acknowledges entries as soon as it has received them.",
+    RestoreNotMarked "restore-not-marked" ["B6"]
+        "A restore does not mark its directory as incomplete.",
 }
 
 impl Bug {
@@ -238,7 +243,7 @@ impl Bug {
     /// Whether only a backup shows the bug. A run with such a bug always [has one](crate::run_with_backup).
     #[must_use]
     pub fn needs_backup(self) -> bool {
-        ["B1", "B2", "B3", "B4"].into_iter().any(|property| self.is_caught_by(property))
+        ["B1", "B2", "B3", "B4", "B5", "B6"].into_iter().any(|property| self.is_caught_by(property))
     }
 }
 
@@ -324,8 +329,8 @@ mod tests {
             crate::run_with_backup(plan, Detail::Lines).expect("runs are deterministic").violation
         };
         assert_eq!(violation(1, None), None);
-        // The fourth needs a deposed leader, and is left to the harness.
-        for bug in [Bug::MarkNotPaused, Bug::BackupReadsUncommitted, Bug::RestoreDoesNotFence] {
+        // This one needs a deposed leader, and is left to the harness.
+        for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_backup() && *bug != Bug::MarkLeaderUnconfirmed) {
             let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|broken| bug.is_caught_by(broken.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }

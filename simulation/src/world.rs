@@ -97,7 +97,7 @@ pub struct Report {
 pub struct Violation {
     /// The property's name:
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
-    ///   (liveness), B1 to B4 (backups), or H1 (a vacuous run).
+    ///   (liveness), B1 to B6 (backups), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows` or `freshness`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.

@@ -126,6 +126,13 @@ impl Agent {
         }
     }
 
+    /// Wraps the agent's calls to the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wrap_source(self, wrap: impl FnOnce(Arc<dyn Source>) -> Arc<dyn Source>) -> Self {
+        Self { source: wrap(self.source), ..self }
+    }
+
     /// Watches the agent's progress.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {

@@ -149,6 +149,12 @@ impl Archive {
         self.manifest.gaps
     }
 
+    /// The last log index of a shard that the increments reach. It may be beyond the newest restore point.
+    #[must_use]
+    pub fn last_index(&self, shard: u16) -> Option<u64> {
+        self.manifest.shards.get(usize::from(shard)).map(|shard| shard.index)
+    }
+
     /// The total size of the bases and increments.
     ///
     /// # Errors

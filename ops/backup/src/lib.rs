@@ -20,6 +20,8 @@ mod target;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use agent::source::{FrameStream, Source};
 pub use agent::{Agent, AgentSettings, Clock, Status};
 pub use archive::{Archive, Content, Piece, RestorePoint, ShardPoint, Verified};
 pub use error::Error;

@@ -9,9 +9,10 @@ use cairn_node::Clock;
 use tokio::time::{sleep, timeout};
 
 use super::store::{self, FaultyStore};
-use super::{Backup, audit};
+use super::{Backup, acknowledgements, audit};
 use crate::check::invariants::Broken;
 use crate::clock::SimulatedClock;
+use crate::injected_bugs;
 use crate::rng::SimRng;
 use crate::site::Site;
 
@@ -62,6 +63,7 @@ pub(super) async fn supervise(backup: &Backup) -> Broken {
 fn agent(backup: &Backup, store: &FaultyStore, settings: &AgentSettings, rng: &mut SimRng) -> Agent {
     let (cairn, clock) = (Site::World.connect(&backup.plan, rng), SimulatedClock::default());
     Agent::new(Arc::new(store.clone()), cairn, Arc::new(move || clock.now()), rng.any().max(1), settings.clone())
+        .wrap_source(|real| injected_bugs::source_of_agent(backup.plan.bug, acknowledgements::watch(backup, real)))
 }
 
 /// Short intervals and small objects, so that one minute has new bases, split increments and pruning.

@@ -40,7 +40,7 @@ pub(super) struct Final {
     point: u64,
 }
 
-fn violates<E: Display>(property: &'static str, what: impl Display) -> impl Fn(E) -> Broken {
+pub(super) fn violates<E: Display>(property: &'static str, what: impl Display) -> impl Fn(E) -> Broken {
     move |error| (property, format!("{what}: {error}"))
 }
 
@@ -107,8 +107,8 @@ async fn contents(backup: &Backup, cairn: &Cairn) -> Result<Contents, cairn_clie
     })
 }
 
-/// Restores a sample of the restore points, and the final one.
-pub(super) async fn run(backup: &Backup, last: &Final) -> Result<(), Broken> {
+/// Restores a sample of the restore points, and the final one. Returns the archive and that point.
+pub(super) async fn run(backup: &Backup, last: &Final) -> Result<(Archive, RestorePoint), Broken> {
     let (archive, points) = check_archive(backup).await?.expect("the archive has the final point");
     let mut rng = backup.rng.stream("restores");
     let oldest = points.last().expect("the archive has the final point");
@@ -128,11 +128,23 @@ pub(super) async fn run(backup: &Backup, last: &Final) -> Result<(), Broken> {
     let restored = restore(backup, &archive, point, &components).await?.finish().await;
     let settings = restored.map_err(violates("B3", "the restore cannot be finished"))?.settings;
     let node = Node::start(settings, components).await.map_err(violates("B3", "the restored node does not start"))?;
+    check_node(backup, &node, last, "B3", &mut rng).await?;
+    Ok((archive, point.clone()))
+}
+
+/// Checks that a restored node has the original's contents, or else violates `property`, and is fenced. Then stops it.
+pub(super) async fn check_node(
+    backup: &Backup,
+    node: &Node,
+    last: &Final,
+    property: &'static str,
+    rng: &mut SimRng,
+) -> Result<(), Broken> {
     let cairn = Cairn::builder().endpoints([node.addresses().client.clone()]).connector(node.connector()).seed(rng.any());
     let cairn = cairn.build().expect("the address is well formed");
-    let restored = contents(backup, &cairn).await.map_err(violates("B3", "the restored node cannot be read"))?;
+    let restored = contents(backup, &cairn).await.map_err(violates(property, "the restored node cannot be read"))?;
     if restored != last.contents {
-        return Err(("B3", format!("the restored node has {restored:?}, but the original had {:?}", last.contents)));
+        return Err((property, format!("the restored node has {restored:?}, but the original had {:?}", last.contents)));
     }
     check_fenced(backup, &cairn, &restored).await?;
     node.shutdown().await;
@@ -140,7 +152,7 @@ pub(super) async fn run(backup: &Backup, last: &Final) -> Result<(), Broken> {
 }
 
 /// A machine in memory on this host.
-fn components(backup: &Backup, rng: &mut SimRng) -> Components {
+pub(super) fn components(backup: &Backup, rng: &mut SimRng) -> Components {
     let memory = Components::memory().expect("the simulator provides randomness");
     Components {
         seed: rng.seed(),
@@ -152,7 +164,12 @@ fn components(backup: &Backup, rng: &mut SimRng) -> Components {
 }
 
 /// Feeds a restore point to the restore engine, which checks the recorded state hashes.
-async fn restore(backup: &Backup, archive: &Archive, point: &RestorePoint, components: &Components) -> Result<Restore, Broken> {
+pub(super) async fn restore(
+    backup: &Backup,
+    archive: &Archive,
+    point: &RestorePoint,
+    components: &Components,
+) -> Result<Restore, Broken> {
     let failed = violates("B3", format!("restore point {} cannot be restored", point.number));
     let mut settings = Settings::default();
     settings.listen.http = String::new();

@@ -1,9 +1,11 @@
-//! The properties of backups. B1 to B3 are the invariants of `ops/docs/design/backup.md`.
+//! The properties of backups. They cover the invariants of `ops/docs/design/backup.md`.
 //!
 //! - B1: the service returns only committed entries, and the archive holds only those, contiguous from a base.
 //! - B2: a restore point that contains a write contains every write that was acknowledged or read before that one was sent.
 //! - B3: a restore point has the original's state hashes, and restores to them. The final one gives a node with the same contents.
 //! - B4: a restore fences the old cluster's writers.
+//! - B5: the agent acknowledges only entries that the store holds, or that its first base of a shard replaces.
+//! - B6: after a power failure, a restore's directory is empty, is refused by a node, or holds the complete restore.
 //!
 //! [`crate::backup`] checks what needs the archive.
 

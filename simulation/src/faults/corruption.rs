@@ -35,6 +35,16 @@ impl Copy {
         Self { files, tables: copy }
     }
 
+    /// Whether it has neither a file nor a keyspace.
+    pub(crate) fn is_empty(&self) -> bool {
+        list(&self.files).is_empty() && MemoryEngine::open(self.tables.clone()).tables().is_ok_and(|names| names.is_empty())
+    }
+
+    /// The files and the state store.
+    pub(crate) fn into_parts(self) -> (MemoryFs, MemoryDisk) {
+        (self.files, self.tables)
+    }
+
     /// Replaces the machine's files and state store with this copy.
     pub(crate) fn restore(&self, files: &MemoryFs, tables: &MemoryDisk) {
         put_files(&self.files, files);

@@ -129,6 +129,8 @@ struct State {
     ran_out_of_space: bool,
     /// Whether a write ran out of space in this incarnation. Segment preallocation does not count, because the WAL retries it.
     had_fatal_enospc: bool,
+    /// The number of syncs so far.
+    syncs: u64,
 }
 
 impl SimulatedDisk {
@@ -146,6 +148,7 @@ impl SimulatedDisk {
             has_read_damage: false,
             ran_out_of_space: false,
             had_fatal_enospc: false,
+            syncs: 0,
         };
         Self {
             files: MemoryFs::new(),
@@ -267,6 +270,11 @@ impl SimulatedDisk {
         left.is_some()
     }
 
+    /// The number of syncs so far.
+    pub(crate) fn syncs(&self) -> u64 {
+        self.lock().syncs
+    }
+
     /// Whether the WAL has unsynced frames.
     pub(crate) fn has_unsynced(&self) -> bool {
         self.tap.has_unsynced()
@@ -360,6 +368,7 @@ impl SimulatedDisk {
 
     fn check(&self, access: Access) -> io::Result<()> {
         let mut state = self.lock();
+        state.syncs += u64::from(access == Access::Sync);
         match state.failing.iter().position(|failing| *failing == access) {
             None => Ok(()),
             Some(at) => {

@@ -1,13 +1,18 @@
-//! Injected backup bugs: a wrapper around each shard as the `Backup` service sees it, and one around a restore's state machine.
+//! Injected backup bugs: wrappers around each shard as the `Backup` service sees it, the agent's calls, and a restore's state
+//! machine.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cairn_backup::{FrameStream, Source};
+use cairn_client::Error;
+use cairn_client::v1::{EntriesResponse, MarkResponse, ShardPoint};
 use cairn_machine::{Command, Decision, Timestamp};
 use cairn_node::{Applying, BackupReplica, StateMachine};
 use cairn_raft::{Group, ReadError};
 use cairn_storage::StoreError;
+use uuid::Uuid;
 
 use super::Bug;
 
@@ -34,6 +39,43 @@ impl BackupReplica for BrokenReplica {
             Bug::MarkLeaderUnconfirmed if self.real.is_leader() => Ok(self.real.status().committed.unwrap_or_default()),
             _ => self.real.confirmed_commit_index(deadline).await,
         }
+    }
+}
+
+/// The cluster as the agent calls it.
+pub(crate) fn source_of_agent(bug: Option<Bug>, real: Arc<dyn Source>) -> Arc<dyn Source> {
+    if bug == Some(Bug::AgentAcknowledgesEarly) { Arc::new(AcknowledgingEarly(real)) } else { real }
+}
+
+struct AcknowledgingEarly(Arc<dyn Source>);
+
+#[async_trait]
+impl Source for AcknowledgingEarly {
+    async fn identity(&self) -> Result<(Uuid, u16), Error> {
+        self.0.identity().await
+    }
+
+    async fn base(&self, shard: u16, is_deferrable: bool) -> Result<(ShardPoint, FrameStream), Error> {
+        self.0.base(shard, is_deferrable).await
+    }
+
+    async fn entries(
+        &self,
+        shard: u16,
+        after: u64,
+        acknowledged: u64,
+        wait: Duration,
+        deadline: Option<Duration>,
+    ) -> Result<EntriesResponse, Error> {
+        let response = self.0.entries(shard, after, acknowledged, wait, deadline).await?;
+        if let Some(last) = response.entries.last() {
+            self.0.entries(shard, last.index, last.index, Duration::ZERO, deadline).await?;
+        }
+        Ok(response)
+    }
+
+    async fn mark(&self, deadline: Option<Duration>) -> Result<MarkResponse, Error> {
+        self.0.mark(deadline).await
     }
 }
 

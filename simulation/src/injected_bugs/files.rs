@@ -1,4 +1,4 @@
-//! Injected bugs in the WAL's file system. They alter whole frames and keep every checksum valid.
+//! Injected bugs in a node's file system. Those in the WAL alter whole frames and keep every checksum valid.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,8 @@ const LIAR: u64 = 2;
 const LIES_AFTER: Duration = Duration::from_millis(200);
 /// File name suffix of WAL segments.
 const SEGMENT_ENDING: &str = ".segment";
+/// The file that marks an incomplete restore.
+const RESTORE_MARKER: &str = "restoring";
 
 /// Wraps the WAL's file system if the bug affects writes or WAL recovery.
 pub(super) fn wrap(bug: Bug, node: u64, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
@@ -44,6 +46,11 @@ pub(super) fn wrap_reading(bug: Bug, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
     if matches!(bug, Bug::ReadBackBlank | Bug::ReadBackShort) { Arc::new(BrokenFs::new(bug, real)) } else { real }
 }
 
+/// Wraps the file system of a restore, if the bug affects it.
+pub(crate) fn files_of_restore(bug: Option<Bug>, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
+    if bug == Some(Bug::RestoreNotMarked) { Arc::new(BrokenFs::new(Bug::RestoreNotMarked, real)) } else { real }
+}
+
 #[derive(Debug)]
 struct BrokenFs {
     bug: Bug,
@@ -57,6 +64,12 @@ impl BrokenFs {
     fn new(bug: Bug, real: Arc<dyn Fs>) -> Self {
         Self { bug, real, votes: Arc::default(), has_read_back: Arc::default() }
     }
+
+    /// `RestoreNotMarked` gives the marker a name that no node looks for.
+    fn real_path(&self, path: &Path) -> PathBuf {
+        let is_renamed = self.bug == Bug::RestoreNotMarked && path.ends_with(RESTORE_MARKER);
+        if is_renamed { path.with_extension("ignored") } else { path.to_owned() }
+    }
 }
 
 #[async_trait]
@@ -66,7 +79,7 @@ impl Fs for BrokenFs {
     }
 
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let real = self.real.open(path, mode).await?;
+        let real = self.real.open(&self.real_path(path), mode).await?;
         let (path, fs, votes) = (path.to_owned(), self.real.clone(), self.votes.clone());
         let (syncs, is_vote, has_read_back) = (AtomicU64::new(0), AtomicBool::new(false), self.has_read_back.clone());
         Ok(Arc::new(BrokenFile { bug: self.bug, real, path, fs, votes, syncs, is_vote, has_read_back }))
@@ -77,7 +90,7 @@ impl Fs for BrokenFs {
     }
 
     async fn remove(&self, path: &Path) -> io::Result<()> {
-        self.real.remove(path).await
+        self.real.remove(&self.real_path(path)).await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

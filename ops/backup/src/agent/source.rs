@@ -1,4 +1,4 @@
-//! What the agent needs from a cluster. Tests substitute a model.
+//! What the agent needs from a cluster. Tests substitute a model, and the simulation wraps it.
 
 use std::time::Duration;
 
@@ -11,14 +11,17 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use uuid::Uuid;
 
-pub(crate) type FrameStream = BoxStream<'static, Result<Bytes, Error>>;
+/// The frames of a base.
+pub type FrameStream = BoxStream<'static, Result<Bytes, Error>>;
 
 /// See [`Backup`] for the meaning of the calls. A `deadline` replaces the client's.
 #[async_trait]
-pub(crate) trait Source: Send + Sync {
+pub trait Source: Send + Sync {
     /// The cluster's id and its number of shards.
     async fn identity(&self) -> Result<(Uuid, u16), Error>;
+    /// Opens a base.
     async fn base(&self, shard: u16, is_deferrable: bool) -> Result<(ShardPoint, FrameStream), Error>;
+    /// Reads entries, and acknowledges earlier ones.
     async fn entries(
         &self,
         shard: u16,
@@ -27,6 +30,7 @@ pub(crate) trait Source: Send + Sync {
         wait: Duration,
         deadline: Option<Duration>,
     ) -> Result<EntriesResponse, Error>;
+    /// Takes a restore point.
     async fn mark(&self, deadline: Option<Duration>) -> Result<MarkResponse, Error>;
 }
 
