@@ -264,11 +264,13 @@ async fn large_base(cluster: &Cluster) -> Base {
     cairn.backup(AGENT).base(SHARD).await.unwrap()
 }
 
-async fn failure_of(mut base: Base) -> String {
+/// Reads a base to its end. `None` if it is complete.
+async fn failure_of(mut base: Base) -> Option<String> {
     loop {
         match base.next_frame().await {
-            Ok(frame) => assert!(frame.is_some(), "the base is complete"),
-            Err(Error::Unavailable { message }) => return message,
+            Ok(Some(_)) => {}
+            Ok(None) => return None,
+            Err(Error::Unavailable { message }) => return Some(message),
             Err(error) => panic!("{error}"),
         }
     }
@@ -293,10 +295,17 @@ async fn unread_base_counts_against_the_memory_budget_and_outlasts_other_streams
 #[tokio::test]
 async fn base_of_a_dead_agent_ends() {
     let cluster = purging_cluster(1, |settings| settings.backup.agent_timeout_ms = 20).await;
-    let base = large_base(&cluster).await;
-    // The node gives no sign of the end until the frames before it are read.
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    assert!(failure_of(base).await.contains("unread responses"));
+    drop(large_base(&cluster).await);
+    // The node gives no sign of the end until the frames before it are read, so the reader waits ever longer.
+    let (backup, mut unread_for) = (client_of(&cluster, 1).backup(AGENT), Duration::from_millis(100));
+    let failure = eventually("an unread base ends early", async || {
+        let base = backup.base(SHARD).await.unwrap();
+        tokio::time::sleep(unread_for).await;
+        unread_for *= 2;
+        failure_of(base).await
+    })
+    .await;
+    assert!(failure.contains("unread responses"), "{failure}");
 }
 
 #[tokio::test]
@@ -305,7 +314,7 @@ async fn base_ends_when_space_runs_low_and_only_a_necessary_one_is_served() {
     let base = large_base(&cluster).await;
     cluster.members[&1].free_space.store(1, Ordering::Relaxed);
     eventually("the node is read-only", async || cluster.status(1).await.read_only.then_some(())).await;
-    assert!(failure_of(base).await.contains("low on disk space"));
+    assert!(failure_of(base).await.expect("the base ends early").contains("low on disk space"));
     let cairn = client_of(&cluster, 1);
     let base = cairn.backup(AGENT).base(SHARD).await.unwrap();
     assert_eq!(install(SHARD, base).await.newest_position().borrow().0, 8);
