@@ -68,7 +68,7 @@ mod tests {
     fn shard(voters: &[u64], lags: &[(u64, u64)]) -> ShardView {
         let mut shard = ShardView::default();
         shard.voters = voters.to_vec();
-        shard.lags = lags.iter().map(|&(node_id, entries)| LagView { node_id, entries }).collect();
+        shard.lags = lags.iter().map(|&(node_id, entries)| LagView { node_id, entries, reachable: true }).collect();
         shard
     }
 

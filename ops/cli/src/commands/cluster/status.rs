@@ -93,7 +93,7 @@ pub struct LagView {
     pub node_id: u64,
     pub entries: u64,
     /// Whether the follower responds, to its leader and to this command. If not, a lag of 0 only means that the shard is idle.
-    reachable: bool,
+    pub reachable: bool,
 }
 
 impl Row for NodeView {
