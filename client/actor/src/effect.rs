@@ -300,6 +300,9 @@ impl<B: Behavior> Effect<B> {
 
     /// Sends a reply computed from the state, at the point where a [`then`](Self::then) handler would run.
     ///
+    /// If the closure fails with "type annotations needed", name the behavior at the start of the chain:
+    /// `Effect::<Self>::persist(event).then_reply(reply_to, |state| state.count())`.
+    ///
     /// Akka: `thenReply`
     pub fn then_reply<R: Send + 'static>(
         self,
