@@ -7,12 +7,13 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::client::credentials;
-use crate::commands::{auth, backup, bench, certs, cluster, config, demo, dev, journal, node, restore, snapshot};
+use crate::commands::{auth, backup, bench, certs, cluster, config, context, demo, dev, journal, node, restore, snapshot};
 use crate::exit;
 use crate::global_options::GlobalOptions;
 
-/// Argument ids of [`GlobalOptions`], without the credentials.
+/// Argument ids of [`GlobalOptions`], without the context and the credentials.
 const GLOBAL_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];
+const CONTEXT: &str = "context";
 
 /// The options in `cairn --help`. clap's own list would add a line each for `--help` and `--version`.
 const OPTIONS_HELP: &str = "      --endpoints <HOST:PORT>  Nodes, comma-separated [env: CAIRN_ENDPOINTS]
@@ -46,7 +47,7 @@ impl Arguments {
     pub fn read(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self, clap::Error> {
         let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
         // The first pass finds the subcommand, which determines the environment variables that apply.
-        let alone = Self::read_without_variables(&line, &[GLOBAL_OPTIONS, credentials::OPTIONS].concat());
+        let alone = Self::read_without_variables(&line, &[GLOBAL_OPTIONS, &[CONTEXT], credentials::OPTIONS].concat());
         Self::read_without_variables(&line, &alone.map(|arguments| arguments.command.unused_options()).unwrap_or_default())
     }
 
@@ -57,6 +58,11 @@ impl Arguments {
         let matches = commands.try_get_matches_from_mut(line)?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         arguments.options.normalize_endpoints();
+        arguments.options.endpoints_origin = match matches.value_source("endpoints") {
+            Some(ValueSource::CommandLine) => Some("--endpoints"),
+            Some(ValueSource::EnvVariable) => Some("CAIRN_ENDPOINTS"),
+            _ => None,
+        };
         arguments.options.credentials.read_token_variable();
         let is_given = |option: &&&str| matches.value_source(option) == Some(ValueSource::CommandLine);
         match arguments.command.unused_options().iter().find(is_given) {
@@ -89,13 +95,16 @@ pub enum Command {
     /// Make a token for a client.
     #[command(subcommand, after_help = auth::HELP)]
     Auth(auth::AuthCommand),
+    /// Name a cluster's endpoints and credentials, for --context.
+    #[command(subcommand, after_help = context::HELP)]
+    Context(context::ContextCommand),
     /// Show cluster status, change membership or transfer leadership.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Append, read, tail, delete, import and export events.
+    /// Append, read, tail, query, delete, import and export events.
     #[command(subcommand)]
     Journal(journal::JournalCommand),
-    /// Save, load, list, delete, import and export snapshots.
+    /// Save, load, show, list, delete, import and export snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     /// Back up a running cluster; list and verify archives.
@@ -117,15 +126,25 @@ impl Command {
             || matches!(self, Self::Backup(backup::BackupCommand::Run(_)))
     }
 
+    /// Whether the command connects to a cluster that a context may name.
+    pub fn uses_context(&self) -> bool {
+        !self.unused_options().contains(&CONTEXT)
+    }
+
     /// The [global options](GlobalOptions) that the command does not use.
     fn unused_options(&self) -> Vec<&'static str> {
         let unused: &[&str] = match self {
             Self::Demo(_) | Self::Dev(_) | Self::Node(_) => GLOBAL_OPTIONS,
             Self::Config(_) | Self::Certs(_) | Self::Auth(_) => &["endpoints", "deadline"],
+            Self::Context(context::ContextCommand::Add { .. }) => &[CONTEXT, "deadline"],
+            Self::Context(_) => &["endpoints", "deadline"],
             Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
             Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
         };
-        let mut unused = [unused, if unused.contains(&"endpoints") { credentials::OPTIONS } else { &[] }].concat();
+        let mut unused = unused.to_vec();
+        if unused.contains(&"endpoints") {
+            unused.extend([CONTEXT].iter().chain(credentials::OPTIONS));
+        }
         // `auth token` has an option of that name.
         unused.retain(|option| !matches!((self, *option), (Self::Auth(_), "token_file")));
         unused

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::client::credentials::Credentials;
+use crate::context;
 use crate::output::Format;
 use crate::text::values;
 
@@ -58,9 +59,18 @@ pub struct GlobalOptions {
         display_order = 102
     )]
     pub deadline: Duration,
+    /// The context to use instead of the current one.
+    #[arg(long, global = true, hide = true, env = context::VARIABLE, value_name = "NAME")]
+    pub context: Option<String>,
     /// How to secure connections.
     #[command(flatten)]
     pub credentials: Credentials,
+    /// The flag or variable that gave the endpoints, if one did.
+    #[arg(skip)]
+    pub endpoints_origin: Option<&'static str>,
+    /// The context that gave the endpoints, if one did.
+    #[arg(skip)]
+    pub applied: Option<context::Applied>,
 }
 
 /// The default of `--deadline`.
@@ -87,9 +97,10 @@ impl GlobalOptions {
 
     /// Describes the endpoints for connection errors, with a hint on how to change them.
     pub fn cluster(&self) -> String {
-        format!(
-            "the cluster at {} (set --endpoints or CAIRN_ENDPOINTS, or start one with `cairn dev`)",
-            self.endpoints.join(", ")
-        )
+        let endpoints = self.endpoints.join(", ");
+        match &self.applied {
+            Some(context) => format!("the cluster at {endpoints} (context {:?}; see `cairn context ls`)", context.name),
+            None => format!("the cluster at {endpoints} (set --endpoints or CAIRN_ENDPOINTS, or start one with `cairn dev`)"),
+        }
     }
 }

@@ -7,12 +7,14 @@ mod arguments;
 mod atomic_file;
 mod client;
 mod commands;
+mod context;
 mod error;
 mod exit;
 mod global_options;
 mod jsonl;
 mod local_cluster;
 mod output;
+mod payload;
 mod process;
 mod progress;
 mod settings;
@@ -24,8 +26,8 @@ use anyhow::Context;
 use arguments::{Arguments, Command};
 
 fn main() -> ExitCode {
-    let arguments = Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    match start(&arguments) {
+    let mut arguments = Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    match start(&mut arguments) {
         Ok(()) => exit::Exit::Success.into(),
         Err(error) => {
             // If the command installed signal handlers, signals no longer end the process, and printing the error may block.
@@ -35,7 +37,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn start(arguments: &Arguments) -> anyhow::Result<()> {
+fn start(arguments: &mut Arguments) -> anyhow::Result<()> {
+    if arguments.command.uses_context() {
+        context::apply(&mut arguments.options)?;
+    }
     // A single thread measured fastest for a node, whose work is many small steps on shared state. The WAL and the state store
     // have their own threads.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
@@ -57,6 +62,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Config(config) => commands::config::run(config, options.output),
         Command::Certs(certs) => commands::certs::run(certs, options.output),
         Command::Auth(auth) => commands::auth::run(auth, options.output),
+        Command::Context(context) => commands::context::run(context, options),
         Command::Cluster(cluster) => commands::cluster::run(cluster, options).await,
         Command::Journal(journal) => commands::journal::run(journal, options).await,
         Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, options).await,

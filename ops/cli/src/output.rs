@@ -1,6 +1,7 @@
 //! Output formatting: tables, or JSON with a stable schema.
 //!
-//! Invariant: table output escapes control characters, so stored data cannot move the cursor or break a line.
+//! Invariant: table output escapes control characters, so stored data cannot move the cursor, break a line or reorder it.
+//! JSON output writes the same characters as escapes, which leaves its values unchanged.
 
 use std::io::Write;
 
@@ -76,12 +77,12 @@ impl Format {
     }
 
     fn json(self, document: &impl Serialize) -> anyhow::Result<()> {
-        line(format_args!("{}", serde_json::to_string_pretty(document)?))
+        line(format_args!("{}", escape_json(serde_json::to_string_pretty(document)?)))
     }
 }
 
 fn json_line(document: &impl Serialize) -> anyhow::Result<()> {
-    line(format_args!("{}", serde_json::to_string(document)?))
+    line(format_args!("{}", escape_json(serde_json::to_string(document)?)))
 }
 
 /// Writes a line to standard output. Unlike `println!`, returns an error on a closed pipe.
@@ -126,7 +127,28 @@ fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table {
 
 /// Escapes control characters. Names and payloads are untrusted input.
 pub fn one_line(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+    text.chars().flat_map(|c| if is_unsafe(c) { c.escape_default().collect() } else { vec![c] }).collect()
+}
+
+/// Whether a terminal may act on a character: controls, line separators, and overrides of the writing direction.
+fn is_unsafe(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes the unsafe characters that JSON allows in a string.
+fn escape_json(json: String) -> String {
+    let is_raw = |c: char| c > '~' && is_unsafe(c);
+    if !json.contains(is_raw) {
+        return json;
+    }
+    json.chars().fold(String::new(), |mut escaped, c| {
+        if is_raw(c) {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+        escaped
+    })
 }
 
 #[cfg(test)]

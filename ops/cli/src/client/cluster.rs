@@ -57,7 +57,9 @@ async fn connect_with(builder: Builder, more_filter: &str, options: &GlobalOptio
     };
     match connected {
         // The endpoints are right, so the hint about them would mislead.
-        Err(error @ Error::Unauthenticated { .. }) => Err(error).context(format!("connect to {}", options.endpoints.join(", "))),
+        Err(error @ Error::Unauthenticated { .. }) if options.applied.is_none() => {
+            Err(error).context(format!("connect to {}", options.endpoints.join(", ")))
+        }
         connected => connected.with_context(|| format!("connect to {}", options.cluster())),
     }
 }

@@ -20,25 +20,27 @@ pub const HELP: &str = "Options (for credentials, see `cairn certs --help` and `
 pub struct Credentials {
     /// The CA certificates that issue the nodes' certificates.
     #[arg(long, global = true, hide = true, env = "CAIRN_TLS_CA", value_name = "FILE")]
-    tls_ca: Option<PathBuf>,
+    pub tls_ca: Option<PathBuf>,
     /// The client certificate.
     #[arg(long, global = true, hide = true, env = "CAIRN_TLS_CERT", value_name = "FILE")]
-    tls_cert: Option<PathBuf>,
+    pub tls_cert: Option<PathBuf>,
     /// The client certificate's key.
     #[arg(long, global = true, hide = true, env = "CAIRN_TLS_KEY", value_name = "FILE")]
-    tls_key: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
     /// The name to expect in every node's certificate.
     #[arg(long, global = true, hide = true, env = "CAIRN_TLS_SERVER_NAME", value_name = "NAME")]
-    tls_server_name: Option<String>,
+    pub tls_server_name: Option<String>,
     /// The file that holds the token.
     #[arg(long, global = true, hide = true, env = "CAIRN_TOKEN_FILE", value_name = "FILE")]
-    token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
     /// Send the token even without TLS.
     #[arg(long, global = true, hide = true, env = "CAIRN_ALLOW_PLAINTEXT_TOKEN", value_parser = BoolishValueParser::new())]
-    allow_plaintext_token: bool,
+    // Unlike a plain switch, this tells a variable that says `false` from none, so that it can override a context.
+    #[arg(num_args = 0, default_missing_value = "true")]
+    pub allow_plaintext_token: Option<bool>,
     /// From `CAIRN_TOKEN`. It has no flag, because all users of a machine can see those.
     #[arg(skip)]
-    token: Secret,
+    pub token: Secret,
     /// An address was given with `https://`.
     #[arg(skip)]
     is_https: bool,
@@ -56,6 +58,33 @@ impl Credentials {
         }
     }
 
+    /// Puts back what [`Self::take_scheme`] removed.
+    pub fn with_scheme(&self, addresses: &[String]) -> Vec<String> {
+        addresses.iter().map(|address| format!("{}{address}", if self.is_https { HTTPS } else { "" })).collect()
+    }
+
+    /// Takes what is not set from `saved`. The two forms of the token count as one setting, and so do a certificate and its key.
+    /// Returns whether it took a token or a certificate.
+    pub fn fill_from(&mut self, saved: &Self) -> bool {
+        let takes_token = saved.has_token() && !self.has_token();
+        if takes_token {
+            (self.token, self.token_file) = (saved.token.clone(), saved.token_file.clone());
+        }
+        let takes_certificate = saved.tls_cert.is_some() && self.tls_cert.is_none() && self.tls_key.is_none();
+        if takes_certificate {
+            (self.tls_cert, self.tls_key) = (saved.tls_cert.clone(), saved.tls_key.clone());
+        }
+        self.tls_ca = self.tls_ca.take().or_else(|| saved.tls_ca.clone());
+        self.tls_server_name = self.tls_server_name.take().or_else(|| saved.tls_server_name.clone());
+        self.allow_plaintext_token = self.allow_plaintext_token.or(saved.allow_plaintext_token);
+        self.is_https |= saved.is_https;
+        takes_token || takes_certificate
+    }
+
+    fn has_token(&self) -> bool {
+        self.token_file.is_some() || !self.token.is_empty()
+    }
+
     /// Reads `CAIRN_TOKEN`, which applies unless there is a token file.
     pub fn read_token_variable(&mut self) {
         self.token = std::env::var_os("CAIRN_TOKEN").unwrap_or_default().to_string_lossy().as_ref().into();
@@ -67,10 +96,10 @@ impl Credentials {
     /// If the options contradict each other.
     pub fn builder(&self) -> Result<Builder, Error> {
         let mut builder = Cairn::builder();
-        let has_token = self.token_file.is_some() || !self.token.is_empty();
+        let has_token = self.has_token();
         match self.tls()? {
             Some(tls) => builder = builder.tls(tls),
-            None if self.allow_plaintext_token => builder = builder.allow_plaintext_token(),
+            None if self.allow_plaintext_token == Some(true) => builder = builder.allow_plaintext_token(),
             None if has_token => {
                 let message =
                     "the token would be sent without TLS: set --tls-ca, use https:// endpoints, or pass --allow-plaintext-token";

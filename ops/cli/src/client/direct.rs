@@ -9,8 +9,11 @@ use cairn_api::v1::{PurgeRequest, PurgeResponse, StatusResponse};
 use cairn_client::{Cairn, Error};
 use cairn_machine::NodeId;
 
+use crate::client::cluster::connect;
 use crate::client::credentials::Credentials;
 use crate::client::source::Source;
+use crate::exit::ExitError;
+use crate::global_options::GlobalOptions;
 
 /// A client for the node at one client address.
 #[derive(Clone, Debug)]
@@ -29,6 +32,26 @@ impl NodeClient {
         let address = credentials.take_scheme(address);
         let cairn = credentials.builder()?.endpoints([address]).deadline(deadline).build()?;
         Ok(Self { address: address.to_owned(), cairn })
+    }
+
+    /// Like [`Self::new`], for an address that the user gave. A context's token or certificate goes only to its own cluster.
+    ///
+    /// # Errors
+    /// Also if they would go to an address that is neither an endpoint of the context nor a member's.
+    pub async fn at_given_address(address: &str, options: &GlobalOptions) -> anyhow::Result<Self> {
+        let node = Self::new(address, options.deadline, &options.credentials)?;
+        if let Some(context) = options.applied.as_ref().filter(|context| context.gave_identity)
+            && !options.endpoints.contains(&node.address)
+            && !connect(options).await?.cluster().status().await?.nodes.iter().any(|known| known.client_address == node.address)
+        {
+            let message = format!(
+                "{address} is not a node of context {:?}, so its credentials are not sent there; use an address from \
+                 `cairn cluster status`, or pass --endpoints and the credentials",
+                context.name
+            );
+            return Err(ExitError::input(message).into());
+        }
+        Ok(node)
     }
 
     /// The node's client address.

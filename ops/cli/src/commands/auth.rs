@@ -25,6 +25,13 @@ Client commands send the token in CAIRN_TOKEN, or take these options:
 /// Lets secret scanners recognize a token.
 const TOKEN_PREFIX: &str = "cairn_";
 
+/// Whether `text` has the form of the tokens that this command makes.
+pub fn is_token(text: &str) -> bool {
+    text.trim()
+        .strip_prefix(TOKEN_PREFIX)
+        .is_some_and(|rest| rest.len() == 64 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// Subcommands of `cairn auth`.
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {

@@ -2,6 +2,7 @@
 
 mod append;
 mod import_export;
+mod query;
 mod read;
 mod view;
 
@@ -36,6 +37,9 @@ pub enum JournalCommand {
     Read(read::ReadArguments),
     /// Print stored and new events until Ctrl-C.
     Tail(read::TailArguments),
+    /// Print the events of many journals, by tag or prefix.
+    #[command(after_help = query::HELP)]
+    Query(query::QueryArguments),
     /// Print the highest sequence number, delete watermark and writer.
     Highest {
         /// Persistence id.
@@ -126,6 +130,7 @@ pub async fn run(command: &JournalCommand, options: &GlobalOptions) -> anyhow::R
         JournalCommand::Append(arguments) => append::run(arguments, options).await,
         JournalCommand::Read(arguments) => read::read(arguments, options).await,
         JournalCommand::Tail(arguments) => signals::interruptible(read::tail(arguments, options)).await,
+        JournalCommand::Query(arguments) => query::run(arguments, options).await,
         JournalCommand::Highest { persistence_id } => highest(persistence_id, options).await,
         JournalCommand::DeleteTo { persistence_id, to, permanent } => delete_to(persistence_id, *to, *permanent, options).await,
         JournalCommand::Ls { prefix, limit } => list(prefix, *limit, options).await,

@@ -1,13 +1,15 @@
 //! `cairn snapshot`: admin commands for actor snapshots.
 
 mod import_export;
+mod view;
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use cairn_client::{Cairn, Journal, NewSnapshot, SnapshotInfo};
+use cairn_client::{Cairn, Journal, NewSnapshot, Snapshot};
 use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
 use cairn_machine::{Criteria, Payload, SequenceNumber};
 use clap::{Args, Subcommand};
@@ -19,10 +21,14 @@ use crate::client::cluster::{connect, connect_for_upload};
 use crate::commands::journal::FromNode;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
-use crate::output::{Row, to_standard_output};
+use crate::output::{eprint_line, to_standard_output};
 use crate::process::signals;
 use crate::progress;
 use crate::text::values;
+use view::SnapshotView;
+
+/// Time for the read behind the warning of `save`. The snapshot is saved by then, so the result must not wait long.
+const HIGHEST_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Subcommands of `cairn snapshot`.
 #[derive(Debug, Subcommand)]
@@ -36,6 +42,13 @@ pub enum SnapshotCommand {
         /// Output file, or `-` for standard output.
         #[arg(default_value = "-")]
         file: PathBuf,
+        #[command(flatten)]
+        bounds: Bounds,
+    },
+    /// Print the newest matching snapshot, decoded.
+    Show {
+        /// Persistence id.
+        persistence_id: String,
         #[command(flatten)]
         bounds: Bounds,
     },
@@ -137,48 +150,6 @@ impl Bounds {
 }
 
 #[derive(Serialize)]
-struct SnapshotView {
-    persistence_id: String,
-    sequence_number: u64,
-    timestamp: i64,
-    bytes: u64,
-    serializer_id: i32,
-    manifest: String,
-    writer: String,
-    save_number: u64,
-}
-
-impl SnapshotView {
-    fn of(info: &SnapshotInfo) -> Self {
-        Self {
-            persistence_id: info.persistence_id.as_str().to_owned(),
-            sequence_number: info.sequence_number.0,
-            timestamp: info.timestamp,
-            bytes: info.bytes_total,
-            serializer_id: info.serializer_id,
-            manifest: info.manifest.clone(),
-            writer: info.writer.as_str().to_owned(),
-            save_number: info.save_number.0,
-        }
-    }
-}
-
-impl Row for SnapshotView {
-    const COLUMNS: &'static [&'static str] = &["number", "timestamp", "bytes", "serializer", "manifest", "save"];
-
-    fn cells(&self) -> Vec<String> {
-        vec![
-            self.sequence_number.to_string(),
-            self.timestamp.to_string(),
-            self.bytes.to_string(),
-            self.serializer_id.to_string(),
-            self.manifest.clone(),
-            self.save_number.to_string(),
-        ]
-    }
-}
-
-#[derive(Serialize)]
 struct SavedView {
     persistence_id: String,
     sequence_number: u64,
@@ -205,7 +176,12 @@ pub async fn run(command: &SnapshotCommand, options: &GlobalOptions) -> anyhow::
         SnapshotCommand::Load { persistence_id, file, bounds } => {
             signals::interruptible(load(persistence_id, file, bounds, options)).await
         }
-        SnapshotCommand::Ls { persistence_id, bounds } => list(persistence_id, bounds, options).await,
+        SnapshotCommand::Show { persistence_id, bounds } => {
+            view::show(&newest(persistence_id, bounds, options).await?, options.output)
+        }
+        SnapshotCommand::Ls { persistence_id, bounds } => {
+            view::list(&connect(options).await?.journal(persistence_id.as_str())?, bounds.criteria(), options.output).await
+        }
         SnapshotCommand::Delete { persistence_id, which, bounds } => delete(persistence_id, which, bounds, options).await,
         SnapshotCommand::Import { file } => {
             abort_uploads_on_error(async |connected| import_export::import_file(file, options, connected).await).await
@@ -237,7 +213,8 @@ async fn save(arguments: &SaveArguments, options: &GlobalOptions, connected: &mu
         metadata: None,
         timestamp: arguments.timestamp,
     };
-    let saved = progress::of_snapshot("save", journal, async |journal| journal.save_snapshot(snapshot).await).await?;
+    let saved = progress::of_snapshot("save", journal.clone(), async |journal| journal.save_snapshot(snapshot).await).await?;
+    warn_if_above_highest(journal, arguments.sequence_number).await;
     options.output.record(&SavedView {
         persistence_id: arguments.persistence_id.clone(),
         sequence_number: arguments.sequence_number,
@@ -247,15 +224,22 @@ async fn save(arguments: &SaveArguments, options: &GlobalOptions, connected: &mu
     })
 }
 
+/// The save has succeeded, so a failed read is no error.
+async fn warn_if_above_highest(journal: Journal, number: u64) {
+    let Ok(known) = journal.with_deadline(HIGHEST_DEADLINE).highest_acknowledged().await else { return };
+    if number > known.highest.0 {
+        eprint_line(format_args!(
+            "cairn: warning: the snapshot is at {number}, above the journal's highest sequence number {}, so recovery will skip \
+             any event up to {number}; if that is a mistake, run `cairn snapshot delete` with --number {number}",
+            known.highest
+        ));
+    }
+}
+
 async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {
     // Open the file before downloading the snapshot, which may be large.
     let to = atomic_file::open(file)?;
-    let journal = connect(options).await?.journal(persistence_id)?;
-    let criteria = bounds.criteria();
-    let loaded = progress::of_snapshot("load", journal, async |journal| journal.load_snapshot(criteria).await).await?;
-    let Some(snapshot) = loaded else {
-        return Err(anyhow!(ExitError::new(Exit::NotFound, format!("no snapshot of {persistence_id:?} matches the bounds"))));
-    };
+    let snapshot = newest(persistence_id, bounds, options).await?;
     let Some(mut to) = to else {
         return to_standard_output(|out| out.write_all(&snapshot.bytes));
     };
@@ -264,11 +248,11 @@ async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, options: &Glob
     options.output.record(&SnapshotView::of(&snapshot.info))
 }
 
-async fn list(persistence_id: &str, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {
+async fn newest(persistence_id: &str, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<Snapshot> {
     let journal = connect(options).await?.journal(persistence_id)?;
-    let snapshots = journal.snapshots(bounds.criteria()).await?;
-    let views: Vec<_> = snapshots.iter().map(SnapshotView::of).collect();
-    options.output.rows(&views)
+    let criteria = bounds.criteria();
+    let loaded = progress::of_snapshot("load", journal, async |journal| journal.load_snapshot(criteria).await).await?;
+    loaded.ok_or_else(|| anyhow!(ExitError::new(Exit::NotFound, format!("no snapshot of {persistence_id:?} matches the bounds"))))
 }
 
 async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {

@@ -32,7 +32,8 @@ pub const FORMAT: &str = r#"Each line is one event, with either a serialized pay
 {"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
 {"persistence_id":"b|1","sequence_number":1,"timestamp_ms":1388326658000,"event":{"cents":5}}
 
-Optional fields: write, adapter_manifest, metadata, tags. See ops/docs/cli.md.
+Optional fields: write, adapter_manifest, metadata, tags.
+See ops/docs/import-export.md.
 An import is safe to repeat. It fences current writers, so stop actors first."#;
 
 /// One event line.

@@ -38,7 +38,7 @@ impl SettingsFile {
                 let place = line.map_or_else(|| path.display().to_string(), |line| format!("{}:{line}", path.display()));
                 // The parser's message may quote the value, so suppress it on a line that may hold a secret.
                 let written = line.and_then(|line| text.lines().nth(line - 1));
-                let is_safe_to_quote = written.is_some_and(|line| !line.contains("secret"));
+                let is_safe_to_quote = written.is_some_and(|line| !line.contains("secret") && !line.contains("token"));
                 let message = if written.is_some_and(|line| line.contains('\u{a0}')) {
                     "invalid TOML; replace the non-breaking space on this line with an ordinary space"
                 } else if is_safe_to_quote || error.message() == "duplicate key" {

@@ -21,7 +21,7 @@ use figment::{Figment, Metadata, Profile, Provider};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use file::SettingsFile;
+pub use file::SettingsFile;
 pub use listing::Effective;
 use units::WithUnits;
 pub use variables::VARIABLE_PREFIX;

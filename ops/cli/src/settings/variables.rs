@@ -14,7 +14,7 @@ use crate::client::credentials;
 pub const VARIABLE_PREFIX: &str = "CAIRN_";
 
 /// Variables with the prefix that belong to command-line options.
-const CLI_VARIABLES: &[&str] = &["config", "endpoints", "output", "deadline", "token"];
+const CLI_VARIABLES: &[&str] = &["config", "context", "endpoints", "output", "deadline", "token"];
 
 /// A name may differ from a key by one edit for this many letters, and by two edits at most, to count as a misspelling.
 const LETTERS_PER_EDIT: usize = 5;

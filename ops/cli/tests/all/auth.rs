@@ -78,6 +78,17 @@ fn commands_authenticate_by_token_or_certificate_and_nothing_prints_a_token() {
     run("backup create --to archive --token-file ops").ok();
     run("cluster transfer-leader --shard 0 --token-file ops").ok();
 
+    // A context holds all of it, and works in any directory.
+    let config = [("XDG_CONFIG_HOME", dir.to_str().expect("a temporary path is text"))];
+    run_in(dir, &[&client[..], &config].concat(), &format!("context add viewer {as_viewer}")).ok();
+    run_in(dir, &[&client[..], &config].concat(), "context add app --token-file app --use").ok();
+    let elsewhere = |line: &str| run_in(&dir.join("cluster"), &config, line);
+    assert_eq!(elsewhere("--context viewer journal query --prefix order|").ok().lines().count(), 2);
+    assert_fails(&elsewhere("--context viewer journal append order|2 one"), 3, "principal \"viewer\"");
+    elsewhere("journal append order|2 one").ok();
+    assert_fails(&elsewhere("journal ls --tls-ca ../certs/none.crt"), 3, "none.crt cannot be read");
+    assert_fails(&elsewhere(&format!("journal ls --endpoints {endpoints}")), 3, "requires TLS");
+
     // Each failure would take an hour if it were retried.
     let fails = |line: &str, expected| assert_fails(&run(&format!("{line} --deadline 1h")), 3, expected);
     fs::write(dir.join("wrong"), "cairn_wrong").expect("writes");

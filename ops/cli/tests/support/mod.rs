@@ -18,12 +18,12 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Number of trailing log lines per node that a failed test prints, after the node's errors.
 const LAST_LINES: usize = 6;
 
-/// A command for the binary, with all `CAIRN_*` variables removed.
+/// A command for the binary, without the user's `CAIRN_*` variables and contexts.
 pub fn cairn() -> Command {
     without_settings(env!("CARGO_BIN_EXE_cairn"))
 }
 
-/// A command for `program`, with all `CAIRN_*` variables removed.
+/// A command for `program`, without the user's `CAIRN_*` variables and contexts.
 pub fn without_settings(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -31,7 +31,8 @@ pub fn without_settings(program: &str) -> Command {
             command.env_remove(name);
         }
     }
-    command.stdin(Stdio::null());
+    // Nothing can exist below this path. A test of contexts sets its own.
+    command.env("XDG_CONFIG_HOME", "/dev/null").stdin(Stdio::null());
     command
 }
 
@@ -286,7 +287,7 @@ impl Cluster {
         let command = self.command(arguments);
         let words = std::iter::once(command.get_program()).chain(command.get_args());
         let line: Vec<_> = words.map(|word| format!("'{}'", word.to_str().expect("text"))).collect();
-        let mut script = Command::new("script");
+        let mut script = without_settings("script");
         script.args(["-qec", &line.join(" "), "/dev/null"]).env("TERM", "xterm").env("CAIRN_ENDPOINTS", &self.endpoints);
         match script.stdin(Stdio::null()).output() {
             Ok(output) => Some(output.into()),

@@ -1,11 +1,12 @@
 //! `cairn journal read` and `tail`.
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use cairn_api::Freshness;
 use cairn_api::readiness::NotReady;
-use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId};
+use cairn_client::{Error, Journal};
+use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId, StoredEvent};
 use clap::Args;
-use futures::{StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 
 use super::FromNode;
 use super::view::EventView;
@@ -14,7 +15,7 @@ use crate::client::direct::NodeClient;
 use crate::client::source::{Range, Source};
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
-use crate::output::eprint_line;
+use crate::output::{Format, eprint_line};
 
 /// Arguments of `cairn journal read`.
 #[derive(Debug, Args)]
@@ -30,6 +31,12 @@ pub struct ReadArguments {
     /// Maximum number of events.
     #[arg(long, value_name = "N")]
     max: Option<usize>,
+    /// Only the newest N events of the range.
+    #[arg(long, value_name = "N", conflicts_with = "max")]
+    last: Option<u64>,
+    /// Print the newest event first.
+    #[arg(long)]
+    backward: bool,
     /// Include logically deleted events.
     #[arg(long)]
     deleted: bool,
@@ -46,6 +53,9 @@ pub struct TailArguments {
     /// First sequence number.
     #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "shard")]
     from: u64,
+    /// Start with the newest N events.
+    #[arg(long, value_name = "N", conflicts_with_all = ["from", "shard"])]
+    last: Option<u64>,
     /// Tail a whole shard instead, in commit order.
     #[arg(long, value_name = "N")]
     shard: Option<u16>,
@@ -58,7 +68,7 @@ impl FromNode {
     /// Connects to the read source that the flags select.
     pub async fn source(&self, options: &GlobalOptions) -> anyhow::Result<Source> {
         let Some(address) = &self.from_node else { return Ok(Source::cluster(connect(options).await?)) };
-        let node = NodeClient::new(address, options.deadline, &options.credentials)?;
+        let node = NodeClient::at_given_address(address, options).await?;
         // A status request gives the clearest error if the address is not a Cairn node.
         let status = node.status().await?;
         if status.nodes.is_empty() {
@@ -94,11 +104,43 @@ pub async fn read(arguments: &ReadArguments, options: &GlobalOptions) -> anyhow:
         to: arguments.to.map_or(Ok(SequenceNumber::MAX), |to| number("--to", to))?,
         include_deleted: arguments.deleted,
     };
-    let mut events = source.replay(&persistence_id, range).take(arguments.max.unwrap_or(usize::MAX));
+    if arguments.last.is_none() && !arguments.backward {
+        // A replay is faster, and nodes of version 0.1 have nothing else.
+        let events = source.replay(&persistence_id, range).take(arguments.max.unwrap_or(usize::MAX));
+        return print(&persistence_id, events, options.output).await;
+    }
+    let mut read = source.journal(&persistence_id).read(range.from.0..=range.to.0);
+    if let Some(events) = arguments.last {
+        read = read.last(events);
+    } else if let Some(events) = arguments.max {
+        read = read.limit(events as u64);
+    }
+    if arguments.backward {
+        read = read.backward();
+    }
+    if range.include_deleted {
+        read = read.include_deleted();
+    }
+    print(&persistence_id, read.start(), options.output).await
+}
+
+async fn print(
+    persistence_id: &PersistenceId,
+    mut events: impl Stream<Item = Result<StoredEvent, Error>> + Unpin,
+    output: Format,
+) -> anyhow::Result<()> {
     while let Some(event) = events.try_next().await? {
-        options.output.item(&EventView::of(&persistence_id, event))?;
+        output.item(&EventView::of(persistence_id, event))?;
     }
     Ok(())
+}
+
+/// Prints the newest events, and returns the sequence number that follows them. Both come from one state of the journal, so a
+/// subscription from there neither skips nor repeats an event.
+async fn print_last(journal: &Journal, events: u64, output: Format) -> anyhow::Result<u64> {
+    let mut past = journal.read(..).last(events).start();
+    print(journal.persistence_id(), &mut past, output).await?;
+    Ok(past.end().context("the read ended without the journal's highest sequence number")?.highest.0 + 1)
 }
 
 /// Runs `cairn journal tail`.
@@ -110,10 +152,11 @@ pub async fn tail(arguments: &TailArguments, options: &GlobalOptions) -> anyhow:
     match (&arguments.persistence_id, arguments.shard) {
         (Some(persistence_id), _) => {
             let journal = cairn.journal(persistence_id.as_str())?;
-            let mut events = journal.follow(arguments.from);
-            while let Some(event) = events.next().await? {
-                options.output.item(&EventView::of(journal.persistence_id(), event))?;
-            }
+            let from = match arguments.last {
+                Some(events) => print_last(&journal, events, options.output).await?,
+                None => arguments.from,
+            };
+            print(journal.persistence_id(), journal.follow(from), options.output).await?;
         }
         (None, Some(shard)) => {
             let mut events = cairn.follow_shard(ShardId(shard), Position(arguments.after)).start();

@@ -1,11 +1,10 @@
 //! Text and JSON output of an event.
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use cairn_machine::{Payload, PersistenceId, StoredEvent, Timestamp};
 use serde::Serialize;
 
 use crate::output::Item;
+use crate::payload::Content;
 
 /// One stored event. The field names are a stable interface.
 #[derive(Clone, Debug, Serialize)]
@@ -29,21 +28,14 @@ pub struct EventView {
     tags: Vec<String>,
 }
 
-/// A serialized value, shown as text if it is valid UTF-8 and as base64 otherwise.
+/// A serialized value.
 #[derive(Clone, Debug, Serialize)]
 pub struct PayloadView {
     serializer_id: i32,
     manifest: String,
     bytes: usize,
     #[serde(flatten)]
-    data: Data,
-}
-
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Data {
-    Text(String),
-    Base64(String),
+    content: Content,
 }
 
 impl EventView {
@@ -69,20 +61,13 @@ impl EventView {
 
 impl PayloadView {
     fn of(payload: &Payload) -> Self {
-        let data = match std::str::from_utf8(&payload.bytes) {
-            Ok(text) => Data::Text(text.to_owned()),
-            Err(_) => Data::Base64(BASE64_STANDARD.encode(&payload.bytes)),
-        };
-        Self { serializer_id: payload.serializer_id, manifest: payload.manifest.clone(), bytes: payload.bytes.len(), data }
+        let content = Content::of(payload.serializer_id, &payload.bytes);
+        Self { serializer_id: payload.serializer_id, manifest: payload.manifest.clone(), bytes: payload.bytes.len(), content }
     }
 }
 
 impl Item for EventView {
     fn text(&self) -> String {
-        let data = match &self.payload.data {
-            Data::Text(text) => text.clone(),
-            Data::Base64(text) => format!("base64:{text}"),
-        };
         let mut cells = vec![self.persistence_id.clone(), self.sequence_number.to_string(), self.stored.clone()];
         if self.deleted {
             cells.push("DELETED".to_owned());
@@ -93,7 +78,7 @@ impl Item for EventView {
         if !self.tags.is_empty() {
             cells.push(format!("[{}]", self.tags.join(" ")));
         }
-        cells.push(data);
+        cells.push(self.payload.content.text());
         cells.join("  ")
     }
 }

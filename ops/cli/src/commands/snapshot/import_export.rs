@@ -39,7 +39,8 @@ pub(super) const FORMAT: &str = r#"Each line is a snapshot (`metadata` is option
 {"persistence_id":"b|1","deleted_to":100}
 
 Do not start actors or readers until the import succeeds. It is safe to repeat,
-but restores snapshots that were deleted since. See ops/docs/cli.md."#;
+but restores snapshots that were deleted since.
+See ops/docs/import-export.md."#;
 
 /// Writer id of the placeholder event for a fully deleted journal. It is fixed, so that a second run repeats the same write.
 const WRITER: &str = "cairn-import-emptied";

@@ -1,0 +1,62 @@
+//! Named contexts: a cluster's endpoints and credentials, kept in a file.
+//!
+//! Invariants
+//! - Flags and variables win over a context.
+//! - A context applies with its endpoints or not at all, so its credentials never go to endpoints that were given elsewhere.
+//! - A command that has its endpoints, or needs none, does not read the file.
+
+pub(crate) mod file;
+
+use crate::client::credentials::Credentials;
+use crate::exit::ExitError;
+use crate::global_options::GlobalOptions;
+use crate::output::eprint_line;
+use file::Contexts;
+
+/// The variable of `--context`.
+pub const VARIABLE: &str = "CAIRN_CONTEXT";
+
+/// How to reach one cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Context {
+    /// Client addresses, as `host:port`. Never empty.
+    pub endpoints: Vec<String>,
+    /// All paths are absolute.
+    pub credentials: Credentials,
+}
+
+/// The context that a command uses.
+#[derive(Clone, Debug)]
+pub struct Applied {
+    /// Its name.
+    pub name: String,
+    /// Whether the token or the client certificate is the context's.
+    pub gave_identity: bool,
+}
+
+/// Checks a context's name.
+pub fn name(text: &str) -> Result<String, &'static str> {
+    let is_plain = text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    is_plain.then(|| text.to_owned()).ok_or("a name starts with a letter or a digit, and may also have `-`, `_` and `.`")
+}
+
+/// Fills in what the flags and variables leave open from the named context, or else from the current one.
+///
+/// # Errors
+/// If the file is invalid, or has no such context.
+pub fn apply(options: &mut GlobalOptions) -> Result<(), ExitError> {
+    let named = options.context.as_deref().filter(|name| !name.is_empty());
+    if let Some(origin) = options.endpoints_origin {
+        if let Some(name) = named {
+            eprint_line(format_args!("cairn: warning: {origin} is set, so context {name:?} and its credentials are not used"));
+        }
+        return Ok(());
+    }
+    let contexts = Contexts::read()?;
+    let Some(name) = named.or(contexts.current.as_deref()) else { return Ok(()) };
+    let context = contexts.get(name)?;
+    options.endpoints.clone_from(&context.endpoints);
+    let gave_identity = options.credentials.fill_from(&context.credentials);
+    options.applied = Some(Applied { name: name.to_owned(), gave_identity });
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Shows the bytes of an event or a snapshot. The field names are a stable interface.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use cairn_node::payload::{decode, indent};
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+/// Serialized bytes, and their value if they are JSON or CBOR.
+#[derive(Clone, Debug, Serialize)]
+pub struct Content {
+    #[serde(flatten)]
+    data: Data,
+    /// `json`, `cbor`, `text` or `binary`.
+    format: &'static str,
+    #[serde(skip_serializing_if = "is_absent_or_unportable")]
+    decoded: Option<Box<RawValue>>,
+}
+
+/// The exact bytes: as text if they are valid UTF-8, and as base64 otherwise.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Data {
+    Text(String),
+    Base64(String),
+}
+
+impl Content {
+    /// Decodes a whole payload.
+    pub fn of(serializer_id: i32, bytes: &[u8]) -> Self {
+        let data = match std::str::from_utf8(bytes) {
+            Ok(text) => Data::Text(text.to_owned()),
+            Err(_) => Data::Base64(BASE64_STANDARD.encode(bytes)),
+        };
+        let value = decode(serializer_id, bytes);
+        let decoded = value.json().and_then(|json| RawValue::from_string(json.to_owned()).ok());
+        Self { data, format: value.format(), decoded }
+    }
+
+    /// The most readable form. Control characters are left for `output` to escape.
+    pub fn text(&self) -> String {
+        match (&self.decoded, &self.data) {
+            (Some(json), _) => json.get().to_owned(),
+            (None, Data::Text(text)) => text.clone(),
+            (None, Data::Base64(text)) => format!("base64:{text}"),
+        }
+    }
+
+    /// Like [`Self::text`], with a value spread over indented lines.
+    pub fn lines(&self) -> Vec<String> {
+        let text = self.decoded.as_ref().map_or_else(|| self.text(), |json| indent(json.get()));
+        text.lines().map(str::to_owned).collect()
+    }
+}
+
+/// Strict parsers refuse `1e999` and half a surrogate pair. One such payload must not make the whole output unreadable for them.
+fn is_absent_or_unportable(decoded: &Option<Box<RawValue>>) -> bool {
+    decoded.as_ref().is_none_or(|json| serde_json::from_str::<serde_json::Value>(json.get()).is_err())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decoded_value_keeps_its_digits_and_is_left_out_if_parsers_refuse_it() {
+        let json = |bytes: &[u8]| serde_json::to_string(&Content::of(0, bytes)).expect("it serializes");
+        let large = "123456789012345678901234567890";
+        assert_eq!(json(large.as_bytes()), format!(r#"{{"text":"{large}","format":"json","decoded":{large}}}"#));
+        for text in ["[1e999]", r#""\ud800""#] {
+            let shown: serde_json::Value = serde_json::from_str(&json(text.as_bytes())).expect("the output is portable");
+            assert_eq!((shown["text"].as_str(), shown.get("decoded")), (Some(text), None));
+        }
+    }
+}
