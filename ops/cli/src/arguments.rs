@@ -1,13 +1,16 @@
 //! Command-line parsing. Help text stays within one screen; the details belong in `ops/docs/cli.md`.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::client::credentials;
-use crate::commands::{auth, backup, bench, certs, cluster, config, context, demo, dev, journal, node, restore, snapshot};
+use crate::commands::{
+    auth, backup, bench, certs, cluster, config, context, demo, dev, journal, manual, node, restore, snapshot,
+};
 use crate::exit;
 use crate::global_options::GlobalOptions;
 
@@ -78,7 +81,7 @@ impl Arguments {
 /// Top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start three nodes, kill two leaders and verify that nothing is lost.
+    /// Start three nodes, kill two leaders, verify that nothing is lost.
     Demo(demo::DemoArguments),
     /// Run a local cluster until Ctrl-C.
     #[command(after_help = "The nodes read their settings from files in the directory and ignore CAIRN_*.")]
@@ -116,6 +119,18 @@ pub enum Command {
     /// Benchmark a running cluster.
     #[command(after_help = bench::HELP)]
     Bench(bench::BenchArguments),
+    /// Print a completion script for a shell.
+    #[command(after_help = manual::COMPLETIONS_HELP)]
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages, for a package.
+    #[command(hide = true)]
+    ManPages {
+        /// The directory to write them to.
+        dir: PathBuf,
+    },
 }
 
 impl Command {
@@ -134,7 +149,7 @@ impl Command {
     /// The [global options](GlobalOptions) that the command does not use.
     fn unused_options(&self) -> Vec<&'static str> {
         let unused: &[&str] = match self {
-            Self::Demo(_) | Self::Dev(_) | Self::Node(_) => GLOBAL_OPTIONS,
+            Self::Demo(_) | Self::Dev(_) | Self::Node(_) | Self::Completions { .. } | Self::ManPages { .. } => GLOBAL_OPTIONS,
             Self::Config(_) | Self::Certs(_) | Self::Auth(_) => &["endpoints", "deadline"],
             Self::Context(context::ContextCommand::Add { .. }) => &[CONTEXT, "deadline"],
             Self::Context(_) => &["endpoints", "deadline"],

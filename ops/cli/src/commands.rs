@@ -10,6 +10,7 @@ pub(crate) mod context;
 pub(crate) mod demo;
 pub(crate) mod dev;
 pub(crate) mod journal;
+pub(crate) mod manual;
 pub(crate) mod node;
 pub(crate) mod restore;
 pub(crate) mod snapshot;

@@ -69,5 +69,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Backup(backup) => commands::backup::run(backup, options).await,
         Command::Restore(restore) => commands::restore::run(restore, options).await,
         Command::Bench(bench) => process::signals::interruptible(commands::bench::run(bench, options)).await,
+        Command::Completions { shell } => commands::manual::completions(*shell),
+        Command::ManPages { dir } => commands::manual::man_pages(dir),
     }
 }

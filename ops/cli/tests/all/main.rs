@@ -16,5 +16,6 @@ mod inspecting;
 mod layering;
 mod membership;
 mod moved_actors;
+mod packaging;
 mod signals_and_pipes;
 mod tls;
