@@ -3,8 +3,8 @@
 use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["common", "journal", "snapshot", "streams", "cluster", "erasure", "backup"].map(|name| format!("cairn/v1/{name}.proto"));
+    let files = ["common", "journal", "snapshot", "streams", "cluster", "addresses", "erasure", "backup"]
+        .map(|name| format!("cairn/v1/{name}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed=proto/{file}");
     }

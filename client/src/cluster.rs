@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::{
-    AddRequest, ChangeResponse, PurgeRequest, PurgeResponse, RemoveRequest, ReplaceRequest, StatusResponse, TransferLeaderRequest,
+    AddRequest, ChangeResponse, PurgeRequest, PurgeResponse, RemoveRequest, ReplaceRequest, SetAddressRequest, StatusResponse,
+    TransferLeaderRequest,
 };
 use cairn_machine::{NodeId, ShardId};
+use futures::TryFutureExt;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -153,6 +155,24 @@ impl Cluster {
         .await
     }
 
+    /// Records the peer and client address that `member` advertises, after it was restarted at `peer_address`.
+    ///
+    /// To call this on the node that moved, create the client with [`Builder::build`](crate::Builder::build): `connect` rejects a
+    /// node that may be running on a copied data directory.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Cluster::add`]. The change is rejected while another process responds as `member` at its old address.
+    pub async fn set_address(&self, member: NodeId, peer_address: impl Into<String>) -> Result<Vec<String>, Error> {
+        let request = SetAddressRequest { node_id: member.0, peer_address: peer_address.into() };
+        check_address("peer address", &request.peer_address)?;
+        self.change_at_node(OnRepeat::Resumes, |node| {
+            let request = request.clone();
+            async move { node.addresses().set_address(request).await.map_err(|status| open_failure(&node, "SetAddress", status)) }
+        })
+        .await
+    }
+
     /// Transfers leadership of `shard`, or of all shards if it is `None`, to the node `to`, or to any other node if it is `None`.
     ///
     /// The client's deadline applies.
@@ -173,10 +193,18 @@ impl Cluster {
         quick.change(on_repeat, |mut cluster| async move { cluster.transfer_leader(request).await }).await
     }
 
-    /// Performs a change, and adds a remedy to the error if the change may be partially applied.
+    /// Performs a change of the `Cluster` service.
     async fn change<Sent>(&self, on_repeat: OnRepeat, send: impl Fn(ClusterClient<Calls>) -> Sent) -> Result<Vec<String>, Error>
     where
         Sent: Future<Output = Result<Response<ChangeResponse>, Status>>,
+    {
+        self.change_at_node(on_repeat, |node| send(node.cluster()).map_err(Failed::from)).await
+    }
+
+    /// Performs a change, and adds a remedy to the error if the change may be partially applied.
+    async fn change_at_node<Sent>(&self, on_repeat: OnRepeat, send: impl Fn(Arc<Node>) -> Sent) -> Result<Vec<String>, Error>
+    where
+        Sent: Future<Output = Result<Response<ChangeResponse>, Failed>>,
     {
         let advice = match on_repeat {
             OnRepeat::Resumes => "repeat the request to resume the change",
@@ -190,13 +218,9 @@ impl Cluster {
 
     /// Retries a change until it completes. One attempt may last as long as the whole change, so only the change deadline bounds
     /// it. Until the change has started, for example while the joining node is unreachable, the ordinary call deadline applies.
-    async fn retry_until_done<Sent>(
-        &self,
-        on_repeat: OnRepeat,
-        send: impl Fn(ClusterClient<Calls>) -> Sent,
-    ) -> Result<Vec<String>, Error>
+    async fn retry_until_done<Sent>(&self, on_repeat: OnRepeat, send: impl Fn(Arc<Node>) -> Sent) -> Result<Vec<String>, Error>
     where
-        Sent: Future<Output = Result<Response<ChangeResponse>, Status>>,
+        Sent: Future<Output = Result<Response<ChangeResponse>, Failed>>,
     {
         let router = self.client.router();
         let deadline = deadline_in(self.change_deadline);
@@ -208,9 +232,9 @@ impl Cluster {
                 Err(failed) => (failed, Duration::ZERO),
                 Ok(node) => {
                     let sent_at = Instant::now();
-                    let failed = match tokio::time::timeout_at(deadline, send(node.cluster())).await {
+                    let failed = match tokio::time::timeout_at(deadline, send(Arc::clone(&node))).await {
                         Ok(Ok(done)) => return Ok(done.into_inner().steps),
-                        Ok(Err(status)) => Failed::from(status),
+                        Ok(Err(failed)) => failed,
                         Err(_) => Failed::Lost("the change did not complete before its deadline".to_owned()),
                     };
                     router.note(&self.target, node.address(), &failed);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
+use cairn_api::v1::addresses_server::AddressesServer;
 use cairn_api::v1::backup_server::BackupServer;
 use cairn_api::v1::cluster_server::ClusterServer;
 use cairn_api::v1::erasure_server::ErasureServer;
@@ -90,6 +91,7 @@ pub(crate) fn spawn(mut port: Acceptor, core: Arc<Core>, readiness: watch::Recei
         .layer(BudgetLayer)
         .layer(tower::layer::layer_fn(Rechecked))
         .layer(MapResponseLayer::new(with_reason));
+    let cluster = ClusterService::new(Arc::clone(&core));
     let router = server
         .add_service(health)
         // Many tools know only the older version of the protocol.
@@ -112,7 +114,8 @@ pub(crate) fn spawn(mut port: Acceptor, core: Arc<Core>, readiness: watch::Recei
         )
         .add_service(BackupServer::new(BackupService { core: Arc::clone(&core) }))
         .add_service(ErasureServer::new(ErasureService { core: Arc::clone(&core) }).max_decoding_message_size(MESSAGE_BYTES_MAX))
-        .add_service(ClusterServer::new(ClusterService::new(core)).max_decoding_message_size(MESSAGE_BYTES_MAX));
+        .add_service(AddressesServer::new(cluster.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(ClusterServer::new(cluster).max_decoding_message_size(MESSAGE_BYTES_MAX));
     let connections = port.into_stream().map_ok(move |connection| MeteredConnection::new(connection, &budget));
     let serving = router.serve_with_incoming_shutdown(connections, stopping.clone().cancelled_owned());
     resources.track(keep_serving("client", serving, stopping, resources.failed.clone()));

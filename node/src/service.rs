@@ -18,6 +18,7 @@ use crate::memory::{ResponseStream, framed_response};
 use crate::outcome::Outcome;
 use crate::shards::Core;
 
+mod addresses;
 mod backup;
 mod cluster;
 mod erasure;

@@ -13,11 +13,13 @@ use cairn_storage::FjallSettings;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+mod addresses;
 mod auth;
 mod secret;
 mod tls;
 mod validate;
 
+pub use addresses::AddressSettings;
 pub use auth::AuthSettings;
 pub(crate) use secret::SECRET_CHARACTERS_MIN;
 pub use secret::Secret;
@@ -37,6 +39,8 @@ pub struct Settings {
     pub listen: ListenSettings,
     /// The addresses that others connect to, if they differ from `listen`.
     pub advertise: AdvertiseSettings,
+    /// Where to find members that have moved.
+    pub addresses: AddressSettings,
     /// The data directory. Default: none, which keeps all data in memory and loses it on exit.
     pub data_dir: Option<PathBuf>,
     /// TLS for clients.
@@ -116,7 +120,8 @@ pub struct ListenSettings {
     pub http: String,
 }
 
-/// The addresses that others connect to, if they differ from the listen addresses. They cannot change once the node is a member.
+/// The addresses that others connect to, if they differ from the listen addresses. After a member changes them, run
+/// `cairn cluster set-address`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdvertiseSettings {
@@ -295,6 +300,7 @@ impl Default for Settings {
             node: NodeSettings::default(),
             listen: ListenSettings::default(),
             advertise: AdvertiseSettings::default(),
+            addresses: AddressSettings::default(),
             data_dir: None,
             tls: TlsSettings::default(),
             auth: AuthSettings::default(),

@@ -1,5 +1,6 @@
 //! Node-wide coordination of the Raft groups: registry, cluster bootstrap, leader balancing and the peer service.
 
+pub(crate) mod address_overrides;
 pub(crate) mod bootstrap;
 mod checkpoint_rpc;
 pub(crate) mod leader_balancer;

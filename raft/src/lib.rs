@@ -30,6 +30,7 @@ mod type_config;
 #[cfg(test)]
 mod tests;
 
+pub use cluster::address_overrides::find_moved_members;
 pub use cluster::bootstrap::{Birth, BirthError, form};
 pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved, preferred_leader};
 pub use cluster::peer_service::PeerService;

@@ -60,7 +60,8 @@ impl fmt::Display for NotReady {
             Self::DiskHangs => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),
             Self::WrongAddress { set, known } => {
-                write!(f, "wrong_address (set to {set}, but the membership permanently records {known})")
+                let remedy = "restore that address, or run `cairn cluster set-address`";
+                write!(f, "wrong_address (set to {set}, but the membership records {known}: {remedy})")
             }
             Self::Stopping => f.write_str("stopping"),
             Self::Failed => f.write_str("failed"),

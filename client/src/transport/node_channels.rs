@@ -16,6 +16,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_api::v1::addresses_client::AddressesClient;
 use cairn_api::v1::backup_client::BackupClient;
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::erasure_client::ErasureClient;
@@ -230,6 +231,10 @@ impl Node {
 
     pub(crate) fn backup_streams(&self) -> BackupClient<Calls> {
         BackupClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn addresses(&self) -> AddressesClient<Calls> {
+        AddressesClient::new(self.calls.clone())
     }
 
     pub(crate) fn erasure(&self) -> ErasureClient<Calls> {

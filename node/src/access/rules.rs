@@ -60,6 +60,7 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         // Clients route by it.
         ("cairn.v1.Cluster", "Status") => Unary(Need::Principal),
         ("cairn.v1.Cluster", "Add" | "Remove" | "Replace" | "TransferLeader") => Unary(Need::Role(Role::Admin)),
+        ("cairn.v1.Addresses", "SetAddress") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Erasure", "Purge") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Backup", "Base") => Stream(Need::Role(Role::Backup)),
         ("cairn.v1.Backup", "Entries" | "Mark") => Unary(Need::Role(Role::Backup)),

@@ -71,11 +71,12 @@ impl Channels {
         message: M,
         send: impl FnOnce(Channel, Request<M>) -> Sent,
     ) -> Result<R, Status> {
-        let channel = self.channel(&node.peer_address)?;
+        let address = self.peers.address_of(node);
+        let channel = self.channel(&address)?;
         let response = tokio::time::timeout(OPEN_MAX, send(channel, self.peers.request_to(node, message))).await;
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node did not respond in time")));
         if response.as_ref().is_err_and(|status| Failure::from_status(status).is_none()) {
-            self.lock().remove(&node.peer_address);
+            self.lock().remove(&address);
         }
         response.map(Response::into_inner)
     }

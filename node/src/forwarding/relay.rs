@@ -94,6 +94,8 @@ impl Relay for ShardRelay {
         // The first entry of a later leader settles whatever was sent to this one.
         let ballot = upstream.as_ref().map(|(ballot, _)| ballot.clone()).filter(|ballot| !ballot.is_over(&leadership.borrow()));
         let Some(ballot) = ballot else { return std::future::ready(Ok(())).boxed() };
+        // The stream may have ended because the leader moved.
+        let ballot = Ballot::of(&leadership.borrow()).filter(|now| *now == ballot).unwrap_or(ballot);
         let (done, flushed) = oneshot::channel();
         self.send(&mut upstream, ballot.clone(), Job::Flush(done));
         async move {

@@ -23,10 +23,17 @@ const DEPOSED_WAIT_MAX: Duration = Duration::from_millis(500);
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A leader and its term. A term can have a second leader, which supersedes the first.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Ballot {
     pub term: u64,
     pub leader: NodeInfo,
+}
+
+/// Ignores the leader's addresses, which can change within a term. A second stream could overtake the first.
+impl PartialEq for Ballot {
+    fn eq(&self, other: &Self) -> bool {
+        (self.term, self.leader.node_id) == (other.term, other.leader.node_id)
+    }
 }
 
 impl Ballot {

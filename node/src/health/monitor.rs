@@ -315,13 +315,14 @@ impl Monitor {
     }
 }
 
-/// The first configured address that differs from the membership. A sole voter is exempt: no peer dials it, and it pushes the
-/// data to its successor.
+/// The first configured address that differs from any shard's membership. A sole voter is exempt: no peer dials it, and it pushes
+/// the data to its successor.
 fn wrong_address(statuses: &[GroupStatus], own: &NodeInfo) -> Option<NotReady> {
     let has_others = |members: &&GroupMembers| members.voters.iter().any(|voter| voter.node_id != own.node_id);
-    let known = statuses.iter().map(|status| &status.members).filter(has_others).find_map(|members| members.get(own.node_id))?;
-    let addresses = [(&own.client_address, &known.client_address), (&own.peer_address, &known.peer_address)];
-    let (set, known) = addresses.into_iter().find(|(set, known)| set != known)?;
+    let known = statuses.iter().map(|status| &status.members).filter(has_others).filter_map(|members| members.get(own.node_id));
+    let mut addresses =
+        known.flat_map(|known| [(&own.client_address, &known.client_address), (&own.peer_address, &known.peer_address)]);
+    let (set, known) = addresses.find(|(set, known)| set != known)?;
     Some(NotReady::WrongAddress { set: set.clone(), known: known.clone() })
 }
 

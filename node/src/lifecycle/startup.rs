@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngCore, SeedableRng};
 use tokio::sync::{OnceCell, Semaphore};
 use tracing::Instrument;
 
@@ -82,7 +82,10 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
 
     let shards: Vec<ShardId> = (0..settings.cluster.shards).map(ShardId).collect();
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
-    let groups = Arc::clone(resources.groups.get_or_init(|| Arc::new(Groups::new(card(&opening), &logs))));
+    // From a sequence of its own, so that it does not change what the rest of the node draws.
+    let process_id = StdRng::from_seed(components.seed.map(u8::reverse_bits)).next_u64();
+    let groups = Groups::new(card(&opening), &logs).with_process_id(process_id);
+    let groups = Arc::clone(resources.groups.get_or_init(|| Arc::new(groups)));
     opening.disk.poll(&groups).await;
     serve_peers(peer_port, &groups, &opening);
     release_log_pins(settings, &log, &groups, resources);
@@ -226,6 +229,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
     let own = settings.peer_address();
     let mut recovery_peers = known_peers.clone();
     recovery_peers.extend(settings.cluster.founders.iter().map(|founder| founder.peer_address.clone()));
+    recovery_peers.extend(settings.addresses.overrides.iter().cloned());
     recovery_peers.remove(own);
     GroupSettings {
         shards: settings.cluster.shards,
@@ -262,8 +266,8 @@ fn card(opening: &Opening<'_>) -> NodeCard {
     }
 }
 
-/// Advertises the address as configured, because the socket reports a resolved IP and the membership stores the address
-/// permanently. Only port 0 is replaced with the bound address.
+/// Advertises the address as configured, because the socket reports a resolved IP and the membership stores the address.
+/// Only port 0 is replaced with the bound address.
 fn advertised(set: &str, listen: &str, real: &str) -> String {
     if set == listen && set.ends_with(":0") { real.to_owned() } else { set.to_owned() }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
-use cairn_raft::{BalanceSettings, Groups};
+use cairn_raft::{BalanceSettings, Groups, NodeInfo};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
@@ -58,6 +58,7 @@ impl Background<'_> {
         tasks.extend([
             bootstrap(Arc::clone(core), failed.clone()).boxed(),
             shed_leadership_if_moved(Arc::clone(core)).boxed(),
+            find_moved_members(Arc::clone(core)).boxed(),
             peer_hints::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
             holds::maintain(Arc::clone(core)).boxed(),
             crate::health::peers::monitor(Arc::clone(core)).boxed(),
@@ -105,8 +106,22 @@ async fn scrub(core: Arc<Core>, bytes_per_second: NonZeroU64, mut random: StdRng
 async fn shed_leadership_if_moved(core: Arc<Core>) {
     let has_moved = |reasons: &Vec<NotReady>| reasons.iter().any(|reason| matches!(reason, NotReady::WrongAddress { .. }));
     if core.readiness.clone().wait_for(has_moved).await.is_ok() {
+        let NodeInfo { node_id, peer_address, .. } = &core.own;
+        tracing::warn!(
+            "this node's addresses differ from the membership: restore them, or run `cairn cluster set-address {node_id} \
+             {peer_address}`. If a majority has moved, first set `addresses.overrides` on every node"
+        );
         match cairn_raft::make_way_where_moved(&core.groups, BalanceSettings::default().interval).await {}
     }
+}
+
+/// Dials members that have moved at their new addresses, until the membership records those.
+async fn find_moved_members(core: Arc<Core>) {
+    let overrides = &core.settings.addresses.overrides;
+    if !overrides.is_empty() {
+        tracing::warn!("`addresses.overrides` is set: remove it once `cairn cluster set-address` has recorded every address");
+    }
+    cairn_raft::find_moved_members(&core.groups, &core.peers, overrides, &[]).await;
 }
 
 /// Balances leaders while no disk is nearly full. Otherwise leaders move to the nodes with free space.

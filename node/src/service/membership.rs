@@ -9,6 +9,7 @@
 //!   joining node responds.
 //! - A node coordinates one change at a time. Changes from several nodes are serialized step by step at each leader.
 
+mod address_change;
 mod disk_check;
 mod join_check;
 mod steps;
@@ -210,7 +211,7 @@ async fn is_replaced_here(core: &Core, shard: &Shard, old: NodeId, new: &NodeInf
     let group = &shard.group;
     // Unless it was the leader, it does not see the change complete and has to ask.
     old == core.own.node_id
-        && group.status().members.get(new.node_id) == Some(new)
+        && group.status().members.get(new.node_id).is_some_and(|known| known.birth_id == new.birth_id)
         && (group.was_removed() || group.ask_whether_replaced_by(new.node_id).await)
 }
 

@@ -150,6 +150,9 @@ impl Settings {
                 problems.address(key, address);
             }
         }
+        for address in &self.addresses.overrides {
+            problems.address("addresses.overrides", address);
+        }
         for (key, reached) in [("client", self.client_address()), ("peer", self.peer_address())] {
             problems.require(
                 !is_unspecified(reached),
@@ -324,7 +327,7 @@ impl Problems {
     }
 
     fn address(&mut self, key: &str, address: &str) {
-        // Uses the same parser as callers, because a member's address cannot be corrected later.
+        // Uses the same parser as callers, who will connect to it.
         self.require(cairn_api::is_address(address), key, format_args!("{address:?} is not host:port"));
     }
 
@@ -398,6 +401,7 @@ mod tests {
         for address in ["http://db-1:7101", "db 1:7101", "::1:7101", ":7101", "me@db-1:7101"] {
             check(|s| s.advertise.client = Some(address.into()), "advertise.client");
         }
+        check(|s| s.addresses.overrides = vec!["2=db-2".into()], "addresses.overrides");
         check(|s| s.data_dir = Some("".into()), "data_dir");
         check(|s| (s.auth.file, s.insecure) = (Some("auth.toml".into()), true), "auth.file");
         check(|s| s.limits.replays_max = 0, "limits.replays_max");

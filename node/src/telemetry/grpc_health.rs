@@ -1,13 +1,16 @@
 //! The gRPC health service. The empty service name mirrors `/readyz`, and each of Cairn's services mirrors `/serving`.
 
 use cairn_api::readiness::NotReady;
-use cairn_api::v1::{backup_server, cluster_server, erasure_server, journal_server, snapshots_server, streams_server};
+use cairn_api::v1::{
+    addresses_server, backup_server, cluster_server, erasure_server, journal_server, snapshots_server, streams_server,
+};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-const SERVICES: [&str; 6] = [
+const SERVICES: [&str; 7] = [
+    addresses_server::SERVICE_NAME,
     erasure_server::SERVICE_NAME,
     journal_server::SERVICE_NAME,
     snapshots_server::SERVICE_NAME,

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1;
+use cairn_api::v1::addresses_client::AddressesClient;
 use cairn_machine::NodeId;
-use cairn_node::{AdvertiseSettings, Components, FounderSettings, Network, Node, TcpNetwork};
+use cairn_node::{AdvertiseSettings, Components, FounderSettings, GroupStatus, Network, Node, TcpNetwork};
 
 use crate::common::{
     self, Cluster, Disk, client_address, client_of, eventually, founder_settings, joining_settings, payloads, peer_address,
 };
 
-/// The membership would store that address permanently.
+/// The membership would store that address.
 #[tokio::test]
 async fn node_unreachable_at_its_advertised_address_is_not_added() {
     let mut cluster = Cluster::of_founders(1, 1).await;
@@ -190,4 +191,85 @@ async fn single_node_cluster_works_with_new_ports_at_each_start() {
         assert_eq!(payloads(&cairn, "account-1").await.len(), number);
         node.shutdown().await;
     }
+}
+
+async fn set_address(cluster: &Cluster, through: u64, node_id: u64, peer_address: String) -> Result<(), v1::Failure> {
+    let set = AddressesClient::new(cluster.channel(through)).set_address(v1::SetAddressRequest { node_id, peer_address }).await;
+    set.map(drop).map_err(|status| v1::Failure::from_status(&status).expect("it has a reason"))
+}
+
+/// Restarts a node with its peer port at the address of `host`.
+async fn move_peer_port(cluster: &mut Cluster, id: u64, host: u64) {
+    cluster.stop(id).await;
+    let settings = &mut cluster.members.get_mut(&id).expect("is enlisted").settings;
+    (settings.listen.peer, settings.advertise.peer) = (peer_address(host), Some(peer_address(host)));
+    cluster.start(id).await;
+}
+
+#[tokio::test]
+async fn sole_member_records_its_new_address_and_can_then_be_joined() {
+    let mut cluster = Cluster::of_founders(1, 2).await;
+    move_peer_port(&mut cluster, 1, 9).await;
+    set_address(&cluster, 1, 1, peer_address(9)).await.expect("is recorded");
+    cluster.enlist(joining_settings(2, 2), Disk::memory());
+    cluster.start(2).await;
+    let stranger = set_address(&cluster, 1, 2, peer_address(2)).await.expect_err("it is not a member yet");
+    assert_eq!(stranger.reason(), v1::Reason::NotFound, "{stranger:?}");
+    cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await.expect("is added");
+    cluster.all_ready().await;
+}
+
+#[tokio::test]
+async fn address_is_not_recorded_if_it_is_unreachable_or_belongs_to_another_member() {
+    let mut cluster = Cluster::of_founders(3, 1).await;
+    for (peer, client, message) in [
+        ("nobody:2".to_owned(), client_address(3), "does not find it there"),
+        (peer_address(2), client_address(3), "found node 2"),
+        (peer_address(3), client_address(2), "give each its own"),
+        ("127.0.0.1:7203".to_owned(), client_address(3), "is on loopback"),
+    ] {
+        cluster.stop(3).await;
+        let advertise = &mut cluster.members.get_mut(&3).expect("is enlisted").settings.advertise;
+        (advertise.peer, advertise.client) = (Some(peer), Some(client));
+        cluster.start(3).await;
+        let refused = set_address(&cluster, 1, 3, peer_address(3)).await.expect_err(message);
+        assert!(refused.reason() == v1::Reason::Unsafe && refused.message.contains(message), "{refused:?}");
+    }
+    let recorded = cluster.status(1).await.nodes.remove(2);
+    assert_eq!((recorded.peer_address, recorded.client_address), (peer_address(3), client_address(3)));
+}
+
+/// The old address still leads to the node, which is no copy of itself.
+#[tokio::test]
+async fn member_changes_only_its_client_address() {
+    let mut cluster = Cluster::of_founders(3, 2).await;
+    cluster.stop(3).await;
+    cluster.members.get_mut(&3).expect("is enlisted").settings.advertise.client = Some("elsewhere:1".to_owned());
+    cluster.start(3).await;
+    set_address(&cluster, 1, 3, peer_address(3)).await.expect("is recorded");
+    eventually("it is recorded", async || (cluster.status(2).await.nodes[2].client_address == "elsewhere:1").then_some(())).await;
+    cluster.all_ready().await;
+}
+
+#[tokio::test]
+async fn interrupted_address_change_resumes_at_another_node() {
+    const MANY: u16 = 8;
+    let mut cluster = Cluster::of_founders(3, MANY).await;
+    move_peer_port(&mut cluster, 3, 9).await;
+
+    for shard in 0..MANY {
+        cluster.leader(shard).await;
+    }
+    // So that the change reaches a log, but does not commit before its coordinator dies.
+    cluster.hold_syncs(&[1, 3]);
+    let mut addresses = AddressesClient::new(cluster.channel(1));
+    tokio::spawn(async move { addresses.set_address(v1::SetAddressRequest { node_id: 3, peer_address: peer_address(9) }).await });
+    let has_it = |shard: &GroupStatus| shard.members.get(NodeId(3)).is_some_and(|node| node.peer_address == peer_address(9));
+    eventually("it begins", async || [1, 2].iter().any(|id| cluster.node(*id).status().iter().any(has_it)).then_some(())).await;
+    cluster.kill(1);
+    cluster.hold_syncs(&[]);
+    cluster.start(1).await;
+    eventually("it completes", async || set_address(&cluster, 2, 3, peer_address(9)).await.ok()).await;
+    eventually("all have it", async || (1..=3).all(|id| cluster.node(id).status().iter().all(has_it)).then_some(())).await;
+    cluster.all_ready().await;
 }

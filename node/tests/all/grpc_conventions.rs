@@ -10,8 +10,15 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use crate::common::{Cluster, Disk, eventually, get, http, joining_settings};
 
-const SERVICES: [&str; 6] =
-    ["cairn.v1.Backup", "cairn.v1.Cluster", "cairn.v1.Erasure", "cairn.v1.Journal", "cairn.v1.Snapshots", "cairn.v1.Streams"];
+const SERVICES: [&str; 7] = [
+    "cairn.v1.Addresses",
+    "cairn.v1.Backup",
+    "cairn.v1.Cluster",
+    "cairn.v1.Erasure",
+    "cairn.v1.Journal",
+    "cairn.v1.Snapshots",
+    "cairn.v1.Streams",
+];
 
 async fn health(cluster: &Cluster, id: u64, service: &str) -> ServingStatus {
     let request = HealthCheckRequest { service: service.to_owned() };

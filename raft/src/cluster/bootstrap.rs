@@ -2,7 +2,7 @@
 //!
 //! The initial member with the lowest node id waits until all initial members report that they are uninitialized and have the
 //! same cluster id, member list and shard count. It then initializes each shard, while the others wait. It also probes itself
-//! over the network, because its address becomes permanent.
+//! over the network, because the membership records its address.
 //!
 //! Invariants
 //! - No cluster is formed while an initial member is missing: its data may belong to an existing cluster.
@@ -114,7 +114,7 @@ pub async fn form(groups: &Groups, peers: &Peers, may_be_known: bool) -> Result<
     }
 }
 
-/// Rejects duplicate client addresses. They are permanent, and clients could reach only one of the two nodes.
+/// Rejects duplicate client addresses, because clients could reach only one of the two nodes.
 fn check_client_addresses(founders: &[NodeInfo]) -> Result<(), BirthError> {
     for (at, founder) in founders.iter().enumerate() {
         if let Some(other) = founders[..at].iter().find(|other| other.client_address == founder.client_address) {

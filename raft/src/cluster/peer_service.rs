@@ -188,7 +188,7 @@ impl Peer for PeerService {
     async fn hello(&self, request: Request<proto::HelloRequest>) -> Result<Response<proto::HelloReply>, Status> {
         self.admit_cluster(request.metadata())?;
         let clock_micros = self.clock.as_ref().map(|now| now().0);
-        Ok(Response::new(proto::HelloReply { clock_micros, ..put_hello(&self.groups.hello()) }))
+        Ok(Response::new(proto::HelloReply { clock_micros, ..put_hello(&self.groups.hello(), self.groups.process().id) }))
     }
 
     type AppendStream = ReplyStream<proto::AppendReply>;

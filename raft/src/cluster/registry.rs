@@ -14,6 +14,7 @@ use crate::identity::Founders;
 use crate::identity::{Identity, NodeInfo, Party};
 use crate::log_throttle::LogThrottle;
 use crate::transport::peers::Hello;
+use crate::transport::relocation::Process;
 
 /// A node's static description, as reported to its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +32,7 @@ pub struct NodeCard {
 /// The registry of a node's open shards. A shard that is not registered neither votes nor responds.
 pub struct Groups {
     card: NodeCard,
+    process_id: u64,
     /// Whether any shard is initialized, including shards whose group is not open yet.
     born: AtomicBool,
     serves: AtomicBool,
@@ -48,6 +50,7 @@ impl Groups {
         let born = logs.iter().any(is_initialized);
         Self {
             card,
+            process_id: 0,
             born: AtomicBool::new(born),
             serves: AtomicBool::default(),
             disk_nearly_full: AtomicBool::default(),
@@ -55,6 +58,16 @@ impl Groups {
             second_cluster: LogThrottle::default(),
             open: RwLock::default(),
         }
+    }
+
+    /// Sets a number that is random for each start, by which peers tell this node from a copy of its data directory.
+    #[must_use]
+    pub fn with_process_id(self, process_id: u64) -> Self {
+        Self { process_id, ..self }
+    }
+
+    pub(crate) fn process(&self) -> Process {
+        Process { node: self.card.node.clone(), id: self.process_id }
     }
 
     /// The node's static description.

@@ -11,6 +11,7 @@
 //! - A change is forwarded to the leader at most once. A change that may have been applied, fully or in part, has an unknown
 //!   outcome.
 
+mod address;
 mod forwarded;
 pub(super) mod removal_check;
 
@@ -47,6 +48,7 @@ pub(crate) enum Change {
     Promote(BTreeSet<NodeId>),
     Remove(NodeId),
     Replace { old: NodeId, new: NodeInfo },
+    SetAddress(NodeInfo),
     TransferLeader(NodeId),
     ConfirmCaughtUp(NodeId),
     ConfirmRemovable(NodeId),
@@ -170,6 +172,7 @@ impl Group {
             Change::Promote(ids) => self.promote_here(ids).await,
             Change::Remove(id) => self.remove_here(id).await,
             Change::Replace { old, new } => self.replace_here(old, new).await,
+            Change::SetAddress(node) => self.set_address_here(node).await,
             Change::TransferLeader(to) => self.transfer_leader_here(to, MEMBERS_CHANGE_MAX / 4).await,
             Change::ConfirmCaughtUp(id) => self.check_caught_up(id),
             Change::ConfirmRemovable(id) => self.check_removable(id).await.map(drop),
@@ -209,7 +212,7 @@ impl Group {
     async fn add_learner_here(&self, node: NodeInfo) -> Result<(), MembersError> {
         let StableMembers { members, at } = self.stable_members().await?;
         if let Some(known) = members.get(node.node_id) {
-            return if *known == node {
+            return if known.birth_id == node.birth_id {
                 self.finalize().await
             } else {
                 Err(refused(format!("node id {} belongs to another node: {known}", node.node_id)))

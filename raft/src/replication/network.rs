@@ -117,7 +117,7 @@ pub(crate) struct PeerNetwork {
 
 impl PeerNetwork {
     fn link(&self) -> Result<Arc<PeerLink>, Status> {
-        self.shared.peers.link(&self.node.peer_address)
+        self.shared.peers.link(&self.shared.peers.address_of(&self.node))
     }
 
     fn party(&self) -> Party {

@@ -26,6 +26,7 @@ use crate::log_throttle::LogThrottle;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::transport::heartbeat_stream::HeartbeatStream;
+use crate::transport::relocation::Overrides;
 use crate::transport::wire::{put_node, take_node, take_shard, take_uuid};
 
 /// What a linearizable read must observe.
@@ -157,12 +158,13 @@ pub struct Peers {
     identity: Identity,
     connector: Arc<dyn PeerConnector>,
     links: Mutex<BTreeMap<String, Arc<PeerLink>>>,
+    pub(crate) overrides: Overrides,
 }
 
 impl Peers {
     /// Creates an empty pool. Connections are opened on demand.
     pub fn new(identity: Identity, connector: Arc<dyn PeerConnector>) -> Arc<Self> {
-        Arc::new(Self { identity, connector, links: Mutex::default() })
+        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default() })
     }
 
     /// This node's identity.
@@ -213,8 +215,8 @@ impl Peers {
         })
     }
 
-    /// Checks that a node which responded at `answered_at` is also reachable at its advertised address, which becomes permanent
-    /// in the membership.
+    /// Checks that a node which responded at `answered_at` is also reachable at its advertised address, which the membership
+    /// will record.
     ///
     /// # Errors
     /// `PermissionDenied` if another node is there. Otherwise the RPC's status; a retry may succeed.
@@ -246,8 +248,8 @@ impl Peers {
     async fn probe_each(&self, nodes: Vec<NodeInfo>, times: u32, deadline: Duration) -> BTreeMap<NodeId, Hello> {
         let nodes: BTreeMap<NodeId, NodeInfo> = nodes.into_iter().map(|node| (node.node_id, node)).collect();
         let probed = nodes.into_iter().map(|(id, node)| async move {
-            let recipient = Party::from(&node);
-            let probe = || self.send_hello(&node.peer_address, &[], Some(recipient), deadline);
+            let (recipient, address) = (Party::from(&node), self.address_of(&node));
+            let probe = || self.send_hello(&address, &[], Some(recipient), deadline);
             for _ in 1..times {
                 probe().await.ok()?;
             }
@@ -273,7 +275,7 @@ impl Peers {
         cached.map_or_else(|| self.new_link(address), Ok)
     }
 
-    fn new_link(&self, address: &str) -> Result<Arc<PeerLink>, Status> {
+    pub(super) fn new_link(&self, address: &str) -> Result<Arc<PeerLink>, Status> {
         let channel = self.connector.channel(address).map_err(Status::invalid_argument)?;
         Ok(Arc::new(PeerLink {
             channel: Mutex::new((channel, Instant::now())),
@@ -303,7 +305,7 @@ impl Peers {
 
     /// The stream that carries all shards' heartbeats to one peer.
     pub(crate) fn heartbeat_stream(&self, node: &NodeInfo) -> Result<HeartbeatStream, Status> {
-        let link = self.link(&node.peer_address)?;
+        let link = self.link(&self.address_of(node))?;
         let to = Party::from(node);
         let mut beats = link.beats.lock().expect("lock is not poisoned");
         beats.retain(|_, stream| stream.is_open());
@@ -347,7 +349,7 @@ impl Peers {
     where
         F: Future<Output = Result<tonic::Response<R>, Status>>,
     {
-        let link = self.link(&node.peer_address)?;
+        let link = self.link(&self.address_of(node))?;
         let request = self.request(message, Some(Party::from(node)));
         link.unary(deadline, |client| call(client, request)).await
     }
@@ -370,7 +372,7 @@ pub(crate) fn request<T>(from: &Identity, message: T, to: Option<Party>) -> Requ
 }
 
 /// Encodes a probe response.
-pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
+pub(crate) fn put_hello(hello: &Hello, process_id: u64) -> proto::HelloReply {
     proto::HelloReply {
         cluster_id: crate::transport::wire::put_uuid(hello.cluster_id),
         node: Some(put_node(&hello.node)),
@@ -383,6 +385,7 @@ pub(crate) fn put_hello(hello: &Hello) -> proto::HelloReply {
         disk_nearly_full: hello.disk_nearly_full,
         heartbeat_ms: hello.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
         clock_micros: None,
+        process_id,
     }
 }
 

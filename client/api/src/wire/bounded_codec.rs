@@ -108,7 +108,7 @@ as_generated! {
     DeleteSnapshotsResponse, DeleteToRequest, DeleteToResponse, FollowRequest, FollowResponse, FollowShardRequest,
     FollowShardResponse, HighestRequest, HighestResponse, ListRequest, ListResponse, ListSnapshotsRequest,
     ListSnapshotsResponse, LoadRequest, LoadResponse, RecoverRequest, RecoverResponse, RemoveRequest,
-    ReplaceRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, PurgeRequest, PurgeResponse, StatusRequest, StatusResponse,
+    ReplaceRequest, SetAddressRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, PurgeRequest, PurgeResponse, StatusRequest, StatusResponse,
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
     ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse,
     BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,

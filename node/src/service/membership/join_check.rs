@@ -2,7 +2,7 @@
 //!
 //! Invariant: a node is added only if it is waiting to join this cluster, has never been a member of any, has the same shard
 //! count and heartbeat interval, and uses a new node id. It must also be reachable at its advertised address and able to reach
-//! the members, because addresses never change.
+//! the members.
 
 use std::time::Duration;
 
@@ -134,8 +134,13 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
         return Err(unsafe_change(message));
     }
     let known: Vec<_> = core.shards.iter().filter_map(|shard| shard.group.status().members.get(node.node_id).cloned()).collect();
-    if let Some(other) = known.iter().find(|known| *known != node) {
+    if let Some(other) = known.iter().find(|known| known.birth_id != node.birth_id) {
         return Err(unsafe_change(format!("node id {} is taken by another node, {other}", node.node_id)));
+    }
+    if known.iter().any(|known| known != node) {
+        let NodeInfo { node_id, peer_address, .. } = node;
+        let remedy = format!("first run `cairn cluster set-address {node_id} {peer_address}`");
+        return Err(unsafe_change(format!("{node} is a member with other addresses: {remedy}")));
     }
     // An earlier attempt to add it is being resumed.
     if !known.is_empty() {
@@ -169,8 +174,8 @@ fn check_reaches_members(own: &NodeInfo, node: &NodeInfo, staying: &[NodeInfo]) 
     };
     match staying.iter().find(|member| is_elsewhere(member)) {
         Some(member) => Err(unsafe_change(format!(
-            "{node} cannot reach {member}, whose address cannot be changed: first replace that member with a node that \
-             others can reach"
+            "{node} cannot reach {member}: first give that member an address that others can reach, and run `cairn cluster \
+             set-address`"
         ))),
         None => Ok(()),
     }
@@ -186,7 +191,7 @@ fn check_is_reached(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure
     }
 }
 
-/// Rejects a duplicate client address: addresses are permanent, and clients would reach only one of the two nodes. Reusing both
+/// Rejects a duplicate client address, because clients would reach only one of the two nodes. Reusing both
 /// addresses of a lost node is allowed.
 fn check_client_address(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
     let is_there = |member: &&NodeInfo| member.client_address == node.client_address && member.peer_address != node.peer_address;

@@ -107,11 +107,12 @@ async fn invalid_file_keeps_the_policy_and_raises_a_metric_and_stops_a_start() {
 #[tokio::test]
 async fn call_that_is_opened_before_a_revocation_and_completed_after_it_is_refused() {
     const ROLES: &str = "roles = ['admin', 'backup']";
-    const METHODS: [&str; 8] = [
+    const METHODS: [&str; 9] = [
         "Cluster/Add",
         "Cluster/Remove",
         "Cluster/Replace",
         "Cluster/TransferLeader",
+        "Addresses/SetAddress",
         "Erasure/Purge",
         "Backup/Base",
         "Backup/Entries",

@@ -99,6 +99,7 @@ fn table(id: &str) -> Vec<Row> {
         row("Cluster/Remove", None, ADMIN, v1::RemoveRequest { node_id: 99 }),
         row("Cluster/Replace", None, ADMIN, v1::ReplaceRequest { node_id: 99, peer_address: String::new() }),
         row("Cluster/TransferLeader", None, ADMIN, v1::TransferLeaderRequest { shard: None, node_id: 99 }),
+        row("Addresses/SetAddress", None, ADMIN, ()),
         row("Erasure/Purge", None, ADMIN, ()),
         row("Backup/Base", None, BACKUP, v1::BaseRequest { shard: 0, agent_id: 1, deferrable: false }),
         row("Backup/Entries", None, BACKUP, v1::EntriesRequest { agent_id: 1, ..Default::default() }),

@@ -54,6 +54,16 @@ pub enum ClusterCommand {
         #[arg(value_name = "PEER", value_parser = values::address)]
         peer_address: String,
     },
+    /// Record the new addresses of a node that has moved.
+    #[command(after_help = "Restart the node at its new addresses first. If a majority has moved, start\n\
+                            every node with addresses.overrides set to the new peer addresses.")]
+    SetAddress {
+        /// Id of the node that moved.
+        node_id: u64,
+        /// Its new peer address (HOST:PORT).
+        #[arg(value_name = "PEER", value_parser = values::address)]
+        peer_address: String,
+    },
     /// Transfer shard leadership to another node.
     #[command(after_help = "Leaders are rebalanced, one shard every 2 s, unless raft.spread_leaders = false.")]
     TransferLeader {
@@ -93,6 +103,11 @@ pub async fn run(command: &ClusterCommand, options: &GlobalOptions) -> anyhow::R
             let cluster = connected(options).await?;
             let change = cluster.replace(NodeId(*node_id), peer_address.as_str());
             join_progress::show_during("replace", change, options).await?
+        }
+        ClusterCommand::SetAddress { node_id, peer_address } => {
+            // Skips discovery, which rejects a node that has moved.
+            let client = options.credentials.builder()?.endpoints(options.endpoints.iter().cloned()).deadline(options.deadline);
+            client.build()?.cluster().set_address(NodeId(*node_id), peer_address.as_str()).await?
         }
         ClusterCommand::TransferLeader { to, shard } => {
             connected(options).await?.transfer_leader(shard.map(ShardId), to.map(NodeId)).await?

@@ -4,6 +4,7 @@
 //!
 //! A test that lacks a privilege or a tool is skipped and recorded: see [`support::skip`].
 
+mod addresses;
 mod backup;
 mod backup_damage;
 mod backup_s3;

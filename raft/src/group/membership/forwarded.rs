@@ -20,6 +20,7 @@ pub(super) fn put_change(shard: cairn_machine::ShardId, change: Change) -> proto
         Change::Promote(ids) => WireChange::Promote(proto::NodeIds { node_ids: ids.into_iter().map(|id| id.0).collect() }),
         Change::Remove(id) => WireChange::Remove(id.0),
         Change::Replace { old, new } => WireChange::Replace(proto::Replace { old: old.0, new: Some(put_node(&new)) }),
+        Change::SetAddress(node) => WireChange::SetAddress(put_node(&node)),
         Change::TransferLeader(to) => WireChange::TransferLeader(to.0),
         Change::ConfirmCaughtUp(id) => WireChange::ConfirmCaughtUp(id.0),
         Change::ConfirmRemovable(id) => WireChange::ConfirmRemovable(id.0),
@@ -33,6 +34,7 @@ pub(crate) fn take_change(request: proto::ChangeMembersRequest) -> Result<Change
         WireChange::Promote(ids) => Change::Promote(ids.node_ids.into_iter().map(NodeId).collect()),
         WireChange::Remove(id) => Change::Remove(NodeId(id)),
         WireChange::Replace(replace) => Change::Replace { old: NodeId(replace.old), new: take_node(replace.new)? },
+        WireChange::SetAddress(node) => Change::SetAddress(take_node(Some(node))?),
         WireChange::TransferLeader(to) => Change::TransferLeader(NodeId(to)),
         WireChange::ConfirmCaughtUp(id) => Change::ConfirmCaughtUp(NodeId(id)),
         WireChange::ConfirmRemovable(id) => Change::ConfirmRemovable(NodeId(id)),
@@ -54,6 +56,10 @@ pub(crate) fn put_members_error(error: &MembersError) -> Status {
 pub(super) fn take_members_error(status: &Status, leader: NodeInfo) -> MembersError {
     match status.code() {
         Code::FailedPrecondition => refused(status.message()),
+        // A change that was added after its version decodes as none.
+        Code::InvalidArgument => {
+            refused(format!("node {} does not support this change ({}): upgrade it", leader.node_id, status.message()))
+        }
         NOT_NOW => MembersError::Busy { reason: status.message().to_owned() },
         NOT_LEADER | Code::PermissionDenied => MembersError::NotLeader { leader: Some(leader) },
         // Includes UNAVAILABLE: the change may have been delivered before the connection broke.

@@ -33,7 +33,7 @@ impl Pinger {
     /// # Errors
     /// The RPC's status, or `PermissionDenied` if another node responds at the member's address.
     pub async fn ping(&mut self, member: &NodeInfo, timeout: Duration) -> Result<Option<Timestamp>, Status> {
-        let channel = self.channel(&member.peer_address)?;
+        let channel = self.channel(&self.peers.address_of(member))?;
         let result = tokio::time::timeout(timeout, self.hello(channel, member)).await;
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {timeout:?}"))));
         // The name may have resolved to another node, and that connection would last indefinitely.
