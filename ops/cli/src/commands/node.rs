@@ -60,6 +60,7 @@ async fn serve(settings: Settings, stop_with_parent: bool) -> anyhow::Result<()>
             return Err(anyhow!(failure).context(format!("node {node_id} failed")));
         }
     }
+    logging::note_stopping();
     node.shutdown().await;
     node.failed()
         .now_or_never()

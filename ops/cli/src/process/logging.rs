@@ -1,14 +1,39 @@
 //! Logging setup: filter, format and a non-blocking writer.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use anyhow::{anyhow, bail};
 use cairn_node::{LogFormat, TelemetrySettings};
+use tracing::subscriber::Interest;
+use tracing::{Level, Metadata, Subscriber};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{DynFilterFn, LevelFilter};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
 /// Maximum number of log lines queued for standard error.
 const LINES_QUEUED_MAX: usize = 8_192;
+
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+
+/// Announces a graceful shutdown, during which openraft's errors are [expected](without_expected_errors).
+pub fn note_stopping() {
+    IS_STOPPING.store(true, Ordering::Relaxed);
+}
+
+/// Drops the errors that openraft logs on a healthy node. One is a refused membership change, which is also returned to the caller.
+/// The others come from requests that find a Raft core stopped during shutdown. The node itself reports a failure at that time.
+fn without_expected_errors<S: Subscriber>(is_stopping: &'static AtomicBool) -> impl Layer<S> {
+    let is_raft_error = |event: &Metadata<'_>| *event.level() == Level::ERROR && event.target().starts_with("openraft");
+    let is_expected = move |event: &Metadata<'_>| {
+        is_raft_error(event) && (is_stopping.load(Ordering::Relaxed) || event.target() == "openraft::raft::api::management")
+    };
+    // Other call sites keep their cached decision.
+    DynFilterFn::new(move |event, _| !is_expected(event))
+        .with_callsite_filter(move |event| if is_raft_error(event) { Interest::sometimes() } else { Interest::always() })
+}
 
 /// Parses the log filter.
 ///
@@ -54,8 +79,11 @@ fn write_to(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, telemet
     // logged.
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
     let set = match telemetry.format {
-        LogFormat::Text => lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).try_init(),
-        LogFormat::Json => lines.json().try_init(),
+        LogFormat::Text => {
+            let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
+            lines.finish().with(without_expected_errors(&IS_STOPPING)).try_init()
+        }
+        LogFormat::Json => lines.json().finish().with(without_expected_errors(&IS_STOPPING)).try_init(),
     };
     set.map_err(|error| anyhow!("initialize logging: {error}"))
 }
@@ -63,6 +91,28 @@ fn write_to(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, telemet
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_expected_errors_of_openraft_are_dropped() {
+        static STOPPING: AtomicBool = AtomicBool::new(false);
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let lines =
+            tracing_subscriber::fmt().with_env_filter(filter(&TelemetrySettings::default()).expect("the default is valid"));
+        let lines = lines.with_writer(file.reopen().expect("it exists")).finish().with(without_expected_errors(&STOPPING));
+        tracing::subscriber::with_default(lines, || {
+            for phase in ["running", "stopping"] {
+                tracing::error!(target: "openraft::core::raft_core", "core-{phase}");
+                tracing::error!(target: "openraft::raft::api::management", "refused-{phase}");
+                tracing::error!(target: "cairn_node::error", "node-{phase}");
+                tracing::info!(target: "fjall::db", "chatter-{phase}");
+                tracing::warn!(target: "lsm_tree::tree", "engine-{phase}");
+                STOPPING.store(true, Ordering::Relaxed);
+            }
+        });
+        let logged = std::fs::read_to_string(file.path()).expect("it exists");
+        let messages: Vec<_> = logged.lines().filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!(messages, ["core-running", "node-running", "engine-running", "node-stopping", "engine-stopping"]);
+    }
 
     #[test]
     fn filter_ignores_spaces_around_directives_and_rejects_a_missing_comma() {
