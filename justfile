@@ -15,6 +15,10 @@ demo:
 s3:
     ops/backup/test-s3
 
+# Check the alert rules, the dashboard's queries and real /metrics output with promtool (Debian's prometheus package).
+promtool:
+    cargo test --workspace --test processes -- --ignored monitoring::
+
 # Check the public API and a rolling upgrade against release 0.1.0.
 compat:
     ops/compat

@@ -13,6 +13,7 @@ mod descriptors;
 mod haproxy;
 mod import_order;
 mod lost_majority;
+mod monitoring;
 mod one_address;
 mod purge;
 mod rotation;
