@@ -8,7 +8,7 @@
 mod fallback;
 mod refusals;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -77,6 +77,8 @@ pub(crate) struct Router {
     refreshing: Mutex<Option<(Refreshing, Instant)>>,
     /// The last error in discovery, for use in error messages.
     obstacle: Mutex<String>,
+    /// The addresses whose last status was rejected, so that retries do not repeat the warning.
+    rejected: Mutex<BTreeSet<String>>,
     /// Why the cluster refused the credentials in the last round, if it did.
     refusal: Mutex<Option<String>>,
     /// Lets one round at a time keep waiting for late responses.
@@ -159,6 +161,7 @@ impl Router {
             fallback: Mutex::default(),
             refreshing: Mutex::default(),
             obstacle: Mutex::default(),
+            rejected: Mutex::default(),
             refusal: Mutex::default(),
             late_responses: Semaphore::new(1),
             may_members_change,
@@ -518,10 +521,12 @@ impl Router {
     }
 
     fn learn(&self, address: &str, status: &StatusResponse) -> Result<(), String> {
-        self.map().learn_from(address, status).map_err(|reason| {
+        let learned = self.map().learn_from(address, status);
+        let mut rejected = self.rejected.lock().unwrap_or_else(PoisonError::into_inner);
+        learned.inspect(|()| _ = rejected.remove(address)).map_err(|reason| {
             // A node that is waiting to join needs no warning. Another cluster rejects later calls, which carry this cluster's
             // id.
-            if !status.nodes.is_empty() {
+            if !status.nodes.is_empty() && rejected.insert(address.to_owned()) {
                 tracing::warn!(address, reason, "rejected a node's status response");
             }
             format!("{address}: {reason}")
