@@ -148,6 +148,8 @@ fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
     machines.wait_for_log(11, &format!("run `cairn cluster set-address 1 {}`", peer(11)));
     let without_quorum = through(11, &["--deadline", "2s", "cluster", "set-address", "1", &peer(11)]);
     assert_fails(&without_quorum, "`addresses.overrides`");
+    let rejected = through(11, &["--deadline", "2s", "journal", "read", "a"]);
+    assert!(rejected.code != 0 && rejected.err.matches("rejected a node's status").count() <= 1, "{rejected:?}");
 
     let (mut by_variable, mut by_flag) = (machines.founder(2, 12, new, ""), machines.with_stale_list(3, 13));
     by_variable.env("CAIRN_ADDRESSES__OVERRIDES", overrides.join(","));
@@ -238,14 +240,19 @@ fn live_copy_and_bad_input_are_refused() {
     assert!(copied.expect("cp runs").success());
     machines.start(3, machines.founder(3, 3, [1, 2, 3], ""));
     let mut copy = machines.with_stale_list(3, 13);
-    copy.env("CAIRN_DATA_DIR", machines.path("copy"));
+    copy.env("CAIRN_DATA_DIR", machines.path("copy")).env("CAIRN_ADDRESSES__OVERRIDES", peer(13));
     machines.start(13, copy);
     machines.wait_for_log(13, "wrong_address");
     wait_until_ready_at([1, 2, 3]);
     for endpoint in [1, 3, 13] {
         assert_fails(&set_address(endpoint, 3, 13), &format!("another process responds as node 3 at {}", peer(3)));
     }
+    // The copy looks for the missing node, and so finds its original.
+    machines.kill(2);
+    machines.wait_for_log(13, "two processes respond as one node");
     machines.kill(13);
+    machines.start(2, machines.founder(2, 2, [1, 2, 3], ""));
+    wait_until_ready_at([1, 2, 3]);
 
     let mut wiped = machines.with_stale_list(3, 14);
     wiped.env("CAIRN_DATA_DIR", machines.path("empty"));
