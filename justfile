@@ -19,6 +19,11 @@ s3:
 promtool:
     cargo test --workspace --test processes -- --ignored monitoring::
 
+# Lint the web console and test it in headless Chromium.
+console:
+    cargo build
+    node/tests/browser/check
+
 # Check the public API and a rolling upgrade against release 0.1.0.
 compat:
     ops/compat

@@ -11,12 +11,14 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     let forward = method("forward", "Forward", "super::ForwardRequest", "super::ForwardResponse");
     let status = method("status", "Status", "cairn_api::v1::StatusRequest", "cairn_api::v1::StatusResponse");
+    let timings = method("timings", "Timings", "cairn_api::v1::StatusRequest", "crate::telemetry::timings::Timings");
     let purge = method("purge", "Purge", "cairn_api::v1::PurgeRequest", "cairn_api::v1::PurgeResponse");
     let service = Service::builder()
         .package("cairn.peer.v1")
         .name("Forwarding")
         .method(forward.client_streaming().server_streaming().build())
         .method(purge.build())
+        .method(timings.build())
         .method(status.build());
     Builder::new().build_transport(false).compile(&[service.build(), backup()]);
 }

@@ -1,4 +1,4 @@
-//! Access control for the client port and `/metrics`, from the file that `auth.file` names.
+//! Access control for the client port, `/metrics` and the console, from the file that `auth.file` names.
 //!
 //! The `layer` authenticates each call from its headers and applies its method's rule, before any of its body is read, and
 //! `recheck` repeats that once the request has arrived. A handler then checks the persistence id with its [`Caller`]. The node

@@ -13,6 +13,7 @@ mod admission;
 mod backup;
 mod clock;
 mod components;
+mod console;
 mod data_dir;
 mod dispatch;
 mod embedded;
@@ -49,9 +50,9 @@ pub use error::{DigestError, Failed, StartError};
 pub use network::{Addresses, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
 pub use node::{Node, ShardDigest};
 pub use settings::{
-    AddressSettings, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, DiskSettings, FounderSettings,
-    LimitSettings, ListenSettings, LogFormat, MemorySettings, NodeSettings, Problem, RaftSettings, Secret, Settings,
-    StorageSettings, TelemetrySettings, TlsMode, TlsSettings,
+    AddressSettings, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, ConsoleSettings, DiskSettings,
+    FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings, NodeSettings, Problem, RaftSettings, Secret,
+    Settings, StorageSettings, TelemetrySettings, TlsMode, TlsSettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
 

@@ -333,6 +333,7 @@ async fn start(
         };
         tracing::warn!(address, "anyone who can reach the client port {risk}");
     }
+    let core_slot = CoreSlot::default();
     if let Some(http) = ports.http {
         let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
         resources.track(crate::telemetry::http::serve(
@@ -340,13 +341,13 @@ async fn start(
             gate.clone(),
             metrics.clone(),
             readiness.clone(),
+            Arc::clone(&core_slot),
             headers_deadline,
             stop.clone().cancelled_owned(),
         ));
     }
     let connector = Arc::new(NetworkConnector(peer_network));
     let peers = Peers::new(identity, connector.clone());
-    let core_slot = CoreSlot::default();
     let recovery = Recovery::default();
     let (state, disk) = watch::channel(DiskState::default());
     let local_disk = LocalDisk {

@@ -20,6 +20,7 @@ use crate::shards::Core;
 
 mod addresses;
 mod backup;
+pub(crate) mod browse;
 mod cluster;
 mod erasure;
 pub(crate) mod follow;
@@ -37,7 +38,7 @@ mod streams;
 mod subscribe;
 
 pub(crate) use backup::{BASES_MAX, BackupService};
-pub(crate) use cluster::{ClusterService, status as cluster_status};
+pub(crate) use cluster::{ClusterService, member, status as cluster_status};
 pub(crate) use erasure::{ErasureService, purge_here};
 pub(crate) use journal::JournalService;
 pub(crate) use snapshots::SnapshotsService;

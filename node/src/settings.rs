@@ -15,12 +15,14 @@ use uuid::Uuid;
 
 mod addresses;
 mod auth;
+mod console;
 mod secret;
 mod tls;
 mod validate;
 
 pub use addresses::AddressSettings;
 pub use auth::AuthSettings;
+pub use console::ConsoleSettings;
 pub(crate) use secret::SECRET_CHARACTERS_MIN;
 pub use secret::Secret;
 pub use tls::{TlsMode, TlsSettings};
@@ -47,6 +49,8 @@ pub struct Settings {
     pub tls: TlsSettings,
     /// Access control for clients.
     pub auth: AuthSettings,
+    /// The web console.
+    pub console: ConsoleSettings,
     /// Resource limits for clients.
     pub limits: LimitSettings,
     /// The memory budget for clients.
@@ -304,6 +308,7 @@ impl Default for Settings {
             data_dir: None,
             tls: TlsSettings::default(),
             auth: AuthSettings::default(),
+            console: ConsoleSettings::default(),
             limits: LimitSettings::default(),
             memory: MemorySettings::default(),
             raft: RaftSettings::default(),

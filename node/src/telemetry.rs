@@ -5,3 +5,4 @@ pub(crate) mod grpc_health;
 pub(crate) mod http;
 pub(crate) mod metrics;
 pub(crate) mod process;
+pub(crate) mod timings;

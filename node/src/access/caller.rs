@@ -57,6 +57,11 @@ impl Caller {
         Self(Some(Arc::new(Call { gate, credentials, uri, need, held: OnceLock::new() })))
     }
 
+    /// The caller on a node without access control.
+    pub(crate) fn unrestricted() -> Self {
+        Self(None)
+    }
+
     pub(crate) fn of<T>(core: &Core, request: &tonic::Request<T>) -> Self {
         if core.gate.is_none() {
             return Self(None);
@@ -129,6 +134,16 @@ impl Grants<'_> {
     #[inline]
     pub(crate) fn check(&self, access: Access, id: &PersistenceId) -> Result<(), Failure> {
         self.0.as_ref().map_or(Ok(()), |(call, principal)| call.check(principal, access, id.as_str()))
+    }
+
+    /// The principal's name, unless the caller is anonymous.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.0.as_ref().filter(|(_, principal)| !principal.is_anonymous()).map(|(_, principal)| principal.name.as_str())
+    }
+
+    /// Whether a response may show metrics.
+    pub(crate) fn may_monitor(&self) -> bool {
+        self.0.as_ref().is_none_or(|(_, principal)| principal.has_role(Role::Monitor))
     }
 
     /// Whether a response may show this id. Unlike a failed check, `false` is not a denial.

@@ -9,6 +9,7 @@ use cairn_raft::LogThrottle;
 use http::HeaderMap;
 use tokio::sync::watch;
 
+use super::caller::Caller;
 use super::policy::{Policy, Principal, Role, token_hash};
 use super::rules::Need;
 use crate::error::StartError;
@@ -85,25 +86,56 @@ impl Gate {
         Need::Role(Role::Monitor).check(&principal).map_err(|lack| self.denied(&principal, PATH, lack, None))
     }
 
+    /// Whether a token may be sent on this connection.
+    pub(crate) fn accepts_tokens(&self, security: &ConnectionSecurity) -> bool {
+        security.is_tls() || self.allows_plaintext_tokens
+    }
+
+    /// Authenticates a request to the console. `session` is the hash of the token that the browser signed in with. It counts
+    /// where that token would.
+    pub(crate) fn visitor(
+        self: &Arc<Self>,
+        request: &http::request::Parts,
+        security: &ConnectionSecurity,
+        session: Option<String>,
+    ) -> Result<Caller, Failure> {
+        let mut credentials = self.credentials(&request.headers, security, request.uri.path())?;
+        credentials.token_hash = credentials.token_hash.or(session.filter(|_| self.accepts_tokens(security)));
+        self.authenticate(&credentials, request.uri.path())?;
+        Ok(Caller::new(Arc::clone(self), credentials, request.uri.clone(), Need::Principal))
+    }
+
+    /// Checks a token that was entered in the console, and returns its hash.
+    pub(crate) fn sign_in(&self, token: &str, security: &ConnectionSecurity) -> Result<String, Failure> {
+        const PATH: &str = "/sign-in";
+        let credentials = self.token_credentials(token, security, PATH)?;
+        let principal = self.authenticate(&credentials, PATH)?;
+        tracing::info!(principal = principal.name, "signed in to the console");
+        Ok(credentials.token_hash.expect("they were made from a token"))
+    }
+
     pub(super) fn credentials(
         &self,
         headers: &HeaderMap,
         security: &ConnectionSecurity,
         method: &str,
     ) -> Result<Credentials, Failure> {
-        let security = security.clone();
         let Some(header) = headers.get(http::header::AUTHORIZATION) else {
-            return Ok(Credentials { token_hash: None, security });
+            return Ok(Credentials { token_hash: None, security: security.clone() });
         };
         let parts = header.to_str().ok().and_then(|text| text.split_once(' '));
         let Some((_, token)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
             return Err(self.unauthenticated(method, "the `authorization` header must be `Bearer TOKEN`"));
         };
-        if !security.is_tls() && !self.allows_plaintext_tokens {
+        self.token_credentials(token, security, method)
+    }
+
+    fn token_credentials(&self, token: &str, security: &ConnectionSecurity, method: &str) -> Result<Credentials, Failure> {
+        if !self.accepts_tokens(security) {
             let message = "the token was sent without TLS: connect with TLS, or set auth.allow_plaintext_tokens on the node";
             return Err(self.unauthenticated(method, message));
         }
-        Ok(Credentials { token_hash: Some(token_hash(token.trim())), security })
+        Ok(Credentials { token_hash: Some(token_hash(token.trim())), security: security.clone() })
     }
 
     /// A token takes precedence over a certificate. An unknown token is refused even if `anonymous` has grants, so that a mistake

@@ -11,6 +11,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::wire::{ForwardingClient, MESSAGE_BYTES_MAX};
+use crate::telemetry::timings::Timings;
 
 /// Timeout for connecting and receiving the response headers.
 const OPEN_MAX: Duration = Duration::from_secs(2);
@@ -37,6 +38,11 @@ impl Channels {
             };
             Failure::new(Reason::Unavailable, format!("cannot get the status of node {} from its peer port: {why}", node.node_id))
         })
+    }
+
+    /// Another member's latency histograms, if it responds and has them.
+    pub(crate) async fn timings_of(&self, node: &NodeInfo) -> Option<Timings> {
+        self.call(node, StatusRequest {}, |mut client, request| async move { client.timings(request).await }).await.ok()
     }
 
     /// Starts or polls a purge on another member.

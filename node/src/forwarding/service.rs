@@ -23,6 +23,7 @@ use crate::proposer::Responses;
 use crate::rpc_error;
 use crate::service::{cluster_status, purge_here};
 use crate::shards::{Core, Shard};
+use crate::telemetry::timings::Timings;
 
 /// A shorter message is decoded in well under a millisecond.
 const LARGE_BYTES: usize = 32 * 1024;
@@ -84,6 +85,11 @@ impl Forwarding for ForwardingService {
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeResponse>, Status> {
         self.peers.caller(request.metadata())?;
         Ok(Response::new(purge_here(&*self.core()?, request.get_ref().purge_id)?))
+    }
+
+    async fn timings(&self, request: Request<StatusRequest>) -> Result<Response<Timings>, Status> {
+        self.peers.caller(request.metadata())?;
+        Ok(Response::new(Timings::of(&*self.core()?)))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {

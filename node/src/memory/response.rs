@@ -33,13 +33,21 @@ impl<T> ResponseStream<T> {
         Self { start: Box::new(start), message: PhantomData }
     }
 
-    /// Starts the stream and decodes it again.
+    /// Starts the stream and decodes it again, for a reader inside the node.
+    pub(crate) fn read_with(self, account: Account) -> impl futures::Stream<Item = Result<T, Status>> + Unpin
+    where
+        T: ServiceMessage,
+    {
+        let decode = |frame: Bytes| T::take(frame.slice(PREFIX_BYTES..)).map_err(|error| Status::internal(error.to_string()));
+        (self.start)(account).map(move |frame| decode(frame?))
+    }
+
     #[cfg(test)]
     pub(crate) fn messages(self) -> impl futures::Stream<Item = Result<T, Status>> + Unpin
     where
         T: ServiceMessage,
     {
-        (self.start)(Account::for_test()).map(|frame| Ok(T::take(frame?.slice(PREFIX_BYTES..)).expect("is valid")))
+        self.read_with(Account::for_test())
     }
 }
 
@@ -66,7 +74,7 @@ impl Account {
     }
 
     /// Charges bytes for as long as they exist.
-    pub(super) fn charged(&self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+    pub(crate) fn charged(&self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         Bytes::from_owner(Charged { _charge: self.charge(bytes.as_ref().len()), bytes })
     }
 }

@@ -75,7 +75,7 @@ async fn status_of(core: &Core, node_id: &AsciiMetadataValue) -> Result<v1::Stat
 }
 
 /// A member of any shard.
-pub(super) fn member(core: &Core, node_id: NodeId) -> Result<cairn_raft::NodeInfo, Failure> {
+pub(crate) fn member(core: &Core, node_id: NodeId) -> Result<cairn_raft::NodeInfo, Failure> {
     let member = core.statuses().iter().find_map(|status| status.members.get(node_id).cloned());
     member.ok_or_else(|| Failure::new(Reason::NotFound, format!("node {node_id} is not a member of the cluster")))
 }

@@ -117,7 +117,7 @@ impl Journal for JournalService {
 }
 
 /// Lists one page across all shards in bytewise order.
-async fn list(
+pub(super) async fn list(
     core: &Core,
     account: &Account,
     list: List,

@@ -69,7 +69,11 @@ impl Snapshots for SnapshotsService {
     }
 }
 
-async fn load(core: &Core, load: LoadSnapshot, deadline: Instant) -> Result<ResponseStream<v1::LoadResponse>, Failure> {
+pub(super) async fn load(
+    core: &Core,
+    load: LoadSnapshot,
+    deadline: Instant,
+) -> Result<ResponseStream<v1::LoadResponse>, Failure> {
     let shard = core.shard_of(&load.persistence_id).clone();
     let permit = core.fresh_replay_permit(&load.persistence_id, load.freshness, deadline).await?;
     let snapshot = shard.store().latest_snapshot(&load.persistence_id, load.criteria).await;

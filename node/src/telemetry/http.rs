@@ -1,4 +1,4 @@
-//! The HTTP port: `/livez`, `/readyz` and `/serving` with their reasons, and `/metrics`.
+//! The HTTP port: `/livez`, `/readyz` and `/serving` with their reasons, `/metrics`, and the [console](crate::console).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +18,8 @@ use tokio::sync::watch;
 use tower::Layer;
 
 use crate::access::Gate;
+use crate::console::{self, Abort};
+use crate::forwarding::CoreSlot;
 use crate::network::{Acceptor, ConnectionSecurity};
 use crate::telemetry::grpc_health::prevents_serving;
 use crate::telemetry::metrics::Metrics;
@@ -36,17 +38,20 @@ pub(crate) async fn serve(
     gate: Option<Arc<Gate>>,
     metrics: Metrics,
     readiness: watch::Receiver<Vec<NotReady>>,
+    core: CoreSlot,
     headers_deadline: Duration,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
     // Requests are short, so no connection needs protection from eviction.
     acceptor.await_authentication(gate.is_some());
+    let console = console::routes(core, readiness.clone(), &acceptor.address());
     let routes = Router::new()
         .route("/livez", get(live))
         .route("/readyz", get(ready))
         .route("/serving", get(serving))
         .route("/metrics", get(metrics_text))
-        .with_state(HttpState { gate, metrics, readiness });
+        .with_state(HttpState { gate, metrics, readiness })
+        .merge(console);
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(headers_deadline);
     let connections = GracefulShutdown::new();
@@ -57,7 +62,8 @@ pub(crate) async fn serve(
             () = &mut stop => break,
             connection = acceptor.accept() => connection,
         };
-        let routes = TowerToHyperService::new(Extension(connection.security()).layer(routes.clone()));
+        let extensions = (Extension(connection.security()), Extension(Abort(connection.abort_token())));
+        let routes = TowerToHyperService::new(extensions.layer(routes.clone()));
         let serving = connections.watch(http.serve_connection(TokioIo::new(connection), routes));
         tokio::spawn(async move {
             if let Err(error) = serving.await {

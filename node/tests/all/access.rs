@@ -1,6 +1,7 @@
 //! Access control. Tokens travel in plain text here, and each is its principal's name.
 
 mod clients;
+mod console;
 mod leaks;
 mod revocation;
 mod table;

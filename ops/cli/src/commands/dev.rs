@@ -105,6 +105,9 @@ fn print_banner(cluster: &LocalCluster, shards: u32, persistent: bool, dir: &std
             node.log().display()
         ))?;
     }
+    if let Some(node) = cluster.nodes().first() {
+        line(format_args!("console: http://{}/", node.http_address))?;
+    }
     let kept = if persistent { "data is kept in" } else { "data (deleted on exit) is in" };
     line(format_args!("{kept} {}", dir.display()))?;
     line(format_args!("try this in another terminal:"))?;

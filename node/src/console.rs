@@ -1,0 +1,260 @@
+//! The web console: read-only pages on the HTTP port, rendered from the templates in `templates/`.
+//!
+//! A page is live because its script fetches it again. So there is no second API, and every refresh is authorized anew.
+//!
+//! Invariants
+//! - Every page passes [`admit`](Console::admit), and reads journals only through a [`Browser`].
+//! - Stored data reaches the browser only as escaped text. The content security policy allows only the embedded assets.
+
+mod assets;
+mod cluster;
+mod format;
+mod journals;
+mod origin;
+mod sign_in;
+mod views;
+
+use std::sync::{Arc, Weak};
+
+use askama::Template;
+use axum::extract::{DefaultBodyLimit, Query, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Router, middleware};
+use cairn_api::readiness::NotReady;
+use cairn_api::v1::{Failure, Reason};
+use serde::de::DeserializeOwned;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::access::Caller;
+use crate::forwarding::CoreSlot;
+use crate::network::ConnectionSecurity;
+use crate::rpc_error;
+use crate::service::browse::Browser;
+use crate::settings::is_loopback;
+use crate::shards::Core;
+use sign_in::Sessions;
+
+/// Pages are rendered on the threads that run Raft, so only this many are in progress at once. Others wait.
+const PAGES_MAX: usize = 8;
+/// Fits a token and the address of any page.
+const FORM_BYTES_MAX: usize = 32 * 1024;
+
+const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; \
+         base-uri 'none'; frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (header::X_FRAME_OPTIONS, "DENY"),
+    (header::REFERRER_POLICY, "same-origin"),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Page {
+    Cluster,
+    Journals,
+    Journal,
+    Event,
+    Snapshots,
+    Snapshot,
+    Tags,
+}
+
+/// All at the top level, so that links are relative and work under any prefix of a proxy.
+const PAGES: [(&str, Page); 7] = [
+    ("/", Page::Cluster),
+    ("/journals", Page::Journals),
+    ("/journal", Page::Journal),
+    ("/event", Page::Event),
+    ("/snapshots", Page::Snapshots),
+    ("/snapshot", Page::Snapshot),
+    ("/tags", Page::Tags),
+];
+
+/// Closes the connection of a request.
+#[derive(Clone)]
+pub(crate) struct Abort(pub CancellationToken);
+
+struct Console {
+    core: CoreSlot,
+    readiness: watch::Receiver<Vec<NotReady>>,
+    listens_on_loopback: bool,
+    sessions: Sessions,
+    pages: Semaphore,
+}
+
+/// The console's routes, for a port that is bound to `address`. They need the extensions [`ConnectionSecurity`] and [`Abort`].
+pub(crate) fn routes(core: CoreSlot, readiness: watch::Receiver<Vec<NotReady>>, address: &str) -> Router {
+    let (listens_on_loopback, pages) = (is_loopback(address), Semaphore::new(PAGES_MAX));
+    let console = Console { core, readiness, listens_on_loopback, sessions: Sessions::default(), pages };
+    let mut routes = Router::new()
+        .route("/assets/{name}", get(assets::serve))
+        .route("/sign-in", get(sign_in::form).post(sign_in::submit))
+        .route("/sign-out", post(sign_in::sign_out));
+    for (path, page) in PAGES {
+        routes =
+            routes.route(path, get(move |State(console): State<Arc<Console>>, request: Request| serve(console, page, request)));
+    }
+    routes
+        .route_layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
+        .route_layer(middleware::map_response(with_security_headers))
+        .with_state(Arc::new(console))
+}
+
+async fn with_security_headers(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.extend(SECURITY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+/// What surrounds every page.
+#[derive(Clone, Default)]
+struct Frame {
+    /// The selected entry of the navigation.
+    section: &'static str,
+    /// The node that serves the page. `None` until the visitor is admitted.
+    node_id: Option<u64>,
+    principal: Option<String>,
+    can_sign_in: bool,
+    can_sign_out: bool,
+    /// Whether this node's replicas may lack acknowledged writes.
+    may_be_stale: bool,
+}
+
+/// An admitted request for a page.
+struct Visit<'a> {
+    browser: Browser,
+    frame: Frame,
+    request: &'a Parts,
+}
+
+impl Visit<'_> {
+    fn query<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let invalid = |cause: String| Failure::new(Reason::Invalid, format!("the address is malformed ({cause})"));
+        Query::try_from_uri(&self.request.uri).map(|Query(query)| query).map_err(|rejection| invalid(rejection.body_text()))
+    }
+}
+
+async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response {
+    let (request, _) = request.into_parts();
+    let Some(core) = console.core() else { return console.starting() };
+    let visit = match console.admit(&core, page, &request) {
+        Ok(visit) => visit,
+        Err(refusal) => return *refusal,
+    };
+    let rendering = async {
+        let _permit = console.pages.acquire().await.expect("semaphore is never closed");
+        match page {
+            Page::Cluster => cluster::page(&visit).await,
+            Page::Journals => journals::list(&visit).await,
+            Page::Journal => journals::events(&visit).await,
+            Page::Event => journals::event(&visit).await,
+            Page::Snapshots => journals::snapshots(&visit).await,
+            Page::Snapshot => journals::snapshot(&visit).await,
+            Page::Tags => journals::tagged(&visit).await,
+        }
+    };
+    let late = || Failure::new(Reason::Unavailable, "the node could not read this page in time; try again, or try another node");
+    let rendered = tokio::select! {
+        biased;
+        () = core.stopping.cancelled() => Err(rpc_error::stopping()),
+        rendered = tokio::time::timeout_at(visit.browser.deadline, rendering) => rendered.unwrap_or_else(|_| Err(late())),
+    };
+    match rendered {
+        Ok(html) => Html(visit.browser.account.charged(html)).into_response(),
+        Err(failure) => failed(&visit.frame, &failure),
+    }
+}
+
+impl Console {
+    fn core(&self) -> Option<Arc<Core>> {
+        self.core.get().and_then(Weak::upgrade)
+    }
+
+    /// The page of a node whose shards are not open. It says no more than `/readyz`.
+    fn starting(&self) -> Response {
+        let reasons: Vec<_> = self.readiness.borrow().iter().map(ToString::to_string).collect();
+        let text = format!("it reports: {}. This page reloads by itself", reasons.join(", "));
+        let page = problem(&Frame::default(), StatusCode::SERVICE_UNAVAILABLE, "The node is starting", &text);
+        ([(header::REFRESH, "2")], page).into_response()
+    }
+
+    /// Authenticates a request, and decides whether a caller without credentials may see the page.
+    fn admit<'a>(&self, core: &Arc<Core>, page: Page, request: &'a Parts) -> Result<Visit<'a>, Box<Response>> {
+        let session = self.sessions.token_hash(core, &request.headers);
+        let can_sign_out = session.is_some();
+        let ask_for_token = |failure: Failure| {
+            let was_presented = can_sign_out || request.headers.contains_key(header::AUTHORIZATION);
+            Box::new(sign_in::ask(core, request, &request.uri.to_string(), was_presented.then_some(&failure)))
+        };
+        let caller = match &core.gate {
+            Some(gate) => gate.visitor(request, security(request), session).map_err(ask_for_token)?,
+            None => Caller::unrestricted(),
+        };
+        let principal = caller.grants().map_err(ask_for_token)?.name().map(str::to_owned);
+        let frame = Frame {
+            section: match page {
+                Page::Cluster => "cluster",
+                Page::Tags => "tags",
+                _ => "journals",
+            },
+            node_id: Some(core.identity.node_id.0),
+            can_sign_in: core.gate.is_some() && principal.is_none(),
+            can_sign_out,
+            principal,
+            may_be_stale: page != Page::Cluster && core.readiness.borrow().iter().any(|reason| *reason != NotReady::ReadOnly),
+        };
+        if page != Page::Cluster
+            && frame.principal.is_none()
+            && let Err(remedy) = origin::check_anonymous(&core.settings, self.listens_on_loopback, request)
+        {
+            return Err(Box::new(match core.gate {
+                Some(_) => sign_in::ask(core, request, &request.uri.to_string(), None),
+                None => problem(&Frame { may_be_stale: false, ..frame }, StatusCode::FORBIDDEN, "Journals are hidden", remedy),
+            }));
+        }
+        let Abort(abort) = request.extensions.get::<Abort>().expect("every connection has one");
+        let (account, deadline) = (core.memory.account(abort.clone()), Instant::now() + core.settings.request_deadline());
+        Ok(Visit { browser: Browser { core: Arc::clone(core), caller, account, deadline }, frame, request })
+    }
+}
+
+fn security(request: &Parts) -> &ConnectionSecurity {
+    request.extensions.get().expect("every connection has one")
+}
+
+fn render(template: &impl Template) -> String {
+    template.render().expect("templates only format strings and numbers")
+}
+
+#[derive(Template)]
+#[template(path = "problem.html")]
+struct ProblemPage<'a> {
+    frame: &'a Frame,
+    title: &'a str,
+    text: String,
+}
+
+fn problem(frame: &Frame, status: StatusCode, title: &str, text: &str) -> Response {
+    (status, Html(render(&ProblemPage { frame, title, text: format::sentence(text) }))).into_response()
+}
+
+fn failed(frame: &Frame, failure: &Failure) -> Response {
+    let (status, title) = match failure.reason() {
+        Reason::Invalid | Reason::TooLarge => (StatusCode::BAD_REQUEST, "Invalid request"),
+        Reason::Unauthenticated => (StatusCode::UNAUTHORIZED, "Not signed in"),
+        Reason::Denied => (StatusCode::FORBIDDEN, "Access denied"),
+        Reason::NotFound | Reason::Gone => (StatusCode::NOT_FOUND, "Not found"),
+        Reason::Damaged => (StatusCode::INTERNAL_SERVER_ERROR, "Stored data is corrupt"),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, "Not available"),
+    };
+    problem(frame, status, title, &failure.message)
+}

@@ -1,0 +1,79 @@
+//! Numbers, sizes and times, as people read them.
+
+use std::fmt::Display;
+
+/// With thousands separators.
+pub(super) fn count(number: impl Display) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (index, digit) in digits.chars().enumerate() {
+        text.extend((index > 0 && (digits.len() - index).is_multiple_of(3)).then_some(','));
+        text.push(digit);
+    }
+    text
+}
+
+pub(super) fn size(bytes: u64) -> String {
+    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    match bytes.checked_ilog(1024) {
+        None | Some(0) => format!("{bytes} B"),
+        Some(power) => format!("{:.1} {}", bytes as f64 / 1024_u64.pow(power) as f64, UNITS[power as usize - 1]),
+    }
+}
+
+/// In its two largest units.
+pub(super) fn duration(seconds: u64) -> String {
+    match (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60) {
+        (0, 0, 0, seconds) => format!("{seconds} s"),
+        (0, 0, minutes, seconds) => format!("{minutes} min {seconds} s"),
+        (0, hours, minutes, _) => format!("{hours} h {minutes} min"),
+        (days, hours, ..) => format!("{} d {hours} h", count(days)),
+    }
+}
+
+/// A signed difference between clocks.
+pub(super) fn offset(micros: i64) -> String {
+    let (sign, micros) = (if micros < 0 { '−' } else { '+' }, micros.unsigned_abs());
+    match micros {
+        ..1_000 => "in sync".to_owned(),
+        1_000..1_000_000 => format!("{sign}{} ms", micros / 1_000),
+        _ => format!("{sign}{}", duration(micros / 1_000_000)),
+    }
+}
+
+/// In UTC, to the millisecond.
+pub(super) fn time(micros: i64) -> String {
+    jiff::Timestamp::from_microsecond(micros)
+        .map_or_else(|_| format!("{micros} µs"), |time| time.strftime("%Y-%m-%d %H:%M:%S%.3f").to_string())
+}
+
+/// Turns an error message into a sentence.
+pub(super) fn sentence(message: &str) -> String {
+    let mut characters = message.trim_end_matches('.').chars();
+    characters.next().map(|first| first.to_uppercase().chain(characters).chain(['.']).collect()).unwrap_or_default()
+}
+
+/// As in "shard 1" or "shards 0, 1 and 3".
+pub(super) fn list(noun: &str, items: &[impl Display]) -> String {
+    let items: Vec<_> = items.iter().map(ToString::to_string).collect();
+    match items.split_last() {
+        Some((last, others)) if !others.is_empty() => format!("{noun}s {} and {last}", others.join(", ")),
+        _ => format!("{noun} {}", items.concat()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_readable_up_to_their_limits() {
+        assert_eq!([count(0), count(999), count(1_000), count(12_345_678)], ["0", "999", "1,000", "12,345,678"]);
+        assert_eq!([size(0), size(1023), size(1536), size(u64::MAX)], ["0 B", "1023 B", "1.5 KiB", "16.0 EiB"]);
+        assert_eq!([duration(59), duration(61), duration(90_000)], ["59 s", "1 min 1 s", "1 d 1 h"]);
+        assert_eq!([offset(-999), offset(2_500), offset(-3_000_000)], ["in sync", "+2 ms", "−3 s"]);
+        assert_eq!(time(1_388_326_658_001_900), "2013-12-29 14:17:38.001");
+        assert_eq!(time(i64::MAX), "9223372036854775807 µs");
+        assert_eq!([list("shard", &[1]), list("shard", &[0, 1, 3])], ["shard 1", "shards 0, 1 and 3"]);
+    }
+}

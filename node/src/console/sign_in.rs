@@ -1,0 +1,164 @@
+//! Signing in with a token.
+//!
+//! The cookie holds a session id and not the token, because a browser sends cookies to every port of a host, and the token may
+//! allow writes. A session stands for its token's hash, which is looked up in the current policy on every request.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use askama::Template;
+use axum::Form;
+use axum::extract::{FromRequest, Request, State};
+use axum::http::request::Parts;
+use axum::http::uri::PathAndQuery;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use cairn_api::v1::Failure;
+use rand::Rng;
+use ring::hmac;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::{Console, Frame, PAGES, format, origin, problem, render, security};
+use crate::access::token_hash;
+use crate::shards::Core;
+
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// Beyond this, signing in ends the oldest session.
+const SESSIONS_MAX: usize = 1024;
+
+/// The sessions of one node, oldest first.
+#[derive(Default)]
+pub(super) struct Sessions(Mutex<VecDeque<Session>>);
+
+struct Session {
+    /// Hashed, so that the time of a lookup reveals nothing about the id.
+    id_hash: String,
+    token_hash: String,
+    ends: Instant,
+}
+
+impl Sessions {
+    /// The hash of the token that the request's session was opened with.
+    pub(super) fn token_hash(&self, core: &Core, headers: &HeaderMap) -> Option<String> {
+        let (id_hash, now) = (token_hash(session_id(core, headers)?), Instant::now());
+        let sessions = self.lock();
+        sessions.iter().find(|session| session.id_hash == id_hash && now < session.ends).map(|session| session.token_hash.clone())
+    }
+
+    /// Returns the id of a new session. It is keyed with the token, because the node's random seed need not be secret.
+    fn open(&self, core: &Core, token: &str, hash: String) -> String {
+        let nonce: [u8; 32] = core.random.lock().unwrap_or_else(PoisonError::into_inner).random();
+        let id = BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes()), &nonce));
+        let mut sessions = self.lock();
+        if sessions.len() == SESSIONS_MAX {
+            sessions.pop_front();
+        }
+        sessions.push_back(Session { id_hash: token_hash(&id), token_hash: hash, ends: Instant::now() + SESSION_LIFETIME });
+        id
+    }
+
+    fn close(&self, core: &Core, headers: &HeaderMap) {
+        if let Some(id_hash) = session_id(core, headers).map(token_hash) {
+            self.lock().retain(|session| session.id_hash != id_hash);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Session>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Differs between nodes, which may share a host name.
+fn cookie_name(core: &Core) -> String {
+    format!("cairn-{:08x}", crc32fast::hash(core.identity.birth_id.as_bytes()))
+}
+
+fn session_id<'a>(core: &Core, headers: &'a HeaderMap) -> Option<&'a str> {
+    let name = cookie_name(core);
+    // Cookies of other applications on this host may hold any bytes.
+    let cookies = headers.get_all(header::COOKIE).into_iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
+    cookies
+        .filter_map(|cookie| std::str::from_utf8(cookie).ok())
+        .find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
+}
+
+/// Redirects to a page, and sets the session cookie. An empty id deletes it.
+fn redirect(core: &Core, request: &Parts, id: &str, next: &str) -> Response {
+    let secure = if security(request).is_tls() { "; Secure" } else { "" };
+    let expiry = if id.is_empty() { "; Max-Age=0" } else { "" };
+    let cookie = format!("{}={id}; HttpOnly; SameSite=Strict{secure}{expiry}", cookie_name(core));
+    let is_page = |next: &PathAndQuery| next.as_str().is_ascii() && PAGES.iter().any(|(path, _)| *path == next.path());
+    let next = next.parse().ok().filter(is_page).map_or_else(|| "./".to_owned(), |next| format!(".{next}"));
+    ([(header::SET_COOKIE, cookie)], Redirect::to(&next)).into_response()
+}
+
+#[derive(Template)]
+#[template(path = "sign_in.html")]
+struct SignInPage<'a> {
+    frame: Frame,
+    /// Otherwise there is no form, so that the token is not sent.
+    accepts_tokens: bool,
+    next: &'a str,
+    error: Option<String>,
+}
+
+/// Asks for a token, to continue at the page `next`.
+pub(super) fn ask(core: &Core, request: &Parts, next: &str, refusal: Option<&Failure>) -> Response {
+    let accepts_tokens = core.gate.as_ref().is_some_and(|gate| gate.accepts_tokens(security(request)));
+    let error = refusal.map(|failure| format::sentence(&failure.message));
+    let page = SignInPage { frame: Frame::default(), accepts_tokens, next, error };
+    (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], Html(render(&page))).into_response()
+}
+
+pub(super) async fn form(State(console): State<Arc<Console>>, request: Parts) -> Response {
+    match console.core() {
+        Some(core) if core.gate.is_some() => ask(&core, &request, "/", None),
+        _ => Redirect::to("./").into_response(),
+    }
+}
+
+#[derive(Deserialize)]
+struct SignIn {
+    token: String,
+    #[serde(default)]
+    next: String,
+}
+
+pub(super) async fn submit(State(console): State<Arc<Console>>, parts: Parts, request: Request) -> Response {
+    let Some(core) = console.core() else { return console.starting() };
+    let Some(gate) = &core.gate else { return Redirect::to("./").into_response() };
+    if origin::is_cross_origin(&parts.headers) {
+        return from_another_site();
+    }
+    let deadline = Duration::from_millis(core.settings.limits.handshake_deadline_ms);
+    let receiving = tokio::time::timeout(deadline, Form::<SignIn>::from_request(request, &()));
+    let form = match core.stopping.run_until_cancelled(receiving).await {
+        Some(Ok(Ok(Form(form)))) => form,
+        Some(Ok(Err(rejection))) => return rejection.into_response(),
+        Some(Err(_)) | None => return StatusCode::REQUEST_TIMEOUT.into_response(),
+    };
+    match gate.sign_in(&form.token, security(&parts)) {
+        Ok(hash) => {
+            console.sessions.close(&core, &parts.headers);
+            redirect(&core, &parts, &console.sessions.open(&core, &form.token, hash), &form.next)
+        }
+        Err(failure) => ask(&core, &parts, &form.next, Some(&failure)),
+    }
+}
+
+pub(super) async fn sign_out(State(console): State<Arc<Console>>, request: Parts) -> Response {
+    let Some(core) = console.core() else { return console.starting() };
+    if origin::is_cross_origin(&request.headers) {
+        return from_another_site();
+    }
+    console.sessions.close(&core, &request.headers);
+    redirect(&core, &request, "", "/")
+}
+
+fn from_another_site() -> Response {
+    problem(&Frame::default(), StatusCode::FORBIDDEN, "Access denied", "the form was sent from another site")
+}

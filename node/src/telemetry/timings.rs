@@ -1,0 +1,40 @@
+//! A node's latency histograms, which the console collects from all members.
+
+use cairn_api::wire::bounded_codec::ServiceMessage;
+use prometheus::Histogram;
+use prometheus::core::Metric;
+use serde::Serialize;
+
+use crate::shards::Core;
+
+/// Counts since the node started. Each list has the cumulative count for every bound, and then the total.
+#[derive(Clone, PartialEq, Serialize, prost::Message)]
+pub(crate) struct Timings {
+    /// The upper bounds of the buckets, in seconds.
+    #[prost(double, repeated, tag = "1")]
+    pub bounds: Vec<f64>,
+    /// Commands, over all shards.
+    #[prost(uint64, repeated, tag = "2")]
+    pub appends: Vec<u64>,
+    /// WAL syncs.
+    #[prost(uint64, repeated, tag = "3")]
+    pub syncs: Vec<u64>,
+}
+
+impl ServiceMessage for Timings {}
+
+impl Timings {
+    pub(crate) fn of(core: &Core) -> Self {
+        let syncs = &core.metrics.sync_duration;
+        let bounds = syncs.metric().get_histogram().get_bucket().iter().map(|bucket| bucket.upper_bound()).collect();
+        let of_shards = core.shards.iter().map(|shard| counts(&core.metrics.shard(shard.id).append_duration));
+        let appends = of_shards.reduce(|sum, counts| sum.iter().zip(counts).map(|(sum, count)| sum + count).collect());
+        Self { bounds, appends: appends.unwrap_or_default(), syncs: counts(syncs) }
+    }
+}
+
+fn counts(histogram: &Histogram) -> Vec<u64> {
+    let metric = histogram.metric();
+    let histogram = metric.get_histogram();
+    histogram.get_bucket().iter().map(|bucket| bucket.cumulative_count()).chain([histogram.get_sample_count()]).collect()
+}

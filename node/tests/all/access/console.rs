@@ -1,0 +1,122 @@
+//! The console with access control: tokens, sessions, grants and revocation.
+
+use cairn_node::Settings;
+
+use super::{ROOT, Secured, policy};
+use crate::console::Page;
+
+const HOST: &str = "Host: node";
+const DATA_PAGES: [&str; 6] = [
+    "/journal?id=b-1",
+    "/event?id=b-1&number=1",
+    "/snapshots?id=b-1",
+    "/snapshot?id=b-1&number=1",
+    "/journals?prefix=b",
+    "/tags?tag=tag",
+];
+
+impl Secured {
+    async fn page(&self, path: &str, header: &str) -> Page {
+        Page::request(&self.cluster, 1, &format!("GET {path}"), &[HOST, header], "").await
+    }
+
+    async fn post(&self, path: &str, header: &str, form: &str) -> Page {
+        Page::request(&self.cluster, 1, &format!("POST {path}"), &[HOST, header], form).await
+    }
+
+    /// Returns the header that continues the session.
+    async fn sign_in(&self, token: &str) -> String {
+        let page = self.post("/sign-in", "Origin: http://node", &format!("token={token}")).await;
+        let (cookie, attributes) = page.header("set-cookie").expect("a session").split_once("; ").unwrap();
+        assert_eq!((page.status, attributes), (303, "HttpOnly; SameSite=Strict"));
+        assert!(!page.head.contains(token), "{}", page.head);
+        format!("Cookie: other=ë; {cookie}")
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_served_without_a_valid_token() {
+    let open = |settings: &mut Settings| (settings.listen.http, settings.console.show_journals) = ("127.0.0.1:7301".into(), true);
+    let secured = Secured::start_with(1, 1, &policy(&[]), open).await;
+    secured.seed("b-1", 1).await;
+    let forged = format!("{}x", secured.sign_in(ROOT).await);
+    for path in DATA_PAGES.into_iter().chain(["/", "/journals"]) {
+        for header in ["Accept: */*", "Authorization: Bearer wrong", &forged] {
+            let page = secured.page(path, header).await;
+            page.assert(401, "name=\"token\"");
+            assert!(!page.body.contains("data-n") && page.journals().is_empty(), "{path}: {}", page.body);
+        }
+    }
+    assert_eq!(secured.page("/journal?id=b-1&token=root", "Accept: */*").await.status, 401);
+    secured.page("/journal?id=b-1", "Authorization: Bearer root").await.assert(200, "data-number=\"1\"");
+
+    let wrong = secured.post("/sign-in", "Accept: */*", "token=wrong").await;
+    wrong.assert(401, "The token is unknown or was revoked");
+    assert_eq!(wrong.header("set-cookie"), None);
+    for header in ["Origin: http://example.com", "Origin: null", "Sec-Fetch-Site: same-site"] {
+        secured.post("/sign-in", header, "token=root").await.assert(403, "another site");
+    }
+    for (next, location) in [("/journal%3Fid%3Db-1", "./journal?id=b-1"), ("//example.com", "./"), ("https://example.com/", "./")]
+    {
+        let page = secured.post("/sign-in", "Accept: */*", &format!("token=root&next={next}")).await;
+        assert_eq!(page.header("location"), Some(location));
+    }
+}
+
+#[tokio::test]
+async fn session_has_the_current_grants_of_its_token() {
+    let reader = ("reader", "read = ['a-', 'c-']");
+    let secured = Secured::start(1, 2, &policy(&[reader, ("watcher", "roles = ['monitor']")])).await;
+    for (id, events) in [("b-1", 600), ("a-1", 1), ("b-2", 600), ("c-1", 1)] {
+        secured.seed(id, events).await;
+    }
+    let session = secured.sign_in("reader").await;
+    assert_eq!(secured.page("/journals", &session).await.journals(), ["a-1", "c-1"]);
+    secured.page("/journal?id=a-1", &session).await.assert(200, "data-number=\"1\"");
+    assert_eq!(secured.page("/tags?tag=tag", &session).await.between("href=\"event?id=", "&"), ["a-1", "c-1"]);
+    // The refusal does not say whether the journal exists.
+    for path in DATA_PAGES[..5].iter().chain(&["/journal?id=b-3"]) {
+        secured.page(path, &session).await.assert(403, "has no `read` grant");
+    }
+    let cluster = secured.page("/", &session).await;
+    cluster.assert(200, "Latency and sync time are hidden");
+    assert!(!cluster.body.contains("bounds"), "{}", cluster.body);
+
+    let watcher = secured.sign_in("watcher").await;
+    secured.page("/", &watcher).await.assert(200, "bounds");
+    assert_eq!(secured.page("/metrics", &watcher).await.status, 401, "a session is only for the console");
+    for path in DATA_PAGES {
+        secured.page(path, &watcher).await.assert(403, "has no `read` grant");
+    }
+    assert_eq!(secured.post("/sign-out", &watcher, "").await.status, 303);
+    assert_eq!(secured.page("/", &watcher).await.status, 401);
+
+    secured.apply(&policy(&[("reader", "read = ['c-']")])).await;
+    assert_eq!(secured.page("/journal?id=a-1", &session).await.status, 403);
+    secured.apply(&policy(&[])).await;
+    secured.page("/journal?id=c-1", &session).await.assert(401, "was revoked");
+}
+
+#[tokio::test]
+async fn token_is_neither_requested_nor_accepted_in_plain_text() {
+    let secured = Secured::start_with(1, 1, &policy(&[]), |settings| settings.auth.allow_plaintext_tokens = false).await;
+    for page in [
+        secured.page("/", "Accept: */*").await,
+        secured.page("/journals", "Authorization: Bearer root").await,
+        secured.post("/sign-in", "Accept: */*", "token=root").await,
+    ] {
+        page.assert(401, "auth.allow_plaintext_tokens");
+        assert!(!page.body.contains("<form") && page.header("set-cookie").is_none(), "{page:?}");
+    }
+}
+
+#[tokio::test]
+async fn anonymous_grants_show_journals_only_on_loopback() {
+    let policy = format!("{}[anonymous]\nread = ['a-']", policy(&[]));
+    let secured = Secured::start_with(1, 1, &policy, |settings| settings.listen.http = "127.0.0.1:7301".into()).await;
+    secured.seed("a-1", 1).await;
+    secured.seed("b-1", 1).await;
+    secured.page("/", "Accept: */*").await.assert(200, "Sign in");
+    secured.page("/journals", "Accept: */*").await.assert(401, "name=\"token\"");
+    assert_eq!(Page::request(&secured.cluster, 1, "GET /journals", &["Host: localhost"], "").await.journals(), ["a-1"]);
+}

@@ -1,0 +1,217 @@
+"""Uses the console in headless Chromium. Every test also fails on a script error, a CSP violation or a foreign request."""
+
+import base64
+import os
+import re
+import unittest
+from urllib.parse import urlsplit
+
+from playwright.sync_api import Browser, Locator, expect, sync_playwright
+
+from cluster import TIMEOUT, Cluster
+
+# Two of them are equal as JavaScript numbers.
+NODES = [7, 2**63 - 2, 2**63 - 1]
+# The browser resolves it to loopback, as after DNS rebinding.
+FOREIGN_HOST = "rebound.test"
+MARKUP = "\"'><img src=x onerror=alert(1)><script>alert(2)</script>"
+DEPOSIT_CBOR = base64.b64encode(b"\xa1\x69Deposited\xa1\x65cents\x19\x04\xd2").decode()
+
+
+class Console(unittest.TestCase):
+    browser: Browser
+    cluster: Cluster
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        expect.set_options(timeout=TIMEOUT * 1000)
+        arguments = ["--no-proxy-server", f"--host-resolver-rules=MAP {FOREIGN_HOST} 127.0.0.1"]
+        playwright = cls.enterClassContext(sync_playwright())
+        cls.browser = cls.enterClassContext(playwright.chromium.launch(executable_path=os.environ["CHROMIUM"], args=arguments))
+
+    def setUp(self) -> None:
+        # The certificate's authority exists only in the test.
+        self.page = self.enterContext(self.browser.new_context(ignore_https_errors=True)).new_page()
+        self.page.set_default_timeout(TIMEOUT * 1000)
+        self.problems: list[str] = []
+        self.origins: set[str] = set()
+        self.requests: list[str] = []
+        self.page.expose_function("report", lambda problem: self.problems.append(problem))
+        self.page.add_init_script("addEventListener('securitypolicyviolation', (event) => report(event.violatedDirective))")
+        self.page.on("pageerror", lambda error: self.problems.append(str(error)))
+        self.page.on("dialog", lambda dialog: (self.problems.append(f"dialog: {dialog.message}"), dialog.dismiss()))
+        self.page.on("request", lambda request: self.requests.append(request.url))
+
+    def tearDown(self) -> None:
+        self.assertEqual(self.problems, [])
+        self.assertEqual({urlsplit(url).netloc for url in self.requests}, self.origins)
+
+    def open(self, path: str, node: int = NODES[0], host: str = "127.0.0.1", scheme: str = "http") -> int:
+        origin = self.cluster.addresses[node]["http"].replace("127.0.0.1", host)
+        self.origins.add(origin)
+        response = self.page.goto(f"{scheme}://{origin}/{path}")
+        assert response is not None
+        return response.status
+
+    def append(self, persistence_id: str, *arguments: str) -> None:
+        self.cluster.cairn("journal", "append", persistence_id, *arguments)
+
+    def open_journal(self, persistence_id: str) -> None:
+        """Searches for it, until this replica has it."""
+        self.open("journals")
+        self.page.get_by_label("Prefix").fill(persistence_id[:-1])
+        link = self.page.get_by_role("link", name=persistence_id, exact=True)
+        for _ in range(TIMEOUT * 5):
+            with self.page.expect_navigation():
+                self.page.get_by_role("button", name="Search").click()
+            if link.count():
+                break
+            self.page.wait_for_timeout(200)
+        link.click()
+        expect(self.page.locator("h1")).to_have_text(persistence_id)
+
+    @property
+    def events(self) -> Locator:
+        return self.page.locator("details.event")
+
+
+class Journals(Console):
+    @classmethod
+    def setUpClass(cls) -> None:
+        super().setUpClass()
+        cls.cluster = cls.enterClassContext(Cluster(NODES))
+        cls.cluster.start(shards=2)
+
+    def test_journal_is_found_and_its_cbor_event_is_decoded(self) -> None:
+        self.append("account|../Zoë ?#&1", "--base64", DEPOSIT_CBOR, "--manifest", "deposited", "--tag", "bank")
+        self.open_journal("account|../Zoë ?#&1")
+        self.events.locator("summary").click()
+        expect(self.events.locator("pre")).to_have_text('{ "Deposited": { "cents": 1234 } }')
+        expect(self.events.locator(".format")).to_have_text("CBOR")
+        self.page.get_by_role("link", name="bank").click()
+        expect(self.events.locator(".sequence")).to_have_text("account|../Zoë ?#&1 #1")
+
+    def test_new_events_arrive_unless_paused_and_the_list_is_bounded(self) -> None:
+        self.append("tail", "first")
+        self.open_journal("tail")
+        self.append("tail", "second")
+        expect(self.events.locator(".preview")).to_have_text(["second", "first"])
+
+        self.page.get_by_role("button", name="Live").click()
+        self.append("tail", "third")
+        expect(self.page.locator("#facts dd").first).to_have_text("3")
+        self.assertEqual(self.events.count(), 2)
+        self.page.get_by_role("button", name="Paused").click()
+        expect(self.events).to_have_count(3)
+
+        for highest in range(23, 104, 20):
+            self.append("tail", "--atomic", *["more"] * 20)
+            expect(self.events.first).to_have_attribute("data-number", str(highest))
+        expect(self.events.locator(".sequence")).to_have_text([str(number) for number in range(103, 3, -1)])
+        expect(self.page.get_by_role("link", name="Older")).to_have_attribute("href", re.compile("to=3$"))
+
+        # A burst replaces the list, and leaves no gap in it.
+        self.append("tail", "--atomic", *["burst"] * 97)
+        expect(self.events.locator(".sequence")).to_have_text([str(number) for number in range(200, 175, -1)])
+        self.cluster.cairn("journal", "delete-to", "tail", "198", "--permanent")
+        expect(self.events.locator(".sequence")).to_have_text(["200", "199"])
+
+    def test_markup_stays_text(self) -> None:
+        as_json = '{"<b>": "</code><img src=x onerror=alert(3)>"}'
+        self.append(MARKUP, MARKUP, "--manifest", MARKUP, "--tag", MARKUP)
+        self.open_journal(MARKUP)
+        self.append(MARKUP, MARKUP, as_json)
+        expect(self.events.locator(".preview")).to_have_text([as_json.replace(": ", ":"), MARKUP, MARKUP])
+        expect(self.page.locator("main").locator("img, script, b")).to_have_count(0)
+        self.events.last.locator("summary").click()
+        self.events.last.get_by_role("link", name=MARKUP).click()
+        expect(self.page.get_by_label("Tag", exact=True)).to_have_value(MARKUP)
+        expect(self.events.locator(".manifest")).to_have_text(MARKUP)
+        expect(self.page.locator("main").locator("img, script")).to_have_count(0)
+
+    def test_foreign_host_gets_no_event(self) -> None:
+        self.append("hidden", "private")
+        self.open_journal("hidden")
+        self.assertEqual(self.open("journal?id=hidden", host=FOREIGN_HOST), 403)
+        self.assertNotIn("private", self.page.content())
+        expect(self.page.locator("main")).to_contain_text("console.show_journals")
+
+    def test_pages_fit_a_phone(self) -> None:
+        long = "x" * 300
+        self.append(long, long, "--manifest", long, "--tag", long[:200])
+        self.page.set_viewport_size({"width": 390, "height": 800})
+        self.open_journal(long)
+        for path in ["", "journals", f"journal?id={long}", f"event?id={long}&number=1&hex=true", f"tags?tag={long[:200]}"]:
+            self.assertEqual(self.open(path), 200)
+            for summary in self.page.locator("summary").all():
+                summary.click()
+            self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 390, path)
+
+
+class Failures(Console):
+    def test_follower_draws_the_charts_and_marks_killed_nodes(self) -> None:
+        self.cluster = self.enterContext(Cluster(NODES))
+        self.cluster.start(shards=1)
+        [leader] = self.cluster.leaders()
+        survivor, victim = (node for node in NODES if node != leader)
+        self.open("", survivor)
+        states = {node: self.page.locator(f"[data-node='{node}'] .pill") for node in NODES}
+        expect(self.page.locator(".node .pill")).to_have_text(["Ready"] * 3)
+
+        # Only the leader measures append latency.
+        readings = self.page.locator(".reading b")
+        for _ in range(TIMEOUT * 5):
+            self.append("load", "event")
+            if len(values := readings.all_inner_texts()) == 6 and not {"0", "–"} & set(values):
+                break
+            self.page.wait_for_timeout(200)
+        else:
+            self.fail(f"the charts show {values}")
+        expect(self.page.locator(".plot canvas")).to_have_count(3)
+
+        self.cluster.kill(victim)
+        expect(states[victim]).to_have_text("Unreachable")
+        expect(states[survivor]).to_have_text("Ready")
+        expect(self.page.locator("#alarms")).to_contain_text(f"Node {victim} is unreachable.")
+        self.cluster.start_node(victim)
+        expect(states[victim]).to_have_text("Ready")
+        self.cluster.kill(survivor)
+        expect(self.page.get_by_text("This page is out of date.")).to_be_visible()
+
+
+class AccessControl(Console):
+    def test_token_is_asked_for_and_obeyed_until_it_is_revoked(self) -> None:
+        cluster = self.cluster = self.enterContext(Cluster(NODES[:1]))
+        cluster.cairn("certs", "ca")
+        cluster.cairn("certs", "node", "node", "--host", "127.0.0.1")
+        writer = cluster.cairn("auth", "token", "writer", "--token-file", "writer", "--write", "order|", "--write", "invoice|")
+        reader = cluster.cairn("auth", "token", "reader", "--token-file", "reader", "--read", "order|")
+        token = (cluster.directory / "reader").read_text().strip()
+        (cluster.directory / "auth.toml").write_text(writer + reader)
+        cluster.variables |= {"CAIRN_TLS_CA": "certs/ca.crt", "CAIRN_TOKEN_FILE": "writer"}
+        cluster.start(1, 'tls = { cert_file = "certs/node.crt", key_file = "certs/node.key" }\nauth.file = "auth.toml"')
+        self.append("order|1", "placed")
+        self.append("invoice|1", "private")
+
+        self.assertEqual(self.open("journal?id=order%7C1", scheme="https"), 401)
+        self.assertNotIn("placed", self.page.content())
+        self.page.get_by_label("Token").fill("wrong")
+        self.page.keyboard.press("Enter")
+        expect(self.page.locator(".dialog .alarm")).to_contain_text("unknown or was revoked")
+        self.page.get_by_label("Token").fill(token)
+        self.page.keyboard.press("Enter")
+        expect(self.events.locator(".preview")).to_have_text(["placed"])
+        [cookie] = self.page.context.cookies()
+        self.assertEqual((cookie["httpOnly"], cookie["secure"], cookie["sameSite"]), (True, True, "Strict"))
+        self.assertNotIn(token, " ".join([cookie["value"], *self.requests]))
+
+        self.assertEqual(self.open("journal?id=invoice%7C1", scheme="https"), 403)
+        self.assertNotIn("private", self.page.content())
+        self.open("journals", scheme="https")
+        expect(self.page.locator("#journals a")).to_have_text(["order|1"])
+        self.page.get_by_role("link", name="order|1").click()
+        expect(self.events).to_have_count(1)
+
+        (cluster.directory / "auth.toml").write_text(writer)
+        expect(self.page.get_by_label("Token")).to_be_visible()
+        self.assertNotIn("placed", self.page.content())
