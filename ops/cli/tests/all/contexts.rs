@@ -129,11 +129,11 @@ fn credentials_go_only_to_the_cluster_of_their_context_and_are_never_printed() {
 
     // The member's address is not an endpoint of the context.
     assert!(user.run(&format!("journal read a --from-node {endpoint}")).ok().ends_with("one\n"));
-    let stranger = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = stranger.local_addr().expect("is bound");
+    let unrelated = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = unrelated.local_addr().expect("is bound");
     assert_fails(&user.run(&format!("journal read a --from-node {address}")), 3, "not a node of context");
-    stranger.set_nonblocking(true).expect("is a socket");
-    assert!(stranger.accept().is_err(), "nothing connected");
+    unrelated.set_nonblocking(true).expect("is a socket");
+    assert!(unrelated.accept().is_err(), "nothing connected");
 
     fs::set_permissions(user.file(), fs::Permissions::from_mode(0o644)).expect("the file is ours");
     let misplaced = format!("context add other --endpoints {endpoint} --token-file {token}");

@@ -205,3 +205,28 @@ fn purge_names_released_nodes_and_they_read_purged_files() {
     roll(&mut cluster, Build::Released, || {});
     assert_eq!(read(&cluster), expected);
 }
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn commands_read_from_released_nodes_and_new_flags_ask_for_an_upgrade() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let cluster = released_cluster(&dir.cluster());
+    let run = |line: &str| cluster.run(&Vec::from_iter(line.split(' ')));
+    run("journal append a [1] two").ok();
+    let saved = cluster.run_with_input(&["snapshot", "save", "a", "3", "-"], b"\x81\x03");
+    assert!(saved.code == 0 && saved.err.contains("above the journal's highest"), "{saved:?}");
+    assert!(run("snapshot ls a").ok().contains("[3]"));
+    assert_eq!(run("-o json snapshot show a").json()["decoded"][0], 3);
+
+    let read = ["-o", "json", "journal", "read", "a", "--max", "1"];
+    let mut event = cluster.run(&read).json();
+    let payload = event["payload"].as_object_mut().expect("an object");
+    assert_eq!(["format", "decoded"].map(|added| payload.remove(added)), [Some("json".into()), Some([1].into())]);
+    assert_eq!(event, Build::Released.run(&cluster.endpoints, &read).json());
+    assert_eq!(run("journal export").ok(), Build::Released.run(&cluster.endpoints, &["journal", "export"]).ok());
+    for line in ["read a --last 1", "read a --backward", "tail a --last 1", "query"] {
+        let refused = run(&format!("journal {line}"));
+        assert!(refused.code == 3 && refused.err.contains("upgrade all nodes"), "{line}: {refused:?}");
+    }
+}
