@@ -1,4 +1,4 @@
-//! Generates the forwarding and backup services of the peer port. Their messages are Rust types, because they embed those of `cairn-api`.
+//! Generates the forwarding, backup and discovery services of the peer port. Their messages are Rust types, because they embed those of `cairn-api`.
 
 use tonic_build::manual::{Builder, Method, MethodBuilder, Service};
 
@@ -20,7 +20,7 @@ fn main() {
         .method(purge.build())
         .method(timings.build())
         .method(status.build());
-    Builder::new().build_transport(false).compile(&[service.build(), backup()]);
+    Builder::new().build_transport(false).compile(&[service.build(), backup(), discovery()]);
 }
 
 fn backup() -> Service {
@@ -30,5 +30,15 @@ fn backup() -> Service {
         .method(method("hold", "Hold", "super::HoldRequest", "super::HoldResponse").build())
         .method(method("entries", "Entries", "cairn_api::v1::EntriesRequest", "cairn_api::v1::EntriesResponse").build())
         .method(method("pause", "Pause", "super::PauseRequest", "cairn_api::v1::ShardPoint").server_streaming().build())
+        .build()
+}
+
+fn discovery() -> Service {
+    Service::builder()
+        .package("cairn.peer.v1")
+        .name("Discovery")
+        .method(method("discover", "Discover", "super::DiscoverRequest", "super::DiscoverResponse").build())
+        .method(method("admit", "Admit", "super::JoinRequest", "super::JoinResponse").build())
+        .method(method("promote", "Promote", "super::JoinRequest", "super::JoinResponse").build())
         .build()
 }

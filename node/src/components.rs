@@ -18,6 +18,7 @@ use rand::TryRngCore;
 use rand::rngs::OsRng;
 
 use crate::clock::{Clock, SystemClock};
+use crate::data_dir::old_files;
 use crate::network::{DuplexNetwork, Network, TcpNetwork};
 use crate::settings::{Problem, Settings, StorageSettings};
 use crate::telemetry::process::{OwnProcess, Process};
@@ -66,6 +67,24 @@ pub trait EngineFactory: Send + Sync + 'static {
     /// # Errors
     /// If the engine cannot be opened. The node then fails to start.
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError>;
+
+    /// Makes the next [`Self::open`] return an empty engine, for a node that replaces itself. The old data should be kept under
+    /// the name of `dir` plus `suffix`; by default it is dropped. May block, and is called again after a crash.
+    ///
+    /// # Errors
+    /// If the data cannot be moved. The node then fails to start.
+    fn set_aside(&self, dir: &Path, settings: &StorageSettings, _suffix: &str) -> io::Result<()> {
+        let drop_tables = |engine: Arc<dyn Engine>| engine.tables()?.iter().try_for_each(|name| engine.drop_table(name));
+        self.open(dir, settings).and_then(drop_tables).map_err(io::Error::other)
+    }
+
+    /// Deletes whatever [`Self::set_aside`] has kept. May block.
+    ///
+    /// # Errors
+    /// If it cannot be deleted. The node tries again at its next start.
+    fn remove_set_aside(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A future that opens and recovers the WAL.
@@ -190,6 +209,15 @@ impl EngineFactory for FjallFactory {
             tracing::warn!(aside = %aside.display(), "a quarantined state store is using disk space; it can be deleted once this node is ready");
         }
         Ok(Arc::new(engine))
+    }
+
+    fn set_aside(&self, dir: &Path, _: &StorageSettings, suffix: &str) -> io::Result<()> {
+        wait_for_predecessor(dir);
+        old_files::set_store_aside(dir, suffix)
+    }
+
+    fn remove_set_aside(&self, dir: &Path) -> io::Result<()> {
+        old_files::remove_old_stores(dir)
     }
 }
 

@@ -13,6 +13,15 @@ use crate::data_dir::identity::IdentityError;
 use crate::data_dir::restore_marker;
 use crate::settings::Problem;
 
+/// The remedy for a data directory that cannot be used again.
+const REPLACE: &str = ". If the other nodes have a quorum, empty the data directory. A node with --peers then rejoins by itself. \
+    Start any other with --join, a new node.id and no cluster.founders, and run `cairn cluster replace OLD_ID PEER_ADDRESS`. \
+    Without a quorum, keep the files and use `cairn restore`";
+
+fn remedy_if(is_damage: bool) -> &'static str {
+    if is_damage { REPLACE } else { "" }
+}
+
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -33,10 +42,10 @@ pub enum StartError {
         error: io::Error,
     },
     /// The identity file is corrupt, or the data directory belongs to another node.
-    #[error(transparent)]
+    #[error("{0}{remedy}", remedy = remedy_if(matches!(.0, IdentityError::Damaged { .. })))]
     Identity(#[from] IdentityError),
     /// The data directory is quarantined because it lost acknowledged entries. Wipe it and replace the node under a new id.
-    #[error("the data directory is quarantined and must not be used again (see {}): {reason}", path.display())]
+    #[error("the data directory is quarantined and must not be used again (see {}): {reason}{REPLACE}", path.display())]
     Condemned {
         /// Path of the quarantine marker.
         path: PathBuf,
@@ -58,7 +67,7 @@ pub enum StartError {
         error: io::Error,
     },
     /// The WAL cannot be opened.
-    #[error("cannot open the WAL: {0}")]
+    #[error("cannot open the WAL: {0}{remedy}", remedy = remedy_if(matches!(.0, LogError::Damaged { .. })))]
     Log(#[from] LogError),
     /// The WAL thread cannot be spawned.
     #[error("cannot start the WAL thread: {0}")]
@@ -129,7 +138,7 @@ pub enum DigestError {
 #[non_exhaustive]
 pub enum Failed {
     /// A WAL write or fsync failed.
-    #[error("the WAL failed: {0}")]
+    #[error("the WAL failed: {0}; check the disk and restart the node")]
     Log(LogError),
     /// A shard's Raft core stopped, or its state store failed.
     #[error(transparent)]

@@ -15,6 +15,7 @@ mod clock;
 mod components;
 mod console;
 mod data_dir;
+mod discovery;
 mod dispatch;
 mod embedded;
 mod error;
@@ -50,16 +51,17 @@ pub use error::{DigestError, Failed, StartError};
 pub use network::{Addresses, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
 pub use node::{Node, ShardDigest};
 pub use settings::{
-    AddressSettings, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, ConsoleSettings, DiskSettings,
-    FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings, NodeSettings, Problem, RaftSettings, Secret,
-    Settings, StorageSettings, TelemetrySettings, TlsMode, TlsSettings,
+    AddressSettings, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, ConsoleSettings, DiscoverySettings,
+    DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings, NodeSettings, Problem, RaftSettings,
+    Secret, Settings, StorageSettings, TelemetrySettings, TlsMode, TlsSettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
 
-// Public for the simulation, which injects bugs into forwarding and backup.
+// Public for the simulation, which injects bugs into forwarding, backup and discovery.
 #[doc(hidden)]
 pub use {
     backup::{BackupReplica, WrapBackupReplica},
+    discovery::DiscoveryRules,
     forwarding::{Relay, Respond, WrapRelay},
     outcome::Outcome,
 };

@@ -1,5 +1,6 @@
 //! Node lifecycle: startup, background tasks and shutdown.
 
+pub(crate) mod ports;
 pub(crate) mod recovery_progress;
 pub(crate) mod shutdown;
 pub(crate) mod startup;

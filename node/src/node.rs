@@ -16,7 +16,7 @@ use cairn_api::readiness::NotReady;
 use cairn_machine::ShardId;
 use cairn_raft::{Fatal, GroupStatus, Identity, Peers};
 use cairn_storage::EntryId;
-use cairn_storage::fs::make_dir;
+use cairn_storage::fs::DirLock;
 use cairn_storage::log::{Log, LogError};
 use futures::future::BoxFuture;
 use rand::SeedableRng;
@@ -25,32 +25,32 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::{self, Gate};
-use crate::admission::descriptors::Descriptors;
+use crate::access;
 use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::PermitPool;
 use crate::admission::{Admission, InFlight};
 use crate::backup::WrapBackupReplica;
 use crate::backup::holds::Holds;
 use crate::components::Components;
-use crate::data_dir::{identity, log_dir, quarantine, restore_marker};
+use crate::data_dir::{self, candidate, identity, log_dir, quarantine};
+use crate::discovery::joining::{Joining, WaitReason};
+use crate::discovery::{self, DiscoveryRules};
 use crate::error::{DigestError, Failed, StartError};
 use crate::forwarding::{Channels, CoreSlot, ShardRelay, WrapRelay};
 use crate::health::disk_space::{DiskState, LocalDisk};
 use crate::health::peers::PeerHealth;
+use crate::lifecycle::ports::Ports;
 use crate::lifecycle::recovery_progress::Recovery;
 use crate::lifecycle::shutdown::{Resources, StartupGuard};
 use crate::lifecycle::startup;
 use crate::lifecycle::tasks::Background;
 use crate::memory::Budget;
-use crate::network::connector::{CONNECT_MAX, NetworkConnector};
-use crate::network::port_tls::{Certificates, Port, PortTls};
-use crate::network::{Acceptor, AcceptorSettings, Addresses, Network, PeerTls, TlsNetwork};
-use crate::reload::Reloader;
+use crate::network::{Addresses, Network};
 use crate::server;
 use crate::service::BASES_MAX;
 use crate::settings::Settings;
 use crate::shards::Core;
+use crate::telemetry::http::Probes;
 use crate::telemetry::metrics::Metrics;
 
 /// Poll interval while draining commands at shutdown.
@@ -81,7 +81,8 @@ pub struct ShardDigest {
 }
 
 impl Node {
-    /// Starts a node. Returns once its shards are open and its ports are served; await [`Node::ready`] for readiness.
+    /// Starts a node. Returns once its shards are open and its ports are served; await [`Node::ready`] for readiness. With
+    /// `discovery.peers`, a node that has no usable identity first waits for its peers, without a time limit.
     ///
     /// # Errors
     /// See [`StartError`]. Everything already started is stopped again. If this future is dropped, that happens shortly
@@ -104,18 +105,19 @@ impl Node {
         wrap_relay: WrapRelay,
         wrap_backup: WrapBackupReplica,
     ) -> Result<Self, StartError> {
-        let wrap = (wrap_relay, wrap_backup);
-        let resources = Arc::<Resources>::default();
-        let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
-        let unfinished = Arc::clone(&resources);
-        let startup_guard = StartupGuard::new(async move { unfinished.end(Instant::now() + deadline).await });
-        let started = start_boxed(settings, components, wrap, resources).await;
-        match &started {
-            Ok(_) => startup_guard.forget(),
-            // Frees the ports and unlocks the directory before returning, unless the disk is stalled.
-            Err(_) => startup_guard.run().await,
-        }
-        started
+        Self::start_with_rules(settings, components, wrap_relay, wrap_backup, Arc::new(discovery::CairnRules)).await
+    }
+
+    /// Like [`Self::start_wrapped`], with other rules for discovery.
+    #[doc(hidden)]
+    pub async fn start_with_rules(
+        settings: Settings,
+        components: Components,
+        wrap_relay: WrapRelay,
+        wrap_backup: WrapBackupReplica,
+        rules: Arc<dyn DiscoveryRules>,
+    ) -> Result<Self, StartError> {
+        start_boxed(settings, components, (wrap_relay, wrap_backup), rules).await
     }
 
     /// The addresses that the node listens on.
@@ -284,12 +286,46 @@ impl Inner {
 /// A future is compiled in every crate that awaits it. Boxing avoids compiling the whole server into every program and test.
 #[inline(never)]
 fn start_boxed(
+    mut settings: Settings,
+    components: Components,
+    wrap: (WrapRelay, WrapBackupReplica),
+    rules: Arc<dyn DiscoveryRules>,
+) -> BoxFuture<'static, Result<Node, StartError>> {
+    let problems: Vec<_> = settings.validate().into_iter().chain(components.problem_with(&settings)).collect();
+    if !problems.is_empty() {
+        return Box::pin(std::future::ready(Err(StartError::Settings { problems })));
+    }
+    settings.apply_advertise_host();
+    if !settings.discovery.is_enabled() {
+        return Box::pin(start_or_roll_back(settings, components, wrap, None));
+    }
+    let same = components.clone();
+    let start_member: discovery::StartMember =
+        Box::new(move |settings, lock| Box::pin(start_or_roll_back(settings, same.clone(), wrap.clone(), Some(lock))));
+    Box::pin(discovery::start(settings, components, rules, start_member))
+}
+
+/// `lock` is that of the data directory, if the caller already holds it.
+async fn start_or_roll_back(
     settings: Settings,
     components: Components,
     wrap: (WrapRelay, WrapBackupReplica),
-    resources: Arc<Resources>,
-) -> BoxFuture<'static, Result<Node, StartError>> {
-    Box::pin(start(settings, components, wrap, resources))
+    lock: Option<Arc<dyn DirLock>>,
+) -> Result<Node, StartError> {
+    let resources = Arc::<Resources>::default();
+    if let Some(lock) = lock {
+        resources.lock.get_or_init(|| lock);
+    }
+    let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
+    let unfinished = Arc::clone(&resources);
+    let startup_guard = StartupGuard::new(async move { unfinished.end(Instant::now() + deadline).await });
+    let started = start(settings, components, wrap, resources).await;
+    match &started {
+        Ok(_) => startup_guard.forget(),
+        // Frees the ports and unlocks the directory before returning, unless the disk is stalled.
+        Err(_) => startup_guard.run().await,
+    }
+    started
 }
 
 async fn start(
@@ -299,32 +335,26 @@ async fn start(
     resources: Arc<Resources>,
 ) -> Result<Node, StartError> {
     let started = Instant::now();
-    let problems: Vec<_> = settings.validate().into_iter().chain(components.problem_with(&settings)).collect();
-    if !problems.is_empty() {
-        return Err(StartError::Settings { problems });
-    }
     let dir = components.data_dir(&settings);
     let mut random = StdRng::from_seed(components.seed);
     let identity = open_data_dir(&settings, &components, &dir, &mut random, &resources).await?;
     let metrics = Metrics::new(settings.cluster.shards);
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
-    let Resources { stop, abort, .. } = &*resources;
-    let reloader = Reloader::new(&metrics, &resources);
+    let stop = &resources.stop;
+    let discovers = settings.discovery.is_enabled();
+    let unusable = |error| StartError::Directory { dir: dir.clone(), error };
+    let is_joining = discovers && candidate::is_joining(&*components.fs, &dir).await.map_err(unusable)?;
+    let wait_reason = WaitReason::new(is_joining.then_some("catching up, to become a voter"));
 
-    let peer_tls = PeerTls::start(&settings, &reloader).await?;
-    let peer_network: Arc<dyn Network> = match peer_tls.clone() {
-        Some(current) => Arc::new(TlsNetwork::new(Arc::clone(&components.network), current)),
-        None => Arc::clone(&components.network),
+    let core_slot = CoreSlot::default();
+    let probes = Probes {
+        metrics: metrics.clone(),
+        readiness: readiness.clone(),
+        wait_reason: wait_reason.subscribe(),
+        core: Arc::clone(&core_slot),
     };
-    let certificates = Certificates::watch(&settings, &reloader, &metrics, &components.clock).await?;
-    let gate = Gate::open(&settings, &reloader, &metrics).await?;
-    let mut ports = Ports::listen(&settings, &components, &*peer_network, abort).await?;
-    if let Some(certificates) = certificates {
-        let tls = |port| PortTls::new(port, settings.tls.mode(), certificates.clone(), stop.clone());
-        ports.client = ports.client.with_tls(tls(Port::Client));
-        ports.http = ports.http.map(|http| http.with_tls(tls(Port::Http)));
-    }
-    let addresses = ports.addresses();
+    let Ports { client, peer, addresses, gate, peer_tls, connector } =
+        Ports::open(&settings, &components, probes, &resources).await?;
     if access::is_open_to_anyone(&settings.tls, gate.as_deref(), &addresses.client) {
         let address = &addresses.client;
         let risk = match gate {
@@ -333,20 +363,6 @@ async fn start(
         };
         tracing::warn!(address, "anyone who can reach the client port {risk}");
     }
-    let core_slot = CoreSlot::default();
-    if let Some(http) = ports.http {
-        let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
-        resources.track(crate::telemetry::http::serve(
-            http,
-            gate.clone(),
-            metrics.clone(),
-            readiness.clone(),
-            Arc::clone(&core_slot),
-            headers_deadline,
-            stop.clone().cancelled_owned(),
-        ));
-    }
-    let connector = Arc::new(NetworkConnector(peer_network));
     let peers = Peers::new(identity, connector.clone());
     let recovery = Recovery::default();
     let (state, disk) = watch::channel(DiskState::default());
@@ -369,15 +385,16 @@ async fn start(
         recovery: &recovery,
         disk: &local_disk,
         core: &core_slot,
+        connector: &connector,
     };
-    let opening = startup::open(opening, ports.peer, random);
+    let opening = startup::open(opening, peer, random);
     let groups = recovery.report_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
     let command_bytes_max = settings.limits.in_flight_bytes_max.min(Budget::command_bytes(settings.memory.buffer_bytes_max));
     // A sequence of its own, so that requests do not change what the rest of the node draws.
     let request_random = StdRng::from_seed(components.seed.map(|byte| !byte));
-    let forwarding = Channels::new(Arc::clone(&peers), connector);
+    let forwarding = Channels::new(Arc::clone(&peers), connector.clone());
     let relay =
         |group| wrap(Arc::new(ShardRelay::new(group, Arc::clone(&forwarding), settings.request_deadline(), stop.clone())));
     let core = Arc::new(Core {
@@ -407,6 +424,7 @@ async fn start(
         disk,
         peer_health: PeerHealth::default(),
         readiness: readiness.clone(),
+        wait_reason,
         process: Arc::clone(&components.process),
         clock: Arc::clone(&components.clock),
         draining: CancellationToken::new(),
@@ -424,7 +442,10 @@ async fn start(
         failed: &resources.failed,
     };
     background.spawn(&resources);
-    server::spawn(ports.client, Arc::clone(&core), readiness, &resources);
+    if discovers {
+        resources.spawn(Box::pin(Joining { core: Arc::clone(&core), components: components.clone(), dir, connector }.run()));
+    }
+    server::spawn(client, Arc::clone(&core), readiness, &resources);
     groups.set_serves(true);
     tracing::info!(node = %identity.node_id, client = addresses.client, peer = addresses.peer, "started");
     let inner = Inner { core, network: components.network, addresses, resources, stopped: OnceCell::new() };
@@ -438,14 +459,11 @@ async fn open_data_dir(
     random: &mut StdRng,
     resources: &Resources,
 ) -> Result<Identity, StartError> {
-    let unusable = |error| StartError::Directory { dir: dir.to_owned(), error };
-    make_dir(&*components.fs, dir).await.map_err(unusable)?;
-    let lock = components.fs.lock_dir(dir).await.map_err(unusable)?;
-    resources.lock.get_or_init(|| lock.into());
-    quarantine::check(&*components.fs, dir).await?;
-    if restore_marker::exists(&*components.fs, dir).await.map_err(unusable)? {
-        return Err(StartError::RestoreIncomplete { dir: dir.to_owned() });
+    if resources.lock.get().is_none() {
+        let lock = data_dir::lock(&*components.fs, dir).await?;
+        resources.lock.get_or_init(|| lock);
     }
+    quarantine::check(&*components.fs, dir).await?;
     if let Some(identity) = identity::read(&*components.fs, dir, settings).await? {
         // Only a warning: the volume may be the only space available for a backup.
         if let Err(identity::IdentityError::Nested { path }) = identity::check_not_nested(&*components.fs, dir).await {
@@ -466,47 +484,4 @@ async fn open_data_dir(
     }
     let birth_id = uuid::Builder::from_random_bytes(rand::Rng::random(random)).into_uuid();
     Ok(identity::create(&*components.fs, dir, settings, birth_id).await?)
-}
-
-/// The listeners. They are bound before storage is opened, so that a port conflict fails fast.
-struct Ports {
-    client: Acceptor,
-    peer: Acceptor,
-    http: Option<Acceptor>,
-}
-
-impl Ports {
-    async fn listen(
-        settings: &Settings,
-        components: &Components,
-        peer_network: &dyn Network,
-        abort: &CancellationToken,
-    ) -> Result<Self, StartError> {
-        let listen = async |network: &dyn Network, address: &str| {
-            network.listen(address).await.map_err(|error| StartError::Listen { address: address.to_owned(), error })
-        };
-        let network = &*components.network;
-        let client = listen(network, &settings.listen.client).await?;
-        let http = &settings.listen.http;
-        let http = if http.is_empty() { None } else { Some(listen(network, http).await?) };
-        let peer = listen(peer_network, &settings.listen.peer).await?;
-
-        let descriptors = Descriptors::new(components.process.open_files_max(), &*client);
-        let limits = descriptors.connection_limits(settings);
-        let common = server::acceptor_settings(&settings.limits, abort);
-        let acceptor = |listener, connections_max, handshake_deadline| {
-            let settings = AcceptorSettings { connections_max, handshake_deadline, ..common.clone() };
-            Acceptor::new(descriptors.confine(listener, connections_max), settings)
-        };
-        Ok(Self {
-            client: acceptor(client, limits.client, common.handshake_deadline),
-            // By then the connecting peer has timed out.
-            peer: acceptor(peer, limits.peer, common.handshake_deadline.min(2 * CONNECT_MAX)),
-            http: http.map(|http| acceptor(http, limits.http, common.handshake_deadline)),
-        })
-    }
-
-    fn addresses(&self) -> Addresses {
-        Addresses { client: self.client.address(), peer: self.peer.address(), http: self.http.as_ref().map(Acceptor::address) }
-    }
 }

@@ -251,9 +251,10 @@ fn no_such_shard(shard: ShardId) -> RestoreError {
 /// The validated settings of the only node of the cluster `restored`.
 fn node_settings(given: &Settings, components: &Components, restored: Source) -> Result<Settings, RestoreError> {
     let mut settings = given.clone();
+    settings.apply_advertise_host();
     (settings.cluster.id, settings.cluster.shards) = (restored.cluster_id, restored.shards);
-    // Neither setting affects a node that is already a member, but one of them is required.
-    settings.cluster.join |= settings.cluster.founders.is_empty();
+    // None of these affects a node that is already a member, but one of them is required.
+    settings.cluster.join |= settings.cluster.founders.is_empty() && !settings.discovery.is_enabled();
     let mut problems = settings.validate();
     problems.extend(components.problem_with(&settings));
     for (key, address) in [("listen.client", settings.client_address()), ("listen.peer", settings.peer_address())] {

@@ -16,6 +16,7 @@ use uuid::Uuid;
 mod addresses;
 mod auth;
 mod console;
+mod discovery;
 mod secret;
 mod tls;
 mod validate;
@@ -23,6 +24,7 @@ mod validate;
 pub use addresses::AddressSettings;
 pub use auth::AuthSettings;
 pub use console::ConsoleSettings;
+pub use discovery::DiscoverySettings;
 pub(crate) use secret::SECRET_CHARACTERS_MIN;
 pub use secret::Secret;
 pub use tls::{TlsMode, TlsSettings};
@@ -35,6 +37,8 @@ pub(crate) use validate::is_loopback;
 pub struct Settings {
     /// The cluster that the node belongs to.
     pub cluster: ClusterSettings,
+    /// Finds the cluster through a list of peers.
+    pub discovery: DiscoverySettings,
     /// This node.
     pub node: NodeSettings,
     /// The addresses to listen on.
@@ -301,6 +305,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             cluster: ClusterSettings::default(),
+            discovery: DiscoverySettings::default(),
             node: NodeSettings::default(),
             listen: ListenSettings::default(),
             advertise: AdvertiseSettings::default(),

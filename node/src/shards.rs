@@ -22,6 +22,7 @@ use crate::admission::{Admission, InFlight};
 use crate::backup::BackupReplica;
 use crate::backup::holds::Holds;
 use crate::clock::Clock;
+use crate::discovery::joining::WaitReason;
 use crate::forwarding::{Channels, Relay, Routing};
 use crate::health::disk_space::DiskState;
 use crate::health::peers::PeerHealth;
@@ -113,6 +114,8 @@ pub(crate) struct Core {
     pub disk: watch::Receiver<DiskState>,
     pub peer_health: PeerHealth,
     pub readiness: watch::Receiver<Vec<NotReady>>,
+    /// Set while a node that joins by discovery is not a voter yet.
+    pub wait_reason: WaitReason,
     pub process: Arc<dyn Process>,
     pub clock: Arc<dyn Clock>,
     /// Cancelled when shutdown begins: the node is not ready and transfers leadership.

@@ -91,7 +91,7 @@ pub enum StartError {
     /// The state store is lost and no peer provided a checkpoint.
     #[error(
         "shard {shard}: the state store is lost (applied {applied:?}, log purged up to {purged}) and no peer provided a \
-         checkpoint: {reason}"
+         checkpoint: {reason}. Start the other nodes and try again; if none has the store, restore a backup"
     )]
     TablesLost {
         /// The shard.

@@ -31,7 +31,7 @@ mod type_config;
 mod tests;
 
 pub use cluster::address_overrides::find_moved_members;
-pub use cluster::bootstrap::{Birth, BirthError, form};
+pub use cluster::bootstrap::{Birth, BirthError, form, write_initial_members};
 pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved, preferred_leader};
 pub use cluster::peer_service::PeerService;
 pub use cluster::registry::{Groups, NodeCard};

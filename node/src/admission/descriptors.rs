@@ -95,7 +95,7 @@ fn wanted(settings: &Settings) -> ConnectionLimits {
 fn reserved(settings: &Settings, limit: usize) -> usize {
     let engine = settings.storage.of_fjall().descriptors_max(limit);
     let storage = cairn_storage::log::DESCRIPTORS_MAX + engine + PER_SHARD * usize::from(settings.cluster.shards);
-    let outgoing = PER_PEER * settings.cluster.founders.len().max(PEERS_MIN);
+    let outgoing = PER_PEER * settings.cluster.founders.len().max(settings.discovery.peers.len()).max(PEERS_MIN);
     OF_PROCESS + outgoing + PORTS * CLOSING_MAX + if settings.data_dir.is_some() { storage } else { 0 }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! - A directory is used by one node of one cluster, with the shard count fixed at bootstrap.
-//! - A corrupt file is reported, and never replaced with a new identity.
+//! - A corrupt file is reported, and never replaced with a new identity for the same files.
 
 use std::io;
 use std::path::Path;
@@ -20,7 +20,7 @@ use uuid::Uuid;
 use crate::data_dir::checksummed_file;
 use crate::settings::Settings;
 
-const FILE: &str = "identity";
+pub(super) const FILE: &str = "identity";
 /// The first line, with the format version. Persisted.
 const HEADING: &str = "cairn-identity 1";
 const FILE_BYTES_MAX: usize = 4096;
@@ -40,7 +40,7 @@ pub enum IdentityError {
         reason: &'static str,
     },
     /// The file was written by a newer version of Cairn.
-    #[error("identity file {path} has the header {found:?}, but this version supports only {HEADING:?}")]
+    #[error("identity file {path} has the header {found:?}, but this version supports only {HEADING:?}: run the newer version")]
     UnknownVersion {
         /// Path of the file.
         path: String,
@@ -131,14 +131,17 @@ pub(crate) async fn check_not_nested(fs: &dyn Fs, dir: &Path) -> Result<(), Iden
 /// # Errors
 /// See [`IdentityError`].
 pub(crate) async fn create(fs: &dyn Fs, dir: &Path, settings: &Settings, birth_id: Uuid) -> Result<Identity, IdentityError> {
-    let path = dir.join(FILE);
     let identity = Identity { cluster_id: settings.cluster.id, node_id: NodeId(settings.node.id), birth_id };
-    let record = Record { identity, shards: settings.cluster.shards };
-    write_file_atomically(fs, &path, Bytes::from(encode(&record))).await?;
+    write(fs, dir, &Record { identity, shards: settings.cluster.shards }).await?;
     Ok(identity)
 }
 
-fn check(record: &Record, settings: &Settings) -> Result<(), IdentityError> {
+/// Like [`create`], for an identity that does not come from the settings.
+pub(crate) async fn write(fs: &dyn Fs, dir: &Path, record: &Record) -> Result<(), IdentityError> {
+    Ok(write_file_atomically(fs, &dir.join(FILE), Bytes::from(encode(record))).await?)
+}
+
+pub(crate) fn check(record: &Record, settings: &Settings) -> Result<(), IdentityError> {
     let same = |what, found: String, expected: String| {
         if found == expected { Ok(()) } else { Err(IdentityError::Mismatch { what, found, expected }) }
     };

@@ -3,7 +3,7 @@
 //! recorded in the directory.
 //!
 //! Invariants
-//! - One shard writes the file for all, before the node reports its failure. Cairn never removes it.
+//! - One shard writes the file for all, before the node reports its failure. It goes only together with the identity.
 //! - A corrupt marker also quarantines the directory.
 
 use std::path::Path;
@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 use crate::data_dir::checksummed_file;
 use crate::error::StartError;
 
-const FILE: &str = "condemned";
+pub(super) const FILE: &str = "condemned";
 /// The first line, with the format version. Persisted.
 const HEADING: &str = "cairn-condemned 1";
 /// Reported when the stored reason is unreadable. Like every reason, it ends with the remedy.

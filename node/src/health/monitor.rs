@@ -251,7 +251,8 @@ impl Monitor {
         }
         let is_member = |status: &GroupStatus| status.members.get(self.core.identity.node_id).is_some();
         let shards = || statuses.iter().zip(self.health.iter());
-        if shards().any(|(status, health)| !health.is_removed() && !is_member(status)) {
+        // A learner must not count as ready, or a rolling restart would take the next voter too early.
+        if self.core.wait_reason.is_set() || shards().any(|(status, health)| !health.is_removed() && !is_member(status)) {
             return vec![NotReady::WaitingForCluster];
         }
         let lag_max = self.core.settings.raft.lag_entries_max;

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use cairn_api::v1::Failure;
 use cairn_machine::{Batch, NodeId, PersistenceId, Reply, ShardId};
-use cairn_raft::{Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, Timing};
+use cairn_raft::{
+    Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerConnector, PeerService, Peers, Timing,
+};
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::log::{Log, LogSettings, ShardLog};
 use cairn_storage::{Engine, EngineError, ShardStore, StoreSettings};
@@ -21,7 +23,8 @@ use tracing::Instrument;
 
 use crate::backup::{self, WrapBackupReplica};
 use crate::components::{BLOCKING_THREADS, Components};
-use crate::data_dir::{log_dir, peer_hints, quarantine, store_dir};
+use crate::data_dir::{founders, log_dir, peer_hints, quarantine, store_dir};
+use crate::discovery::service::MemberService;
 use crate::error::{Failed, StartError};
 use crate::forwarding::{self, CoreSlot, Relay};
 use crate::health::disk_space::LocalDisk;
@@ -56,6 +59,7 @@ pub(crate) struct Opening<'a> {
     pub recovery: &'a Recovery,
     pub disk: &'a LocalDisk,
     pub core: &'a CoreSlot,
+    pub connector: &'a Arc<dyn PeerConnector>,
 }
 
 /// Opens the node's storage and shards, seeded from `random`. The peer port is served early, because a node that lost its state
@@ -82,12 +86,13 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
 
     let shards: Vec<ShardId> = (0..settings.cluster.shards).map(ShardId).collect();
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
+    let founders = write_founders(&opening, &logs).await?;
     // From a sequence of its own, so that it does not change what the rest of the node draws.
     let process_id = StdRng::from_seed(components.seed.map(u8::reverse_bits)).next_u64();
     let groups = Groups::new(card(&opening), &logs).with_process_id(process_id);
     let groups = Arc::clone(resources.groups.get_or_init(|| Arc::new(groups)));
     opening.disk.poll(&groups).await;
-    serve_peers(peer_port, &groups, &opening);
+    serve_peers(peer_port, &groups, &founders, &opening);
     release_log_pins(settings, &log, &groups, resources);
 
     // A cold read by position can take seconds, so one thread is reserved for the lookups that writes wait for.
@@ -120,6 +125,19 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
         never = opening.disk.poll_loop(&groups) => match never {},
     };
     Ok(groups)
+}
+
+/// Starts the empty logs of an initial member of a cluster that discovery formed. Returns the initial members, if it is one.
+async fn write_founders(opening: &Opening<'_>, logs: &[ShardLog]) -> Result<Vec<NodeInfo>, StartError> {
+    if !opening.settings.discovery.is_enabled() {
+        return Ok(Vec::new());
+    }
+    let founders = founders::read(&*opening.components.fs, opening.dir, opening.identity).await;
+    let founders = founders.map_err(|error| StartError::Directory { dir: opening.dir.to_owned(), error })?;
+    for log in logs {
+        cairn_raft::write_initial_members(log, &founders).await?;
+    }
+    Ok(founders)
 }
 
 /// Starts WAL segment GC. It starts first, because open shards accept entries while others are still opening.
@@ -230,6 +248,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
     let mut recovery_peers = known_peers.clone();
     recovery_peers.extend(settings.cluster.founders.iter().map(|founder| founder.peer_address.clone()));
     recovery_peers.extend(settings.addresses.overrides.iter().cloned());
+    recovery_peers.extend(settings.discovery.peer_addresses());
     recovery_peers.remove(own);
     GroupSettings {
         shards: settings.cluster.shards,
@@ -272,11 +291,16 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
     if set == listen && set.ends_with(":0") { real.to_owned() } else { set.to_owned() }
 }
 
-fn serve_peers(port: Acceptor, groups: &Arc<Groups>, opening: &Opening<'_>) {
+fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], opening: &Opening<'_>) {
     let (core, resources, clock) = (opening.core, opening.resources, Arc::clone(&opening.components.clock));
     let service = PeerService::new(Arc::clone(groups)).with_clock(move || clock.now());
     let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
-    let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
+    let mut routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
+    let discovery = &opening.settings.discovery;
+    if discovery.is_enabled() {
+        let (connector, core) = (Arc::clone(opening.connector), Arc::clone(core));
+        routes = MemberService::new(&discovery.cluster_name, groups.card(), founders, connector, core).add_to(routes);
+    }
     let serving = service.serve_with(routes, port.into_stream(), resources.stop.clone().cancelled_owned());
     resources.track(server::keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
 }

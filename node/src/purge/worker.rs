@@ -15,6 +15,7 @@ use cairn_storage::log::Log;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::data_dir::old_files;
 use crate::shards::{Core, Shard};
 
 /// A replica must catch up, or at least make progress, within this time.
@@ -147,6 +148,8 @@ impl Worker {
                 found.push(dir.display().to_string());
             }
         }
+        let data_dir = self.store_dir.parent().expect("the state store is inside the data directory");
+        found.extend(old_files::list(&*self.fs, data_dir).await.map_err(text)?.iter().map(|path| path.display().to_string()));
         Ok(found)
     }
 

@@ -297,7 +297,7 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
         if from.is_file() {
             let copied = std::fs::File::open(&from).and_then(|mut file| io::copy(&mut file, &mut std::fs::File::create(&to)?));
             copied.map_err(|error| in_context(&from, &to, error))?;
-        } else if entry.file_name() != super::target::LOST_AND_FOUND {
+        } else if entry.file_name() != crate::data_dir::LOST_AND_FOUND {
             copy_dir(&from, &to)?;
         }
     }

@@ -6,10 +6,7 @@ use std::sync::Arc;
 use cairn_storage::fs::{DirLock, Fs, LOCK_NAME, make_dir};
 
 use super::RestoreError;
-use crate::data_dir::{log_dir, restore_marker, store_dir};
-
-/// The directory that `mkfs` creates on a new volume.
-pub(super) const LOST_AND_FOUND: &str = "lost+found";
+use crate::data_dir::{LOST_AND_FOUND, log_dir, restore_marker, store_dir};
 
 /// Creates and locks the directory, and marks it as incomplete.
 pub(super) async fn claim(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn DirLock>, RestoreError> {

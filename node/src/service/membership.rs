@@ -12,6 +12,7 @@
 mod address_change;
 mod disk_check;
 mod join_check;
+mod self_join;
 mod steps;
 
 use std::collections::BTreeSet;

@@ -34,9 +34,11 @@ impl Settings {
     /// Returns all problems with these settings. Empty if they are valid.
     #[must_use]
     pub fn validate(&self) -> Vec<Problem> {
-        let mut problems = Problems::default();
+        let mut problems = Problems(self.discovery_problems());
         self.validate_cluster(&mut problems);
-        self.validate_addresses(&mut problems);
+        let mut advertised = self.clone();
+        advertised.apply_advertise_host();
+        advertised.validate_addresses(&mut problems);
         problems.0.extend(self.tls.problems());
         self.validate_access(&mut problems);
         self.validate_limits(&mut problems);
@@ -76,7 +78,13 @@ impl Settings {
 
     fn validate_cluster(&self, problems: &mut Problems) {
         let cluster = &self.cluster;
-        problems.require(!cluster.id.is_nil(), "cluster.id", "must be set: choose a UUID once and give it to every node");
+        // A name without peers is reported as such.
+        let discovers = self.discovery.is_enabled() || !self.discovery.cluster_name.is_empty();
+        problems.require(
+            discovers || !cluster.id.is_nil(),
+            "cluster.id",
+            "must be set: choose a UUID once and give it to every node, or start them with --peers",
+        );
         problems.require(
             cluster.shards.is_power_of_two() && cluster.shards <= SHARDS_MAX,
             "cluster.shards",
@@ -98,6 +106,9 @@ impl Settings {
             "cluster.secret",
             "cannot be set with auth.cluster_secret_file: move the secret into that file",
         );
+        if discovers {
+            return;
+        }
         if cluster.join {
             problems.require(cluster.founders.is_empty(), "cluster.founders", "must be empty for a node that joins");
             return;
@@ -154,8 +165,9 @@ impl Settings {
             problems.address("addresses.overrides", address);
         }
         for (key, reached) in [("client", self.client_address()), ("peer", self.peer_address())] {
+            let is_reported = problems.0.iter().any(|problem| problem.key == "discovery.advertise_host");
             problems.require(
-                !is_unspecified(reached),
+                !is_unspecified(reached) || is_reported,
                 &format!("advertise.{key}"),
                 format_args!("must be set to an address that others can reach: {reached} is a wildcard address"),
             );
@@ -341,7 +353,7 @@ impl Problems {
 }
 
 /// Whether an address is a wildcard (`0.0.0.0` or `[::]`), which cannot be connected to.
-fn is_unspecified(address: &str) -> bool {
+pub(super) fn is_unspecified(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
 }
 

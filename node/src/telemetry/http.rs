@@ -29,6 +29,16 @@ struct HttpState {
     gate: Option<Arc<Gate>>,
     metrics: Metrics,
     readiness: watch::Receiver<Vec<NotReady>>,
+    wait_reason: watch::Receiver<Option<String>>,
+}
+
+/// What the HTTP port reports.
+pub(crate) struct Probes {
+    pub metrics: Metrics,
+    pub readiness: watch::Receiver<Vec<NotReady>>,
+    /// Explains [`NotReady::WaitingForCluster`].
+    pub wait_reason: watch::Receiver<Option<String>>,
+    pub core: CoreSlot,
 }
 
 /// Serves the HTTP port until `stop` resolves, then finishes the requests in progress. A connection that sends no request headers
@@ -36,9 +46,7 @@ struct HttpState {
 pub(crate) async fn serve(
     mut acceptor: Acceptor,
     gate: Option<Arc<Gate>>,
-    metrics: Metrics,
-    readiness: watch::Receiver<Vec<NotReady>>,
-    core: CoreSlot,
+    Probes { metrics, readiness, wait_reason, core }: Probes,
     headers_deadline: Duration,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
@@ -50,7 +58,7 @@ pub(crate) async fn serve(
         .route("/readyz", get(ready))
         .route("/serving", get(serving))
         .route("/metrics", get(metrics_text))
-        .with_state(HttpState { gate, metrics, readiness })
+        .with_state(HttpState { gate, metrics, readiness, wait_reason })
         .merge(console);
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(headers_deadline);
@@ -92,7 +100,11 @@ fn probe(state: &HttpState, counts: impl Fn(&NotReady) -> bool) -> (StatusCode, 
     if reasons.is_empty() {
         return (StatusCode::OK, "ok\n".to_owned());
     }
-    let lines = reasons.iter().map(|reason| format!("{reason}\n")).collect();
+    let line = |reason: &NotReady| match (reason, &*state.wait_reason.borrow()) {
+        (NotReady::WaitingForCluster, Some(why)) => format!("{reason} ({why})\n"),
+        _ => format!("{reason}\n"),
+    };
+    let lines = reasons.iter().map(line).collect();
     (StatusCode::SERVICE_UNAVAILABLE, lines)
 }
 

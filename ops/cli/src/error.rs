@@ -21,11 +21,11 @@ pub fn report(error: &anyhow::Error) -> Exit {
     exit
 }
 
-/// Formats the error chain. Skips a cause that the preceding message already ends with.
+/// Formats the error chain. Skips a cause that the preceding message already includes.
 pub fn text(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
-        if !text.ends_with(&cause) {
+        if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
     }

@@ -10,17 +10,24 @@
 //!   ask, so it relies on being called by the other members: see [`Groups`].
 //! - An interrupted bootstrap resumes with the same members.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_machine::NodeId;
+use cairn_storage::EntryId;
+use cairn_storage::log::{LogEntry, LogError, ShardLog};
+use openraft::EntryPayload;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::cluster::registry::Groups;
+use crate::entry::{encode_ballot, encode_payload};
 use crate::error::MembersError;
-use crate::group::Group;
+use crate::group::{Group, is_initialized};
 use crate::identity::NodeInfo;
 use crate::transport::peers::{Hello, Peers};
+use crate::type_config::{Ballot, Members};
 
 /// Interval between probes of an initial member.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,10 +47,11 @@ pub enum Birth {
 /// Why cluster bootstrap failed. Retrying does not help; the operator must intervene.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BirthError {
-    /// An initial member is already initialized. This node was wiped or is new, and must be added under a new node id.
+    /// An initial member is already initialized. This node was wiped or is new, and must join under a new node id.
     #[error(
-        "initial member {founder} already belongs to cluster {cluster_id}: this node was wiped or is new, and must be added \
-     to it"
+        "initial member {founder} already belongs to cluster {cluster_id}: this node was wiped or is new. Empty its data \
+         directory, and start it with --join, a new node.id and no cluster.founders. Then run `cairn cluster replace OLD_ID \
+         PEER_ADDRESS` if it was a member, or else `cairn cluster add PEER_ADDRESS`"
     )]
     BornAlready {
         /// The initialized member.
@@ -52,7 +60,10 @@ pub enum BirthError {
         cluster_id: uuid::Uuid,
     },
     /// The initial members disagree on the configuration.
-    #[error("initial member {founder} does not match this node: {reason}")]
+    #[error(
+        "initial member {founder} does not match this node: {reason}. Give all initial members the same [cluster] settings and \
+         their own addresses, and restart them"
+    )]
     Disagreement {
         /// The member's node id and address.
         founder: String,
@@ -112,6 +123,30 @@ pub async fn form(groups: &Groups, peers: &Peers, may_be_known: bool) -> Result<
             return initialize(groups, founders).await;
         }
     }
+}
+
+/// Writes the first entry of a new cluster to an empty log, before its group opens. Does nothing if the log has entries or
+/// `members` is empty.
+///
+/// Every initial member may do so with the same list: the entry is identical on all, as if the lowest had replicated it. Unlike
+/// [`form`], the bootstrap then needs only a majority of them to finish.
+///
+/// # Errors
+/// If the WAL fails.
+pub async fn write_initial_members(log: &ShardLog, members: &[NodeInfo]) -> Result<(), LogError> {
+    let nodes: BTreeMap<_, _> = members.iter().map(|node| (node.node_id.0, node.clone())).collect();
+    let Some(&lowest) = nodes.keys().next().filter(|_| !is_initialized(log)) else { return Ok(()) };
+    if log.state().vote.is_none() {
+        log.save_vote(encode_ballot(&Ballot::new(0, lowest))).await?;
+    }
+    let members = Members::new(vec![nodes.keys().copied().collect()], nodes).expect("every voter has a node");
+    let entry = LogEntry {
+        id: EntryId { term: 0, leader: lowest, index: 0 },
+        payload: encode_payload(&EntryPayload::Membership(members)),
+    };
+    let (sender, durable) = oneshot::channel();
+    log.append(vec![entry], Box::new(move |result| drop(sender.send(result))));
+    durable.await.unwrap_or(Err(LogError::Stopped))
 }
 
 /// Rejects duplicate client addresses, because clients could reach only one of the two nodes.

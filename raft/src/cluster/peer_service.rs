@@ -137,7 +137,7 @@ impl PeerService {
         }
         if self.groups.knows_another_instance(from.node_id, from.birth_id) {
             return Err(Status::permission_denied(format!(
-                "node {} is a member with another instance id: a wiped node must be added under a new node id",
+                "node {} is a member with another instance id: a wiped node needs a new node id, and `cairn cluster replace`",
                 from.node_id
             )));
         }

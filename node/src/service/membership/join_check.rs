@@ -89,13 +89,29 @@ pub(super) async fn check_joining_node(
 ) -> Result<NodeInfo, Failure> {
     refresh_members(core, shards).await?;
     check_waiting(core, peer_address, &hello)?;
-    let staying = staying_members(core, replaced);
-    check_reaches_members(&core.own, &hello.node, &staying)?;
-    check_is_reached(&hello.node, &staying)?;
-    check_client_address(&hello.node, &staying)?;
+    check_addresses(core, &hello.node, &staying_members(core, replaced))?;
     let advertised = with_retries(|| core.peers.check_advertised(&hello.node, peer_address)).await;
     advertised.map_err(|status| unsafe_change(format!("the node at {peer_address}: {}", status.message())))?;
     Ok(hello.node)
+}
+
+/// Checks that a joining node and the members that stay can reach each other, and that clients can tell them apart.
+pub(super) fn check_addresses(core: &Core, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
+    check_reaches_members(&core.own, node, staying)?;
+    check_is_reached(node, staying)?;
+    check_client_address(node, staying)
+}
+
+pub(super) fn check_heartbeat(core: &Core, node: &NodeInfo, heartbeat: Option<Duration>) -> Result<(), Failure> {
+    if let (Some(theirs), Some(ours)) = (heartbeat, core.groups.hello().heartbeat)
+        && theirs != ours
+    {
+        let message = format!(
+            "{node} has a heartbeat interval of {theirs:?}, but this node has {ours:?}: give it the same [raft] settings"
+        );
+        return Err(unsafe_change(message));
+    }
+    Ok(())
 }
 
 /// Retries a request to a joining node, which may have just started and not be listening yet.
@@ -125,17 +141,14 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
         let shards = core.settings.cluster.shards;
         return Err(unsafe_change(format!("{node} is configured with {} shards, but the cluster has {shards}", hello.shards)));
     }
-    if let (Some(theirs), Some(ours)) = (hello.heartbeat, core.groups.hello().heartbeat)
-        && theirs != ours
-    {
-        let message = format!(
-            "{node} has a heartbeat interval of {theirs:?}, but this node has {ours:?}: give it the same [raft] settings"
-        );
-        return Err(unsafe_change(message));
-    }
+    check_heartbeat(core, node, hello.heartbeat)?;
     let known: Vec<_> = core.shards.iter().filter_map(|shard| shard.group.status().members.get(node.node_id).cloned()).collect();
     if let Some(other) = known.iter().find(|known| known.birth_id != node.birth_id) {
-        return Err(unsafe_change(format!("node id {} is taken by another node, {other}", node.node_id)));
+        let id = node.node_id;
+        return Err(unsafe_change(format!(
+            "node id {id} is taken by another node, {other}: clear the new node's data_dir, remove cluster.founders, and start it \
+             with --join and a new node.id. If it takes the place of node {id}, run `cairn cluster replace {id} {peer_address}`"
+        )));
     }
     if known.iter().any(|known| known != node) {
         let NodeInfo { node_id, peer_address, .. } = node;
@@ -154,7 +167,9 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
         return Err(unsafe_change(message));
     }
     if !hello.founders.is_empty() {
-        return Err(unsafe_change(format!("{node} is configured to bootstrap a cluster: set cluster.join")));
+        return Err(unsafe_change(format!(
+            "{node} is configured to bootstrap a cluster: remove cluster.founders and set cluster.join"
+        )));
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! `cairn config`: prints a node's effective settings and their sources.
 
 use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use cairn_node::Settings;
+use cairn_node::{ListenSettings, Settings};
 use clap::{Args, Subcommand};
 
 use crate::exit::ExitError;
@@ -15,8 +16,8 @@ use crate::text::values;
 
 /// Footer of the help of the commands that load settings.
 pub const PRECEDENCE_HELP: &str = "\
-Flags override CAIRN_* variables, which override the file. The variable for
-listen.client is CAIRN_LISTEN__CLIENT. `cairn config default` lists all keys.";
+Flags override variables, which override the file: CAIRN_PEERS for --peers,
+CAIRN_LISTEN__CLIENT for listen.client. `cairn config default` lists all keys.";
 
 /// Subcommands of `cairn config`.
 #[derive(Debug, Subcommand)]
@@ -37,6 +38,18 @@ pub struct SettingsArguments {
     /// Data directory.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Cluster name, the same on every node.
+    #[arg(long, value_name = "NAME")]
+    cluster_name: Option<String>,
+    /// Peer addresses of all nodes, comma-separated.
+    #[arg(long, value_name = "HOST[:PORT]")]
+    peers: Vec<String>,
+    /// Name or IP at which others reach this node.
+    #[arg(long, value_name = "HOST")]
+    advertise_host: Option<String>,
+    /// With --peers: serve anyone, without auth.file.
+    #[arg(long)]
+    allow_anonymous: bool,
     /// Keep data in memory and lose it on exit (tests).
     #[arg(long, conflicts_with = "data_dir")]
     in_memory: bool,
@@ -73,6 +86,7 @@ impl SettingsArguments {
     /// Lists every problem, one per line.
     pub fn load_with(&self, change: impl FnOnce(&mut Settings)) -> anyhow::Result<Loaded<Settings>> {
         let mut loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| invalid_settings(&problems))?;
+        listen_on_all_interfaces(&mut loaded);
         change(&mut loaded.settings);
         let found = [loaded.settings.validate(), loaded.settings.validate_reserve()].concat();
         let mut problems: Vec<_> = found
@@ -98,6 +112,7 @@ impl SettingsArguments {
             problems.push(loaded.problem("telemetry.filter", error.to_string()));
         }
         if problems.is_empty() {
+            loaded.settings.apply_advertise_host();
             return Ok(loaded);
         }
         // An ignored variable may be the cause.
@@ -117,9 +132,21 @@ impl SettingsArguments {
             let file = std::path::absolute(file).unwrap_or_else(|_| file.clone());
             flags.extend(["--config".to_owned(), file.display().to_string()]);
         }
+        flags.extend(self.discovery_flags().flat_map(|(name, _, value)| [name.to_owned(), value]));
+        flags.extend(self.allow_anonymous.then(|| "--allow-anonymous".to_owned()));
         flags.extend(self.insecure.then(|| "--insecure".to_owned()));
         flags.extend(self.set.iter().flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]));
         flags
+    }
+
+    /// The name, key and value of each flag of the `discovery` section that is present.
+    fn discovery_flags(&self) -> impl Iterator<Item = (&'static str, &'static str, String)> {
+        let flags = [
+            ("--cluster-name", "discovery.cluster_name", self.cluster_name.clone()),
+            ("--peers", "discovery.peers", (!self.peers.is_empty()).then(|| self.peers.join(","))),
+            ("--advertise-host", "discovery.advertise_host", self.advertise_host.clone()),
+        ];
+        flags.into_iter().filter_map(|(name, key, value)| Some((name, key, value?)))
     }
 
     fn sources(&self) -> anyhow::Result<Sources> {
@@ -135,6 +162,12 @@ impl SettingsArguments {
             let text = dir.to_str().ok_or_else(|| anyhow!(ExitError::input("--data-dir: the path is not UTF-8")))?;
             named("data_dir", toml::Value::String(text.to_owned()).to_string(), "--data-dir");
         }
+        for (name, key, value) in self.discovery_flags() {
+            named(key, toml::Value::String(value).to_string(), name);
+        }
+        if self.allow_anonymous {
+            named("auth.allow_anonymous", "true".to_owned(), "--allow-anonymous");
+        }
         if self.insecure {
             named("insecure", "true".to_owned(), "--insecure");
         }
@@ -144,6 +177,22 @@ impl SettingsArguments {
         let as_text = |text: OsString| text.to_string_lossy().into_owned();
         let variables = std::env::vars_os().map(|(name, value)| (as_text(name), as_text(value))).collect();
         Ok(Sources { file: self.config.clone(), variables, flags })
+    }
+}
+
+/// With peers, moves the listeners that nothing has set from loopback to all interfaces.
+fn listen_on_all_interfaces(loaded: &mut Loaded<Settings>) {
+    let discovery = &loaded.settings.discovery;
+    if !discovery.is_enabled() {
+        return;
+    }
+    let is_ipv6 = discovery.advertise_host.as_ref().is_some_and(|host| host.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok());
+    let any = if is_ipv6 { IpAddr::from(Ipv6Addr::UNSPECIFIED) } else { Ipv4Addr::UNSPECIFIED.into() };
+    let is_default = ["listen.client", "listen.peer", "listen.http"].map(|key| loaded.is_default(key));
+    let ListenSettings { client, peer, http } = &mut loaded.settings.listen;
+    for (address, _) in [client, peer, http].into_iter().zip(is_default).filter(|(_, is_default)| *is_default) {
+        let port = address.parse::<SocketAddr>().expect("the default is an IP address").port();
+        *address = SocketAddr::new(any, port).to_string();
     }
 }
 

@@ -23,12 +23,16 @@ use crate::progress;
 use crate::text::values;
 
 /// Footer of the help.
-pub const HELP: &str = "Pass the settings of the node that will run on the restored directory.";
+pub const HELP: &str = "\
+Pass the settings of the node that will run on the restored directory. The
+flags of `cairn node` work here too, such as --peers and --advertise-host.";
 
 /// Arguments of `cairn restore`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").required(true), override_usage = "cairn restore [OPTIONS]")]
 #[command(mut_arg("in_memory", |flag| flag.hide(true)), mut_arg("join", |flag| flag.hide(true)))]
+#[command(mut_arg("cluster_name", |flag| flag.hide(true)), mut_arg("peers", |flag| flag.hide(true)))]
+#[command(mut_arg("advertise_host", |flag| flag.hide(true)), mut_arg("allow_anonymous", |flag| flag.hide(true)))]
 pub struct RestoreArguments {
     /// Archive: a directory, file:// or s3:// URL.
     #[arg(long, group = "source", value_name = "URL")]
@@ -65,7 +69,7 @@ impl Target {
         let loaded = arguments.load_with(|settings| {
             // These only let the settings validate. The restore replaces the id.
             settings.cluster.id = Uuid::max();
-            settings.cluster.join |= settings.cluster.founders.is_empty();
+            settings.cluster.join |= settings.cluster.founders.is_empty() && !settings.discovery.is_enabled();
         })?;
         for warning in &loaded.warnings {
             eprint_line(format_args!("cairn: warning: {warning}"));

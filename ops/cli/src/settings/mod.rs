@@ -96,12 +96,13 @@ pub fn load<S: Serialize + DeserializeOwned + Default>(sources: &Sources) -> Res
         file = Some(read);
     }
     let keys: Vec<_> = listing::effective(&S::default(), |_| String::new()).into_iter().map(|each| each.key).collect();
-    let variables::Sorted { layer, mut problems, warnings } = variables::sort(&sources.variables, &keys);
+    let variables::Sorted { layer, mut problems, warnings, mut flags } = variables::sort(&sources.variables, &keys);
     figment = figment.merge(WithUnits(layer));
-    for flag in &sources.flags {
+    flags.extend(sources.flags.iter().cloned());
+    for flag in &flags {
         figment = figment.merge(WithUnits(FlagLayer(flag)));
     }
-    let places = Places { figment, file, flags: sources.flags.clone() };
+    let places = Places { figment, file, flags };
     // Lossy extraction reads numbers and booleans from text, such as `"3"` and `TRUE`.
     match places.figment.extract_lossy::<S>() {
         Ok(settings) if problems.is_empty() => return Ok(Loaded { settings, warnings, places }),
@@ -130,6 +131,11 @@ impl<S: Serialize> Loaded<S> {
         // Validators address array elements as `[index]`.
         let path = key.replace('[', ".").replace(']', "");
         Problem { place: self.places.of(&path).unwrap_or_default(), key: key.to_owned(), message: message.into() }
+    }
+
+    /// Whether no layer sets `key`.
+    pub fn is_default(&self, key: &str) -> bool {
+        self.places.of(key).is_none()
     }
 
     /// Every value with its key and source, sorted by key.

@@ -7,7 +7,7 @@
 use figment::value::{Dict, Map, Value};
 use figment::{Metadata, Profile, Provider};
 
-use super::Problem;
+use super::{Flag, Problem};
 use crate::client::credentials;
 
 /// Prefix of all settings variables. Two underscores separate sections and keys.
@@ -16,6 +16,9 @@ pub const VARIABLE_PREFIX: &str = "CAIRN_";
 /// Variables with the prefix that belong to command-line options.
 const CLI_VARIABLES: &[&str] = &["config", "context", "endpoints", "output", "deadline", "token"];
 
+/// Keys that also have a variable without their section, named after their flag.
+const SHORT_KEYS: &[&str] = &["discovery.cluster_name", "discovery.peers", "discovery.advertise_host", "auth.allow_anonymous"];
+
 /// A name may differ from a key by one edit for this many letters, and by two edits at most, to count as a misspelling.
 const LETTERS_PER_EDIT: usize = 5;
 
@@ -23,6 +26,8 @@ const LETTERS_PER_EDIT: usize = 5;
 #[derive(Default)]
 pub(super) struct Sorted {
     pub layer: VariableLayer,
+    /// The variables of [`SHORT_KEYS`], which rank between the others and the real flags.
+    pub flags: Vec<Flag>,
     pub problems: Vec<Problem>,
     pub warnings: Vec<Problem>,
 }
@@ -33,6 +38,12 @@ pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
     for (name, value) in variables {
         let Some(rest) = name.strip_prefix(VARIABLE_PREFIX).map(str::to_lowercase) else { continue };
         if [CLI_VARIABLES, credentials::OPTIONS].concat().contains(&rest.as_str()) || is_kubernetes_variable(&rest, value) {
+            continue;
+        }
+        if let Some(key) = keys.iter().find(|key| short_name(key) == Some(&rest)) {
+            // Always text, so that a name may be a number. An empty variable counts as unset.
+            let flag = Flag { key: key.clone(), value: toml::Value::String(value.clone()).to_string(), name: name.clone() };
+            sorted.flags.extend((!value.is_empty()).then_some(flag));
             continue;
         }
         let key = rest.replace("__", ".");
@@ -75,7 +86,14 @@ fn similar(name: &str, keys: &[String]) -> Vec<String> {
         forms.iter().filter_map(near).min()
     };
     let Some(fewest) = keys.iter().filter_map(edits).min() else { return Vec::new() };
-    keys.iter().filter(|key| edits(key) == Some(fewest)).map(|key| format!("`{}`", variable(key))).collect()
+    keys.iter()
+        .filter(|key| edits(key) == Some(fewest))
+        .map(|key| format!("`{}`", variable(short_name(key).unwrap_or(key))))
+        .collect()
+}
+
+fn short_name(key: &str) -> Option<&str> {
+    key.split_once('.').filter(|_| SHORT_KEYS.contains(&key)).map(|(_, name)| name)
 }
 
 /// figment provider for variables, as dotted keys and their values.
@@ -176,7 +194,7 @@ mod tests {
             "CAIRN_NODE_PORT_PORT_7101_TCP",
             "CAIRN_PORT_FORWARD_PORT_7101_TCP_PROTO",
         ] {
-            let Sorted { layer, problems, warnings } =
+            let Sorted { layer, problems, warnings, .. } =
                 sorted(name, if name == "CAIRN_PORT" { "tcp://10.0.0.1:7101" } else { "1" });
             assert!(layer.0.is_empty() && problems.is_empty() && warnings.is_empty(), "{name}");
         }
@@ -191,6 +209,8 @@ mod tests {
             ("CAIRN_INSECRUE", "did you mean `CAIRN_INSECURE`?"),
             ("CAIRN_SECRET", "did you mean `CAIRN_CLUSTER__SECRET`?"),
             ("CAIRN_LISTEN__CLINET", "did you mean `CAIRN_LISTEN__CLIENT`?"),
+            ("CAIRN_PEER", "did you mean `CAIRN_PEERS`?"),
+            ("CAIRN_CLUSTER__NAME", "did you mean `CAIRN_CLUSTER_NAME`?"),
             ("CAIRN_NODE_NAME", "as in `CAIRN_NODE__ID`"),
         ] {
             let problems = sorted(name, "1").problems;
@@ -204,7 +224,7 @@ mod tests {
     #[test]
     fn unrelated_variable_is_a_warning() {
         for name in ["CAIRN_VERSION", "CAIRN_HOME", "CAIRN_NAME", "CAIRN_IP", "CAIRN_IMAGE", "CAIRN_PORT", "CAIRN_LISTEN_PORT"] {
-            let Sorted { layer, problems, warnings } = sorted(name, "1");
+            let Sorted { layer, problems, warnings, .. } = sorted(name, "1");
             assert!(layer.0.is_empty() && problems.is_empty() && warnings.len() == 1, "{name}");
         }
     }

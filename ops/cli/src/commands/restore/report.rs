@@ -35,7 +35,9 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
     start.extend(arguments.flags());
     start.extend(["--data-dir".to_owned(), dir.display().to_string()]);
     start.extend(settings.cluster.join.then(|| "--join".to_owned()));
-    start.extend(cluster.split(' ').map(str::to_owned));
+    // With peers, the node takes both from its directory.
+    let discovers = settings.discovery.is_enabled();
+    start.extend(cluster.split(' ').filter(|_| !discovers).map(str::to_owned));
     let shards = restored.shards.iter().enumerate().map(|(shard, found)| ShardReport {
         shard,
         journals: found.journals,
@@ -47,21 +49,36 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
 
     let journals: u64 = report.shards.iter().map(|shard| shard.journals).sum();
     let start: Vec<_> = report.start.iter().map(|word| quoted(word)).collect();
-    let text = format!(
-        "\
-Restored {journals} journals of cluster {restored_from} into {dir}.
-The new cluster id is {cluster_id}. Writers of the old cluster are fenced.
-
+    let (start, endpoint) = (start.join(" "), quoted(settings.client_address()));
+    let steps = if discovers {
+        format!(
+            "\
+1. Stop the nodes of the old cluster, and start node {node_id}. If its settings have a cluster.id, remove it.
+   {start}
+2. One node has no redundancy: losing its disk loses all data. Start the other peers with the same command, each with an empty
+   data directory and its own addresses. They join by themselves.
+3. Wait until all of them are voters:
+   cairn cluster status --endpoints {endpoint}"
+        )
+    } else {
+        format!(
+            "\
 1. Start node {node_id}. Put the same cluster.id and cluster.shards into its settings for later starts.
    {start}
 2. One node has no redundancy: losing its disk loses all data. Start two more, each with its own node.id and addresses in FILE:
    cairn node --config FILE --data-dir EMPTY_DIR --join --set 'cluster.founders=[]' {cluster}
 3. Add each of them by its peer address:
-   cairn cluster add HOST:PORT --endpoints {endpoint}
+   cairn cluster add HOST:PORT --endpoints {endpoint}"
+        )
+    };
+    let text = format!(
+        "\
+Restored {journals} journals of cluster {restored_from} into {dir}.
+The new cluster id is {cluster_id}. Writers of the old cluster are fenced.
+
+{steps}
 4. Restart the applications, and back up the new cluster to a new location.",
         dir = dir.display(),
-        start = start.join(" "),
-        endpoint = quoted(settings.client_address()),
     );
     output.record_or_lines(&report, &text.lines().map(str::to_owned).collect::<Vec<_>>())
 }

@@ -1,0 +1,210 @@
+//! What a candidate does about its peers' answers. This is a pure function.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_machine::NodeId;
+use cairn_raft::NodeInfo;
+use uuid::Uuid;
+
+use super::DiscoveryRules;
+use super::client::{Answer, Standing};
+
+/// The answers of one round by address, or why there was none. It covers the listed peers, and members that have called.
+pub(super) type Answers = BTreeMap<String, Result<Answer, String>>;
+
+/// The candidate.
+pub(super) struct Survey<'a> {
+    pub cluster_name: &'a str,
+    pub listed: &'a [String],
+    pub shards: u16,
+    pub birth_id: Uuid,
+    /// Whether it may become an initial member.
+    pub is_empty: bool,
+    /// The only cluster that it may join.
+    pub cluster_id: Option<Uuid>,
+    pub rules: &'a dyn DiscoveryRules,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Choose a cluster id for these initial members.
+    Bootstrap(Vec<NodeInfo>),
+    /// The first peer has done so, and this node is among the members.
+    Adopt { cluster_id: Uuid, shards: u16, founders: Vec<NodeInfo> },
+    /// Ask these members for a node id.
+    Join { cluster_id: Uuid, shards: u16, members: Vec<String> },
+    /// Why nothing can be done, with the remedy.
+    Wait(String),
+}
+
+impl Survey<'_> {
+    pub(super) fn decide(&self, answers: &Answers) -> Step {
+        let mut clusters = BTreeMap::<_, Vec<_>>::new();
+        for (address, answer) in answers {
+            let Ok(Answer { cluster_name, shards, standing: Standing::Member { cluster_id, founders }, .. }) = answer else {
+                continue;
+            };
+            if cluster_name != self.cluster_name || self.cluster_id.is_some_and(|only| only != *cluster_id) {
+                continue;
+            }
+            if self.is_empty && founders.iter().any(|node| node.birth_id == self.birth_id) {
+                return Step::Adopt { cluster_id: *cluster_id, shards: *shards, founders: founders.clone() };
+            }
+            clusters.entry((*cluster_id, *shards)).or_default().push(address.clone());
+        }
+        if clusters.len() > 1 {
+            let each = clusters.iter().map(|((id, _), members)| format!("{} in cluster {id}", members.join(", ")));
+            return Step::Wait(format!(
+                "the peers belong to different clusters ({}): stop the nodes of the obsolete one, and empty their data directories",
+                each.collect::<Vec<_>>().join("; ")
+            ));
+        }
+        match clusters.pop_first() {
+            Some(((cluster_id, shards), members)) => Step::Join { cluster_id, shards, members },
+            None if self.is_empty => self.founders(answers).map_or_else(Step::Wait, Step::Bootstrap),
+            None => {
+                let others =
+                    answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(|it| it.node.birth_id == self.birth_id));
+                let each: String = others.map(|(address, answer)| format!("; {address} {}", self.describe(answer))).collect();
+                let cluster = self.cluster_id.map_or_else(|| "its cluster".to_owned(), |id| format!("cluster {id}"));
+                Step::Wait(format!("no member of {cluster} responds{each}: {}", super::candidate::QUORUM_REMEDY))
+            }
+        }
+    }
+
+    /// The initial members, if this node is to bootstrap the cluster now.
+    fn founders(&self, answers: &Answers) -> Result<Vec<NodeInfo>, String> {
+        let silent: Vec<_> = self.listed.iter().filter(|address| answers[*address].is_err()).cloned().collect();
+        let required = self.rules.founders(self.listed, &silent);
+        let unlisted = answers.keys().filter(|address| !self.listed.contains(address));
+        let (mut founders, mut obstacles) = (Vec::new(), Vec::new());
+        for (address, id) in required.iter().chain(unlisted).zip(1..) {
+            match &answers[address] {
+                Ok(answer) if required.contains(address) && self.agrees_with(answer) => {
+                    founders.push(NodeInfo { node_id: NodeId(id), ..answer.node.clone() });
+                }
+                other => obstacles.push(format!("{address} {}", self.describe(other))),
+            }
+        }
+        if !obstacles.is_empty() {
+            return Err(format!(
+                "a new cluster forms once every listed peer runs with an empty data directory and the same settings: {}",
+                obstacles.join("; ")
+            ));
+        }
+        let (mut instances, mut client_addresses) = (BTreeSet::new(), BTreeSet::new());
+        for (address, node) in required.iter().zip(&founders) {
+            if !instances.insert(node.birth_id) {
+                return Err(format!("{address} leads to the same node as another listed peer: list each node once"));
+            }
+            if !client_addresses.insert(&node.client_address) {
+                return Err(format!("two peers advertise {}: give each its own --advertise-host", node.client_address));
+            }
+        }
+        match (required.first(), founders.first()) {
+            (_, Some(first)) if first.birth_id == self.birth_id => Ok(founders),
+            (Some(first), _) => Err(format!("{first} is about to bootstrap the cluster; if this lasts, see its log")),
+            (None, _) => Err("no peer responds".to_owned()),
+        }
+    }
+
+    fn agrees_with(&self, answer: &Answer) -> bool {
+        let is_empty = matches!(&answer.standing, Standing::Empty { peers } if peers == self.listed);
+        is_empty && answer.cluster_name == self.cluster_name && answer.shards == self.shards
+    }
+
+    fn describe(&self, answer: &Result<Answer, String>) -> String {
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(reason) => return format!("does not respond ({reason})"),
+        };
+        match &answer.standing {
+            _ if answer.cluster_name != self.cluster_name => format!("has the cluster name {:?}", answer.cluster_name),
+            Standing::Member { cluster_id, .. } => format!("belongs to cluster {cluster_id}"),
+            Standing::Joining => "has the files of a former member, or is set to only join".to_owned(),
+            Standing::Empty { peers } if peers != self.listed => format!("lists the peers {}", peers.join(",")),
+            Standing::Empty { .. } if answer.shards != self.shards => format!("is set to {} shards", answer.shards),
+            Standing::Empty { .. } => "is empty".to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::discovery::CairnRules;
+
+    const CLUSTER: Uuid = Uuid::from_u128(77);
+
+    fn listed() -> Vec<String> {
+        (1..=3).map(|n| format!("n{n}:2")).collect()
+    }
+
+    fn node(n: u64) -> NodeInfo {
+        let (peer_address, client_address) = (format!("n{n}:2"), format!("n{n}:1"));
+        NodeInfo { node_id: NodeId(n), birth_id: Uuid::from_u128(n.into()), peer_address, client_address }
+    }
+
+    fn empty(n: u64) -> Answer {
+        let node = NodeInfo { node_id: NodeId(0), ..node(n) };
+        Answer { cluster_name: "orders".to_owned(), node, shards: 2, standing: Standing::Empty { peers: listed() } }
+    }
+
+    fn member(n: u64, cluster_id: Uuid, founders: &[u64]) -> Answer {
+        Answer { standing: Standing::Member { cluster_id, founders: founders.iter().copied().map(node).collect() }, ..empty(n) }
+    }
+
+    /// The step of node `own` if all listed peers are empty, except for `others`.
+    fn step(own: u64, is_empty: bool, others: Vec<(u64, Result<Answer, String>)>) -> Step {
+        let all = (1..=3).map(|n| (n, Ok(empty(n)))).chain(others);
+        let (listed, birth_id) = (&listed(), node(own).birth_id);
+        let survey =
+            Survey { cluster_name: "orders", listed, shards: 2, birth_id, is_empty, cluster_id: None, rules: &CairnRules };
+        survey.decide(&all.map(|(n, answer)| (format!("n{n}:2"), answer)).collect())
+    }
+
+    #[test]
+    fn only_the_first_empty_peer_bootstraps() {
+        assert_eq!(step(1, true, vec![]), Step::Bootstrap((1..=3).map(node).collect()));
+        for (own, is_empty) in [(2, true), (4, true), (1, false)] {
+            assert!(matches!(step(own, is_empty, vec![]), Step::Wait(_)), "{own}");
+        }
+    }
+
+    #[test]
+    fn each_obstacle_to_a_bootstrap_is_named() {
+        let staging = || "staging".to_owned();
+        for (peer, answer, reason) in [
+            (3, Err("refused".to_owned()), "n3:2 does not respond (refused)"),
+            (3, Ok(Answer { cluster_name: staging(), ..empty(3) }), "n3:2 has the cluster name \"staging\""),
+            (3, Ok(Answer { cluster_name: staging(), ..member(3, CLUSTER, &[]) }), "n3:2 has the cluster name"),
+            (3, Ok(Answer { shards: 4, ..empty(3) }), "n3:2 is set to 4 shards"),
+            (3, Ok(Answer { standing: Standing::Joining, ..empty(3) }), "n3:2 has the files of a former member"),
+            (3, Ok(Answer { standing: Standing::Empty { peers: vec!["x:1".into()] }, ..empty(3) }), "lists the peers x:1"),
+            (3, Ok(empty(2)), "list each node once"),
+            (3, Ok(Answer { node: NodeInfo { birth_id: Uuid::max(), ..node(2) }, ..empty(3) }), "two peers advertise n2:1"),
+            (4, Err("timed out".to_owned()), "n4:2 does not respond"),
+        ] {
+            let step = step(1, true, vec![(peer, answer)]);
+            assert!(matches!(&step, Step::Wait(why) if why.contains(reason)), "{reason}: {step:?}");
+        }
+    }
+
+    #[test]
+    fn initial_member_adopts_the_list_from_any_other_and_everyone_else_joins() {
+        let answers = || vec![(1, Err("refused".to_owned())), (2, Ok(member(2, CLUSTER, &[1, 2, 3])))];
+        assert_eq!(
+            step(3, true, answers()),
+            Step::Adopt { cluster_id: CLUSTER, shards: 2, founders: (1..=3).map(node).collect() }
+        );
+        let join = Step::Join { cluster_id: CLUSTER, shards: 2, members: vec!["n2:2".to_owned()] };
+        assert_eq!(step(4, true, answers()), join);
+        assert_eq!(step(3, false, answers()), join);
+    }
+
+    #[test]
+    fn candidate_does_not_choose_between_two_clusters() {
+        let step = step(1, true, vec![(2, Ok(member(2, CLUSTER, &[]))), (3, Ok(member(3, Uuid::max(), &[])))]);
+        assert!(matches!(&step, Step::Wait(why) if why.contains("different clusters")), "{step:?}");
+    }
+}

@@ -1,0 +1,83 @@
+//! A node's listeners, with their TLS and access control. They are bound before storage is opened, so that a port conflict fails
+//! fast.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_raft::PeerConnector;
+
+use crate::access::Gate;
+use crate::admission::descriptors::Descriptors;
+use crate::components::Components;
+use crate::error::StartError;
+use crate::lifecycle::shutdown::Resources;
+use crate::network::connector::{CONNECT_MAX, NetworkConnector};
+use crate::network::port_tls::{Certificates, Port, PortTls};
+use crate::network::{Acceptor, AcceptorSettings, Addresses, CurrentPeerTls, Network, PeerTls, TlsNetwork};
+use crate::reload::Reloader;
+use crate::server;
+use crate::settings::Settings;
+use crate::telemetry::http::{self, Probes};
+
+/// The gRPC listeners, which are not served yet.
+pub(crate) struct Ports {
+    pub client: Acceptor,
+    pub peer: Acceptor,
+    pub addresses: Addresses,
+    pub gate: Option<Arc<Gate>>,
+    pub peer_tls: Option<CurrentPeerTls>,
+    pub connector: Arc<dyn PeerConnector>,
+}
+
+impl Ports {
+    /// Binds all ports, and serves the HTTP port until `resources` stop.
+    pub(crate) async fn open(
+        settings: &Settings,
+        components: &Components,
+        probes: Probes,
+        resources: &Resources,
+    ) -> Result<Self, StartError> {
+        let Resources { stop, abort, .. } = resources;
+        let reloader = Reloader::new(&probes.metrics, resources);
+        let peer_tls = PeerTls::start(settings, &reloader).await?;
+        let peer_network: Arc<dyn Network> = match peer_tls.clone() {
+            Some(current) => Arc::new(TlsNetwork::new(Arc::clone(&components.network), current)),
+            None => Arc::clone(&components.network),
+        };
+        let certificates = Certificates::watch(settings, &reloader, &probes.metrics, &components.clock).await?;
+        let gate = Gate::open(settings, &reloader, &probes.metrics).await?;
+        drop(reloader);
+
+        let listen = async |network: &dyn Network, address: &str| {
+            network.listen(address).await.map_err(|error| StartError::Listen { address: address.to_owned(), error })
+        };
+        let network = &*components.network;
+        let client = listen(network, &settings.listen.client).await?;
+        let http = &settings.listen.http;
+        let http = if http.is_empty() { None } else { Some(listen(network, http).await?) };
+        let peer = listen(&*peer_network, &settings.listen.peer).await?;
+
+        let descriptors = Descriptors::new(components.process.open_files_max(), &*client);
+        let limits = descriptors.connection_limits(settings);
+        let common = server::acceptor_settings(&settings.limits, abort);
+        let acceptor = |listener, connections_max, handshake_deadline| {
+            let settings = AcceptorSettings { connections_max, handshake_deadline, ..common.clone() };
+            Acceptor::new(descriptors.confine(listener, connections_max), settings)
+        };
+        let mut client = acceptor(client, limits.client, common.handshake_deadline);
+        // By then the connecting peer has timed out.
+        let peer = acceptor(peer, limits.peer, common.handshake_deadline.min(2 * CONNECT_MAX));
+        let mut http = http.map(|http| acceptor(http, limits.http, common.handshake_deadline));
+        if let Some(certificates) = certificates {
+            let tls = |port| PortTls::new(port, settings.tls.mode(), certificates.clone(), stop.clone());
+            client = client.with_tls(tls(Port::Client));
+            http = http.map(|http| http.with_tls(tls(Port::Http)));
+        }
+        let addresses = Addresses { client: client.address(), peer: peer.address(), http: http.as_ref().map(Acceptor::address) };
+        if let Some(http) = http {
+            let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
+            resources.track(http::serve(http, gate.clone(), probes, headers_deadline, stop.clone().cancelled_owned()));
+        }
+        Ok(Self { client, peer, addresses, gate, peer_tls, connector: Arc::new(NetworkConnector(peer_network)) })
+    }
+}
