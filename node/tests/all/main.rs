@@ -12,6 +12,7 @@ mod backup;
 mod bad_input;
 mod console;
 mod costly_writes;
+mod discovery;
 mod divergence;
 mod embedding;
 mod follows;

@@ -397,3 +397,43 @@ fn import_that_never_connected_does_not_suggest_resuming() {
         assert!(ended.code == 5 && !ended.err.contains("to resume"), "{family}: {ended:?}");
     }
 }
+
+/// The effective settings by key, as value and source.
+fn effective(flags: &[&str], variables: &[(&str, &str)]) -> impl Fn(&str) -> (String, String) + use<> {
+    let mut command = cairn();
+    command.args(["-o", "json", "config", "check", "--in-memory", "--insecure"]).args(flags).envs(variables.iter().copied());
+    let values = support::RunResult::from(command.output().expect("the binary runs")).json();
+    move |key| {
+        let found = values.as_array().expect("a list").iter().find(|each| each["key"] == key).expect("every key is listed");
+        (found["value"].to_string().replace('"', ""), found["source"].as_str().expect("a source is text").to_owned())
+    }
+}
+
+#[test]
+fn peers_come_from_flags_or_variables_and_open_the_listeners() {
+    let variables = [
+        ("CAIRN_CLUSTER_NAME", "2027"),
+        ("CAIRN_PEERS", "db-1, db-2:7202"),
+        ("CAIRN_ADVERTISE_HOST", "db-1"),
+        ("CAIRN_ALLOW_ANONYMOUS", "true"),
+        ("CAIRN_LISTEN__HTTP", "127.0.0.1:7301"),
+    ];
+    let setting = effective(&[], &variables);
+    assert_eq!(setting("discovery.cluster_name"), ("2027".into(), "CAIRN_CLUSTER_NAME".into()));
+    assert_eq!(setting("discovery.peers"), ("[db-1,db-2:7202]".into(), "CAIRN_PEERS".into()));
+    let addresses = ["listen.client", "listen.peer", "listen.http", "advertise.client", "advertise.peer"];
+    assert_eq!(addresses.map(|key| setting(key).0), ["0.0.0.0:7101", "0.0.0.0:7201", "127.0.0.1:7301", "db-1:7101", "db-1:7201"]);
+
+    let setting = effective(&["--peers", "fd00::1,fd00::2", "--peers", "fd00::3", "--advertise-host", "fd00::1"], &variables);
+    assert_eq!(setting("discovery.peers"), ("[fd00::1,fd00::2,fd00::3]".into(), "--peers".into()));
+    assert_eq!(["listen.peer", "advertise.peer"].map(|key| setting(key).0), ["[::]:7201", "[fd00::1]:7201"]);
+}
+
+#[test]
+fn peers_need_a_name_a_host_a_secret_and_a_decision_about_access() {
+    let ended = run(&["config", "check", "--in-memory", "--peers", "db-1,db-2,db-3"]);
+    assert_eq!((ended.code, ended.err.lines().count()), (3, 4), "{ended:?}");
+    for remedy in ["--cluster-name", "--advertise-host", "cluster.secret", "--allow-anonymous"] {
+        assert!(ended.err.contains(remedy), "{remedy}: {}", ended.err);
+    }
+}

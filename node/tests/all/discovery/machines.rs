@@ -1,0 +1,226 @@
+//! Machines that run the same settings on the test's runtime. Their nodes may wait inside `Node::start`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::v1;
+use cairn_api::v1::cluster_client::ClusterClient;
+use cairn_client::Cairn;
+use cairn_node::{Components, DuplexNetwork, Network, Node, Settings, StartError};
+use cairn_storage::fs::{Fs, MemoryFs, OpenMode, read_file};
+use tokio::task::JoinHandle;
+
+use crate::common::{Cluster, Disk, channel, client_address, client_of, get, http_address, http_over, payloads, peer_address};
+
+/// Enough journals to have some in each shard.
+const JOURNALS: [&str; 4] = ["a", "b", "c", "d"];
+const PAYLOAD: &str = "some payload that is easy to find";
+/// The machines of one test share a thread.
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+pub struct Machine {
+    pub settings: Settings,
+    pub disk: Disk,
+    starting: Option<JoinHandle<Result<Node, StartError>>>,
+    node: Option<Node>,
+}
+
+pub struct Machines {
+    pub network: DuplexNetwork,
+    all: BTreeMap<u64, Machine>,
+    /// Events per journal.
+    written: usize,
+}
+
+/// The settings of machine `n`, with machines 1 to `listed` as peers.
+pub fn settings(n: u64, listed: u64) -> Settings {
+    let mut settings = Settings { insecure: true, ..Settings::default() };
+    settings.discovery.cluster_name = "orders".to_owned();
+    settings.discovery.peers = (1..=listed).map(peer_address).collect();
+    settings.discovery.advertise_host = Some(format!("node-{n}"));
+    settings.auth.allow_anonymous = true;
+    (settings.listen.client, settings.listen.peer, settings.listen.http) = (client_address(n), peer_address(n), http_address(n));
+    settings.storage.segment_bytes = 8 * 1024 * 1024;
+    settings
+}
+
+impl Machine {
+    fn components(&self, network: &DuplexNetwork) -> Components {
+        self.disk.components(Arc::new(network.clone()), 0, &Arc::new(AtomicU64::new(u64::MAX)))
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.settings.data_dir.clone().unwrap_or_else(|| "memory".into())
+    }
+
+    fn fs(&self) -> Arc<dyn Fs> {
+        self.components(&DuplexNetwork::new()).fs
+    }
+
+    pub fn memory(&self) -> &MemoryFs {
+        let Disk::Memory { fs, .. } = &self.disk else { panic!("the disk is not in memory") };
+        fs
+    }
+
+    /// The names in the data directory and the WAL.
+    pub async fn files(&self) -> Vec<String> {
+        let list = async |dir: &Path| self.fs().list(dir).await.unwrap_or_default();
+        [list(&self.dir()).await, list(&self.dir().join("log")).await].concat()
+    }
+
+    pub async fn overwrite(&self, name: &str, offset: u64, bytes: &'static [u8]) {
+        let file = self.fs().open(&self.dir().join(name), OpenMode::Create).await.expect("opens");
+        file.write_at(offset, Bytes::from_static(bytes)).await.expect("is written");
+        file.sync_data().await.expect("is synced");
+        self.fs().sync_dir(&self.dir()).await.expect("is synced");
+    }
+
+    /// Changes a byte of the first event in the WAL.
+    pub async fn corrupt_log(&self) {
+        let segment = self.files().await.into_iter().find(|name| name.ends_with(".segment")).expect("a segment");
+        let name = format!("log/{segment}");
+        let bytes = read_file(&*self.fs(), &self.dir().join(&name), usize::MAX).await.expect("is read");
+        let at = bytes.windows(PAYLOAD.len()).position(|window| window == PAYLOAD.as_bytes()).expect("an event");
+        self.overwrite(&name, at as u64, b"?").await;
+    }
+}
+
+impl Machines {
+    /// Machines 1 to 5, not started, of which `listed` are peers.
+    pub fn new(listed: u64) -> Self {
+        let machine = |n| Machine { settings: settings(n, listed), disk: Disk::memory(), starting: None, node: None };
+        Self { network: Cluster::of_nobody().network.clone(), all: (1..=5).map(|n| (n, machine(n))).collect(), written: 0 }
+    }
+
+    /// Three voters with some events.
+    pub async fn three() -> Self {
+        Self::new(3).formed().await
+    }
+
+    pub async fn formed(mut self) -> Self {
+        self.start(&[1, 2, 3]);
+        self.expect_voters(&[1, 2, 3]).await;
+        self.write(1).await;
+        self
+    }
+
+    pub fn machine(&mut self, n: u64) -> &mut Machine {
+        self.all.get_mut(&n).expect("there is such a machine")
+    }
+
+    pub fn put_on_files(&mut self, n: u64, dir: PathBuf) {
+        self.machine(n).settings.data_dir = Some(dir.clone());
+        self.machine(n).disk = Disk::Files { dir };
+    }
+
+    pub fn start(&mut self, machines: &[u64]) {
+        for n in machines {
+            let machine = self.all.get_mut(n).expect("there is such a machine");
+            machine.starting = Some(tokio::spawn(Node::start(machine.settings.clone(), machine.components(&self.network))));
+        }
+    }
+
+    /// Waits for the start to end.
+    pub async fn try_node(&mut self, n: u64) -> Result<Node, StartError> {
+        if let Some(starting) = self.machine(n).starting.take() {
+            let Ok(started) = tokio::time::timeout(WAIT_MAX, starting).await else {
+                panic!("machine {n} does not start: {:?}", self.probe(n, "/readyz").await)
+            };
+            self.machine(n).node = Some(started.expect("the start does not panic")?);
+        }
+        Ok(self.machine(n).node.clone().expect("was started"))
+    }
+
+    pub async fn node(&mut self, n: u64) -> Node {
+        self.try_node(n).await.unwrap_or_else(|error| panic!("machine {n} starts: {error}"))
+    }
+
+    /// Stops a node, or cancels its start.
+    pub async fn stop(&mut self, n: u64) {
+        if let Some(starting) = self.machine(n).starting.take() {
+            starting.abort();
+            self.machine(n).node = starting.await.ok().and_then(Result::ok);
+        }
+        if let Some(node) = self.machine(n).node.take() {
+            node.shutdown().await;
+        }
+        // A cancelled start is rolled back in the background.
+        let (fs, dir) = (self.machine(n).fs(), self.machine(n).dir());
+        let is_free = async || self.network.connect(&peer_address(n)).await.is_err() && fs.lock_dir(&dir).await.is_ok();
+        until("the machine is free", is_free).await;
+    }
+
+    pub async fn wipe(&mut self, n: u64) {
+        self.stop(n).await;
+        self.machine(n).disk = Disk::memory();
+    }
+
+    /// The response of the HTTP port, if it is open.
+    pub async fn probe(&self, n: u64, path: &str) -> Option<String> {
+        Some(http_over(self.network.connect(&http_address(n)).await.ok()?, &get(path)).await)
+    }
+
+    /// Waits until a node gives this reason, and checks that it is alive and still waiting much later.
+    pub async fn expect_waiting(&self, n: u64, reason: &str) {
+        let says = async || self.probe(n, "/readyz").await.is_some_and(|text| text.contains(" 503 ") && text.contains(reason));
+        until(reason, &says).await;
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        assert!(says().await, "{:?}", self.probe(n, "/readyz").await);
+        assert!(self.probe(n, "/livez").await.is_some_and(|text| text.contains(" 200 ")));
+    }
+
+    /// Waits until these machines are ready, and are the only members and all voters. Returns their node ids.
+    pub async fn expect_voters(&mut self, machines: &[u64]) -> Vec<u64> {
+        let mut nodes = Vec::new();
+        for n in machines {
+            let node = self.node(*n).await;
+            let is_ready = tokio::time::timeout(WAIT_MAX, node.ready()).await.is_ok();
+            assert!(is_ready, "machine {n} is not ready: {:?}", self.probe(*n, "/readyz").await);
+            nodes.push(node);
+        }
+        let ids: Vec<_> = nodes.iter().map(|node| node.identity().node_id).collect();
+        let are_members = async || {
+            let mut shards = nodes.iter().flat_map(Node::status).map(|status| status.members);
+            shards.all(|members| members.all().count() == ids.len() && ids.iter().all(|id| members.is_voter(*id)))
+        };
+        until("they are the only members", are_members).await;
+        ids.iter().map(|id| id.0).collect()
+    }
+
+    async fn client(&mut self, n: u64) -> Cairn {
+        client_of(&self.node(n).await).await
+    }
+
+    /// Appends an event to each journal.
+    pub async fn write(&mut self, n: u64) {
+        let cairn = self.client(n).await;
+        for id in JOURNALS {
+            cairn.journal(id).expect("is valid").claim().await.expect("claims").append(PAYLOAD).await.expect("is stored");
+        }
+        self.written += 1;
+    }
+
+    pub async fn expect_all_events(&mut self, n: u64) {
+        let cairn = self.client(n).await;
+        for id in JOURNALS {
+            assert_eq!(payloads(&cairn, id).await, vec![PAYLOAD.as_bytes(); self.written], "{id}");
+        }
+    }
+
+    pub async fn remove(&self, at: u64, node_id: u64) {
+        let mut admin = ClusterClient::new(channel(&self.network, &client_address(at)));
+        admin.remove(v1::RemoveRequest { node_id }).await.expect("is removed");
+    }
+}
+
+pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let end = tokio::time::Instant::now() + WAIT_MAX;
+    while !holds().await {
+        assert!(tokio::time::Instant::now() < end, "timed out waiting until: {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
