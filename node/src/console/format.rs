@@ -31,12 +31,12 @@ pub(super) fn duration(seconds: u64) -> String {
     }
 }
 
-/// A signed difference between clocks.
+/// A signed difference between clocks. A few milliseconds are within the error of its measurement.
 pub(super) fn offset(micros: i64) -> String {
     let (sign, micros) = (if micros < 0 { '−' } else { '+' }, micros.unsigned_abs());
     match micros {
-        ..1_000 => "in sync".to_owned(),
-        1_000..1_000_000 => format!("{sign}{} ms", micros / 1_000),
+        ..25_000 => "in sync".to_owned(),
+        25_000..1_000_000 => format!("{sign}{} ms", micros / 1_000),
         _ => format!("{sign}{}", duration(micros / 1_000_000)),
     }
 }
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!([count(0), count(999), count(1_000), count(12_345_678)], ["0", "999", "1,000", "12,345,678"]);
         assert_eq!([size(0), size(1023), size(1536), size(u64::MAX)], ["0 B", "1023 B", "1.5 KiB", "16.0 EiB"]);
         assert_eq!([duration(59), duration(61), duration(90_000)], ["59 s", "1 min 1 s", "1 d 1 h"]);
-        assert_eq!([offset(-999), offset(2_500), offset(-3_000_000)], ["in sync", "+2 ms", "−3 s"]);
+        assert_eq!([offset(-999), offset(42_500), offset(-3_000_000)], ["in sync", "+42 ms", "−3 s"]);
         assert_eq!(time(1_388_326_658_001_900), "2013-12-29 14:17:38.001");
         assert_eq!(time(i64::MAX), "9223372036854775807 µs");
         assert_eq!([list("shard", &[1]), list("shard", &[0, 1, 3])], ["shard 1", "shards 0, 1 and 3"]);

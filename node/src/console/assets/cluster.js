@@ -81,13 +81,15 @@ class Chart {
     this.plot = new uPlot(options, [[], ...labels.map(() => [])], this.area);
   }
 
-  // The values under the pointer, or else the newest.
+  // The values under the pointer, or else the newest. Long node ids are cut to their last digits.
   showValues() {
     const { values } = this.points[this.plot?.cursor.idx ?? -1] ?? this.points.at(-1);
     const entry = (label, index) => {
       const value = values.get(label) ?? null;
       const made = element("div", `series-${index % COLOURS}`, "");
-      made.append(element("b", "", value === null ? "–" : this.formatValue(value)), element("span", "", label));
+      const name = element("span", "", label.replace(/\d{4,}(\d{4})/, "…$1"));
+      made.title = label;
+      made.append(element("b", "", value === null ? "–" : this.formatValue(value)), name);
       return made;
     };
     this.figure.querySelector(".reading").replaceChildren(...this.labels.map(entry));
