@@ -28,6 +28,14 @@ console:
 compat:
     ops/compat
 
+# Build the Debian package, from a given binary or else from a new one.
+deb *binary:
+    ops/deploy/build-deb {{binary}}
+
+# Check the Debian package (as root), `cargo install --git` and `cargo package`, or one of them: deb, git or crates.
+packages *step:
+    ops/deploy/check-packages {{step}}
+
 # Fuzz the hand-written wire decoders against generated code.
 fuzz seconds="600":
     client/api/fuzz/run {{seconds}}
