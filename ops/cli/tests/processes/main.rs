@@ -9,6 +9,7 @@ mod backup;
 mod backup_damage;
 mod backup_s3;
 mod cut_flush;
+mod deployment;
 mod descriptors;
 mod haproxy;
 mod import_order;
