@@ -230,3 +230,30 @@ fn commands_read_from_released_nodes_and_new_flags_ask_for_an_upgrade() {
         assert!(refused.code == 3 && refused.err.contains("upgrade all nodes"), "{line}: {refused:?}");
     }
 }
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn released_nodes_follow_an_address_change_but_cannot_lead_one() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    let moved = cluster.layout()["nodes"][2]["peer_address"].as_str().expect("an address").replace("127.0.0.1", "127.0.0.2");
+    let (mut upgraded, mut elsewhere) = (Build::Current.command(), Build::Released.command());
+    upgraded.env("CAIRN_RAFT__SPREAD_LEADERS", "false");
+    elsewhere.env("CAIRN_LISTEN__PEER", &moved).env("CAIRN_ADVERTISE__PEER", &moved);
+    for (node, command) in [(1, upgraded), (3, elsewhere)] {
+        wait_until_healthy(&cluster);
+        assert_eq!(cluster.stop_node(node), Some(0));
+        cluster.start_node_with(node, command);
+    }
+    let endpoint = cluster.endpoints.split(',').next().expect("three endpoints");
+    let set_under = |leader: &str| {
+        cluster.run(&["cluster", "transfer-leader", "--to", leader]);
+        Build::Current.run(endpoint, &["cluster", "set-address", "3", &moved])
+    };
+    wait_for("a released leader asks for an upgrade", || set_under("2").err.contains("upgrade it").then_some(()));
+    wait_for("the upgraded leader records the address", || (set_under("1").code == 0).then_some(()));
+    wait_until_healthy(&cluster);
+    assert_eq!(cluster.stop_node(1), Some(0));
+    Build::Released.run(&cluster.endpoints, &["journal", "append", "a", "stored by the two released nodes"]).ok();
+}
