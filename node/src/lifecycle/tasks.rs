@@ -107,9 +107,10 @@ async fn shed_leadership_if_moved(core: Arc<Core>) {
     let has_moved = |reasons: &Vec<NotReady>| reasons.iter().any(|reason| matches!(reason, NotReady::WrongAddress { .. }));
     if core.readiness.clone().wait_for(has_moved).await.is_ok() {
         let NodeInfo { node_id, peer_address, .. } = &core.own;
+        let list = if core.settings.discovery.is_enabled() { "--peers" } else { "addresses.overrides" };
         tracing::warn!(
             "this node's addresses differ from the membership: restore them, or run `cairn cluster set-address {node_id} \
-             {peer_address}`. If a majority has moved, first set `addresses.overrides` on every node"
+             {peer_address}`. If a majority has moved, first give every node the new peer addresses in `{list}`"
         );
         match cairn_raft::make_way_where_moved(&core.groups, BalanceSettings::default().interval).await {}
     }
@@ -121,7 +122,7 @@ async fn find_moved_members(core: Arc<Core>) {
     if !overrides.is_empty() {
         tracing::warn!("`addresses.overrides` is set: remove it once `cairn cluster set-address` has recorded every address");
     }
-    cairn_raft::find_moved_members(&core.groups, &core.peers, overrides, &[]).await;
+    cairn_raft::find_moved_members(&core.groups, &core.peers, overrides, &core.settings.discovery.peer_addresses()).await;
 }
 
 /// Balances leaders while no disk is nearly full. Otherwise leaders move to the nodes with free space.

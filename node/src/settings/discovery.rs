@@ -143,7 +143,7 @@ fn with_default_port(peer: &str) -> String {
     if has_port(peer) { peer.to_owned() } else { address(peer, default_port()) }
 }
 
-fn list_or_comma_separated<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+pub(super) fn list_or_comma_separated<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     struct List;
 
     impl<'de> Visitor<'de> for List {

@@ -268,3 +268,42 @@ fn live_copy_and_bad_input_are_refused() {
     wait_until_ready_at([1, 2, 3]);
     machines.write(3, "unchanged");
 }
+
+#[test]
+fn cluster_started_with_peers_moves_with_only_a_new_list() {
+    let _serial = serialize_tests();
+    let mut machines = Machines::new();
+    let start = |machines: &mut Machines, node: u8, listed: [u8; 3]| {
+        let host = listed[usize::from(node) - 1];
+        let mut command = machines.node(node, host);
+        command.args(["--cluster-name", "moving", "--peers", &listed.map(peer).join(","), "--advertise-host", &ip(host)]);
+        machines.start(host, command);
+    };
+    (1..=3).for_each(|node| start(&mut machines, node, [1, 2, 3]));
+    wait_until_ready_at([1, 2, 3]);
+    machines.write(1, "before");
+
+    machines.running.clear();
+    let new = [11, 12, 13];
+    (1..=3).for_each(|node| start(&mut machines, node, new));
+    for host in new {
+        machines.wait_for_log(host, "has moved from");
+    }
+    machines.write(13, "found");
+    for (node, host) in (1..).zip(new) {
+        set_address(11, node, host).ok();
+    }
+    wait_until_ready_at(new);
+
+    // An empty node replaces the member that is recorded at its address, and then moves under its new id.
+    machines.kill(13);
+    std::fs::remove_dir_all(machines.path("data-3")).expect("the directory is writable");
+    start(&mut machines, 3, new);
+    wait_until_ready_at(new);
+    assert_fails(&set_address(11, 3, 13), "is node 4, not node 3");
+    machines.kill(13);
+    start(&mut machines, 3, [11, 12, 23]);
+    set_address(12, 4, 23).ok();
+    wait_until_ready_at([11, 12, 23]);
+    machines.write(23, "moved-twice");
+}
