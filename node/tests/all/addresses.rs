@@ -213,8 +213,8 @@ async fn sole_member_records_its_new_address_and_can_then_be_joined() {
     set_address(&cluster, 1, 1, peer_address(9)).await.expect("is recorded");
     cluster.enlist(joining_settings(2, 2), Disk::memory());
     cluster.start(2).await;
-    let stranger = set_address(&cluster, 1, 2, peer_address(2)).await.expect_err("it is not a member yet");
-    assert_eq!(stranger.reason(), v1::Reason::NotFound, "{stranger:?}");
+    let refused = set_address(&cluster, 1, 2, peer_address(2)).await.expect_err("it is not a member yet");
+    assert_eq!(refused.reason(), v1::Reason::NotFound, "{refused:?}");
     cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await.expect("is added");
     cluster.all_ready().await;
 }

@@ -24,9 +24,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Looks for missing members at the `overrides`, for as long as the node runs.
 ///
-/// `listed` are addresses that stay in the configuration and may be stale, such as those used for discovery. They count only while
-/// this node has itself moved, and only if they lead to it, which shows that they were updated for the move. Returns once neither
-/// list can matter.
+/// `listed` are addresses that stay in the configuration and may be stale, such as those used for discovery. They count only
+/// while this node has itself moved, and only if they lead to it, which shows that they were updated for the move. Returns once
+/// neither list can matter.
 pub async fn find_moved_members(groups: &Groups, peers: &Peers, overrides: &[String], listed: &[String]) {
     let (own, copies) = (groups.process(), LogThrottle::default());
     loop {

@@ -325,7 +325,7 @@ fn founders_with(changed: usize, change: impl Fn(&mut NodeCard)) -> (TestCluster
     (cluster, groups)
 }
 
-/// Its address would be permanent in every shard's membership.
+/// Every shard's membership would record its address.
 #[tokio::test]
 async fn advertising_another_nodes_address_prevents_bootstrap() {
     for (mistyped, advertised) in [(0, "peer-2:1"), (1, "peer-1:1")] {
