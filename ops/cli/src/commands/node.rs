@@ -47,22 +47,17 @@ async fn serve(settings: Settings, stop_with_parent: bool) -> anyhow::Result<()>
     let name = if settings.discovery.is_enabled() { "the node".to_owned() } else { format!("node {}", settings.node.id) };
     let components = Components::production(&settings).context("initialize the node's components")?;
     let mut signalled = std::pin::pin!(signalled());
-    let mut parent_gone = std::pin::pin!(async {
-        parent_gone(stop_with_parent).await;
-        tracing::info!("stopping because the parent process exited");
-    });
     // Startup may wait a long time for peers, and is safe to cancel at any point.
     let node = tokio::select! {
         biased;
         result = &mut signalled => return result,
         started = Node::start(settings, components) => started.with_context(|| format!("start {name}"))?,
-        () = &mut parent_gone => return Ok(()),
     };
     let node_id = node.identity().node_id;
     tokio::select! {
         biased;
         result = signalled => result?,
-        () = parent_gone => {}
+        () = parent_gone(stop_with_parent) => tracing::info!("stopping because the parent process exited"),
         failure = node.failed() => {
             return Err(anyhow!(failure).context(format!("node {node_id} failed")));
         }

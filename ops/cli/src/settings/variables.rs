@@ -209,7 +209,7 @@ mod tests {
             ("CAIRN_INSECRUE", "did you mean `CAIRN_INSECURE`?"),
             ("CAIRN_SECRET", "did you mean `CAIRN_CLUSTER__SECRET`?"),
             ("CAIRN_LISTEN__CLINET", "did you mean `CAIRN_LISTEN__CLIENT`?"),
-            ("CAIRN_PEER", "did you mean `CAIRN_PEERS`?"),
+            ("CAIRN_PEERSS", "did you mean `CAIRN_PEERS`?"),
             ("CAIRN_CLUSTER__NAME", "did you mean `CAIRN_CLUSTER_NAME`?"),
             ("CAIRN_NODE_NAME", "as in `CAIRN_NODE__ID`"),
         ] {
