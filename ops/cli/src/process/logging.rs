@@ -7,7 +7,7 @@ use cairn_node::{LogFormat, TelemetrySettings};
 use tracing::subscriber::Interest;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::{DynFilterFn, LevelFilter};
+use tracing_subscriber::filter::{DynFilterFn, LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -16,19 +16,38 @@ use tracing_subscriber::{EnvFilter, Layer};
 /// Maximum number of log lines queued for standard error.
 const LINES_QUEUED_MAX: usize = 8_192;
 
+/// The module of openraft that logs a refused membership change, which is also returned to the caller.
+const REFUSALS_MODULE: &str = "openraft::raft::api::management";
+/// The modules of openraft whose errors only say that the other end of a channel has stopped.
+const SHUTDOWN_MODULES: [&str; 5] = [
+    "openraft::raft",
+    "openraft::raft::raft_inner",
+    "openraft::raft::stream_append",
+    "openraft::core::heartbeat::worker",
+    "openraft::core::sm::handle",
+];
+
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
-/// Announces a graceful shutdown, during which openraft's errors are [expected](without_expected_errors).
+/// Announces a graceful shutdown, during which some of openraft's errors are [expected](without_expected_errors).
 pub fn note_stopping() {
     IS_STOPPING.store(true, Ordering::Relaxed);
 }
 
-/// Drops the errors that openraft logs on a healthy node. One is a refused membership change, which is also returned to the caller.
-/// The others come from requests that find a Raft core stopped during shutdown. The node itself reports a failure at that time.
-fn without_expected_errors<S: Subscriber>(is_stopping: &'static AtomicBool) -> impl Layer<S> {
+/// Drops the errors that openraft logs on a healthy node, unless the filter asks for more than its errors.
+fn without_expected_errors<S: Subscriber>(
+    telemetry: &TelemetrySettings,
+    is_stopping: &'static AtomicBool,
+) -> impl Layer<S> + use<S> {
+    // Directives for spans do not set the level of a module.
+    let directives = telemetry.filter.split(',').map(str::trim).filter(|part| !part.is_empty() && !part.contains(['[', ']']));
+    let levels: Targets = Vec::from_iter(directives).join(",").parse().unwrap_or_default();
     let is_raft_error = |event: &Metadata<'_>| *event.level() == Level::ERROR && event.target().starts_with("openraft");
     let is_expected = move |event: &Metadata<'_>| {
-        is_raft_error(event) && (is_stopping.load(Ordering::Relaxed) || event.target() == "openraft::raft::api::management")
+        let module = event.target();
+        is_raft_error(event)
+            && (module == REFUSALS_MODULE || (is_stopping.load(Ordering::Relaxed) && SHUTDOWN_MODULES.contains(&module)))
+            && !levels.would_enable(module, &Level::WARN)
     };
     // Other call sites keep their cached decision.
     DynFilterFn::new(move |event, _| !is_expected(event))
@@ -81,9 +100,9 @@ fn write_to(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, telemet
     let set = match telemetry.format {
         LogFormat::Text => {
             let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
-            lines.finish().with(without_expected_errors(&IS_STOPPING)).try_init()
+            lines.finish().with(without_expected_errors(telemetry, &IS_STOPPING)).try_init()
         }
-        LogFormat::Json => lines.json().finish().with(without_expected_errors(&IS_STOPPING)).try_init(),
+        LogFormat::Json => lines.json().finish().with(without_expected_errors(telemetry, &IS_STOPPING)).try_init(),
     };
     set.map_err(|error| anyhow!("initialize logging: {error}"))
 }
@@ -92,26 +111,42 @@ fn write_to(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, telemet
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_expected_errors_of_openraft_are_dropped() {
+    /// The messages that pass a filter, before and during a shutdown.
+    fn logged(directives: &str) -> Vec<String> {
         static STOPPING: AtomicBool = AtomicBool::new(false);
+        let telemetry = TelemetrySettings { filter: directives.to_owned(), ..TelemetrySettings::default() };
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        let lines =
-            tracing_subscriber::fmt().with_env_filter(filter(&TelemetrySettings::default()).expect("the default is valid"));
-        let lines = lines.with_writer(file.reopen().expect("it exists")).finish().with(without_expected_errors(&STOPPING));
-        tracing::subscriber::with_default(lines, || {
+        let lines = tracing_subscriber::fmt().with_env_filter(filter(&telemetry).expect("the filter is valid"));
+        let lines = lines.with_writer(file.reopen().expect("it exists")).finish();
+        tracing::subscriber::with_default(lines.with(without_expected_errors(&telemetry, &STOPPING)), || {
             for phase in ["running", "stopping"] {
+                STOPPING.store(phase == "stopping", Ordering::Relaxed);
                 tracing::error!(target: "openraft::core::raft_core", "core-{phase}");
+                tracing::error!(target: "openraft::raft::raft_inner", "closed-{phase}");
                 tracing::error!(target: "openraft::raft::api::management", "refused-{phase}");
-                tracing::error!(target: "cairn_node::error", "node-{phase}");
                 tracing::info!(target: "fjall::db", "chatter-{phase}");
                 tracing::warn!(target: "lsm_tree::tree", "engine-{phase}");
-                STOPPING.store(true, Ordering::Relaxed);
             }
         });
         let logged = std::fs::read_to_string(file.path()).expect("it exists");
-        let messages: Vec<_> = logged.lines().filter_map(|line| line.rsplit(' ').next()).collect();
-        assert_eq!(messages, ["core-running", "node-running", "engine-running", "node-stopping", "engine-stopping"]);
+        logged.lines().filter_map(|line| line.rsplit(' ').next()).map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn only_expected_errors_of_openraft_are_dropped_and_only_at_level_error() {
+        let by_default = logged(&TelemetrySettings::default().filter);
+        assert_eq!(by_default, ["core-running", "closed-running", "engine-running", "core-stopping", "engine-stopping"]);
+        for (directives, shows_all) in [
+            ("info, openraft=debug", true),
+            ("error,openraft::raft=warn", true),
+            ("info", true),
+            ("debug,openraft=error", false),
+            ("error,[request]=debug", false),
+        ] {
+            let logged = logged(directives);
+            let shown = ["closed-stopping", "refused-running"].map(|message| logged.iter().any(|line| line == message));
+            assert_eq!(shown, [shows_all; 2], "{directives}");
+        }
     }
 
     #[test]
