@@ -50,8 +50,13 @@ impl Arguments {
     pub fn read(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self, clap::Error> {
         let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
         // The first pass finds the subcommand, which determines the environment variables that apply.
-        let alone = Self::read_without_variables(&line, &[GLOBAL_OPTIONS, &[CONTEXT], credentials::OPTIONS].concat());
-        Self::read_without_variables(&line, &alone.map(|arguments| arguments.command.unused_options()).unwrap_or_default())
+        let alone = Self::read_without_variables(&line, &[GLOBAL_OPTIONS, &[CONTEXT], credentials::OPTIONS].concat()).ok();
+        let mut ignored = alone.as_ref().map(|alone| alone.command.unused_options()).unwrap_or_default();
+        // The variables may describe another cluster than the one that `--context` names.
+        if alone.is_some_and(|alone| alone.options.has_context_flag) {
+            ignored.extend(["endpoints"].iter().chain(credentials::OPTIONS));
+        }
+        Self::read_without_variables(&line, &ignored)
     }
 
     /// Parses without reading the environment variables of the given global options.
@@ -66,9 +71,17 @@ impl Arguments {
             Some(ValueSource::EnvVariable) => Some("CAIRN_ENDPOINTS"),
             _ => None,
         };
-        arguments.options.credentials.read_token_variable();
-        let is_given = |option: &&&str| matches.value_source(option) == Some(ValueSource::CommandLine);
-        match arguments.command.unused_options().iter().find(is_given) {
+        let is_given = |option: &&str| matches.value_source(option) == Some(ValueSource::CommandLine);
+        arguments.options.has_context_flag = is_given(&CONTEXT);
+        if !arguments.options.has_context_flag {
+            arguments.options.credentials.read_token_variable();
+        }
+        arguments.options.token_variable = match matches.value_source("token_file") {
+            Some(ValueSource::EnvVariable) => Some("CAIRN_TOKEN_FILE"),
+            Some(_) => None,
+            None => arguments.options.credentials.has_token().then_some("CAIRN_TOKEN"),
+        };
+        match arguments.command.unused_options().into_iter().find(is_given) {
             Some(option) => {
                 let message = format!("--{} does not apply to this command", option.replace('_', "-"));
                 Err(commands.error(ErrorKind::ArgumentConflict, message))

@@ -1,14 +1,14 @@
 //! Named contexts: a cluster's endpoints and credentials, kept in a file.
 //!
 //! Invariants
-//! - Flags and variables win over a context.
+//! - A flag wins over a variable, and both win over the current context. Two flags or two variables that name a cluster conflict.
 //! - A context applies with its endpoints or not at all, so its credentials never go to endpoints that were given elsewhere.
-//! - A command that has its endpoints, or needs none, does not read the file.
+//! - A command that names no context and has its endpoints, or needs none, does not read the file.
 
 pub(crate) mod file;
 
 use crate::client::credentials::Credentials;
-use crate::exit::ExitError;
+use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::output::eprint_line;
 use file::Contexts;
@@ -43,18 +43,31 @@ pub fn name(text: &str) -> Result<String, &'static str> {
 /// Fills in what the flags and variables leave open from the named context, or else from the current one.
 ///
 /// # Errors
-/// If the file is invalid, or has no such context.
+/// If a context and endpoints conflict, or the file is invalid or has no such context.
 pub fn apply(options: &mut GlobalOptions) -> Result<(), ExitError> {
-    let named = options.context.as_deref().filter(|name| !name.is_empty());
+    // An empty variable counts as unset. An empty flag is a mistake, such as a script's unset variable.
+    let named = options.context.as_deref().filter(|name| options.has_context_flag || !name.is_empty());
     if let Some(origin) = options.endpoints_origin {
-        if let Some(name) = named {
-            eprint_line(format_args!("cairn: warning: {origin} is set, so context {name:?} and its credentials are not used"));
+        let Some(name) = named else { return Ok(()) };
+        if options.has_context_flag {
+            return Err(ExitError::new(Exit::Usage, "--context and --endpoints both name a cluster; pass only one"));
         }
+        if origin != "--endpoints" {
+            let message = format!("{VARIABLE} and {origin} both name a cluster; unset one, or pass --context or --endpoints");
+            return Err(ExitError::new(Exit::Usage, message));
+        }
+        Contexts::read()?.get(name)?;
+        eprint_line(format_args!("cairn: warning: {origin} is set, so context {name:?} and its credentials are not used"));
         return Ok(());
     }
     let contexts = Contexts::read()?;
     let Some(name) = named.or(contexts.current.as_deref()) else { return Ok(()) };
     let context = contexts.get(name)?;
+    if let Some(variable) = options.token_variable.filter(|_| context.credentials.has_token()) {
+        eprint_line(format_args!(
+            "cairn: warning: {variable} replaces the token of context {name:?}; unset it, or pass --context {name}"
+        ));
+    }
     options.endpoints.clone_from(&context.endpoints);
     let gave_identity = options.credentials.fill_from(&context.credentials);
     options.applied = Some(Applied { name: name.to_owned(), gave_identity });

@@ -68,6 +68,12 @@ pub struct GlobalOptions {
     /// The flag or variable that gave the endpoints, if one did.
     #[arg(skip)]
     pub endpoints_origin: Option<&'static str>,
+    /// Whether `context` is from the command line, and not from its variable.
+    #[arg(skip)]
+    pub has_context_flag: bool,
+    /// The variable that gave the token, if one did.
+    #[arg(skip)]
+    pub token_variable: Option<&'static str>,
     /// The context that gave the endpoints, if one did.
     #[arg(skip)]
     pub applied: Option<context::Applied>,

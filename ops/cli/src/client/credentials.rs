@@ -69,6 +69,8 @@ impl Credentials {
         let takes_token = saved.has_token() && !self.has_token();
         if takes_token {
             (self.token, self.token_file) = (saved.token.clone(), saved.token_file.clone());
+            // The permission was given for this token, and another may be worth more.
+            self.allow_plaintext_token = self.allow_plaintext_token.or(saved.allow_plaintext_token);
         }
         let takes_certificate = saved.tls_cert.is_some() && self.tls_cert.is_none() && self.tls_key.is_none();
         if takes_certificate {
@@ -76,12 +78,12 @@ impl Credentials {
         }
         self.tls_ca = self.tls_ca.take().or_else(|| saved.tls_ca.clone());
         self.tls_server_name = self.tls_server_name.take().or_else(|| saved.tls_server_name.clone());
-        self.allow_plaintext_token = self.allow_plaintext_token.or(saved.allow_plaintext_token);
         self.is_https |= saved.is_https;
         takes_token || takes_certificate
     }
 
-    fn has_token(&self) -> bool {
+    /// Whether there is a token, in either form.
+    pub fn has_token(&self) -> bool {
         self.token_file.is_some() || !self.token.is_empty()
     }
 

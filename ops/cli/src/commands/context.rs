@@ -17,7 +17,8 @@ use crate::output::{Row, eprint_line};
 pub const HELP: &str = "\
 Client commands use the current context, or the one that this option names:
   --context <NAME>  [env: CAIRN_CONTEXT]
-Flags and variables win. --endpoints or CAIRN_ENDPOINTS turns contexts off.
+The flag overrides the variables for endpoints and credentials. Without it,
+--endpoints or CAIRN_ENDPOINTS turns the current context off.
 The file is cairn/contexts.toml in XDG_CONFIG_HOME or ~/.config.";
 
 const ADD_HELP: &str = "\
@@ -224,7 +225,10 @@ fn remove(name: &str, options: &GlobalOptions) -> anyhow::Result<()> {
 /// Says so if commands in this shell will not use the `current` context.
 fn warn_of_variables(current: Option<&str>) {
     let named = std::env::var(context::VARIABLE).ok().filter(|name| !name.is_empty());
-    if current.is_some() && std::env::var_os("CAIRN_ENDPOINTS").is_some() {
+    let has_endpoints = std::env::var_os("CAIRN_ENDPOINTS").is_some();
+    if has_endpoints && named.is_some() {
+        eprint_line(format_args!("cairn: warning: {} and CAIRN_ENDPOINTS are both set; unset one", context::VARIABLE));
+    } else if has_endpoints && current.is_some() {
         eprint_line(format_args!("cairn: warning: CAIRN_ENDPOINTS is set, so commands use no context until you unset it"));
     } else if let Some(name) = named.filter(|name| current != Some(name.as_str())) {
         eprint_line(format_args!("cairn: warning: {} is set, so commands use context {name:?}", context::VARIABLE));

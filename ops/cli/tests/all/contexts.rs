@@ -77,7 +77,10 @@ fn context_selects_the_cluster_unless_a_flag_or_variable_does() {
         (&[("CAIRN_CONTEXT", "two")], " --context one", "one", false),
         (&[], &format!(" --endpoints {two}"), "two", false),
         (&[("CAIRN_ENDPOINTS", two)], "", "two", false),
-        (&[("CAIRN_ENDPOINTS", two)], " --context one", "two", true),
+        (&[("CAIRN_ENDPOINTS", two)], " --context one", "one", false),
+        (&[("CAIRN_ENDPOINTS", two), ("CAIRN_CONTEXT", "two")], " --context one", "one", false),
+        (&[("CAIRN_ENDPOINTS", &format!("https://{two}")), ("CAIRN_TLS_CA", "missing")], " --context one", "one", false),
+        (&[("CAIRN_CONTEXT", "one")], &format!(" --endpoints {two}"), "two", true),
     ] {
         let read = user.run_with(variables, &format!("journal read name{flags}"));
         assert!(read.out.trim_end().ends_with(expected), "{variables:?}{flags}: {read:?}");
@@ -88,6 +91,15 @@ fn context_selects_the_cluster_unless_a_flag_or_variable_does() {
 
     for line in ["journal ls --context three", "context use three", "context rm three"] {
         assert_fails(&user.run(line), 3, "the contexts are one, two");
+    }
+    for (variables, flags, code, expected) in [
+        (&[][..], &*format!(" --context one --endpoints {two}"), 2, "pass only one"),
+        (&[("CAIRN_CONTEXT", "one"), ("CAIRN_ENDPOINTS", two)], "", 2, "unset one"),
+        (&[("CAIRN_ENDPOINTS", two)], " --context three", 3, "the contexts are one, two"),
+        (&[("CAIRN_ENDPOINTS", two)], " --context=", 3, "the contexts are one, two"),
+        (&[("CAIRN_CONTEXT", "three")], &format!(" --endpoints {two}"), 3, "the contexts are one, two"),
+    ] {
+        assert_fails(&user.run_with(variables, &format!("journal ls{flags}")), code, expected);
     }
     assert_fails(&user.run(&format!("context add one --endpoints {two}")), 3, "--force");
     user.run(&format!("context add one --endpoints {two} --force")).ok();
@@ -121,10 +133,21 @@ fn credentials_go_only_to_the_cluster_of_their_context_and_are_never_printed() {
     wait_for("the node is ready", || (user.run("cluster status --check").code == 0).then_some(()));
     user.run("journal append a one").ok();
 
-    assert_fails(&user.run("journal append a two --token-file viewer"), 3, "principal \"viewer\"");
-    assert_fails(&user.run_with(&[("CAIRN_TOKEN", "wrong")], "journal ls"), 3, "context \"app\"");
+    // The context's permission for plain text covers only its own token.
+    assert_fails(&user.run("journal ls --token-file viewer"), 3, "without TLS");
+    let as_viewer = user.run("--context app journal append a two --token-file viewer --allow-plaintext-token");
+    assert_fails(&as_viewer, 3, "principal \"viewer\"");
+    assert!(!as_viewer.err.contains("warning"), "{as_viewer:?}");
+    for variable in [("CAIRN_TOKEN", "wrong"), ("CAIRN_TOKEN_FILE", "viewer")] {
+        let replaced = user.run_with(&[variable], "journal ls");
+        assert_fails(&replaced, 3, "without TLS");
+        assert_fails(&replaced, 3, &format!("{} replaces the token of context \"app\"", variable.0));
+        let named = user.run_with(&[variable, ("CAIRN_ALLOW_PLAINTEXT_TOKEN", "false")], "--context app journal append b one");
+        assert!(named.code == 0 && !named.err.contains("warning"), "{named:?}");
+    }
+    assert_fails(&user.run_with(&[("CAIRN_TOKEN", "wrong")], "journal ls --allow-plaintext-token"), 3, "(context \"app\"");
     assert_fails(&user.run_with(&[("CAIRN_ALLOW_PLAINTEXT_TOKEN", "false")], "journal ls"), 3, "without TLS");
-    assert_fails(&user.run(&format!("journal ls --context app --endpoints {endpoint}")), 3, "requires a token");
+    assert_fails(&user.run(&format!("journal ls --endpoints {endpoint}")), 3, "requires a token");
     assert_fails(&user.run_with(&[("CAIRN_ENDPOINTS", &endpoint)], "journal ls"), 3, "requires a token");
 
     // The member's address is not an endpoint of the context.
