@@ -81,7 +81,9 @@ impl Channels {
         let channel = self.channel(&address)?;
         let response = tokio::time::timeout(OPEN_MAX, send(channel, self.peers.request_to(node, message))).await;
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node did not respond in time")));
-        if response.as_ref().is_err_and(|status| Failure::from_status(status).is_none()) {
+        // An older node lacks some methods, and its connection works for the others.
+        let is_response = |status: &Status| status.code() == tonic::Code::Unimplemented || Failure::from_status(status).is_some();
+        if response.as_ref().is_err_and(|status| !is_response(status)) {
             self.lock().remove(&address);
         }
         response.map(Response::into_inner)
@@ -99,5 +101,37 @@ impl Channels {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_machine::NodeId;
+    use cairn_raft::Identity;
+    use tonic::Code;
+    use uuid::Uuid;
+
+    use super::*;
+
+    /// Its channels are never used, so they never connect.
+    struct Unused;
+
+    impl PeerConnector for Unused {
+        fn channel(&self, _: &str) -> Result<Channel, String> {
+            Ok(Channel::from_static("http://peer.invalid").connect_lazy())
+        }
+    }
+
+    #[tokio::test]
+    async fn connection_outlasts_an_unknown_method_but_not_a_failure() {
+        let identity = Identity { cluster_id: Uuid::nil(), node_id: NodeId(1), birth_id: Uuid::nil() };
+        let channels = Channels::new(Peers::new(identity, Arc::new(Unused)), Arc::new(Unused));
+        let (peer_address, client_address) = ("peer:1".to_owned(), "peer:2".to_owned());
+        let peer = NodeInfo { node_id: NodeId(2), birth_id: Uuid::nil(), peer_address, client_address };
+        for (code, is_kept) in [(Code::Unimplemented, true), (Code::Unavailable, false)] {
+            let response = channels.call_on(&peer, (), |_, _| async { Err::<Response<()>, _>(Status::new(code, "")) }).await;
+            assert_eq!(response.map_err(|status| status.code()), Err(code));
+            assert_eq!(channels.lock().contains_key("peer:1"), is_kept, "{code}");
+        }
     }
 }
