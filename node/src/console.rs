@@ -87,13 +87,21 @@ struct Console {
     readiness: watch::Receiver<Vec<NotReady>>,
     listens_on_loopback: bool,
     sessions: Sessions,
+    surveys: cluster::Surveys,
     pages: Semaphore,
 }
 
 /// The console's routes, for a port that is bound to `address`. They need the extensions [`ConnectionSecurity`] and [`Abort`].
 pub(crate) fn routes(core: CoreSlot, readiness: watch::Receiver<Vec<NotReady>>, address: &str) -> Router {
     let (listens_on_loopback, pages) = (is_loopback(address), Semaphore::new(PAGES_MAX));
-    let console = Console { core, readiness, listens_on_loopback, sessions: Sessions::default(), pages };
+    let console = Console {
+        core,
+        readiness,
+        listens_on_loopback,
+        sessions: Sessions::default(),
+        surveys: cluster::Surveys::default(),
+        pages,
+    };
     let mut routes = Router::new()
         .route("/assets/{name}", get(assets::serve))
         .route("/sign-in", get(sign_in::form).post(sign_in::submit))
@@ -151,15 +159,18 @@ async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response 
         Err(refusal) => return *refusal,
     };
     let rendering = async {
-        let _permit = console.pages.acquire().await.expect("semaphore is never closed");
         match page {
-            Page::Cluster => cluster::page(&visit).await,
-            Page::Journals => journals::list(&visit).await,
-            Page::Journal => journals::events(&visit).await,
-            Page::Event => journals::event(&visit).await,
-            Page::Snapshots => journals::snapshots(&visit).await,
-            Page::Snapshot => journals::snapshot(&visit).await,
-            Page::Tags => journals::tagged(&visit).await,
+            Page::Cluster => {
+                // Without a permit, so that a slow peer delays no other page.
+                let survey = console.surveys.recent(&core).await;
+                console.with_permit(async { cluster::page(&visit, &survey) }).await
+            }
+            Page::Journals => console.with_permit(journals::list(&visit)).await,
+            Page::Journal => console.with_permit(journals::events(&visit)).await,
+            Page::Event => console.with_permit(journals::event(&visit)).await,
+            Page::Snapshots => console.with_permit(journals::snapshots(&visit)).await,
+            Page::Snapshot => console.with_permit(journals::snapshot(&visit)).await,
+            Page::Tags => console.with_permit(journals::tagged(&visit)).await,
         }
     };
     let late = || Failure::new(Reason::Unavailable, "the node could not read this page in time; try again, or try another node");
@@ -179,6 +190,11 @@ impl Console {
         self.core.get().and_then(Weak::upgrade)
     }
 
+    async fn with_permit<T>(&self, rendering: impl Future<Output = T>) -> T {
+        let _permit = self.pages.acquire().await.expect("semaphore is never closed");
+        rendering.await
+    }
+
     /// The page of a node whose shards are not open. It says no more than `/readyz`.
     fn starting(&self) -> Response {
         let reasons: Vec<_> = self.readiness.borrow().iter().map(ToString::to_string).collect();
@@ -192,11 +208,16 @@ impl Console {
         let session = self.sessions.token_hash(core, &request.headers);
         let can_sign_out = session.is_some();
         let ask_for_token = |failure: Failure| {
-            let was_presented = can_sign_out || request.headers.contains_key(header::AUTHORIZATION);
-            Box::new(sign_in::ask(core, request, &request.uri.to_string(), was_presented.then_some(&failure)))
+            let has_header = request.headers.contains_key(header::AUTHORIZATION);
+            let page = sign_in::ask(core, request, &request.uri.to_string(), (can_sign_out || has_header).then_some(&failure));
+            let used_session = !has_header && core.gate.as_ref().is_some_and(|gate| gate.accepts_tokens(security(request)));
+            // Its token was revoked. Without the session, the visitor has the grants of a certificate or of `anonymous` again.
+            let Some(token_hash) = session.as_deref().filter(|_| used_session) else { return Box::new(page) };
+            self.sessions.close_all_of(token_hash);
+            Box::new((sign_in::cookie(core, request, ""), page).into_response())
         };
         let caller = match &core.gate {
-            Some(gate) => gate.visitor(request, security(request), session).map_err(ask_for_token)?,
+            Some(gate) => gate.visitor(request, security(request), session.clone()).map_err(ask_for_token)?,
             None => Caller::unrestricted(),
         };
         let principal = caller.grants().map_err(ask_for_token)?.name().map(str::to_owned);
@@ -212,14 +233,17 @@ impl Console {
             principal,
             may_be_stale: page != Page::Cluster && core.readiness.borrow().iter().any(|reason| *reason != NotReady::ReadOnly),
         };
-        if page != Page::Cluster
-            && frame.principal.is_none()
-            && let Err(remedy) = origin::check_anonymous(&core.settings, self.listens_on_loopback, request)
-        {
-            return Err(Box::new(match core.gate {
-                Some(_) => sign_in::ask(core, request, &request.uri.to_string(), None),
-                None => problem(&Frame { may_be_stale: false, ..frame }, StatusCode::FORBIDDEN, "Journals are hidden", remedy),
-            }));
+        if frame.principal.is_none() {
+            let refuse = |frame: Frame, title, remedy| match core.gate {
+                Some(_) => Box::new(sign_in::ask(core, request, &request.uri.to_string(), None)),
+                None => Box::new(problem(&frame, StatusCode::FORBIDDEN, title, remedy)),
+            };
+            origin::check_local(&core.settings, self.listens_on_loopback, &request.headers)
+                .map_err(|remedy| refuse(Frame::default(), "The console is hidden", remedy))?;
+            if page != Page::Cluster {
+                origin::check_journals(&core.settings, self.listens_on_loopback, request)
+                    .map_err(|remedy| refuse(Frame { may_be_stale: false, ..frame.clone() }, "Journals are hidden", remedy))?;
+            }
         }
         let Abort(abort) = request.extensions.get::<Abort>().expect("every connection has one");
         let (account, deadline) = (core.memory.account(abort.clone()), Instant::now() + core.settings.request_deadline());

@@ -3,18 +3,50 @@
 
 mod alarms;
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use askama::Template;
 use cairn_api::readiness::NotReady;
 use cairn_api::v1::{self, Failure, StatusResponse};
 use cairn_machine::{NodeId, ShardId};
 use futures::future::join_all;
 use serde::Serialize;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::{Frame, Visit, format, render};
 use crate::service::cluster_status;
 use crate::shards::Core;
 use crate::telemetry::timings::Timings;
 use alarms::{Alarm, Level};
+
+/// Shorter than the script's interval, because its charts need a new sample each time.
+const SURVEY_LIFETIME: Duration = Duration::from_secs(1);
+
+/// Shares a survey among visitors, so that their number does not add to the peers' load.
+#[derive(Default)]
+pub(super) struct Surveys(Mutex<Option<Arc<TimedSurvey>>>);
+
+pub(super) struct TimedSurvey {
+    survey: Survey,
+    /// The serving node's uptime when it began.
+    seconds: f64,
+    expires: Instant,
+}
+
+impl Surveys {
+    /// Waits for the survey in progress, if there is one.
+    pub(super) async fn recent(&self, core: &Core) -> Arc<TimedSurvey> {
+        let mut latest = self.0.lock().await;
+        if let Some(recent) = latest.as_ref().filter(|latest| Instant::now() < latest.expires) {
+            return Arc::clone(recent);
+        }
+        let seconds = core.started.elapsed().as_secs_f64();
+        let survey = Survey::of(core).await;
+        Arc::clone(latest.insert(Arc::new(TimedSurvey { survey, seconds, expires: Instant::now() + SURVEY_LIFETIME })))
+    }
+}
 
 /// A node, as the serving node finds it.
 struct Member {
@@ -59,7 +91,7 @@ struct ShardState<'a> {
 }
 
 impl Survey {
-    async fn of(core: &Core, with_timings: bool) -> Self {
+    async fn of(core: &Core) -> Self {
         let own = cluster_status(core);
         let mut nodes = own.nodes.clone();
         // It waits to join, or was removed.
@@ -67,7 +99,7 @@ impl Survey {
             let (peer_address, client_address) = (core.own.peer_address.clone(), core.own.client_address.clone());
             nodes.push(v1::Node { node_id: own.node_id, peer_address, client_address, ..v1::Node::default() });
         }
-        let members = join_all(nodes.into_iter().map(|node| ask(core, &own, node, with_timings))).await;
+        let members = join_all(nodes.into_iter().map(|node| ask(core, &own, node))).await;
         Self { own, members }
     }
 
@@ -105,13 +137,9 @@ fn leads(status: &StatusResponse, shard: &v1::Shard) -> bool {
     shard.leader == status.node_id
 }
 
-async fn ask(core: &Core, own: &StatusResponse, node: v1::Node, with_timings: bool) -> Member {
+async fn ask(core: &Core, own: &StatusResponse, node: v1::Node) -> Member {
     if node.node_id == own.node_id {
-        return Member {
-            node,
-            state: State::Responding(Box::new(own.clone())),
-            timings: with_timings.then(|| Timings::of(core)),
-        };
+        return Member { node, state: State::Responding(Box::new(own.clone())), timings: Some(Timings::of(core)) };
     }
     // Not asked, so that the page does not wait for a timeout.
     if let Some(peer) = own.peers.iter().find(|peer| peer.node_id == node.node_id && !peer.reachable) {
@@ -124,7 +152,7 @@ async fn ask(core: &Core, own: &StatusResponse, node: v1::Node, with_timings: bo
     let asking = async {
         let peer = crate::service::member(core, NodeId(node.node_id))?;
         let status = core.forwarding.status_of(&peer).await?;
-        Ok::<_, Failure>((status, if with_timings { core.forwarding.timings_of(&peer).await } else { None }))
+        Ok::<_, Failure>((status, core.forwarding.timings_of(&peer).await))
     };
     match asking.await {
         Ok((status, timings)) => Member { node, state: State::Responding(Box::new(status)), timings },
@@ -236,12 +264,10 @@ struct ClusterPage<'a> {
     sample: String,
 }
 
-pub(super) async fn page(visit: &Visit<'_>) -> Result<String, Failure> {
+pub(super) fn page(visit: &Visit<'_>, &TimedSurvey { ref survey, seconds, .. }: &TimedSurvey) -> Result<String, Failure> {
     let (core, may_monitor) = (&*visit.browser.core, visit.browser.caller.grants()?.may_monitor());
-    let seconds = core.started.elapsed().as_secs_f64();
-    let survey = Survey::of(core, may_monitor).await;
     let shards = survey.shards();
-    let alarms = alarms::of(&survey, &shards);
+    let alarms = alarms::of(survey, &shards);
     let led = shards.iter().filter(|state| state.leader.is_some()).count();
     let (level, health) = match alarms.first() {
         None => (Level::Good, "Healthy"),
@@ -252,7 +278,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<String, Failure> {
     let events = shards.iter().map(|state| state.shard.position).sum();
     let ready = survey.statuses().filter(|status| status.not_ready.is_empty()).count();
     let (members, shards_total, written) = (survey.members.len(), survey.own.shards, format::count(events));
-    let timings = survey.members.iter().map(|member| (member.node.node_id.to_string(), member.timings.as_ref()));
+    let timings =
+        survey.members.iter().map(|member| (member.node.node_id.to_string(), member.timings.as_ref().filter(|_| may_monitor)));
     Ok(render(&ClusterPage {
         frame: &visit.frame,
         cluster_id: &survey.own.cluster_id,
@@ -262,7 +289,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<String, Failure> {
             "{ready} of {members} nodes ready · {led} of {shards_total} shards available · {written} events written"
         ),
         alarms,
-        nodes: survey.members.iter().map(|member| NodeCard::of(member, &survey, &shards)).collect(),
+        nodes: survey.members.iter().map(|member| NodeCard::of(member, survey, &shards)).collect(),
         shards: shards.iter().map(|state| ShardRow::of(state, core.settings.raft.lag_entries_max)).collect(),
         may_monitor,
         sample: serde_json::to_string(&Sample { seconds, events, nodes: timings.collect() }).expect("it has no maps"),

@@ -1,7 +1,8 @@
 //! Checks of where a request comes from.
 //!
 //! Any web site can make a browser send requests to loopback, and read the responses by pointing its own name there (DNS
-//! rebinding). Such a request still carries that name in its `Host` header.
+//! rebinding). Such a request still carries that name in its `Host` header. A reverse proxy may send a loopback `Host`
+//! for a remote caller, but most add a header of their own.
 
 use std::net::IpAddr;
 
@@ -11,23 +12,40 @@ use axum::http::{HeaderMap, header};
 
 use crate::settings::{Settings, TlsMode};
 
-/// Whether a caller without credentials may see journals. The error gives the cause and the remedy.
-pub(super) fn check_anonymous(settings: &Settings, listens_on_loopback: bool, request: &Parts) -> Result<(), &'static str> {
+/// Whether a caller without credentials may see any page of a loopback listener. The error gives the cause and the remedy.
+pub(super) fn check_local(settings: &Settings, listens_on_loopback: bool, headers: &HeaderMap) -> Result<(), &'static str> {
+    if settings.console.show_journals || !listens_on_loopback {
+        Ok(())
+    } else if is_proxied(headers) {
+        Err("this node has no access control, and the request came through a proxy. Set auth.file so that the console asks for \
+             a token, or set console.show_journals = true to show it, with all journals, to everyone who can reach the proxy")
+    } else if !has_loopback_host(headers) {
+        Err("this node has no access control, and the request does not name a loopback host. Open the console at localhost or \
+             127.0.0.1, set auth.file so that it asks for a token, or set console.show_journals = true")
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether a caller without credentials, who has passed [`check_local`], may also see journals.
+pub(super) fn check_journals(settings: &Settings, listens_on_loopback: bool, request: &Parts) -> Result<(), &'static str> {
     let requires_certificate = settings.tls.mode() == TlsMode::Required && settings.tls.client_ca_file.is_some();
     if settings.console.show_journals {
         Ok(())
     } else if !listens_on_loopback {
         Err("this node has no access control, and its HTTP port is open to other machines. Set auth.file so that the console \
              asks for a token, or set console.show_journals = true to show journals to everyone who can reach this port")
-    } else if !has_loopback_host(&request.headers) {
-        Err("this node has no access control, and the request does not name a loopback host. Open the console at localhost or \
-             127.0.0.1, set auth.file so that it asks for a token, or set console.show_journals = true")
     } else if requires_certificate && !super::security(request).has_certificate() {
         Err("this node requires a client certificate. Install one in your browser, set auth.file so that the console asks for \
              a token, or set console.show_journals = true")
     } else {
         Ok(())
     }
+}
+
+fn is_proxied(headers: &HeaderMap) -> bool {
+    let mut names = headers.keys().map(header::HeaderName::as_str);
+    names.any(|name| matches!(name, "forwarded" | "x-real-ip" | "via") || name.starts_with("x-forwarded-"))
 }
 
 fn has_loopback_host(headers: &HeaderMap) -> bool {
@@ -61,7 +79,7 @@ mod tests {
             security.establish(certificate.clone());
             let request = http::Request::builder().header(header::HOST, "localhost").extension(security).body(());
             let (request, ()) = request.expect("is valid").into_parts();
-            assert_eq!(check_anonymous(&settings, true, &request).is_ok(), certificate.is_some());
+            assert_eq!(check_journals(&settings, true, &request).is_ok(), certificate.is_some());
         }
     }
 }

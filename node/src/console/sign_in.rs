@@ -12,7 +12,7 @@ use axum::Form;
 use axum::extract::{FromRequest, Request, State};
 use axum::http::request::Parts;
 use axum::http::uri::PathAndQuery;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -27,8 +27,8 @@ use crate::access::token_hash;
 use crate::shards::Core;
 
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Beyond this, signing in ends the oldest session.
-const SESSIONS_MAX: usize = 1024;
+/// Beyond this, signing in ends the token's oldest session. There is no limit for all tokens, which one holder could use up.
+const SESSIONS_PER_TOKEN_MAX: usize = 64;
 
 /// The sessions of one node, oldest first.
 #[derive(Default)]
@@ -53,11 +53,13 @@ impl Sessions {
     fn open(&self, core: &Core, token: &str, hash: String) -> String {
         let nonce: [u8; 32] = core.random.lock().unwrap_or_else(PoisonError::into_inner).random();
         let id = BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes()), &nonce));
-        let mut sessions = self.lock();
-        if sessions.len() == SESSIONS_MAX {
-            sessions.pop_front();
+        let (mut sessions, now) = (self.lock(), Instant::now());
+        sessions.retain(|session| now < session.ends);
+        let of_token: Vec<_> = (0..sessions.len()).filter(|index| sessions[*index].token_hash == hash).collect();
+        if of_token.len() >= SESSIONS_PER_TOKEN_MAX {
+            sessions.remove(of_token[0]);
         }
-        sessions.push_back(Session { id_hash: token_hash(&id), token_hash: hash, ends: Instant::now() + SESSION_LIFETIME });
+        sessions.push_back(Session { id_hash: token_hash(&id), token_hash: hash, ends: now + SESSION_LIFETIME });
         id
     }
 
@@ -65,6 +67,11 @@ impl Sessions {
         if let Some(id_hash) = session_id(core, headers).map(token_hash) {
             self.lock().retain(|session| session.id_hash != id_hash);
         }
+    }
+
+    /// Ends the sessions of a revoked token, so that they stay ended if it is added back.
+    pub(super) fn close_all_of(&self, token_hash: &str) {
+        self.lock().retain(|session| session.token_hash != token_hash);
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Session>> {
@@ -86,14 +93,18 @@ fn session_id<'a>(core: &Core, headers: &'a HeaderMap) -> Option<&'a str> {
         .find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
 }
 
-/// Redirects to a page, and sets the session cookie. An empty id deletes it.
-fn redirect(core: &Core, request: &Parts, id: &str, next: &str) -> Response {
+/// The header that sets the session cookie. An empty id deletes it.
+pub(super) fn cookie(core: &Core, request: &Parts, id: &str) -> [(HeaderName, String); 1] {
     let secure = if security(request).is_tls() { "; Secure" } else { "" };
     let expiry = if id.is_empty() { "; Max-Age=0" } else { "" };
-    let cookie = format!("{}={id}; HttpOnly; SameSite=Strict{secure}{expiry}", cookie_name(core));
+    [(header::SET_COOKIE, format!("{}={id}; HttpOnly; SameSite=Strict{secure}{expiry}", cookie_name(core)))]
+}
+
+/// Redirects to a page, and sets the session [`cookie`].
+fn redirect(core: &Core, request: &Parts, id: &str, next: &str) -> Response {
     let is_page = |next: &PathAndQuery| next.as_str().is_ascii() && PAGES.iter().any(|(path, _)| *path == next.path());
     let next = next.parse().ok().filter(is_page).map_or_else(|| "./".to_owned(), |next| format!(".{next}"));
-    ([(header::SET_COOKIE, cookie)], Redirect::to(&next)).into_response()
+    (cookie(core, request, id), Redirect::to(&next)).into_response()
 }
 
 #[derive(Template)]

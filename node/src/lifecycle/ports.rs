@@ -76,7 +76,8 @@ impl Ports {
         let addresses = Addresses { client: client.address(), peer: peer.address(), http: http.as_ref().map(Acceptor::address) };
         if let Some(http) = http {
             let headers_deadline = Duration::from_millis(settings.limits.handshake_deadline_ms);
-            resources.track(http::serve(http, gate.clone(), probes, headers_deadline, stop.clone().cancelled_owned()));
+            let stop = stop.clone().cancelled_owned();
+            resources.track(http::serve(http, gate.clone(), probes, settings.console.enabled, headers_deadline, stop));
         }
         Ok(Self { client, peer, addresses, gate, peer_tls, connector: Arc::new(NetworkConnector(peer_network)) })
     }

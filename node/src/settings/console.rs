@@ -3,11 +3,20 @@
 use serde::{Deserialize, Serialize};
 
 /// The read-only web console on the HTTP port.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ConsoleSettings {
+    /// Serve the console. The probes and `/metrics` do not depend on it. Default: true.
+    pub enabled: bool,
     /// Show journals to callers without credentials on any address: all of them without `auth.file`, and otherwise those that
-    /// `[anonymous]` may read. Default: false, which requires a loopback listener and a loopback `Host` header.
+    /// `[anonymous]` may read. Default: false, which requires a loopback listener, a loopback `Host` header and no
+    /// proxy's headers. On a loopback listener, that also applies to the cluster page.
     pub show_journals: bool,
+}
+
+impl Default for ConsoleSettings {
+    fn default() -> Self {
+        Self { enabled: true, show_journals: false }
+    }
 }

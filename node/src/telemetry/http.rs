@@ -47,12 +47,13 @@ pub(crate) async fn serve(
     mut acceptor: Acceptor,
     gate: Option<Arc<Gate>>,
     Probes { metrics, readiness, wait_reason, core }: Probes,
+    has_console: bool,
     headers_deadline: Duration,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
     // Requests are short, so no connection needs protection from eviction.
     acceptor.await_authentication(gate.is_some());
-    let console = console::routes(core, readiness.clone(), &acceptor.address());
+    let console = if has_console { console::routes(core, readiness.clone(), &acceptor.address()) } else { Router::new() };
     let routes = Router::new()
         .route("/livez", get(live))
         .route("/readyz", get(ready))

@@ -1,9 +1,15 @@
 //! The web console over HTTP. `access/console.rs` covers tokens, and `../browser` the scripts.
 
-use cairn_api::v1;
-use cairn_node::Settings;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::common::{Cluster, Disk, calm, event, eventually, http_over, stored, write_request};
+use cairn_api::v1;
+use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
+use futures::future::join_all;
+use tokio::sync::Notify;
+
+use crate::common::{Cluster, Disk, calm, event, eventually, founder_settings, http_over, peer_address, stored, write_request};
 
 /// A loopback address on the in-process network.
 const LOOPBACK: &str = "127.0.0.1:7301";
@@ -139,7 +145,14 @@ async fn journals_need_a_loopback_listener_and_host_or_the_setting() {
         for host in local.iter().chain(&foreign) {
             let get =
                 async |path: &str| Page::request(&cluster, 1, &format!("GET {path}"), &[&format!("Host: {host}")], "").await;
-            get("/").await.assert(200, "Node 1");
+            if address == LOOPBACK && foreign.contains(host) {
+                let page = get("/").await;
+                page.assert(403, "Open the console at localhost");
+                assert!(!page.body.contains("Node 1"), "{}", page.body);
+            } else {
+                get("/").await.assert(200, "Node 1");
+            }
+            get("/readyz").await.assert(200, "ok");
             get("/metrics").await.assert(200, "cairn_uptime_seconds");
             for path in data_pages("a", "t") {
                 let page = get(&path).await;
@@ -151,6 +164,41 @@ async fn journals_need_a_loopback_listener_and_host_or_the_setting() {
                 }
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn request_through_a_proxy_is_not_local() {
+    for show_journals in [false, true] {
+        let cluster = start(1, |settings| settings.console.show_journals = show_journals).await;
+        cluster.write("a", 1, b"private").await;
+        for header in
+            ["Forwarded: for=a", "X-Forwarded-For: 127.0.0.1", "x-forwarded-proto: https", "X-Real-IP: ::1", "Via: 1.1 a"]
+        {
+            let get =
+                async |path: &str| Page::request(&cluster, 1, &format!("GET {path}"), &["Host: localhost", header], "").await;
+            for (path, text) in [("/", "Node 1"), ("/journal?id=a", "private")] {
+                let page = get(path).await;
+                assert_eq!(page.body.contains(text), show_journals, "{header}: {}", page.body);
+                if !show_journals {
+                    page.assert(403, "through a proxy");
+                }
+            }
+            assert_eq!([get("/metrics").await.status, get("/livez").await.status], [200, 200]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn disabled_console_leaves_the_probes_and_metrics() {
+    let cluster = start(1, |settings| (settings.console.enabled, settings.console.show_journals) = (false, true)).await;
+    let others = ["/", "/sign-in", "/sign-out", "/assets/console.js"].map(str::to_owned);
+    for path in data_pages("a", "t").into_iter().chain(others) {
+        let page = get(&cluster, &path).await;
+        assert_eq!((page.status, page.body.as_str()), (404, ""), "{path}");
+    }
+    for path in ["/livez", "/readyz", "/serving", "/metrics"] {
+        assert_eq!(get(&cluster, path).await.status, 200, "{path}");
     }
 }
 
@@ -310,4 +358,62 @@ async fn follower_marks_lost_nodes_and_shows_events_without_a_quorum() {
     cluster.kill(leader);
     page_with(&cluster, "/", &["There is no quorum in shard 0.", "Unavailable"]).await;
     page_with(&cluster, "/journal?id=a", &["This node is not ready.", "survives"]).await;
+}
+
+/// Once it is slow, new connections to node 2's peer port hang. The probes keep theirs, so that node counts as reachable.
+struct SlowPeer {
+    network: DuplexNetwork,
+    is_slow: AtomicBool,
+    hung: Notify,
+}
+
+#[async_trait::async_trait]
+impl Network for SlowPeer {
+    async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
+        self.network.listen(address).await
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<Io> {
+        if address == peer_address(2) && self.is_slow.load(Ordering::SeqCst) {
+            self.hung.notify_waiters();
+            std::future::pending::<()>().await;
+        }
+        self.network.connect(address).await
+    }
+}
+
+#[tokio::test]
+async fn visitors_share_one_survey_and_a_slow_peer_delays_no_journal_page() {
+    let mut cluster = Cluster::of_nobody();
+    for id in 1..=2 {
+        let mut settings = founder_settings(id, 2, 1);
+        calm(&mut settings);
+        settings.console.show_journals = true;
+        cluster.enlist(settings, Disk::memory());
+    }
+    let slow = Arc::new(SlowPeer { network: cluster.network.clone(), is_slow: AtomicBool::new(false), hung: Notify::new() });
+    cluster.members.get_mut(&1).unwrap().network = slow.clone();
+    cluster.start_all().await;
+    eventually("node 2 is probed", async || cluster.status(1).await.peers.iter().any(|peer| peer.reachable).then_some(())).await;
+    slow.is_slow.store(true, Ordering::SeqCst);
+
+    // A busy machine can spoil a round. Without sharing, or with permits held while waiting, every round fails.
+    eventually("a journal page overtakes cluster pages of one survey", async || {
+        let has_responded = AtomicBool::new(false);
+        let cluster_page = async || {
+            let page = get(&cluster, "/").await;
+            has_responded.store(true, Ordering::SeqCst);
+            page
+        };
+        let hung = slow.hung.notified();
+        let journal_page = async {
+            tokio::time::timeout(std::time::Duration::from_secs(5), hung).await.ok()?;
+            get(&cluster, "/journals").await.assert(200, "Journals");
+            (!has_responded.load(Ordering::SeqCst)).then_some(())
+        };
+        let (pages, was_first) = tokio::join!(join_all((0..12).map(|_| cluster_page())), journal_page);
+        let sample = |page: &Page| page.between("data-sample=\"", "\"");
+        was_first.filter(|()| pages.iter().all(|page| page.body.contains("No status") && sample(page) == sample(&pages[0])))
+    })
+    .await;
 }

@@ -135,6 +135,8 @@ class Journals(Console):
         self.assertEqual(self.open("journal?id=hidden", host=FOREIGN_HOST), 403)
         self.assertNotIn("private", self.page.content())
         expect(self.page.locator("main")).to_contain_text("console.show_journals")
+        self.assertEqual(self.open("", host=FOREIGN_HOST), 403)
+        expect(self.page.locator(".node")).to_have_count(0)
 
     def test_pages_fit_a_phone(self) -> None:
         long = "x" * 300
@@ -215,3 +217,4 @@ class AccessControl(Console):
         (cluster.directory / "auth.toml").write_text(writer)
         expect(self.page.get_by_label("Token")).to_be_visible()
         self.assertNotIn("placed", self.page.content())
+        self.assertEqual(self.page.context.cookies(), [])

@@ -111,12 +111,52 @@ async fn token_is_neither_requested_nor_accepted_in_plain_text() {
 }
 
 #[tokio::test]
-async fn anonymous_grants_show_journals_only_on_loopback() {
+async fn anonymous_grants_apply_only_to_local_requests() {
     let policy = format!("{}[anonymous]\nread = ['a-']", policy(&[]));
     let secured = Secured::start_with(1, 1, &policy, |settings| settings.listen.http = "127.0.0.1:7301".into()).await;
     secured.seed("a-1", 1).await;
     secured.seed("b-1", 1).await;
-    secured.page("/", "Accept: */*").await.assert(200, "Sign in");
+    Page::request(&secured.cluster, 1, "GET /", &["Host: localhost"], "").await.assert(200, "Sign in");
+    secured.page("/", "Accept: */*").await.assert(401, "name=\"token\"");
+    secured.page("/", "Authorization: Bearer root").await.assert(200, "Node 1");
     secured.page("/journals", "Accept: */*").await.assert(401, "name=\"token\"");
     assert_eq!(Page::request(&secured.cluster, 1, "GET /journals", &["Host: localhost"], "").await.journals(), ["a-1"]);
+}
+
+#[tokio::test]
+async fn many_sign_ins_end_only_the_oldest_sessions_of_their_token() {
+    let secured = Secured::start(1, 1, &policy(&[("reader", "read = ['']")])).await;
+    let other = secured.sign_in(ROOT).await;
+    let mut sessions = Vec::new();
+    for _ in 0..1030 {
+        sessions.push(secured.sign_in("reader").await);
+    }
+    let (ended, kept) = sessions.split_at(sessions.len() - 64);
+    for (session, status) in [(&other, 200), (&ended[0], 401), (ended.last().unwrap(), 401), (&kept[0], 200), (&kept[63], 200)] {
+        assert_eq!(secured.page("/journals", session).await.status, status);
+    }
+}
+
+#[tokio::test]
+async fn refusing_a_revoked_token_ends_its_sessions_for_good() {
+    let with = |principals: &[(&str, &str)]| format!("{}[anonymous]\nread = ['a-']", policy(principals));
+    let reader = [("reader", "read = ['']")];
+    let secured = Secured::start_with(1, 1, &with(&reader), |settings| settings.console.show_journals = true).await;
+    secured.seed("a-1", 1).await;
+    secured.seed("b-1", 1).await;
+    let sessions = [secured.sign_in("reader").await, secured.sign_in("reader").await];
+    // This refusal is not about the session.
+    let wrong = Page::request(&secured.cluster, 1, "GET /", &[HOST, &sessions[0], "Authorization: Bearer wrong"], "").await;
+    assert_eq!((wrong.status, wrong.header("set-cookie")), (401, None));
+    assert_eq!(secured.page("/journals", &sessions[0]).await.journals(), ["a-1", "b-1"]);
+
+    secured.apply(&with(&[])).await;
+    let refusal = secured.page("/journals", &sessions[0]).await;
+    refusal.assert(401, "was revoked");
+    assert!(refusal.header("set-cookie").is_some_and(|cookie| cookie.contains("=;") && cookie.ends_with("Max-Age=0")));
+    assert_eq!(secured.page("/journals", &sessions[0]).await.journals(), ["a-1"]);
+    secured.apply(&with(&reader)).await;
+    for session in &sessions {
+        assert_eq!(secured.page("/journals", session).await.journals(), ["a-1"]);
+    }
 }
