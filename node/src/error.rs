@@ -22,6 +22,15 @@ fn remedy_if(is_damage: bool) -> &'static str {
     if is_damage { REPLACE } else { "" }
 }
 
+fn log_remedy(error: &LogError) -> &'static str {
+    match error {
+        LogError::Damaged { .. } => REPLACE,
+        LogError::UnsupportedVersion { .. } => ": run the release that wrote it, or a later one",
+        LogError::Io { .. } => "; check the disk, its free space and the permissions",
+        _ => "",
+    }
+}
+
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -59,7 +68,7 @@ pub enum StartError {
         dir: PathBuf,
     },
     /// A listener cannot be bound.
-    #[error("cannot listen on {address}: {error}")]
+    #[error("cannot listen on {address}: {error}; use a free port on an address of this machine")]
     Listen {
         /// The listen address.
         address: String,
@@ -67,7 +76,7 @@ pub enum StartError {
         error: io::Error,
     },
     /// The WAL cannot be opened.
-    #[error("cannot open the WAL: {0}{remedy}", remedy = remedy_if(matches!(.0, LogError::Damaged { .. })))]
+    #[error("cannot open the WAL: {0}{remedy}", remedy = log_remedy(.0))]
     Log(#[from] LogError),
     /// The WAL thread cannot be spawned.
     #[error("cannot start the WAL thread: {0}")]

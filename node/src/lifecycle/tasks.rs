@@ -70,6 +70,10 @@ impl Background<'_> {
 
 /// Runs cluster bootstrap, if this node has to.
 async fn bootstrap(core: Arc<Core>, failed: watch::Sender<Option<Failed>>) {
+    if core.settings.cluster.join && !core.settings.discovery.is_enabled() && !core.groups.is_born() {
+        let address = &core.own.peer_address;
+        tracing::info!("waiting to be added: run `cairn cluster add {address}`, or `cairn cluster replace OLD_ID {address}`");
+    }
     let formed = cairn_raft::form(&core.groups, &core.peers, may_be_known(&core.settings)).await;
     // Shutdown closes the shards before it cancels this task, which is not a bootstrap failure.
     if let Err(error) = formed
