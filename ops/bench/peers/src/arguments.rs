@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_bench_peers::systems::SystemName;
-use cairn_bench_peers::{Plan, Point, Sizes};
+use cairn_bench_peers::systems::{SystemName, baseline_with, cairn_with};
+use cairn_bench_peers::{Contender, Plan, Point, Sizes};
 use clap::{Parser, ValueEnum};
 
 /// Disk usage counts as settled once it is unchanged for this long. Longer than any system's cleanup interval.
@@ -20,18 +20,21 @@ pub struct Arguments {
     /// Number of rounds. The systems run one after another in each round.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
-    /// Measurement time per point, in seconds.
+    /// Measurement time per point, in seconds. `actors-100k` takes at least 8, and `actors-1m` at least 10.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     seconds: f64,
     /// Warm-up time per point, in seconds.
     #[arg(long, default_value_t = 1.0, value_parser = seconds)]
     warm_up_seconds: f64,
-    /// Systems to run [default: all].
+    /// Systems to run [default: all, or only Cairn if there is a baseline].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     pub systems: Vec<SystemName>,
     /// Points (workloads) to run [default: all except the long ones].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     points: Vec<Point>,
+    /// Journals of the `actors-100k` and `scattered` points. `actors-1m` has ten times as many, and `actors-recovery` a tenth.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    journals: u32,
     /// Duration of the `scattered` point, in seconds.
     #[arg(long, default_value_t = Sizes::default().scattered_seconds, value_parser = seconds)]
     scattered_seconds: f64,
@@ -41,6 +44,16 @@ pub struct Arguments {
     /// Path to the cairn binary [default: built with the dist profile under cargo, otherwise next to this program].
     #[arg(long, value_name = "PATH")]
     pub cairn: Option<PathBuf>,
+    /// A setting of the Cairn nodes. Can be repeated. Does not apply to the baseline.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
+    set: Vec<String>,
+    /// Also run this cairn binary, and compare Cairn with it in alternating pairs, one pair per round. Without a path, the same
+    /// binary is used, to compare settings.
+    #[arg(long, value_name = "PATH", num_args = 0..=1)]
+    baseline: Option<Option<PathBuf>>,
+    /// A setting of the baseline's nodes. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = setting, requires = "baseline")]
+    baseline_set: Vec<String>,
     /// Directory for the clusters' data. Must be on a real disk [default: a temporary directory].
     #[arg(long, value_name = "PATH")]
     pub dir: Option<PathBuf>,
@@ -52,7 +65,7 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
     /// Report the results in this JSON file instead of measuring.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["json", "systems", "points", "rounds", "seconds", "cairn"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["json", "systems", "points", "rounds", "seconds", "cairn", "set", "baseline"])]
     pub from: Option<PathBuf>,
     /// Also write SVG plots to this directory.
     #[arg(long, value_name = "DIR")]
@@ -69,6 +82,13 @@ fn seconds(text: &str) -> Result<f64, String> {
     }
 }
 
+fn setting(text: &str) -> Result<String, String> {
+    match text.split_once('=') {
+        Some((key, _)) if !key.is_empty() => Ok(text.to_owned()),
+        _ => Err("expected KEY=VALUE, such as storage.memtable_bytes=67108864".to_owned()),
+    }
+}
+
 impl Arguments {
     /// The benchmark plan.
     pub fn plan(&self) -> Plan {
@@ -78,13 +98,41 @@ impl Arguments {
             warm_up: Duration::from_secs_f64(self.warm_up_seconds),
             duration: Duration::from_secs_f64(self.seconds),
             calm: SETTLE_TIME,
-            sizes: Sizes { scattered_seconds: self.scattered_seconds, steady_seconds: self.steady_seconds, ..Sizes::default() },
+            sizes: Sizes {
+                scattered_journals: self.journals as usize,
+                scattered_seconds: self.scattered_seconds,
+                steady_seconds: self.steady_seconds,
+                ..Sizes::default()
+            },
         }
     }
 
     /// The selected systems.
     pub fn systems(&self) -> Vec<SystemName> {
-        or_all(&self.systems)
+        match self.baseline {
+            Some(_) if !self.systems.contains(&SystemName::Cairn) => [&[SystemName::Cairn], &self.systems[..]].concat(),
+            _ => or_all(&self.systems),
+        }
+    }
+
+    /// The drivers of the selected systems and of the baseline. `cairn` is the path to the cairn binary.
+    pub fn contenders(&self, cairn: Option<&PathBuf>) -> anyhow::Result<Vec<Box<dyn Contender>>> {
+        let mut contenders = Vec::new();
+        for name in self.systems() {
+            if name != SystemName::Cairn {
+                contenders.push(name.contender(None));
+                continue;
+            }
+            contenders.push(cairn_with(cairn.cloned(), self.set.clone()));
+            if let Some(binary) = &self.baseline {
+                contenders.push(baseline_with(binary.as_ref().or(cairn).cloned(), self.baseline_set.clone()));
+                // Skipping either would leave nothing to compare.
+                for contender in &contenders[contenders.len() - 2..] {
+                    contender.version().map_err(|reason| anyhow::anyhow!("{}: {reason}", contender.title()))?;
+                }
+            }
+        }
+        Ok(contenders)
     }
 }
 
@@ -121,6 +169,22 @@ mod tests {
             (plan.points, plan.rounds, plan.duration),
             (vec![Point::Append1, Point::Growth], 2, Duration::from_millis(500))
         );
+    }
+
+    #[test]
+    fn baseline_runs_beside_cairn_with_its_own_settings() {
+        // Any program that prints a line for `--version` will do.
+        let binary = PathBuf::from("/bin/echo");
+        let contenders = |line| parse(line).expect("valid").contenders(Some(&binary));
+        let both = contenders("peers --set a=1 --baseline --baseline-set b=2").expect("both can run");
+        assert_eq!(both.iter().map(|contender| contender.name()).collect::<Vec<_>>(), ["cairn", "cairn-baseline"]);
+        let settings = |index: usize| both[index].version().expect("runs").split_once(", ").map(|(_, rest)| rest.to_owned());
+        assert_eq!((settings(0).as_deref(), settings(1).as_deref()), (Some("a=1"), Some("b=2")));
+        let error = contenders("peers --baseline /no/such/cairn").err().expect("the baseline is missing");
+        assert_eq!(error.to_string(), "Cairn, baseline: cannot run /no/such/cairn");
+        for line in ["peers --set a", "peers --baseline-set a=1", "peers --journals 0"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
     }
 
     #[test]

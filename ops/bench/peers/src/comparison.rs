@@ -50,6 +50,9 @@ impl Measure {
     /// Server CPU time per 1,000 events.
     pub const SERVERS_PROCESSOR: Self =
         lower("server CPU s/1000", |sample| per_thousand(sample, sample.usage?.servers_processor_seconds?));
+    /// Server CPU time per event.
+    pub const SERVERS_MICROS: Self =
+        lower("server CPU µs per event", |sample| Some(Self::SERVERS_PROCESSOR.of(sample)? * 1_000.0));
     /// Client CPU time per 1,000 events.
     pub const CLIENT_PROCESSOR: Self =
         lower("client CPU s/1000", |sample| per_thousand(sample, sample.usage?.client_processor_seconds));
@@ -59,7 +62,11 @@ impl Measure {
     /// Background load: cores used by unrelated processes.
     pub const OTHERS: Self = lower("background cores", |sample| sample.others_processors);
     /// Disk usage per event and node.
-    pub const DISK: Self = lower("disk B per event and node, excluding WAL", |sample| sample.disk_bytes_per_event);
+    pub const DISK: Self = lower("disk B per event and node, excluding WAL", |sample| {
+        sample.disk_bytes_per_event.filter(|_| sample.usage.is_none())
+    });
+    /// Bytes that all servers wrote to disk per event.
+    pub const WRITTEN: Self = lower("B written per event", |sample| sample.usage.and(sample.disk_bytes_per_event));
     /// Server CPU usage when idle.
     pub const IDLE: Self = lower("% of a core when idle", |sample| sample.idle_percent);
     /// Time until a killed node serves again.

@@ -78,6 +78,16 @@ pub trait System: Send + Sync {
     /// `attempt_timeout` limits one attempt. A client with its own retries may ignore it.
     async fn writer(&self, journal: &str, attempt_timeout: Duration) -> Result<Box<dyn Writer>>;
 
+    /// Creates a writer that claims nothing, and moves between journals with [`Writer::switch_to`].
+    async fn roaming_writer(&self, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
+        self.writer("unused", attempt_timeout).await
+    }
+
+    /// Preallocates what a long-running cluster would already have for writing about this many small events.
+    async fn reserve(&self, _events: usize) -> Result<()> {
+        Ok(())
+    }
+
     /// Replays a whole journal and returns its event count.
     async fn replay(&self, _journal: &str) -> Result<u64> {
         bail!(NOT_MEASURED)
@@ -113,6 +123,12 @@ pub trait System: Send + Sync {
         bail!(NOT_MEASURED)
     }
 
+    /// Stops all servers gracefully, starts them again, and waits until they serve and the readers are connected. The cluster is
+    /// only used for recoveries afterwards.
+    async fn restart_all(&self) -> Result<()> {
+        bail!(NOT_MEASURED)
+    }
+
     /// Kills the node that leads the fewest shards and replaces it with a new, empty node. Returns the time from the new node's
     /// start until it votes. The cluster is not used for other points.
     async fn replace_node(&self) -> Result<Duration> {
@@ -121,6 +137,16 @@ pub trait System: Send + Sync {
 
     /// Stops every process and waits for it to exit.
     async fn stop(&self);
+}
+
+/// The end of a journal, as its writer knows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tail {
+    /// The highest sequence number.
+    pub highest: u64,
+    /// See [`Writer::position`].
+    pub position: u64,
 }
 
 /// The writer of one journal.
@@ -139,6 +165,19 @@ pub trait Writer: Send {
     /// Fails if no server responds.
     async fn resume(&mut self) -> Result<u64> {
         bail!(NOT_MEASURED)
+    }
+
+    /// Continues with another journal, which ends at `tail`. Sends no request.
+    ///
+    /// # Errors
+    /// Fails if this writer is bound to its journal.
+    fn switch_to(&mut self, _journal: String, _tail: Tail) -> Result<()> {
+        bail!(NOT_MEASURED)
+    }
+
+    /// The system's own position of the journal's last event, if the next append must name it.
+    fn position(&self) -> u64 {
+        0
     }
 }
 
@@ -167,5 +206,13 @@ impl<W: Writer> Writer for BatchesOnce<W> {
 
     async fn resume(&mut self) -> Result<u64> {
         self.writer.resume().await.inspect(|_| self.is_in_doubt = false)
+    }
+
+    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
+        self.writer.switch_to(journal, tail)
+    }
+
+    fn position(&self) -> u64 {
+        self.writer.position()
     }
 }

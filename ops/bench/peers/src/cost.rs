@@ -9,7 +9,7 @@ use cairn_bench::Meter;
 use tokio::time::Instant;
 
 use crate::contender::System;
-use crate::machine::{ProcessorTime, disk_bytes, memory_bytes};
+use crate::machine::{ProcessorTime, disk_bytes, memory_bytes, written_bytes};
 use crate::process::ids;
 use crate::report::{Flow, Sample, Usage};
 
@@ -33,21 +33,42 @@ pub(crate) async fn measured(
         tokio::time::sleep_until(meter.end()).await;
         Ok((before, read_off_thread(&servers).await?, started.elapsed()))
     };
-    let ((), (before, after, between)) = tokio::try_join!(load, gauges)?;
+    let ((), ((before, written_before), (after, written_after), between)) = tokio::try_join!(load, gauges)?;
     let memory = if servers.is_empty() { None } else { Some(memory_bytes(&servers)?) };
     let (usage, others) = (usage(before, after, memory), others_processors(before, after, between));
     let seconds = (meter.end() - meter.begin()).as_secs_f64();
     let flow = |meter: &Meter| Flow::of(&meter.counts(), seconds);
     let (writes, reads) = (writes.map(flow), reads.map(flow));
-    Ok(Sample { writes, reads, usage: Some(usage), others_processors: Some(others), ..Sample::default() })
+    let written = written_after.zip(written_before).map(|(after, before)| after.saturating_sub(before) as f64);
+    let events = writes.as_ref().map(|flow| flow.events as f64).filter(|events| *events > 0.0);
+    let disk_bytes_per_event = written.zip(events).map(|(written, events)| written / events);
+    Ok(Sample { writes, reads, usage: Some(usage), others_processors: Some(others), disk_bytes_per_event, ..Sample::default() })
 }
 
-/// Reads CPU times off the client thread. With many server processes this is slow, and would inflate the latency of requests in
-/// flight.
+/// Like [`measured`], for a fixed amount of reading. The measurement ends with `load`.
+pub(crate) async fn measured_once(
+    system: &Arc<dyn System>,
+    reads: &Meter,
+    load: impl Future<Output = Result<()>>,
+) -> Result<Sample> {
+    let servers = ids(system.servers());
+    let (before, started) = (ProcessorTime::read(&servers)?, Instant::now());
+    load.await?;
+    let (took, after) = (started.elapsed(), ProcessorTime::read(&servers)?);
+    Ok(Sample {
+        reads: Some(Flow::of(&reads.counts(), took.as_secs_f64())),
+        usage: Some(usage(before, after, Some(memory_bytes(&servers)?))),
+        others_processors: Some(others_processors(before, after, took)),
+        ..Sample::default()
+    })
+}
+
+/// Reads CPU times and bytes written off the client thread. With many server processes this is slow, and would inflate the
+/// latency of requests in flight.
 #[expect(clippy::disallowed_methods, reason = "real processes are measured: nothing is simulated")]
-async fn read_off_thread(servers: &[u32]) -> Result<ProcessorTime> {
+async fn read_off_thread(servers: &[u32]) -> Result<(ProcessorTime, Option<u64>)> {
     let servers = servers.to_vec();
-    tokio::task::spawn_blocking(move || ProcessorTime::read(&servers)).await?
+    tokio::task::spawn_blocking(move || Ok((ProcessorTime::read(&servers)?, written_bytes(&servers)))).await?
 }
 
 /// Runs a point and records the background load during it, unless the point has recorded its own.

@@ -13,6 +13,7 @@
 //!   it.
 //! - Dropping a server's handle kills its process, however the run ends.
 
+mod actors;
 mod comparison;
 mod contender;
 mod cost;
@@ -20,6 +21,7 @@ mod document;
 mod endurance;
 mod failover;
 mod machine;
+mod pairs;
 mod plan;
 mod plots;
 mod process;
@@ -31,10 +33,11 @@ mod tables;
 mod work;
 
 pub use comparison::{Better, Comparison, Figure, Measure};
-pub use contender::{Contender, Skipped, System, Writer};
+pub use contender::{Contender, Skipped, System, Tail, Writer};
 pub use document::{DocumentError, replace_figures};
 pub use failover::Failover;
 pub use machine::{Machine, RealDisk};
+pub use pairs::pairs_text;
 pub use plan::{Plan, Point, Sizes};
 pub use plots::draw;
 pub use report::{ContenderReport, Flow, LatencyBucket, PointReport, Report, Sample, Usage};

@@ -105,6 +105,22 @@ pub(crate) fn memory_bytes(servers: &[u32]) -> Result<u64> {
     Ok(bytes)
 }
 
+/// Bytes that the servers and their descendants, running or exited, have written to disk. `None` if the kernel does not tell.
+///
+/// The kernel counts a page when it becomes dirty. Pages of files that were deleted before writeback are subtracted.
+pub(crate) fn written_bytes(servers: &[u32]) -> Option<u64> {
+    let (mut written, mut canceled) = (0, 0);
+    for stat in trees(&processes().ok()?, servers) {
+        match Process::new(stat.pid).and_then(|process| process.io()) {
+            Ok(io) => (written, canceled) = (written + io.write_bytes, canceled + io.cancelled_write_bytes),
+            Err(_) if servers.contains(&stat.pid.cast_unsigned()) => return None,
+            // A child may have exited since it was listed.
+            Err(_) => {}
+        }
+    }
+    (!servers.is_empty()).then(|| written.saturating_sub(canceled))
+}
+
 /// All running processes.
 fn processes() -> Result<Vec<Stat>> {
     Ok(all_processes().context("read /proc")?.filter_map(|process| process.ok()?.stat().ok()).collect())
@@ -198,6 +214,20 @@ mod tests {
         // The block count depends on the file system.
         let blocks = std::fs::metadata(dir.path().join("deep/file")).expect("the file exists").blocks();
         assert!(blocks > 0 && disk_bytes(dir.path()) == blocks * 512);
+    }
+
+    #[tokio::test]
+    async fn written_bytes_include_running_and_exited_children() {
+        let dir = tempfile::tempdir_in(RealDisk::find(None).expect("a disk").path()).expect("a folder");
+        let mut command = std::process::Command::new("/bin/sh");
+        let script = "head -c 1000000 /dev/urandom > a; (head -c 2000000 /dev/urandom > b; touch done; sleep 1000) & wait";
+        command.args(["-c", script]).current_dir(dir.path());
+        let server = crate::process::Server::start("x", command, dir.path().join("log")).expect("a shell");
+        let is_done = async || Ok(std::fs::metadata(dir.path().join("done"))?);
+        crate::process::until_ready("the files are written", &[&server], is_done).await.expect("the script runs");
+        let written = written_bytes(&[server.id()]).expect("readable");
+        assert!(written >= 3_000_000, "{written}");
+        assert_eq!(written_bytes(&[]), None);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use arguments::Arguments;
 use cairn_bench_peers::systems::{OURS, SystemName};
 use cairn_bench_peers::{
-    Measure, Observer, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, replace_figures,
+    Measure, Observer, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, pairs_text, replace_figures,
 };
 use clap::Parser;
 use json::Json;
@@ -71,7 +71,7 @@ fn start(arguments: &Arguments) -> Result<()> {
 }
 
 async fn until_signal(arguments: &Arguments, progress: &Progress<'_>, cairn: Option<PathBuf>, dir: &Path) -> Result<Report> {
-    let contenders: Vec<_> = arguments.systems().into_iter().map(|name| name.contender(cairn.clone())).collect();
+    let contenders = arguments.contenders(cairn.as_ref())?;
     let plan = arguments.plan();
     tokio::select! {
         biased;
@@ -97,6 +97,9 @@ fn write_page(path: &Path, figures: Option<&str>) -> Result<()> {
 fn print_report(arguments: &Arguments, report: &Report, json: Option<Json<'_>>) -> Result<()> {
     if !matches!(json, Some(Json::StandardOutput)) {
         println!("{}", figures_text(report, OURS));
+        if let Some(pairs) = pairs_text(report) {
+            println!("\n{pairs}");
+        }
     }
     json.map(|json| json.finish(report)).transpose()?;
     if let Some(plots) = &arguments.plots {
@@ -157,7 +160,8 @@ impl Observer for Progress<'_> {
     fn measured(&self, point: Point, sample: &Sample) {
         let measure = Measure::headline(point);
         let describe = |measure: Measure| measure.of(sample).map(|figure| format!("{} {}", number(figure), measure.title));
-        let parts: Vec<_> = [measure, Measure::P50, Measure::P99, Measure::OTHERS].into_iter().filter_map(describe).collect();
+        let parts: Vec<_> =
+            [measure, Measure::P50, Measure::P99, Measure::WRITTEN, Measure::OTHERS].into_iter().filter_map(describe).collect();
         eprintln!("      {point}: {}", parts.join(", "));
     }
 

@@ -11,7 +11,7 @@ const SMALL_BYTES: usize = 256;
 /// Payload of a large event, in bytes.
 const LARGE_BYTES: usize = 4096;
 
-/// A workload. Each append workload uses new journals.
+/// A workload. Each append workload uses its own journals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Point {
@@ -66,6 +66,24 @@ pub enum Point {
     Growth,
     /// Long: replaces a node with four million events under 128 writers.
     Replace,
+    /// Headline: 128 writes in flight over 100,000 existing journals, without claims. Then kills a Cairn node under that load.
+    #[value(name = "actors-100k")]
+    #[serde(rename = "actors-100k")]
+    Actors100k,
+    /// Headline: 128 writes in flight over 1,000,000 existing journals, without claims.
+    #[value(name = "actors-1m")]
+    #[serde(rename = "actors-1m")]
+    Actors1m,
+    /// Headline: after a restart of all servers, recovers 10,000 actors whose 100 events each were written one at a time.
+    ActorsRecovery,
+}
+
+/// What a headline point stores before it measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Actors {
+    pub journals: usize,
+    /// Events per journal.
+    pub events: usize,
 }
 
 /// Parameters of an append workload.
@@ -83,6 +101,9 @@ impl Point {
     /// The points that differ only in the number of writers.
     pub const GROWING: [Self; 4] = [Self::Append1, Self::Append16, Self::Append128, Self::Append1024];
 
+    /// The points with far more journals than requests in flight, as real actor systems have.
+    pub const HEADLINE: [Self; 3] = [Self::Actors100k, Self::Actors1m, Self::ActorsRecovery];
+
     /// The parameters, if this is an append-only point.
     #[must_use]
     pub fn append(self) -> Option<Append> {
@@ -94,6 +115,18 @@ impl Point {
             Self::Append1024 => append(1024, SMALL_BYTES, 1),
             Self::AppendBatch => append(16, SMALL_BYTES, 100),
             Self::AppendLarge => append(128, LARGE_BYTES, 1),
+            _ => None,
+        }
+    }
+
+    /// The journals, if this is a headline point. All three scale with [`Sizes::scattered_journals`].
+    pub(crate) fn actors(self, sizes: &Sizes) -> Option<Actors> {
+        let journals = sizes.scattered_journals;
+        match self {
+            // One event each would be too few for compactions to begin.
+            Self::Actors100k => Some(Actors { journals, events: 2 }),
+            Self::Actors1m => Some(Actors { journals: journals * 10, events: 1 }),
+            Self::ActorsRecovery => Some(Actors { journals: journals.div_ceil(10), events: sizes.journal_events }),
             _ => None,
         }
     }
@@ -112,7 +145,7 @@ impl Point {
 
     /// Whether the point needs its own cluster.
     pub(crate) fn needs_own_cluster(self) -> bool {
-        self.is_long() || matches!(self, Self::Disk | Self::DiskSingles | Self::Restart)
+        self.is_long() || Self::HEADLINE.contains(&self) || matches!(self, Self::Disk | Self::DiskSingles | Self::Restart)
     }
 
     /// Whether only Cairn runs the point. The other systems do not report exactly when a node serves again, and would need hours
@@ -150,6 +183,9 @@ impl fmt::Display for Point {
             Self::Steady => "steady writes",
             Self::Growth => "large cluster, 128 writers",
             Self::Replace => "node replacement, 128 writers",
+            Self::Actors100k => "append, many actors",
+            Self::Actors1m => "append, ten times as many actors",
+            Self::ActorsRecovery => "recovery of actors after a restart",
             _ => "failover, 128 writers",
         })
     }
@@ -173,7 +209,8 @@ pub struct Sizes {
     pub restart_events: usize,
     /// Duration of the idle point, in seconds.
     pub idle_seconds: f64,
-    /// Number of journals in the scattered point.
+    /// Number of journals in the scattered point and in [`Point::Actors100k`]. The other headline points have ten times and a
+    /// tenth as many.
     pub scattered_journals: usize,
     /// Duration of the scattered point, in seconds.
     pub scattered_seconds: f64,

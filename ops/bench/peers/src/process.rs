@@ -165,6 +165,19 @@ pub async fn stop_all(servers: &[Server]) {
     }
 }
 
+/// Stops all servers gracefully and starts them again. Does not wait until they serve.
+pub async fn restart_all(servers: &[Server]) -> Result<()> {
+    all_still_run(servers)?;
+    stop_all(servers).await;
+    servers.iter().try_for_each(Server::start_again)
+}
+
+/// Like [`until_ready`], for callers whose future must be `Send`.
+pub async fn until_restarted<T, Probe: Future<Output = Result<T>>>(servers: &[Server], probe: impl Fn() -> Probe) -> Result<T> {
+    let servers: Vec<_> = servers.iter().collect();
+    until_within(READY_DEADLINE, POLL_INTERVAL, "the restarted servers serve", &servers, probe).await
+}
+
 /// Polls `probe` until it succeeds. Fails if a server exits, or with the last error at the deadline.
 pub async fn until_ready<T>(what: &str, servers: &[&Server], probe: impl AsyncFn() -> Result<T>) -> Result<T> {
     until_within(READY_DEADLINE, POLL_INTERVAL, what, servers, || probe()).await

@@ -84,11 +84,12 @@ pub struct Sample {
     pub usage: Option<Usage>,
     /// Average cores used by other processes, including kernel threads that work for the benchmark.
     pub others_processors: Option<f64>,
-    /// Disk bytes per event and node, excluding the WAL.
+    /// Without `usage`: disk space per event and node, excluding the WAL. With `usage`: bytes that all servers wrote to disk per
+    /// event, including the WAL.
     pub disk_bytes_per_event: Option<f64>,
     /// Server CPU usage when idle, as a percentage of one core.
     pub idle_percent: Option<f64>,
-    /// Median time from restarting a killed node until it serves, in seconds.
+    /// Time from restarting a killed node until it serves, in seconds. The median, if there were several restarts.
     pub restart_seconds: Option<f64>,
     /// From the first read of the storm to the last event of the last journal, in seconds.
     pub storm_seconds: Option<f64>,

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use crate::actors::{self, TooSlow};
 use crate::contender::{Contender, System};
 use crate::cost::{disk_bytes_per_event, measured, with_background_load};
 use crate::failover::Record;
@@ -37,7 +38,7 @@ const TASKS_END_MAX: Duration = Duration::from_secs(30);
 
 /// Receives progress notifications.
 pub trait Observer {
-    /// A system is skipped.
+    /// A system is skipped, entirely or at one point.
     fn skipped(&self, title: &str, reason: &str);
     /// A system's turn begins.
     fn turn(&self, title: &str, round: usize, rounds: usize);
@@ -167,6 +168,11 @@ impl Turn<'_> {
                     self.observer.measured(point, &sample);
                     self.report.points[index].contenders[self.index].rounds[self.report.rounds] = Some(sample);
                 }
+                // Later rounds skip the point.
+                Err(error) if error.is::<TooSlow>() => {
+                    self.observer.skipped(&format!("{}, {point}", self.contender.title()), &TooSlow.to_string());
+                    self.report.points[index].contenders[self.index].lacks = Some(TooSlow.to_string());
+                }
                 Err(error) => {
                     self.observer.failed(Some(point), &error);
                     self.fail(index, &error);
@@ -199,6 +205,14 @@ impl Turn<'_> {
         system.tidy().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
+        }
+        match (point, point.actors(&self.plan.sizes)) {
+            (Point::ActorsRecovery, Some(stored)) => return actors::recover(system, stored).await,
+            (_, Some(stored)) => {
+                let restarts = point == Point::Actors100k && self.contender.lacks(Point::Restart).is_none();
+                return actors::append(system, self.plan, stored, restarts).await;
+            }
+            (_, None) => {}
         }
         let dataset = datasets.read_by(point, system, self.plan.sizes).await.context("fill journals")?;
         match (point, dataset) {

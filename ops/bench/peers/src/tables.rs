@@ -40,7 +40,23 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         labeled(&appends, Measure::CLIENT_PROCESSOR),
         labeled(&reads, Measure::CLIENT_PROCESSOR),
     ];
+    let journals = |point: Point| number(point.actors(sizes).map_or(0.0, |actors| actors.journals as f64));
+    let actors = |point: Point| {
+        let mut rows = each(point, &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::WRITTEN, Measure::MEMORY]);
+        rows.push(("s until a node killed under this load serves".to_owned(), point, Measure::RESTART));
+        Section { title: format!("Appends over {} journals, 128 in flight", journals(point)), rows }
+    };
     vec![
+        actors(Point::Actors100k),
+        actors(Point::Actors1m),
+        Section {
+            title: format!(
+                "Recovery of {} actors of {} single events, after a restart",
+                journals(Point::ActorsRecovery),
+                sizes.journal_events
+            ),
+            rows: each(Point::ActorsRecovery, &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::MEMORY]),
+        },
         Section { title: "Append throughput, events/s".to_owned(), rows: plain(&appends, Measure::EVENTS) },
         Section { title: "Append latency".to_owned(), rows: latencies.collect() },
         Section { title: "Read throughput, events or responses per second".to_owned(), rows: plain(&reads, Measure::EVENTS) },
@@ -111,6 +127,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
             ),
         },
         Section { title: "CPU seconds per 1,000 events".to_owned(), rows: cost.concat() },
+        Section { title: "Bytes written to disk per event, all servers".to_owned(), rows: plain(&appends, Measure::WRITTEN) },
         Section {
             title: "Idle CPU".to_owned(),
             rows: vec![("all servers, % of one core".to_owned(), Point::Idle, Measure::IDLE)],
@@ -313,6 +330,17 @@ mod tests {
         assert!(page.contains("A <processor>") || page.contains("A &lt;processor>"));
         let columns: Vec<_> = page.lines().filter(|line| line.starts_with('|')).map(|line| line.matches('|').count()).collect();
         assert!(!columns.is_empty() && columns.iter().all(|count| *count == 4), "{page}");
+    }
+
+    #[test]
+    fn headline_points_come_first() {
+        let mut report = report();
+        report.points[1].point = Point::Actors1m;
+        report.points[1].contenders[0].rounds[0].as_mut().expect("a sample").disk_bytes_per_event = Some(6_000.0);
+        let page = figures_markdown(&report, "cairn");
+        let first = page.split("### ").nth(1).expect("a section");
+        assert!(first.starts_with("Appends over 1,000,000 journals"), "{page}");
+        assert!(first.contains("| B written per event | 6,000 | - |"), "{page}");
     }
 
     #[test]

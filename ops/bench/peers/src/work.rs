@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::contender::{System, Writer};
+use crate::contender::{System, Tail, Writer};
 use crate::failover::Record;
 use crate::plan::{Append, Point, Sizes};
 
@@ -37,7 +37,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const FAILOVER_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A writer that retries until the outcome is known.
-struct RetryingWriter {
+pub(crate) struct RetryingWriter {
     writer: Box<dyn Writer>,
     highest: u64,
 }
@@ -46,6 +46,19 @@ impl RetryingWriter {
     async fn new(system: &Arc<dyn System>, journal: &str, attempt_timeout: Duration) -> Result<Self> {
         let writer = system.writer(journal, attempt_timeout).await.with_context(|| format!("open journal {journal}"))?;
         Ok(Self { writer, highest: 0 })
+    }
+
+    /// A writer for [`RetryingWriter::store_in`].
+    pub async fn roaming(system: &Arc<dyn System>) -> Result<Self> {
+        Ok(Self { writer: system.roaming_writer(ATTEMPT_TIMEOUT).await.context("create a writer")?, highest: 0 })
+    }
+
+    /// Stores one event after `tail`, and returns the journal's new tail.
+    pub async fn store_in(&mut self, journal: String, tail: Tail, payload: &Bytes, meter: Option<&Meter>) -> Result<Tail> {
+        self.writer.switch_to(journal, tail)?;
+        self.highest = tail.highest;
+        self.store(payload, 1, meter).await?;
+        Ok(Tail { highest: self.highest, position: self.writer.position() })
     }
 
     /// Stores events, retrying as needed. Retries are safe because every system rejects a sequence number that is taken. `meter`
@@ -319,14 +332,19 @@ async fn replay(system: &Arc<dyn System>, journal: &str, events: usize, meter: &
 }
 
 /// Awaits a replay and checks its event count.
-async fn read_all(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize) -> Result<()> {
+pub(crate) async fn read_all(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize) -> Result<()> {
     let found = reading.await.with_context(|| format!("read {journal}"))?;
     ensure!(found == events as u64, "{journal} returned {found} of {events} events");
     Ok(())
 }
 
 /// Like [`read_all`], and records the latency.
-async fn time_reading(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize, meter: &Meter) -> Result<()> {
+pub(crate) async fn time_reading(
+    reading: impl Future<Output = Result<u64>>,
+    journal: &str,
+    events: usize,
+    meter: &Meter,
+) -> Result<()> {
     let started = Instant::now();
     read_all(reading, journal, events).await?;
     meter.done(started, events as u64);

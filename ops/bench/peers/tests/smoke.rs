@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use cairn_bench_peers::systems::SystemName;
-use cairn_bench_peers::{Contender, Observer, Plan, Point, RealDisk, Report, Sample, Sizes, figures_markdown, run};
+use cairn_bench_peers::systems::{SystemName, baseline_with, cairn_with};
+use cairn_bench_peers::{
+    Contender, Measure, Observer, Plan, Point, RealDisk, Report, Sample, Sizes, figures_markdown, pairs_text, run,
+};
 use clap::ValueEnum;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -121,7 +123,11 @@ async fn check(name: SystemName) {
             let percent = sample.idle_percent.expect("measured");
             assert!((0.0..1_000.0).contains(&percent), "{percent} % of a processor");
         }
-        if point.point == Point::Restart {
+        if point.point == Point::ActorsRecovery {
+            let reads = sample.reads.as_ref().expect("measured");
+            assert_eq!((reads.operations, reads.events), (30, 300), "every actor is recovered once");
+        }
+        if point.point == Point::Restart || (point.point, name) == (Point::Actors100k, SystemName::Cairn) {
             assert!(sample.restart_seconds.is_some_and(|seconds| seconds > 0.0), "{sample:?}");
         }
         if point.point == Point::Steady {
@@ -161,6 +167,32 @@ check! {
     fsync_floor_runs_its_points: SyncFloor,
     unary_echo_floor_runs_its_points: EchoUnary,
     stream_echo_floor_runs_its_points: EchoStream,
+}
+
+#[tokio::test]
+async fn two_configurations_are_compared_in_pairs() {
+    let _permit = CLUSTER_PERMITS.acquire().await;
+    let contenders = [cairn_with(None, vec!["storage.memtable_bytes=1048576".to_owned()]), baseline_with(None, Vec::new())];
+    if let Err(reason) = contenders[0].version() {
+        assert!(std::env::var_os("CI").is_none(), "{reason}");
+        return println!("Cairn: skipped, {reason}");
+    }
+    let (warm_up, duration) = (Duration::from_millis(50), Duration::from_secs(2));
+    let plan = Plan { points: vec![Point::Actors100k], rounds: 1, warm_up, duration, calm: warm_up, sizes: SIZES };
+    let report = run(&contenders, &plan, dir().path(), &TestObserver::default()).await.expect("create the data directories");
+    for samples in &report.points[0].contenders {
+        assert_eq!(samples.failed, None);
+        let written = samples.rounds[0].as_ref().and_then(|sample| Measure::WRITTEN.of(sample));
+        assert!(written.is_some_and(|bytes| bytes > 256.0), "{written:?} B written for an event of 256 B");
+    }
+    let text = pairs_text(&report).expect("there is a baseline");
+    assert!(text.contains("B written per event") && text.contains("median ratio"), "{text}");
+
+    // The settings reach the nodes.
+    let contenders = [cairn_with(None, vec!["storage.no_such_key=1".to_owned()])];
+    let report = run(&contenders, &plan, dir().path(), &TestObserver::default()).await.expect("create the data directories");
+    let failed = &report.points[0].contenders[0].failed;
+    assert!(failed.as_ref().is_some_and(|reason| reason.contains("no_such_key")), "{failed:?}");
 }
 
 #[tokio::test]

@@ -1,42 +1,56 @@
-//! Cairn driver: three node processes with default settings.
+//! Cairn driver: three node processes with default settings, unless others are given.
 //!
-//! All writers share one client. Every journal is claimed, so stale writers are fenced. The client retries until the outcome is
-//! known.
+//! All writers share one client. A journal's own writer claims it, so stale writers are fenced. A roaming writer makes no claims,
+//! like the JVM plugins. The client retries until the outcome is known.
 
 use std::fmt::Write as _;
 use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_bench::free_ports;
 use cairn_client::v1::StatusResponse;
-use cairn_client::{JournalWriter, NewEvent, NodeId};
+use cairn_client::{JournalWriter, NewEvent, NodeId, PersistenceId, SequenceNumber, Write};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::contender::{Contender, Skipped, System, Writer};
+use crate::contender::{Contender, Skipped, System, Tail, Writer};
 use crate::plan::Point;
-use crate::process::{Server, all_still_run, stop_all, until_ready, version_of};
+use crate::process::{Server, all_still_run, restart_all, stop_all, until_ready, version_of};
 
 /// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
+/// Enough journals to reach every shard of a default cluster.
+const RECONNECTING_READS: usize = 16;
 
 /// The Cairn driver.
 #[derive(Debug)]
 pub struct Cairn {
     binary: Option<PathBuf>,
+    /// Overrides, each as `KEY=VALUE`.
+    settings: Vec<String>,
+    is_baseline: bool,
 }
 
 impl Cairn {
     /// Uses `binary`, or else the one next to the running program.
     pub fn new(binary: Option<PathBuf>) -> Self {
-        Self { binary: binary.or_else(find_adjacent_binary) }
+        Self { binary: binary.or_else(find_adjacent_binary), settings: Vec::new(), is_baseline: false }
+    }
+
+    pub fn with_settings(self, settings: Vec<String>) -> Self {
+        Self { settings, ..self }
+    }
+
+    pub fn into_baseline(self) -> Self {
+        Self { is_baseline: true, ..self }
     }
 }
 
@@ -49,11 +63,11 @@ fn find_adjacent_binary() -> Option<PathBuf> {
 #[async_trait(?Send)]
 impl Contender for Cairn {
     fn name(&self) -> &'static str {
-        super::OURS
+        if self.is_baseline { super::BASELINE } else { super::OURS }
     }
 
     fn title(&self) -> &'static str {
-        "Cairn"
+        if self.is_baseline { "Cairn, baseline" } else { "Cairn" }
     }
 
     fn version(&self) -> Result<String, Skipped> {
@@ -61,7 +75,8 @@ impl Contender for Cairn {
             .binary
             .as_ref()
             .ok_or_else(|| Skipped("the binary is not built; run cargo build --profile dist -p cairn".to_owned()))?;
-        version_of(binary, "--version").ok_or_else(|| Skipped(format!("cannot run {}", binary.display())))
+        let version = version_of(binary, "--version").ok_or_else(|| Skipped(format!("cannot run {}", binary.display())))?;
+        Ok([&[version], &self.settings[..]].concat().join(", "))
     }
 
     fn lacks(&self, _: Point) -> Option<&'static str> {
@@ -70,7 +85,7 @@ impl Contender for Cairn {
 
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
         let binary = self.binary.clone().context("no binary")?;
-        let launcher = Launcher { binary, dir: dir.to_owned(), cluster_id: Uuid::new_v4() };
+        let launcher = Launcher { binary, settings: self.settings.clone(), dir: dir.to_owned(), cluster_id: Uuid::new_v4() };
         let nodes: Vec<_> = (1..).zip(free_ports(6)?.chunks_exact(2)).map(|(id, ports)| Addresses::new(id, ports)).collect();
         let mut cluster = Cluster {
             servers: nodes.iter().map(|node| launcher.start(node, &nodes)).collect::<Result<_>>()?,
@@ -98,6 +113,7 @@ impl Contender for Cairn {
 /// Starts the nodes of one cluster.
 struct Launcher {
     binary: PathBuf,
+    settings: Vec<String>,
     dir: PathBuf,
     cluster_id: Uuid,
 }
@@ -117,6 +133,7 @@ impl Launcher {
             command.env_remove(name);
         }
         command.args(["node", "--config"]).arg(&settings);
+        command.args(self.settings.iter().flat_map(|setting| ["--set", setting]));
         Server::start(format!("Cairn node {}", node.id), command, data_dir.with_extension("log"))
     }
 }
@@ -210,6 +227,10 @@ impl System for Cluster {
         Ok(Box::new(Claimed(self.client()?.journal(journal)?.claim().await?)))
     }
 
+    async fn roaming_writer(&self, _: Duration) -> Result<Box<dyn Writer>> {
+        Ok(Box::new(Unclaimed { client: self.client()?.clone(), journal: String::new(), highest: 0 }))
+    }
+
     async fn replay(&self, journal: &str) -> Result<u64> {
         count(self.client()?.journal(journal)?.replay(..).start()).await
     }
@@ -225,11 +246,18 @@ impl System for Cluster {
 
     /// Restarts the nodes, because a node flushes its state store on shutdown.
     async fn settle(&self) -> Result<()> {
-        all_still_run(&self.servers)?;
-        stop_all(&self.servers).await;
-        self.servers.iter().try_for_each(Server::start_again)?;
+        restart_all(&self.servers).await?;
         for index in 0..self.servers.len() {
             self.until_serving(index).await?;
+        }
+        Ok(())
+    }
+
+    async fn restart_all(&self) -> Result<()> {
+        self.settle().await?;
+        // Reconnect, and find the new leaders.
+        for ordinal in 0..RECONNECTING_READS {
+            self.recover(&cairn_bench::journal_name("unused", ordinal)).await?;
         }
         Ok(())
     }
@@ -274,6 +302,42 @@ async fn ready_status(client: &cairn_client::Cairn, address: &str) -> Result<Sta
     let status = client.cluster().at(address).status().await?;
     ensure!(status.not_ready.is_empty(), "node {}: {}", status.node_id, status.not_ready.join(", "));
     Ok(status)
+}
+
+/// Sends each write with its own sequence number and a writer id per journal.
+struct Unclaimed {
+    client: cairn_client::Cairn,
+    journal: String,
+    highest: u64,
+}
+
+#[async_trait]
+impl Writer for Unclaimed {
+    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
+        // As incompressible as the random id of a real actor, without storing one per journal.
+        let half = |half: u8| BuildHasherDefault::<DefaultHasher>::new().hash_one((half, &self.journal));
+        let numbers = (self.highest + 1..=self.highest + events as u64).map(SequenceNumber);
+        let write = Write {
+            persistence_id: PersistenceId::new(&self.journal)?,
+            writer: Uuid::from_u64_pair(half(0), half(1)).into(),
+            epoch: None,
+            after: None,
+            atomic_writes: vec![numbers.map(|number| NewEvent::from(payload.clone()).numbered(number)).collect()],
+        };
+        self.client.write(&write).await?.all_stored().map_err(|refusal| anyhow!("the write was rejected: {refusal:?}"))?;
+        self.highest += events as u64;
+        Ok(())
+    }
+
+    async fn resume(&mut self) -> Result<u64> {
+        self.highest = self.client.journal(self.journal.as_str())?.highest().await?.highest.0;
+        Ok(self.highest)
+    }
+
+    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
+        (self.journal, self.highest) = (journal, tail.highest);
+        Ok(())
+    }
 }
 
 struct Claimed(JournalWriter);

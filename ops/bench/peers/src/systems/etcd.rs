@@ -17,8 +17,8 @@ use bytes::Bytes;
 use cairn_bench::free_ports;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::contender::{Contender, Skipped, System, Writer};
-use crate::process::{Server, find_program, stop_all, until_ready, version_of};
+use crate::contender::{Contender, Skipped, System, Tail, Writer};
+use crate::process::{Server, find_program, restart_all, stop_all, until_ready, until_restarted, version_of};
 
 /// Generated from etcd's schema.
 #[allow(missing_docs, unused_qualifications, clippy::all, reason = "generated")]
@@ -98,7 +98,7 @@ impl Contender for Etcd {
         members.rotate_left(leader);
         servers.rotate_left(leader);
         data_dirs.rotate_left(leader);
-        Ok(Arc::new(Cluster { servers, data_dirs, members, next: AtomicUsize::new(0) }))
+        Ok(Arc::new(Cluster { servers, data_dirs, members, next: AtomicUsize::new(0), reader: AtomicUsize::new(0) }))
     }
 }
 
@@ -124,6 +124,8 @@ struct Cluster {
     /// Connections per member, starting with the leader.
     members: Vec<Vec<Channel>>,
     next: AtomicUsize,
+    /// Index of the member that serves reads: the leader since the last start.
+    reader: AtomicUsize,
 }
 
 impl Cluster {
@@ -134,7 +136,7 @@ impl Cluster {
     }
 
     fn client(&self) -> KvClient<Channel> {
-        client(self.connections().swap_remove(0))
+        client(self.connections().swap_remove(self.reader.load(Ordering::Relaxed)))
     }
 }
 
@@ -222,6 +224,15 @@ impl System for Cluster {
         Ok(())
     }
 
+    async fn restart_all(&self) -> Result<()> {
+        restart_all(&self.servers).await?;
+        self.reader.store(until_restarted(&self.servers, || leader(&self.members)).await?, Ordering::Relaxed);
+        for _ in 0..CONNECTIONS {
+            until_restarted(&self.servers, || self.highest("unused")).await?;
+        }
+        Ok(())
+    }
+
     async fn kill_leader(&self) -> Result<()> {
         self.servers[leader(&self.members).await?].kill().await
     }
@@ -276,5 +287,10 @@ impl Writer for Appender {
         let found = highest(&mut self.clients[self.member], &self.journal);
         self.highest = tokio::time::timeout(self.attempt_timeout, found).await.context("timed out")??;
         Ok(self.highest)
+    }
+
+    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
+        (self.journal, self.highest) = (journal, tail.highest);
+        Ok(())
     }
 }

@@ -26,9 +26,9 @@ use cairn_bench::free_ports;
 use futures::{StreamExt, TryStreamExt};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::contender::{BatchesOnce, Contender, NOT_MEASURED, Skipped, System, Writer};
+use crate::contender::{BatchesOnce, Contender, NOT_MEASURED, Skipped, System, Tail, Writer};
 use crate::plan::Point;
-use crate::process::{Server, find_program, stop_all, until_ready, version_of};
+use crate::process::{Server, find_program, restart_all, stop_all, until_ready, until_restarted, version_of};
 
 const STREAM: &str = "events";
 /// Connections to the stream's leader. Most users have one; a few let several socket readers work in parallel.
@@ -115,7 +115,7 @@ impl Contender for Jetstream {
         match point {
             _ if point.is_cairn_only() => Some(NOT_MEASURED),
             _ if self.sync == Sync::Periodic || point.append().is_some() => None,
-            Point::Mixed | Point::Storm | Point::Failover => None,
+            Point::Mixed | Point::Storm | Point::Failover | Point::Actors100k | Point::Actors1m => None,
             // Writing to each journal once would take minutes.
             Point::Scattered => Some(NOT_MEASURED),
             _ => Some("as unsynced"),
@@ -171,8 +171,7 @@ impl Contender for Jetstream {
             // Requests get no response until there is a leader.
             let attempt = tokio::time::timeout(Duration::from_secs(2), first.get_or_create_stream(config()));
             let stream = attempt.await.context("timed out")??;
-            let cluster = stream.get_info().await?.cluster.context("no cluster")?;
-            ensure!(cluster.replicas.len() == 2 && cluster.replicas.iter().all(|replica| replica.current), "replicas lag");
+            check_replicas(&stream).await?;
             Ok(stream)
         });
         // Connect to the leader first. Clients fail over to the other servers.
@@ -182,6 +181,13 @@ impl Contender for Jetstream {
         let stream = contexts[0].get_stream(STREAM).await?;
         Ok(Arc::new(Cluster { servers, data_dirs, contexts, stream, next: AtomicUsize::new(0) }))
     }
+}
+
+/// Fails unless both followers are up to date.
+async fn check_replicas(stream: &Stream) -> Result<()> {
+    let cluster = stream.get_info().await?.cluster.context("no cluster")?;
+    ensure!(cluster.replicas.len() == 2 && cluster.replicas.iter().all(|replica| replica.current), "replicas lag");
+    Ok(())
 }
 
 /// The index of the server that leads the stream.
@@ -293,6 +299,31 @@ impl System for Cluster {
         Ok(last(&stream, &subject(journal)).await?.1)
     }
 
+    async fn restart_all(&self) -> Result<()> {
+        restart_all(&self.servers).await?;
+        for _ in 0..CONNECTIONS {
+            let serves = || async {
+                let context = self.context();
+                let probe = async {
+                    let stream = context.get_stream(STREAM).await?;
+                    check_replicas(&stream).await?;
+                    // A replay creates a consumer, which also needs the cluster's metadata leader.
+                    let config = OrderedConfig {
+                        deliver_subject: context.client().new_inbox(),
+                        filter_subject: subject("unused"),
+                        ..OrderedConfig::default()
+                    };
+                    stream.create_consumer(config).await?;
+                    anyhow::Ok(())
+                };
+                // Requests get no response until there is a leader.
+                tokio::time::timeout(Duration::from_secs(2), probe).await.context("timed out")?
+            };
+            until_restarted(&self.servers, serves).await?;
+        }
+        Ok(())
+    }
+
     async fn kill_leader(&self) -> Result<()> {
         self.servers.get(leader(&self.stream).await?).context("no such server")?.kill().await
     }
@@ -343,5 +374,14 @@ impl Writer for Publisher {
         let found = tokio::time::timeout(self.attempt_timeout, last(&self.stream, &self.subject)).await.context("timed out")?;
         (self.sequence, self.highest) = found?;
         Ok(self.highest)
+    }
+
+    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
+        (self.subject, self.sequence, self.highest) = (subject(&journal), tail.position, tail.highest);
+        Ok(())
+    }
+
+    fn position(&self) -> u64 {
+        self.sequence
     }
 }

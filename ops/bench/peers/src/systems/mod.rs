@@ -41,6 +41,21 @@ pub enum SystemName {
 /// The name of the system that the others are compared with.
 pub const OURS: &str = "cairn";
 
+/// The name of the second Cairn in a comparison of two builds or configurations.
+pub const BASELINE: &str = "cairn-baseline";
+
+/// The driver for Cairn with other settings, each as `KEY=VALUE`.
+#[must_use]
+pub fn cairn_with(binary: Option<PathBuf>, settings: Vec<String>) -> Box<dyn Contender> {
+    Box::new(cairn::Cairn::new(binary).with_settings(settings))
+}
+
+/// Like [`cairn_with`], under the name [`BASELINE`].
+#[must_use]
+pub fn baseline_with(binary: Option<PathBuf>, settings: Vec<String>) -> Box<dyn Contender> {
+    Box::new(cairn::Cairn::new(binary).with_settings(settings).into_baseline())
+}
+
 impl SystemName {
     /// The driver for this system. `cairn` is the path to the cairn binary.
     #[must_use]

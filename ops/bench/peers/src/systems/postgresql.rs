@@ -11,8 +11,8 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -24,9 +24,9 @@ use rustix::process::Signal;
 use tokio::sync::OnceCell;
 use tokio_postgres::{Client, Config, NoTls, Statement};
 
-use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Writer};
+use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Tail, Writer};
 use crate::plan::Point;
-use crate::process::{Server, find_program, run, stop_all, until_ready, version_of};
+use crate::process::{Server, find_program, restart_all, run, stop_all, until_ready, until_restarted, version_of};
 use batcher::Batcher;
 
 /// Installation paths, as the parts before and after the major version.
@@ -42,6 +42,10 @@ const CONNECTIONS_MAX: usize = 200;
 /// Number of 16 MiB WAL segments to preallocate. PostgreSQL recycles them after a checkpoint, and commits wait while it
 /// zero-fills a new one.
 const WAL_SEGMENTS: usize = 16;
+/// The most segments that are recycled: `min_wal_size`.
+const WAL_SEGMENTS_MAX: usize = 64;
+/// Small events per segment, at about 512 bytes of WAL each.
+const SEGMENT_EVENTS: usize = 32_768;
 
 const SCHEMA: &str = "CREATE TABLE event (
     persistence_id text NOT NULL, number bigint NOT NULL, payload bytea NOT NULL, PRIMARY KEY (persistence_id, number)
@@ -111,7 +115,9 @@ impl Contender for Postgresql {
         match point {
             Point::Failover => Some("no automatic failover"),
             _ if point.is_cairn_only() => Some(NOT_MEASURED),
-            Point::Mixed | Point::Storm | Point::Scattered => None,
+            // The rows are the same, and writing them unbatched takes minutes.
+            Point::ActorsRecovery => (self.statements == Statements::OnePerWrite).then_some("as batched"),
+            Point::Mixed | Point::Storm | Point::Scattered | Point::Actors100k | Point::Actors1m => None,
             _ if self.statements == Statements::OnePerWrite => None,
             _ => point.append().is_none_or(|append| append.batch > 1).then_some("as PostgreSQL"),
         }
@@ -134,6 +140,8 @@ impl Contender for Postgresql {
             let common = [
                 format!("port={}", ports[index]),
                 format!("max_connections={CONNECTIONS_MAX}"),
+                // Holds the table and index of a million events. The default is 128 MB.
+                "shared_buffers=512MB".to_owned(),
                 "min_wal_size=1GB".to_owned(),
                 "max_wal_size=4GB".to_owned(),
                 "listen_addresses=127.0.0.1".to_owned(),
@@ -169,25 +177,32 @@ impl Contender for Postgresql {
             servers.push(server(index, &[primary])?);
         }
         let all: Vec<_> = servers.iter().collect();
-        until_ready("two standbys are streaming", &all, async || {
-            let count = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
-            let count: i64 = client.query_one(count, &[]).await?.get(0);
-            ensure!(count == 2, "{count} standbys are streaming");
-            Ok(())
-        })
-        .await?;
+        until_ready("two standbys are streaming", &all, async || check_standbys(&client).await).await?;
         client.batch_execute(SCHEMA).await.context("create the table")?;
-        for _ in 0..WAL_SEGMENTS {
-            let fill = "SELECT pg_logical_emit_message(true, 'fill', ''), pg_switch_wal()";
-            client.batch_execute(fill).await.context("preallocate WAL segments")?;
-        }
+        preallocate(&client, WAL_SEGMENTS).await?;
         let (sessions, replays) = (Arc::new(Pool::new(ports[0], CONNECTIONS)), Pool::new(ports[0], REPLAY_CONNECTIONS));
         let batcher = match self.statements {
             Statements::OnePerWrite => None,
             Statements::Batched => Some(Batcher::start(ports[0]).await?),
         };
-        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, batcher }))
+        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, replays_after_restart: OnceLock::new(), batcher }))
     }
+}
+
+async fn check_standbys(primary: &Client) -> Result<()> {
+    let count = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
+    let count: i64 = primary.query_one(count, &[]).await?.get(0);
+    ensure!(count == 2, "{count} standbys are streaming");
+    Ok(())
+}
+
+/// Uses up WAL segments, which the next checkpoint recycles.
+async fn preallocate(primary: &Client, segments: usize) -> Result<()> {
+    for _ in 0..segments {
+        let fill = "SELECT pg_logical_emit_message(true, 'fill', ''), pg_switch_wal()";
+        primary.batch_execute(fill).await.context("preallocate WAL segments")?;
+    }
+    Ok(())
 }
 
 /// The uid and gid that own the servers and their files, if not the current user.
@@ -291,6 +306,7 @@ struct Cluster {
     ports: Vec<u16>,
     sessions: Arc<Pool>,
     replays: Pool,
+    replays_after_restart: OnceLock<Pool>,
     batcher: Option<Batcher>,
 }
 
@@ -317,7 +333,7 @@ impl System for Cluster {
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
-        let session = self.replays.session().await?;
+        let session = self.replays_after_restart.get().unwrap_or(&self.replays).session().await?;
         let rows = session.client.query_raw(&session.replay, [journal]).await?;
         let mut rows = std::pin::pin!(rows);
         let mut count = 0;
@@ -342,6 +358,27 @@ impl System for Cluster {
             connect(*port).await?.batch_execute("CHECKPOINT").await?;
         }
         Ok(())
+    }
+
+    async fn reserve(&self, events: usize) -> Result<()> {
+        let segments = events.div_ceil(SEGMENT_EVENTS).min(WAL_SEGMENTS_MAX);
+        if segments <= WAL_SEGMENTS {
+            return Ok(());
+        }
+        preallocate(&connect(self.ports[0]).await?, segments).await?;
+        // A standby recycles segments only once it has replayed the primary's checkpoint.
+        self.settle().await?;
+        self.settle().await
+    }
+
+    async fn restart_all(&self) -> Result<()> {
+        restart_all(&self.servers).await?;
+        until_restarted(&self.servers, || async { check_standbys(&connect(self.ports[0]).await?).await }).await?;
+        let replays = Pool::new(self.ports[0], REPLAY_CONNECTIONS);
+        for _ in 0..REPLAY_CONNECTIONS {
+            replays.session().await?;
+        }
+        self.replays_after_restart.set(replays).ok().context("the servers were already restarted")
     }
 
     async fn kill_leader(&self) -> Result<()> {
@@ -405,5 +442,10 @@ impl Writer for Appender {
         self.highest =
             tokio::time::timeout(self.attempt_timeout, session.highest(&self.journal)).await.context("timed out")??;
         Ok(self.highest)
+    }
+
+    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
+        (self.journal, self.highest) = (journal, tail.highest);
+        Ok(())
     }
 }
