@@ -49,4 +49,5 @@ jvm-manual:
 slow: compat (fuzz "60")
     cargo simulate run --seeds 200
     cargo simulate run --seeds 50 --backup
+    cargo simulate run --seeds 100 --discovery
     cargo simulate harness

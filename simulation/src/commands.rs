@@ -102,6 +102,9 @@ pub(crate) struct DeterminismArguments {
     /// Also runs a continuous backup in each seed.
     #[arg(long)]
     backup: bool,
+    /// Starts the nodes of each seed from a peer list.
+    #[arg(long, conflicts_with = "backup")]
+    discovery: bool,
     /// Only prints the traces, after the warm-up runs.
     #[arg(long, hide = true)]
     print: bool,

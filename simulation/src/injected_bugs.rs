@@ -12,6 +12,7 @@
 
 mod backup;
 mod client;
+mod discovery;
 mod engine;
 mod files;
 mod log;
@@ -24,7 +25,7 @@ mod wire;
 
 use std::sync::Arc;
 
-use cairn_node::{Components, LimitSettings, Settings, WrapBackupReplica, WrapRelay};
+use cairn_node::{Components, DiscoveryRules, LimitSettings, Settings, WrapBackupReplica, WrapRelay};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use backup::{rules_of_restore, source_of_agent};
@@ -231,6 +232,10 @@ bugs! {
         "The backup agent acknowledges entries as soon as it has received them.",
     RestoreNotMarked "restore-not-marked" ["B6"]
         "A restore does not mark its directory as incomplete.",
+    BootstrapIgnoresSilent "bootstrap-ignores-silent-peer" ["D1"]
+        "Empty nodes form a cluster although one listed peer is silent.",
+    RepairKeepsId "repair-keeps-id" ["D2"]
+        "A node with a corrupt log starts afresh under its old id.",
 }
 
 impl Bug {
@@ -244,6 +249,12 @@ impl Bug {
     #[must_use]
     pub fn needs_backup(self) -> bool {
         ["B1", "B2", "B3", "B4", "B5", "B6"].into_iter().any(|property| self.is_caught_by(property))
+    }
+
+    /// Whether only bootstrap or self-repair shows the bug. A run with such a bug always [has them](crate::run_with_discovery).
+    #[must_use]
+    pub fn needs_discovery(self) -> bool {
+        ["D1", "D2", "D3", "D4"].into_iter().any(|property| self.is_caught_by(property))
     }
 }
 
@@ -277,6 +288,11 @@ impl BugInjector {
     pub(crate) fn wrap_backup(&self) -> WrapBackupReplica {
         let bug = self.bug;
         Arc::new(move |real| backup::wrap(bug, real))
+    }
+
+    /// The rules of bootstrap and self-repair.
+    pub(crate) fn discovery_rules(&self) -> Arc<dyn DiscoveryRules> {
+        Arc::new(discovery::BrokenRules(self.bug))
     }
 
     /// Wraps the component that the bug affects, and leaves the others unchanged.
@@ -331,6 +347,19 @@ mod tests {
         assert_eq!(violation(1, None), None);
         // This one needs a deposed leader, and is left to the harness.
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_backup() && *bug != Bug::MarkLeaderUnconfirmed) {
+            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|broken| bug.is_caught_by(broken.property));
+            assert!((1..=10).any(is_caught), "{}", bug.name());
+        }
+    }
+
+    #[test]
+    fn short_run_with_discovery_passes_and_its_bugs_are_caught() {
+        let violation = |seed, bug| {
+            let plan = Plan { bug, faults: Vec::new(), faults_end: Duration::from_secs(14), ..Plan::draw_of(seed, 3) };
+            crate::run_with_discovery(plan, Detail::Lines).expect("runs are deterministic").violation
+        };
+        assert_eq!(violation(1, None), None);
+        for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_discovery()) {
             let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|broken| bug.is_caught_by(broken.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }

@@ -31,6 +31,10 @@ pub(crate) struct Shape {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup: bool,
+    /// Start the nodes from a peer list, and let them repair wiped and corrupt disks
+    #[arg(long, conflicts_with_all = ["backup", "scenario"])]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discovery: bool,
     /// Inject this bug
     #[arg(long, hide = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,7 +64,11 @@ impl Job {
     }
 
     pub(crate) fn run(&self, detail: Detail) -> anyhow::Result<Report> {
-        let run = if self.shape.backup { cairn_simulation::run_with_backup } else { cairn_simulation::run };
+        let run = match self.shape {
+            Shape { discovery: true, .. } => cairn_simulation::run_with_discovery,
+            Shape { backup: true, .. } => cairn_simulation::run_with_backup,
+            _ => cairn_simulation::run,
+        };
         Ok(run(self.plan()?, detail)?)
     }
 
@@ -70,7 +78,8 @@ impl Job {
         let scenario = self.shape.scenario.as_ref().map_or_else(String::new, |name| format!(" --scenario {name}"));
         let bug = self.shape.bug.as_ref().map_or_else(String::new, |name| format!(" --bug {name}"));
         let backup = if self.shape.backup { " --backup" } else { "" };
-        format!("cargo simulate replay --seed {}{nodes}{scenario}{backup}{bug}", self.seed)
+        let discovery = if self.shape.discovery { " --discovery" } else { "" };
+        format!("cargo simulate replay --seed {}{nodes}{scenario}{backup}{discovery}{bug}", self.seed)
     }
 }
 
@@ -80,8 +89,10 @@ mod tests {
 
     #[test]
     fn job_round_trips_and_its_options_are_optional() {
-        let job =
-            Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), backup: true, bug: None } };
+        let job = Job {
+            seed: 7,
+            shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), backup: true, ..Shape::default() },
+        };
         let line = serde_json::to_string(&job).expect("serializes");
         assert_eq!(serde_json::from_str::<Job>(&line).expect("reads"), job);
         assert_eq!(serde_json::from_str::<Job>(r#"{"seed":7}"#).expect("reads"), Job { seed: 7, shape: Shape::default() });
@@ -89,9 +100,13 @@ mod tests {
 
     #[test]
     fn replay_command_includes_every_option() {
-        let job =
-            Job { seed: 7, shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), backup: true, bug: None } };
+        let job = Job {
+            seed: 7,
+            shape: Shape { nodes: Some(5), scenario: Some("all-down".to_owned()), backup: true, ..Shape::default() },
+        };
         assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --nodes 5 --scenario all-down --backup");
+        let job = Job { seed: 7, shape: Shape { discovery: true, ..Shape::default() } };
+        assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --discovery");
     }
 
     #[test]
@@ -100,7 +115,7 @@ mod tests {
         let unknown = plan(Shape { scenario: Some("none".to_owned()), ..Shape::default() }).expect_err("is unknown");
         assert!(unknown.contains("leader-isolated"), "{unknown}");
         assert!(plan(Shape { nodes: Some(4), ..Shape::default() }).is_err());
-        let other = plan(Shape { nodes: Some(3), scenario: Some("one-follower".to_owned()), backup: true, bug: None })
+        let other = plan(Shape { nodes: Some(3), scenario: Some("one-follower".to_owned()), backup: true, ..Shape::default() })
             .expect_err("are too few");
         assert!(other.contains("need 5 nodes"), "{other}");
         assert!(plan(Shape { bug: Some("none".to_owned()), ..Shape::default() }).is_err());

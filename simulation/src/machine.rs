@@ -86,8 +86,7 @@ pub enum ExitReason {
 impl Machine {
     /// Creates a machine that is not running yet.
     #[must_use]
-    pub fn new(settings: Settings, tables: Backend, rng: &SimRng, checker: InvariantChecker, plan: &Plan) -> Self {
-        let id = settings.node.id;
+    pub fn new(id: u64, settings: Settings, tables: Backend, rng: &SimRng, checker: InvariantChecker, plan: &Plan) -> Self {
         let rng = rng.stream(&format!("machine-{id}"));
         let disk_rng = rng.stream("disk");
         let is_cured_by_power_cut = !disk_rng.stream("after a power cut").chance(0.5);
@@ -113,7 +112,7 @@ impl Machine {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The node's id.
+    /// The machine's number. It is also the node's id, except in a run with discovery.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.id
@@ -177,7 +176,7 @@ impl Machine {
     pub(crate) fn seen(&self) -> Option<Seen> {
         let (node, incarnation) = (self.node()?, self.incarnations());
         let limits = self.inner.settings.limits.clone();
-        Some(Seen { node: self.inner.id, incarnation, in_flight: node.in_flight(), limits, shards: node.status() })
+        Some(Seen { node: node.identity().node_id.0, incarnation, in_flight: node.in_flight(), limits, shards: node.status() })
     }
 
     /// Takes the reason for the node's last exit, if it was not killed.
@@ -204,7 +203,10 @@ impl Machine {
         let stop_max = Duration::from_millis(settings.shutdown_deadline_ms) + STOP_OVERDUE_MAX;
         let started = match &self.inner.injector {
             None => Node::start(settings, components).await,
-            Some(injector) => Node::start_wrapped(settings, components, injector.wrap_relay(), injector.wrap_backup()).await,
+            Some(injector) => {
+                let (relay, backup) = (injector.wrap_relay(), injector.wrap_backup());
+                Node::start_with_rules(settings, components, relay, backup, injector.discovery_rules()).await
+            }
         };
         let ended = match started {
             Err(error) => ExitReason::NotStarted(error.to_string()),

@@ -3,6 +3,7 @@
 //! Swarm testing: each seed enables a different subset of the fault kinds. Many different runs cover more than one that enables
 //! everything.
 
+pub(crate) mod discovery;
 mod kinds;
 
 use std::time::Duration;

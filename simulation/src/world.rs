@@ -5,6 +5,7 @@
 
 mod backup;
 mod corrupt_wal;
+mod discovery;
 mod exit_check;
 mod faults;
 mod history_check;
@@ -16,6 +17,7 @@ mod operator;
 mod r12_state_store_survives;
 mod r15_same_state;
 mod r18_corrupt_node_stays_down;
+mod settings;
 mod user_clients;
 mod vacuity_check;
 
@@ -28,7 +30,7 @@ use std::time::Duration;
 
 use cairn_machine::ShardId;
 use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
-use cairn_node::{FounderSettings, GroupStatus, InFlight, Role, Settings};
+use cairn_node::{GroupStatus, InFlight, Role, Settings};
 use futures::future::OptionFuture;
 use tokio::sync::oneshot;
 use turmoil::Sim;
@@ -37,12 +39,11 @@ use crate::backup::Backup;
 use crate::check::final_reads;
 use crate::check::invariants::{InvariantChecker, Seen};
 use crate::entropy::{self, Hold, NotDeterministic};
-use crate::fault::{NEARLY_FULL_BYTES, SEGMENT_BYTES};
 use crate::faults::partition::Links;
 use crate::fjall::FjallFiles;
 use crate::history::{History, Operation};
 use crate::injected_bugs::Bug;
-use crate::machine::{Backend, Machine, client_address, peer_address};
+use crate::machine::{Backend, Machine};
 use crate::panics;
 use crate::plan::Plan;
 use crate::replicas;
@@ -52,6 +53,7 @@ use crate::trace::{Chronicled, Detail, LogCapture};
 use crate::watchdog::{self, Heartbeat};
 use crate::workload::{self, Until, thin};
 
+use discovery::Discovery;
 use faults::{Active, Rolling};
 use losses::Losing;
 use members::Roster;
@@ -97,7 +99,7 @@ pub struct Report {
 pub struct Violation {
     /// The property's name:
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
-    ///   (liveness), B1 to B6 (backups), or H1 (a vacuous run).
+    ///   (liveness), B1 to B6 (backups), D1 to D4 (discovery), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows` or `freshness`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.
@@ -120,6 +122,9 @@ static RUN_LOCK: Mutex<()> = Mutex::new(());
 /// # Panics
 /// If the thread cannot be spawned, or a tick never ends.
 pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
+    if plan.bug.is_some_and(Bug::needs_discovery) {
+        return run_with_discovery(plan, detail);
+    }
     let backup = plan.bug.is_some_and(Bug::needs_backup);
     run_with(plan, detail, UserTest { backup, ..UserTest::default() })
 }
@@ -130,6 +135,15 @@ pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
 /// As for [`run`].
 pub fn run_with_backup(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
     run_with(plan, detail, UserTest { backup: true, ..UserTest::default() })
+}
+
+/// Like [`run`], with nodes that bootstrap from a peer list and repair themselves. It adds faults during bootstrap, wiped disks and
+/// corrupt files to the plan, and drops the faults that need an operator.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_with_discovery(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
+    run_with(plan.for_discovery(), detail, UserTest { discovery: true, ..UserTest::default() })
 }
 
 /// Like [`run`], with the user's closures, if any, instead of the built-in workload.
@@ -207,6 +221,7 @@ pub(crate) struct World {
     /// The host of the client that probes a healed quorum while the other nodes are faulty. Faults affect it like any client.
     probe_host: Option<&'static str>,
     backup: Option<Rc<Backup>>,
+    discovery: Option<Discovery>,
     history: History,
     until: Until,
     /// Number of clients that have finished.
@@ -221,7 +236,11 @@ pub(crate) struct World {
 impl World {
     fn new(plan: Plan, hold: Hold, user_clients: UserTest, heartbeat: Heartbeat) -> Self {
         let rng = SimRng::new(plan.seed).stream("world");
-        let checker = InvariantChecker::default();
+        let discovery = user_clients.discovery.then(|| Discovery::new(&plan));
+        let (checker, settings): (_, fn(&Plan, u64) -> Settings) = match discovery {
+            Some(_) => (InvariantChecker::with_discovery(), settings::with_peers),
+            None => (InvariantChecker::default(), settings::with_founders),
+        };
         let mut sim = turmoil::Builder::new()
             .tick_duration(plan.tick)
             .simulation_duration(Duration::from_secs(3600))
@@ -233,7 +252,7 @@ impl World {
             .enable_random_order()
             .rng_seed(plan.seed)
             .build();
-        let machines: Vec<_> = (1..=plan.nodes).map(|id| machine(&plan, &rng, id, &checker)).collect();
+        let machines: Vec<_> = (1..=plan.nodes).map(|id| machine(&plan, &rng, id, settings(&plan, id), &checker)).collect();
         for machine in &machines {
             add_host(&mut sim, machine);
         }
@@ -242,7 +261,9 @@ impl World {
         let clients = if user_clients.is_user_test() { 0 } else { plan.load.clients };
         for client in 1..=clients {
             let (plan, history, until, ended) = (plan.clone(), history.clone(), until.clone(), ended.clone());
+            let formed = OptionFuture::from(discovery.as_ref().map(Discovery::formed));
             sim.client(client_host(client), async move {
+                formed.await;
                 let site = plan.gateway_of(client).map_or(Site::World, Site::Behind);
                 let thin =
                     OptionFuture::from((client == 1 && plan.has_thin_client()).then(|| thin::run(&plan, &history, &until)));
@@ -268,6 +289,7 @@ impl World {
             rolling: Rolling::default(),
             probe_host: None,
             backup: None,
+            discovery,
             operator,
             leader_transfers: Vec::new(),
             user_clients,
@@ -319,7 +341,8 @@ impl World {
         self.step_until("L3", "nothing is in flight once all clients have finished", IDLE_MAX, World::is_idle)?;
         self.check_history(&fired)?;
         self.check_restore_points()?;
-        self.converge()
+        self.converge()?;
+        self.wipe_majority()
     }
 
     /// The final check after users' closures. They may have written any number of journals, so the time limit applies per
@@ -355,6 +378,7 @@ impl World {
         self.advance_rolling_restart();
         self.poll_membership_change();
         self.poll_loss()?;
+        self.poll_discovery()?;
         let stepped = self.sim.step();
         self.heartbeat.tick();
         stepped.map_err(|error| self.violation("panic", error.to_string()))?;
@@ -368,7 +392,8 @@ impl World {
             let seen: Vec<Seen> = self.machines.iter().filter_map(Machine::seen).collect();
             let message_commands_max =
                 if self.user_clients.is_user_test() { PIPELINE_MESSAGE_REQUESTS_MAX } else { workload::MESSAGE_COMMANDS_MAX };
-            self.checker.check_status(&seen, self.roster.is_settled(), message_commands_max);
+            let is_settled = self.roster.is_settled() && self.discovery.as_ref().is_none_or(Discovery::is_settled);
+            self.checker.check_status(&seen, is_settled, message_commands_max);
         }
         match self.checker.take_violation() {
             Some((property, what)) => Err(self.violation(property, what)),
@@ -446,7 +471,8 @@ impl World {
     fn start_spare(&mut self) -> u64 {
         self.roster.spares_left -= 1;
         let id = self.machines.len() as u64 + 1;
-        let machine = machine(&self.plan, &SimRng::new(self.plan.seed).stream("spares"), id, &self.checker);
+        let settings = settings::with_founders(&self.plan, id);
+        let machine = machine(&self.plan, &SimRng::new(self.plan.seed).stream("spares"), id, settings, &self.checker);
         add_host(&mut self.sim, &machine);
         self.machines.push(machine);
         // Apply the active partitions to the new machine too.
@@ -505,58 +531,13 @@ fn add_host(sim: &mut Sim<'_>, machine: &Machine) {
     });
 }
 
-fn machine(plan: &Plan, rng: &SimRng, id: u64, checker: &InvariantChecker) -> Machine {
+fn machine(plan: &Plan, rng: &SimRng, id: u64, settings: Settings, checker: &InvariantChecker) -> Machine {
     let tables = if plan.fjall {
         Backend::Fjall(FjallFiles::new().expect("a temporary directory can be created"))
     } else {
         Backend::Memory(Default::default())
     };
-    Machine::new(settings(plan, id), tables, rng, checker.clone(), plan)
-}
-
-fn settings(plan: &Plan, id: u64) -> Settings {
-    let mut settings = Settings { insecure: true, ..Settings::default() };
-    settings.cluster.id = uuid::Uuid::from_u128(0xCA1_0000 + u128::from(plan.seed));
-    settings.cluster.shards = plan.shards;
-    settings.cluster.founders = (1..=plan.nodes)
-        .map(|id| FounderSettings { node_id: id, peer_address: peer_address(id), client_address: client_address(id) })
-        .collect();
-    if id > plan.nodes {
-        settings.cluster.founders.clear();
-        settings.cluster.join = true;
-    }
-    settings.node.id = id;
-    settings.listen.client = client_address(id);
-    settings.listen.peer = peer_address(id);
-    settings.listen.http = String::new();
-    settings.storage.segment_bytes = SEGMENT_BYTES;
-    settings.storage.memtable_bytes = plan.memtable_bytes;
-    settings.storage.heads_cached_max = plan.heads_cached.unwrap_or(settings.storage.heads_cached_max);
-    // Replicas may differ in this setting.
-    settings.storage.compressed = id.is_multiple_of(2);
-    // Low enough that some deletions count as mass deletions and others do not.
-    settings.storage.mass_deletion_events_min = 16;
-    settings.storage.log_cache_bytes_max = plan.log_cache_bytes;
-    settings.raft.log_keep_entries = plan.log_keep_entries;
-    settings.raft.log_keep_bytes = plan.log_keep_bytes;
-    if let Some(places) = plan.places {
-        settings.limits.in_flight_commands_max = places;
-        settings.limits.replays_max = places;
-        settings.limits.follows_max = places;
-    }
-    let factor = u64::from(plan.timing_factor);
-    settings.raft.heartbeat_interval_ms *= factor;
-    settings.raft.election_timeout_ms_min *= factor;
-    settings.raft.election_timeout_ms_max *= factor;
-    if plan.trailing {
-        settings.raft.trailing_ms_max = settings.raft.heartbeat_interval_ms;
-    }
-    settings.backup = crate::backup::settings(plan);
-    settings.disk.read_only_below_bytes = NEARLY_FULL_BYTES;
-    settings.disk.writable_above_bytes = 30_000;
-    // At the default interval, most disk-full faults would end before the node notices them.
-    settings.disk.check_interval_ms = 250;
-    settings
+    Machine::new(id, settings, tables, rng, checker.clone(), plan)
 }
 
 fn client_host(client: u16) -> String {

@@ -20,6 +20,7 @@ mod acknowledgements;
 mod applied;
 mod checkpoints;
 mod durable;
+mod identities;
 mod l3_bounded_queues;
 mod past;
 mod r01_one_leader_a_ballot;
@@ -57,6 +58,7 @@ use applied::{Applied, AppliedEntries};
 use checkpoints::Checkpoints;
 pub(crate) use checkpoints::{Installed, Rows};
 use durable::DurableShard;
+use identities::Identities;
 use past::Past;
 pub(crate) use r07_order_of_indexes::are_indexes_in_order;
 pub(crate) use r13_durable_acknowledgement::silent_loss;
@@ -120,6 +122,8 @@ struct Known {
     forgotten: BTreeMap<u64, Vec<ShardsHeld>>,
     /// Each node's latest status.
     last: BTreeMap<(u64, ShardId), (u64, GroupStatus)>,
+    /// `None` if each node's id is its machine's number.
+    identities: Option<Identities>,
     /// Coverage counters: how often each situation occurred.
     marks: BTreeMap<&'static str, u64>,
     broken: Option<Broken>,
@@ -133,19 +137,19 @@ struct Ballot {
 }
 
 impl InvariantChecker {
-    /// Returns the tap for a node's WAL.
-    pub(crate) fn tap(&self, node: u64) -> LogTap {
-        LogTap::new(node, self.clone())
+    /// Returns the tap for a machine's WAL.
+    pub(crate) fn tap(&self, machine: u64) -> LogTap {
+        LogTap::new(machine, self.clone())
     }
 
-    /// Returns the tap for a node's responses to its peers.
-    pub(crate) fn peer_tap(&self, node: u64) -> PeerTap {
-        PeerTap::new(node, self.clone())
+    /// Returns the tap for a machine's responses to its peers.
+    pub(crate) fn peer_tap(&self, machine: u64) -> PeerTap {
+        PeerTap::new(machine, self.clone())
     }
 
-    /// Returns the observer for the entries that a node applies.
-    pub(crate) fn observer(&self, node: u64) -> Arc<dyn AppliedObserver> {
-        Arc::new(Observer { node, checker: self.clone() })
+    /// Returns the observer for the entries that a machine applies.
+    pub(crate) fn observer(&self, machine: u64) -> Arc<dyn AppliedObserver> {
+        Arc::new(Observer { machine, checker: self.clone() })
     }
 
     /// Starts a membership change that may add `added` and remove `removed`. Either or both may take effect, which is unknown
@@ -201,6 +205,7 @@ impl InvariantChecker {
                 known.note_voters(seen);
             }
             for of_node in seen {
+                known.check_not_lost(of_node.node)?;
                 if l3_bounded_queues::check_status(of_node, message_commands_max)? {
                     known.mark("places all taken");
                 }
@@ -396,16 +401,17 @@ fn is_leader(node: u64, status: &GroupStatus) -> bool {
 }
 
 struct Observer {
-    node: u64,
+    machine: u64,
     checker: InvariantChecker,
 }
 
 impl AppliedObserver for Observer {
     fn applied(&self, entry: &AppliedEntry<'_>) {
         self.checker.check(|known| {
-            let now = Applied::new(self.node, entry, known.greatest_ballot(entry.shard));
+            let (node, proposer) = (known.node_on(self.machine), known.machine_of(entry.entry.leader));
+            let now = Applied::new(node, entry, known.greatest_ballot(entry.shard));
             let first = *known.applied.entry((entry.shard, entry.entry.index)).or_insert_with(|| {
-                known.thin_writes.add(entry);
+                known.thin_writes.add(entry, proposer);
                 now
             });
             let reached = known.applied_to.entry(entry.shard).or_default();
@@ -413,7 +419,7 @@ impl AppliedObserver for Observer {
             r04_state_machine_safety::applied(&first, &now)?;
             r17_pure_apply::applied(&first, &now)?;
             r14_same_decisions::applied(&first, &now)?;
-            r05_committed_is_durable_on_a_quorum::applied(known, self.node, entry.shard, entry.entry)
+            r05_committed_is_durable_on_a_quorum::applied(known, node, entry.shard, entry.entry)
         });
     }
 }

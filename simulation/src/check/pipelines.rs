@@ -36,8 +36,8 @@ struct Logged {
 }
 
 impl LoggedWrites {
-    /// Adds an entry that no node has applied before.
-    pub(crate) fn add(&mut self, applied: &AppliedEntry<'_>) {
+    /// Adds an entry that no node has applied before. `proposer` is the machine of its leader.
+    pub(crate) fn add(&mut self, applied: &AppliedEntry<'_>, proposer: u64) {
         let commands = applied.batch.into_iter().flat_map(|batch| &batch.commands);
         for (command, decision) in commands.zip(applied.decisions) {
             if let (Command::Write(write), Reply::Write(reply)) = (command, &decision.reply)
@@ -48,7 +48,7 @@ impl LoggedWrites {
                     number: atomic_write.first().0,
                     index: applied.entry.index,
                     is_stored: matches!(reply.outcomes[..], [WriteOutcome::Stored { .. }]),
-                    is_forwarded: write.writer.as_str() != host_name(applied.entry.leader),
+                    is_forwarded: write.writer.as_str() != host_name(proposer),
                 });
             }
         }

@@ -15,6 +15,7 @@ use anyhow::Context as _;
 use cairn_simulation::{Detail, Plan};
 
 use super::DeterminismArguments;
+use crate::job::{Job, Shape};
 
 /// Length of a warm-up run. It leaves the same process state as a full run, at a tenth of the cost.
 const SHORT: Duration = Duration::from_secs(6);
@@ -27,17 +28,18 @@ const SHOWN_MAX: usize = 300;
 
 /// Returns whether every seed was reproducible.
 pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
-    let DeterminismArguments { seeds, from, behind, backup, print } = *arguments;
+    let DeterminismArguments { seeds, from, behind, backup, discovery, print } = *arguments;
+    let shape = &Shape { backup, discovery, ..Shape::default() };
     let all = from..from + seeds;
     if print {
-        print_traces(all, behind, backup)?;
+        print_traces(all, behind, shape)?;
         return Ok(true);
     }
     println!("running {seeds} seeds in a fresh process and after {behind} warm-up runs");
-    let mut reused = Traces::of(all.clone(), behind, backup)?;
+    let mut reused = Traces::of(all.clone(), behind, shape)?;
     let mut repeated = 0;
     for seed in all {
-        let mut fresh = Traces::of(seed..seed + 1, 0, backup)?;
+        let mut fresh = Traces::of(seed..seed + 1, 0, shape)?;
         match compare(&mut fresh.printed, &mut reused.printed).with_context(|| format!("compare two traces of seed {seed}"))? {
             Ok(end) => {
                 println!("seed {seed}: {end}");
@@ -53,13 +55,12 @@ pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
 }
 
 /// Performs `behind` warm-up runs, then runs `seeds` and prints their traces.
-fn print_traces(seeds: Range<u64>, behind: u64, backup: bool) -> anyhow::Result<()> {
+fn print_traces(seeds: Range<u64>, behind: u64, shape: &Shape) -> anyhow::Result<()> {
     for seed in 1..=behind {
         cairn_simulation::run(Plan { faults_end: SHORT, ..Plan::draw(seed) }, Detail::Lines)?;
     }
-    let run = if backup { cairn_simulation::run_with_backup } else { cairn_simulation::run };
     for seed in seeds {
-        let (hash, lines) = run(Plan::draw(seed), Detail::TracePrinted)?.chronicle.trace;
+        let (hash, lines) = Job { seed, shape: shape.clone() }.run(Detail::TracePrinted)?.chronicle.trace;
         println!("{}{lines} lines, {hash:032x}", String::from_utf8_lossy(END));
     }
     Ok(())
@@ -72,12 +73,13 @@ struct Traces {
 }
 
 impl Traces {
-    fn of(seeds: Range<u64>, behind: u64, backup: bool) -> anyhow::Result<Self> {
+    fn of(seeds: Range<u64>, behind: u64, shape: &Shape) -> anyhow::Result<Self> {
         let program = crate::workers::this_program()?;
         let numbers = [("from", seeds.start), ("seeds", seeds.end - seeds.start), ("behind", behind)];
         let options = numbers.map(|(name, number)| format!("--{name}={number}"));
         let mut command = Command::new(program);
-        command.args(["determinism", "--print"]).args(options).args(backup.then_some("--backup")).stdout(Stdio::piped());
+        let modes = [shape.backup.then_some("--backup"), shape.discovery.then_some("--discovery")];
+        command.args(["determinism", "--print"]).args(options).args(modes.into_iter().flatten()).stdout(Stdio::piped());
         let mut process = command.spawn().context("start a trace process")?;
         let printed = BufReader::new(process.stdout.take().expect("it is piped"));
         Ok(Self { process, printed })

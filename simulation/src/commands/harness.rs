@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &HarnessArguments) -> anyhow::Result<bool> {
     workers::run_all(jobs, |job, summary| {
         let bug = job.shape.bug.clone().and_then(|name| Bug::named(&name)).expect("every harness job has a bug");
         let is_own = summary.broken.as_ref().is_some_and(|broken| bug.is_caught_by(&broken.property))
-            && passes_without_bug(job.seed, bug.needs_backup(), &clean);
+            && passes_without_bug(job.seed, bug, &clean);
         searches.lock().expect("lock is not poisoned").take(bug, &summary, is_own);
     })?;
     let searches = searches.into_inner().expect("lock is not poisoned");
@@ -86,10 +86,10 @@ fn sample(count: u64, drawn_from: &str) -> Vec<Bug> {
 }
 
 /// Whether a seed passes without an injected bug. The result is cached.
-fn passes_without_bug(seed: u64, backup: bool, known: &Mutex<BTreeMap<(u64, bool), bool>>) -> bool {
+fn passes_without_bug(seed: u64, bug: Bug, known: &Mutex<BTreeMap<Job, bool>>) -> bool {
+    let job = Job { seed, shape: Shape { backup: bug.needs_backup(), discovery: bug.needs_discovery(), ..Shape::default() } };
     let mut known = known.lock().expect("lock is not poisoned");
-    *known.entry((seed, backup)).or_insert_with(|| {
-        let job = Job { seed, shape: Shape { backup, ..Shape::default() } };
+    *known.entry(job).or_insert_with_key(|job| {
         // Determinism was already checked before the workers started.
         job.run(cairn_simulation::Detail::Lines).is_ok_and(|report| report.violation.is_none())
     })

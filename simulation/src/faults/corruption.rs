@@ -17,6 +17,11 @@ const ROOT: &str = "memory";
 const SEGMENT_ENDING: &str = ".segment";
 /// The newest frames of a WAL, which a quorum may still need, are corrupted more often.
 const NEWEST_FRAMES: usize = 10;
+/// Part of the name of a file that a node has set aside to repair itself.
+const SET_ASIDE: &str = ".replaced-by-";
+
+/// A file and an offset in it.
+pub(crate) type Location = (PathBuf, u64);
 
 /// A point-in-time copy of a machine's files and state store.
 #[derive(Clone)]
@@ -37,7 +42,7 @@ impl Copy {
 
     /// Whether it has neither a file nor a keyspace.
     pub(crate) fn is_empty(&self) -> bool {
-        list(&self.files).is_empty() && MemoryEngine::open(self.tables.clone()).tables().is_ok_and(|names| names.is_empty())
+        list(&self.files).is_empty() && !has_keyspace(&self.tables)
     }
 
     /// The files and the state store.
@@ -125,6 +130,42 @@ pub(crate) fn truncate(files: &MemoryFs, rng: &mut SimRng) -> Option<String> {
     Some(format!("{} truncated from {len} to {to} bytes", path.display()))
 }
 
+/// Flips the lowest bit of a byte. A second call restores it.
+pub(crate) fn flip_at(files: &MemoryFs, (path, at): &Location) {
+    let file = open(files, path);
+    let byte = run_now(file.read_at(*at, 1))[0];
+    run_now(file.write_at(*at, Bytes::from(vec![byte ^ 1])));
+    run_now(file.sync_data());
+}
+
+/// Truncates a file.
+pub(crate) fn truncate_at(files: &MemoryFs, (path, at): &Location) {
+    let file = open(files, path);
+    run_now(file.set_len(*at));
+    run_now(file.sync_data());
+}
+
+pub(crate) fn identity_path() -> PathBuf {
+    Path::new(ROOT).join("identity")
+}
+
+pub(crate) fn read_identity(files: &MemoryFs) -> Option<Bytes> {
+    exists(files, &identity_path()).then(|| read(files, &identity_path()))
+}
+
+pub(crate) fn exists(files: &MemoryFs, path: &Path) -> bool {
+    run_now(files.exists(path))
+}
+
+/// The number of files that were set aside.
+pub(crate) fn old_files(files: &MemoryFs) -> usize {
+    list(files).iter().filter(|path| path.to_string_lossy().contains(SET_ASIDE)).count()
+}
+
+pub(crate) fn has_keyspace(tables: &MemoryDisk) -> bool {
+    MemoryEngine::open(tables.clone()).tables().is_ok_and(|names| !names.is_empty())
+}
+
 /// Picks a nonempty file and returns its used length, which excludes preallocated zeros.
 fn pick(files: &MemoryFs, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
     let used: Vec<_> = list(files)
@@ -139,7 +180,7 @@ fn pick(files: &MemoryFs, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
 
 /// Picks a WAL byte that is followed by an intact frame, so that its corruption cannot be mistaken for a torn write. Half of the
 /// time it is near the end. `None` if the WAL has fewer than two frames.
-pub(crate) fn pick_log_offset(files: &MemoryFs, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
+pub(crate) fn pick_log_offset(files: &MemoryFs, rng: &mut SimRng) -> Option<Location> {
     let mut frames = Vec::new();
     for path in list(files) {
         let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(SEGMENT_ENDING));

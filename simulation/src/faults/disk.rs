@@ -219,6 +219,11 @@ impl SimulatedDisk {
         self.lock().crash_point = crash_point;
     }
 
+    /// Whether a crash point is armed.
+    pub(crate) fn has_crash_point(&self) -> bool {
+        self.lock().crash_point.is_some()
+    }
+
     /// Whether the node is blocked at its crash point, waiting to be killed.
     #[must_use]
     pub fn has_crashed(&self) -> bool {
@@ -297,6 +302,7 @@ impl SimulatedDisk {
             let file = self.files.open(path, OpenMode::Read).now_or_never()?.ok()?;
             file.read_at(offset, len).now_or_never()?.ok()
         });
+        self.read_identity();
     }
 
     /// Tells the invariant checker that the state store was lost. Call it while the node is down.
@@ -321,6 +327,11 @@ impl SimulatedDisk {
         (state.has_read_damage, state.had_fatal_enospc) = (false, false);
         drop(state);
         self.tap.restarted();
+    }
+
+    /// Shows the identity file to the invariant checker. Only a rename or a power failure changes it.
+    fn read_identity(&self) {
+        self.tap.identified(corruption::read_identity(&self.files).as_deref());
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -461,6 +472,7 @@ impl Fs for SimulatedDisk {
         let rename = self.files.rename(from, to).inspect(|done| {
             if done.is_ok() {
                 self.tap.renamed(from, to);
+                self.read_identity();
             }
         });
         self.through(Access::Write, rename).await

@@ -152,7 +152,8 @@ impl World {
         // A fault has no effect on a node that is down. It takes effect later if it is still active when the node starts.
         let needs_no_node = self.user_clients.is_user_test()
             && matches!(fault, Fault::Crash { .. } | Fault::Remove { .. } | Fault::Replace { .. });
-        let has_taken_effect = fault.who().is_none() || needs_no_node || machine.node().is_some();
+        let has_taken_effect =
+            fault.who().is_none() || needs_no_node || machine.node().is_some() || self.is_discovering(&machine);
         if has_taken_effect && !fault.lies_in_wait() && !matches!(fault, Fault::HandOver | Fault::RollingRestart) {
             self.count_fault(fault.kind());
         }
@@ -182,7 +183,10 @@ impl World {
             Fault::RollingRestart => self.rolling = Rolling { nodes: self.present().into(), has_taken_effect: false },
             Fault::Reset { bytes_sent_max, .. } => machine.network().reset_all(bytes_sent_max),
             Fault::LateDelivery { .. } => machine.network().hold_requests(),
-            Fault::LateForwarding { .. } => drop(self.operator.ask(Order::MoveAwayAndBack(NodeId(machine.id())))),
+            Fault::LateForwarding { .. } => {
+                let node = machine.node().map_or(NodeId(machine.id()), |node| node.identity().node_id);
+                drop(self.operator.ask(Order::MoveAwayAndBack(node)));
+            }
             Fault::DiesIn { .. } => machine.disk().set_crash_point(crash_point_of(fault)),
             Fault::DiesInFlush { flushes, .. } => {
                 if let Backend::Memory(tables) = machine.tables() {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::machine::Machine;
 
+use super::discovery::Discovery;
 use super::{Violation, World, r15_same_state};
 
 /// Time limit for membership changes to complete after healing.
@@ -24,17 +25,21 @@ impl World {
     /// Waits until the cluster has fully recovered.
     pub(super) fn await_recovery(&mut self) -> Result<(), Violation> {
         self.settle()?;
+        self.await_repair()?;
         self.step_until("L1", "every node is ready once the cluster is healed", READY_MAX, World::all_ready)
     }
 
     /// Waits until no node is being added, removed or replaced.
     pub(super) fn settle(&mut self) -> Result<(), Violation> {
+        if !self.is_settled() {
+            self.await_repair()?;
+        }
         self.step_until("L1", "membership changes complete in the healed cluster", CHANGES_MAX, |world| world.is_settled())
     }
 
-    /// Whether no file loss or membership change is in progress.
+    /// Whether no file loss, repair or membership change is in progress.
     pub(super) fn is_settled(&self) -> bool {
-        self.losing.is_none() && self.roster.is_settled()
+        self.losing.is_none() && self.roster.is_settled() && self.discovery.as_ref().is_none_or(Discovery::is_settled)
     }
 
     /// Waits until every member outside `out` is running and not stopping. It need not be ready.

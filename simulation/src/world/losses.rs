@@ -316,7 +316,8 @@ impl World {
     /// Checks a node's exit: a report of corrupt or stale files must be true.
     pub(super) fn check_corruption_report(&mut self, machine: &Machine, ended: &ExitReason) -> Result<(), Violation> {
         let (ExitReason::NotStarted(why) | ExitReason::Failed(why)) = ended else { return Ok(()) };
-        if !reports_corruption(why) || self.on_corruption_reported(machine) {
+        let is_hit = self.discovery.as_ref().is_some_and(|discovery| discovery.is_hit(machine.id()));
+        if !reports_corruption(why) || is_hit || self.on_corruption_reported(machine) {
             return Ok(());
         }
         match &mut self.losing {

@@ -41,6 +41,8 @@ pub(crate) struct UserTest {
     pub lines_of: Vec<String>,
     /// Whether the backup workload runs beside the built-in one.
     pub backup: bool,
+    /// Whether the nodes start from a peer list.
+    pub discovery: bool,
 }
 
 /// The state of the user's closures during a run.

@@ -29,7 +29,7 @@ const MESSAGE_PREFIX_BYTES: usize = 5;
 /// Taps one node's peer connections. Clones are equivalent.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerTap {
-    node: u64,
+    machine: u64,
     checker: InvariantChecker,
 }
 
@@ -53,8 +53,8 @@ struct ForwardRequest {
 }
 
 impl PeerTap {
-    pub(super) fn new(node: u64, checker: InvariantChecker) -> Self {
-        Self { node, checker }
+    pub(super) fn new(machine: u64, checker: InvariantChecker) -> Self {
+        Self { machine, checker }
     }
 
     /// Starts tapping a newly accepted connection.
@@ -97,8 +97,10 @@ impl PeerConnection {
             if let Some(&(shard, ballot)) = self.streams.get(&stream)
                 && let Some(stored) = stored(message)
             {
-                let PeerTap { node, checker } = &self.tap;
-                checker.check(|known| r13_durable_acknowledgement::acknowledges(known, *node, shard, ballot, stored));
+                let PeerTap { machine, checker } = &self.tap;
+                checker.check(|known| {
+                    r13_durable_acknowledgement::acknowledges(known, known.node_on(*machine), shard, ballot, stored)
+                });
             }
         }
     }

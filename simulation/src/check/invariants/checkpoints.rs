@@ -59,9 +59,9 @@ pub(crate) struct Installed {
 }
 
 impl InvariantChecker {
-    /// Wraps a node's storage engine with the tap.
-    pub(crate) fn engine(&self, node: u64, real: Arc<dyn EngineFactory>) -> Arc<dyn EngineFactory> {
-        Arc::new(TappedFactory { node, real, checker: self.clone() })
+    /// Wraps a machine's storage engine with the tap.
+    pub(crate) fn engine(&self, machine: u64, real: Arc<dyn EngineFactory>) -> Arc<dyn EngineFactory> {
+        Arc::new(TappedFactory { machine, real, checker: self.clone() })
     }
 
     /// Takes the checkpoints installed since the last call.
@@ -75,7 +75,8 @@ impl Known {
         self.checkpoints.taken.entry((shard_of(table), applied)).or_insert(rows);
     }
 
-    fn installed(&mut self, node: u64, table: &str, applied: EntryId, rows: Rows) {
+    fn installed(&mut self, machine: u64, table: &str, applied: EntryId, rows: Rows) {
+        let node = self.node_on(machine);
         // The keyspace that it replaces may still perform its first flush, so keep the maximum.
         let reached = self.checkpoints.installed_to.entry((node, shard_of(table))).or_default();
         *reached = (*reached).max(applied.index);
@@ -99,27 +100,27 @@ fn read(view: &dyn TableView) -> Result<Option<(EntryId, Rows)>, EngineError> {
 }
 
 struct TappedFactory {
-    node: u64,
+    machine: u64,
     real: Arc<dyn EngineFactory>,
     checker: InvariantChecker,
 }
 
 impl EngineFactory for TappedFactory {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        Ok(Arc::new(TappedEngine { node: self.node, real: self.real.open(dir, settings)?, checker: self.checker.clone() }))
+        Ok(Arc::new(TappedEngine { machine: self.machine, real: self.real.open(dir, settings)?, checker: self.checker.clone() }))
     }
 }
 
 struct TappedEngine {
-    node: u64,
+    machine: u64,
     real: Arc<dyn Engine>,
     checker: InvariantChecker,
 }
 
 impl Engine for TappedEngine {
     fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
-        let (node, real, checker) = (self.node, self.real.open(name)?, self.checker.clone());
-        Ok(Arc::new(TappedTable { node, name: name.to_owned(), real, checker }))
+        let (machine, real, checker) = (self.machine, self.real.open(name)?, self.checker.clone());
+        Ok(Arc::new(TappedTable { machine, name: name.to_owned(), real, checker }))
     }
 
     delegate! {
@@ -133,7 +134,7 @@ impl Engine for TappedEngine {
 }
 
 struct TappedTable {
-    node: u64,
+    machine: u64,
     name: String,
     real: Arc<dyn Table>,
     checker: InvariantChecker,
@@ -156,7 +157,7 @@ impl Table for TappedTable {
         let ends_installation = is_meta_alone && self.real.get(&meta::key())?.is_none();
         self.real.ingest_in(manner, &mut run.into_iter())?;
         if ends_installation && let Some((applied, rows)) = read(&*self.real)? {
-            self.checker.lock().installed(self.node, &self.name, applied, rows);
+            self.checker.lock().installed(self.machine, &self.name, applied, rows);
         }
         Ok(())
     }

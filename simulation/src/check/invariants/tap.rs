@@ -21,7 +21,7 @@ use super::{
 /// Taps one machine's disk. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct LogTap {
-    node: u64,
+    machine: u64,
     checker: InvariantChecker,
     files: Arc<Mutex<Files>>,
 }
@@ -50,8 +50,13 @@ struct Pending {
 }
 
 impl LogTap {
-    pub(super) fn new(node: u64, checker: InvariantChecker) -> Self {
-        Self { node, checker, files: Arc::default() }
+    pub(super) fn new(machine: u64, checker: InvariantChecker) -> Self {
+        Self { machine, checker, files: Arc::default() }
+    }
+
+    /// Records the text of the identity file, or that there is none.
+    pub(crate) fn identified(&self, file: Option<&[u8]>) {
+        self.checker.identify(self.machine, file);
     }
 
     /// Records that a file was opened.
@@ -95,7 +100,7 @@ impl LogTap {
         let Some(frame) = inspect::frame(bytes) else { return };
         let failed = files.failed;
         let path = dir.join(format!("{:010}.segment", frame.segment));
-        self.checker.check(|_| r18_no_write_after_io_error::written(self.node, failed, &frame));
+        self.checker.check(|known| r18_no_write_after_io_error::written(known.node_on(self.machine), failed, &frame));
         files.pending.push(Pending { file, path, frame, sync_has_failed: false });
     }
 
@@ -133,7 +138,7 @@ impl LogTap {
     pub(crate) fn restarted(&self) {
         self.lock().failed = false;
         self.checker.check(|known| {
-            past::begin_incarnation(known, self.node);
+            past::begin_incarnation(known, known.node_on(self.machine));
             Ok(())
         });
     }
@@ -141,18 +146,18 @@ impl LogTap {
     /// Records a disk replacement: the contents are now unknown. Returns the previous state.
     pub(crate) fn forget(&self) -> Held {
         *self.lock() = Files::default();
-        self.checker.forget(self.node)
+        self.checker.forget(self.node())
     }
 
     /// Records the loss of the state store, so that the flushed index may regress.
     pub(crate) fn forget_tables(&self) {
-        self.checker.forget_tables(self.node);
+        self.checker.forget_tables(self.node());
     }
 
     /// Records that the disk was restored to the state in `held`.
     pub(crate) fn remember(&self, held: Held) {
         *self.lock() = Files::default();
-        self.checker.remember(self.node, held);
+        self.checker.remember(self.node(), held);
     }
 
     /// Records a power failure. A pending frame is durable if it is intact; `read` reads the surviving file contents.
@@ -178,7 +183,8 @@ impl LogTap {
 
     fn make_durable(&self, mut frames: Vec<Pending>) {
         frames.sort_by_key(|pending| pending.frame.batch);
-        self.checker.check(|known| frames.iter().try_for_each(|pending| take_frame(known, self.node, &pending.frame)));
+        self.checker
+            .check(|known| frames.iter().try_for_each(|pending| take_frame(known, known.node_on(self.machine), &pending.frame)));
     }
 
     /// Checks that a released segment holds no entry's only live copy.
@@ -187,8 +193,14 @@ impl LogTap {
         let Some(number) = number.filter(|_| is_segment(path)) else { return };
         self.checker.check(|known| {
             known.mark("segment given back");
-            r13_durable_acknowledgement::segment_released(known, self.node, number)
+            let node = known.node_on(self.machine);
+            // A node that repairs itself sets its whole log aside.
+            if known.is_lost(node) { Ok(()) } else { r13_durable_acknowledgement::segment_released(known, node, number) }
         });
+    }
+
+    fn node(&self) -> u64 {
+        self.checker.lock().node_on(self.machine)
     }
 
     fn lock(&self) -> MutexGuard<'_, Files> {
@@ -203,6 +215,7 @@ fn is_segment(path: &Path) -> bool {
 fn take_frame(known: &mut Known, node: u64, frame: &Frame) -> Checked {
     for record in &frame.records {
         let shard = record.shard;
+        known.check_not_lost(node)?;
         r16_same_bytes::durable(known, node, record)?;
         r02_log_matching::durable(known, node, record)?;
         r03_leader_completeness::durable(known, node, record)?;
