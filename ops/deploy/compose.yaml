@@ -20,7 +20,12 @@ x-node: &node
     - --peers=cairn-1:7201,cairn-2:7201,cairn-3:7201
     - --allow-anonymous
   healthcheck:
-    test: [CMD, cairn, cluster, status, --check, "--endpoints=127.0.0.1:7101", --deadline=5s]
+    # This node's readiness. The image has no curl.
+    test:
+      - CMD
+      - bash
+      - -c
+      - exec 3<>/dev/tcp/127.0.0.1/7301 && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && grep '^HTTP/1.. 200 ' <&3
     interval: 10s
     timeout: 10s
     start_period: 1m

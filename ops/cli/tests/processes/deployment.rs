@@ -122,7 +122,12 @@ impl Deployment {
     fn passes(&self, node: usize, probe: &Probe) -> bool {
         match probe {
             Probe::Http { port, path } => self.get(node, *port, path) == Some(200),
-            Probe::Command(arguments) => self.command(node, arguments).output().expect("the binary runs").status.success(),
+            Probe::Script(script) => {
+                let (inside, free) = self.ports["http"];
+                let (inside, free) = (format!("/dev/tcp/127.0.0.1/{inside}"), format!("/dev/tcp/{}/{free}", address(node)));
+                assert!(script.contains(&inside), "it asks the container's own HTTP port: {script}");
+                Command::new("bash").args(["-c", &script.replace(&inside, &free)]).output().expect("bash runs").status.success()
+            }
         }
     }
 
@@ -212,6 +217,9 @@ fn bootstraps_and_repairs_itself(containers: Vec<Container>, seed: u64) {
     // Without the last founder, everything comes from the two repaired nodes.
     deployment.kill(3);
     load.wait_for_progress(20);
+    wait_for("only the stopped node fails its probe", || {
+        ([1, 2, 3].map(|node| deployment.is_ready(node)) == [true, true, false]).then_some(())
+    });
     assert_eq!(deployment.cluster.run(&["snapshot", "load", "marker"]).ok(), MARKER);
     deployment.start(3);
     assert_eq!(deployment.three_voters(), after_corruption, "an intact node keeps its id");

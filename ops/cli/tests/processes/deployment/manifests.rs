@@ -34,8 +34,8 @@ pub enum Probe {
         port: u16,
         path: String,
     },
-    /// The arguments of `cairn`, run inside the container.
-    Command(Vec<String>),
+    /// A bash script, run inside the container.
+    Script(String),
 }
 
 #[track_caller]
@@ -89,7 +89,7 @@ pub fn compose() -> Vec<Container> {
         let (volume, mount_point) = text(&service["volumes"][0]).split_once(':').expect("a volume and its mount point");
         assert!(volumes.remove(volume).is_some(), "{name} has a named volume of its own");
         let check: Vec<_> = list(&service["healthcheck"]["test"]).iter().map(interpolated).collect();
-        assert_eq!(check[..2], ["CMD", "cairn"]);
+        assert_eq!(check[..check.len() - 1], ["CMD", "bash", "-c"]);
         fitting_the_image(Container {
             host: name.to_owned(),
             arguments: list(service["command"]).iter().map(interpolated).collect(),
@@ -100,7 +100,7 @@ pub fn compose() -> Vec<Container> {
             volume: mount_point.to_owned(),
             ports: list(service["ports"]).iter().map(port).collect(),
             liveness: None,
-            readiness: Probe::Command(check[2..].to_vec()),
+            readiness: Probe::Script(check[3].clone()),
         })
     };
     entries(&file["services"]).into_iter().map(container).collect()
