@@ -47,6 +47,29 @@ tests:
               summary: Shard 0 has no leader with a quorum
               description: Its journals accept no writes. Bring back a majority of the nodes (troubleshooting.md, "Majority lost").
 
+  - name: one repair is quiet, and a second is not
+    interval: 1m
+    input_series:
+      - series: cairn_peer_reachable{job="cairn", instance="a", peer="2"}
+        values: 1x40
+      - series: cairn_peer_reachable{job="cairn", instance="b", peer="1"}
+        values: 1x40
+      - series: cairn_peer_reachable{job="cairn", instance="a", peer="3"}
+        values: 1x4 stale
+      - series: cairn_peer_reachable{job="cairn", instance="a", peer="4"}
+        values: _x5 1x14 stale
+      - series: cairn_peer_reachable{job="cairn", instance="a", peer="5"}
+        values: _x20 1x20
+    alert_rule_test:
+      - { eval_time: 19m, alertname: CairnNodeIdsChanging, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: CairnNodeIdsChanging
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn }
+            exp_annotations:
+              summary: 2 node ids have left the cluster within a day
+              description: If nobody removed or replaced them, a node keeps repairing itself. Its log names the damage; check its disk.
+
   - name: a lost peer gives one alert, which ends when it is removed
     interval: 1m
     input_series:

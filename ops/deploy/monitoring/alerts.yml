@@ -85,6 +85,20 @@ groups:
           summary: "{{ $labels.instance }} found corrupt data or a diverged replica"
           description: Read its log and check the disk (troubleshooting.md, "Corrupt state store" and "Replicas diverge").
 
+      # The node ids of the last day that are no longer members. A node that repairs itself gets a new one.
+      # The last condition keeps it quiet while at most one node is scraped, whose own id no peer then reports.
+      - alert: CairnNodeIdsChanging
+        expr: >-
+          count by (job) (
+            count by (job, peer) (count_over_time(cairn_peer_reachable[1d])) unless count by (job, peer) (cairn_peer_reachable)
+          ) >= 2 and count by (job) (cairn_peer_reachable) > 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} node ids have left the cluster within a day"
+          description: If nobody removed or replaced them, a node keeps repairing itself. Its log names the damage; check its disk.
+
       - alert: CairnClockSkew
         expr: abs(cairn_clock_skew_seconds) >= 2
         for: 1m
