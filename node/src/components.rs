@@ -69,7 +69,7 @@ pub trait EngineFactory: Send + Sync + 'static {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError>;
 
     /// Makes the next [`Self::open`] return an empty engine, for a node that replaces itself. The old data should be kept under
-    /// the name of `dir` plus `suffix`; by default it is dropped. May block, and is called again after a crash.
+    /// names that end with `suffix`; by default it is dropped. May block, and is called again after a crash.
     ///
     /// # Errors
     /// If the data cannot be moved. The node then fails to start.

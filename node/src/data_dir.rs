@@ -8,6 +8,7 @@ pub(crate) mod old_files;
 pub(crate) mod peer_hints;
 pub(crate) mod quarantine;
 pub(crate) mod restore_marker;
+pub(crate) mod wal_owner;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

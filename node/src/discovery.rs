@@ -6,7 +6,8 @@
 //!
 //! Invariants
 //! - No cluster forms while a listed peer is silent or has been a member.
-//! - A node id belongs to one data directory. No node votes under an identity whose log lost anything.
+//! - A node id belongs to one data directory. No node votes under an identity whose log lost anything, or on
+//!   another's log.
 //! - Old files are renamed only after every shard has shown a quorum without them, and deleted only after their replacement.
 
 mod candidate;
@@ -16,7 +17,6 @@ pub(crate) mod service;
 mod survey;
 mod wire;
 
-use std::path::Path;
 use std::sync::Arc;
 
 use cairn_raft::Identity;
@@ -28,10 +28,10 @@ use rand::{Rng, SeedableRng};
 
 use crate::components::Components;
 use crate::data_dir::identity::{self, IdentityError, Record};
-use crate::data_dir::{self, founders, old_files};
+use crate::data_dir::{self, founders, old_files, wal_owner};
 use crate::error::StartError;
 use crate::node::Node;
-use crate::settings::Settings;
+use crate::settings::{Problem, Settings};
 use candidate::{Candidacy, Damage};
 
 /// The two decisions on which the safety of discovery rests. The simulation overrides them to inject bugs.
@@ -73,24 +73,31 @@ pub(crate) async fn start(
             Ok(Some(record)) => {
                 let member_settings = settings_of(&settings, &record);
                 identity::check(&record, &member_settings)?;
+                check_shards(&settings, record.shards)?;
                 let is_founder = !founders::read(fs, dir, record.identity).await.map_err(unusable)?.is_empty();
                 data_dir::candidate::end(fs, dir, is_founder).await.map_err(unusable)?;
                 let error = match start_member(member_settings, Arc::clone(&lock)).await {
                     Ok(node) => return Ok(node),
                     Err(error) => error,
                 };
-                Some(Damage { former: Some(record.identity), reason: repairable(error, &components, dir).await? })
+                Some(Damage { former: Some(record.identity), reason: repairable(error)? })
             }
             Ok(None) if old_files::has_remains(fs, dir).await.map_err(unusable)? => {
                 Some(Damage { former: None, reason: "the data directory has been used, but has no identity file".to_owned() })
             }
             Ok(None) => {
                 identity::check_not_nested(fs, dir).await?;
+                old_files::check_store_is_empty(fs, dir).await.map_err(unusable)?;
                 None
             }
             Err(error @ IdentityError::Damaged { .. }) => Some(Damage { former: None, reason: error.to_string() }),
             Err(error) => return Err(error.into()),
         };
+        if damage.is_some() {
+            // Its disk may only be unmounted. A repair would put the new WAL on the wrong one.
+            wal_owner::check_present(fs, dir).await?;
+        }
+        old_files::check_links(fs, dir).await.map_err(unusable)?;
         let random = StdRng::from_seed(random.random());
         Candidacy { settings: &settings, components: &components, dir, rules: &*rules, damage, random }.run().await?;
     }
@@ -106,15 +113,34 @@ fn settings_of(settings: &Settings, record: &Record) -> Settings {
     settings
 }
 
+/// Checks the settings against the stored shard count, which overrides theirs.
+fn check_shards(settings: &Settings, shards: u16) -> Result<(), StartError> {
+    if shards == settings.cluster.shards {
+        return Ok(());
+    }
+    let configured = settings.cluster.shards;
+    tracing::warn!(configured, shards, "ignoring cluster.shards, because the count is fixed at bootstrap; set it to {shards}");
+    let problems = problems_with_shards(settings, shards);
+    if problems.is_empty() { Ok(()) } else { Err(StartError::Settings { problems }) }
+}
+
+/// The problems that valid settings have with the cluster's shard count in place of their own.
+fn problems_with_shards(settings: &Settings, shards: u16) -> Vec<Problem> {
+    let mut actual = settings.clone();
+    actual.cluster.shards = shards;
+    let mut problems = actual.validate();
+    // A program that embeds the node may have chosen to skip this check.
+    if settings.data_dir.is_some() && settings.validate_reserve().is_empty() {
+        problems.extend(actual.validate_reserve());
+    }
+    problems
+}
+
 /// Describes damage that a new identity repairs, and returns any other error.
-async fn repairable(error: StartError, components: &Components, dir: &Path) -> Result<String, StartError> {
+fn repairable(error: StartError) -> Result<String, StartError> {
     match &error {
         StartError::Condemned { path, .. } => Ok(format!("the data directory is quarantined (see {})", path.display())),
-        // A missing WAL may be on a disk that is not mounted. If it came back later, the new node would run on the old log.
-        StartError::Log(damage @ LogError::Damaged { .. }) => match old_files::has_log(&*components.fs, dir).await {
-            Ok(true) => Ok(damage.to_string()),
-            Ok(false) | Err(_) => Err(error),
-        },
+        StartError::Log(damage @ LogError::Damaged { .. }) => Ok(damage.to_string()),
         _ => Err(error),
     }
 }

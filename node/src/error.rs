@@ -10,7 +10,7 @@ use cairn_storage::{EngineError, StoreError};
 use tokio::sync::watch;
 
 use crate::data_dir::identity::IdentityError;
-use crate::data_dir::restore_marker;
+use crate::data_dir::{restore_marker, wal_owner};
 use crate::settings::Problem;
 
 /// The remedy for a data directory that cannot be used again.
@@ -22,12 +22,15 @@ fn remedy_if(is_damage: bool) -> &'static str {
     if is_damage { REPLACE } else { "" }
 }
 
-fn log_remedy(error: &LogError) -> &'static str {
+fn log_remedy(error: &LogError) -> String {
     match error {
-        LogError::Damaged { .. } => REPLACE,
-        LogError::UnsupportedVersion { .. } => ": run the release that wrote it, or a later one",
-        LogError::Io { .. } => "; check the disk, its free space and the permissions",
-        _ => "",
+        LogError::Damaged { what, .. } if what == wal_owner::MISSING => format!(
+            ". If `log` has its own disk, check that it is mounted, and restart. Go on only if the WAL is lost for good{REPLACE}"
+        ),
+        LogError::Damaged { .. } => REPLACE.to_owned(),
+        LogError::UnsupportedVersion { .. } => ": run the release that wrote it, or a later one".to_owned(),
+        LogError::Io { .. } => "; check the disk, its free space and the permissions".to_owned(),
+        _ => String::new(),
     }
 }
 

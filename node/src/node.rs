@@ -32,7 +32,7 @@ use crate::admission::{Admission, InFlight};
 use crate::backup::WrapBackupReplica;
 use crate::backup::holds::Holds;
 use crate::components::Components;
-use crate::data_dir::{self, candidate, identity, log_dir, quarantine};
+use crate::data_dir::{self, candidate, identity, log_dir, quarantine, wal_owner};
 use crate::discovery::joining::{Joining, WaitReason};
 use crate::discovery::{self, DiscoveryRules};
 use crate::error::{DigestError, Failed, StartError};
@@ -472,6 +472,7 @@ async fn open_data_dir(
                 "the data directory contains another one, which is ignored; was a backup restored one level too deep?"
             );
         }
+        wal_owner::check(&*components.fs, dir, identity.birth_id).await?;
         return Ok(identity);
     }
     if !settings.cluster.join {
@@ -482,6 +483,7 @@ async fn open_data_dir(
         Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),
         created => created?,
     }
+    wal_owner::remove(&*components.fs, dir).await.map_err(|error| StartError::Directory { dir: dir.to_owned(), error })?;
     let birth_id = uuid::Builder::from_random_bytes(rand::Rng::random(random)).into_uuid();
     Ok(identity::create(&*components.fs, dir, settings, birth_id).await?)
 }

@@ -64,6 +64,11 @@ pub(crate) async fn end(fs: &dyn Fs, dir: &Path, is_founder: bool) -> io::Result
     fs.sync_dir(dir).await
 }
 
+/// Whether this is the file, or what an interrupted write of it left.
+pub(crate) fn is_file(name: &str) -> bool {
+    name.strip_suffix(".tmp").unwrap_or(name) == FILE
+}
+
 pub(crate) async fn is_joining(fs: &dyn Fs, dir: &Path) -> io::Result<bool> {
     fs.exists(&dir.join(JOINING_FILE)).await
 }

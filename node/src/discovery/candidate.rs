@@ -32,6 +32,7 @@ use super::wire::{
 use crate::components::Components;
 use crate::data_dir::candidate::{self, Candidate, Past};
 use crate::data_dir::identity::{self, Record};
+use crate::data_dir::wal_owner::{self, Owner};
 use crate::data_dir::{founders, log_dir, old_files};
 use crate::error::StartError;
 use crate::forwarding::CoreSlot;
@@ -215,6 +216,9 @@ impl Candidacy<'_> {
 
     /// Asks each member in turn for a node id.
     async fn join(&self, poller: &Poller, cluster_id: Uuid, shards: u16, members: &[String]) -> Result<Outcome, String> {
+        if let Some(problem) = super::problems_with_shards(self.settings, shards).first() {
+            return Err(format!("the cluster has {shards} shards, so restart this node with other settings: {problem}"));
+        }
         let request = JoinRequest {
             cluster_id: cluster_id.to_string(),
             node: Some(put_node(&poller.own)),
@@ -239,13 +243,15 @@ impl Candidacy<'_> {
     }
 
     /// Writes the identity last. Until then a restart resumes as the same candidate, and gets the same node id.
-    async fn write(&self, Outcome { record, founders }: Outcome, past: Past) -> Result<(), StartError> {
+    async fn write(&mut self, Outcome { record, founders }: Outcome, past: Past) -> Result<(), StartError> {
+        let owner = Owner { birth_id: record.identity.birth_id, wal_id: self.draw_uuid() };
         let (fs, Identity { cluster_id, node_id, .. }) = (&*self.components.fs, record.identity);
         if past != Past::Empty {
             let set_aside = old_files::set_aside(self.components, &self.settings.storage, self.dir, node_id);
             set_aside.await.map_err(|error| self.unusable(error))?;
         }
         Log::create(fs, &log_dir(self.dir)).await?;
+        wal_owner::write(fs, self.dir, owner).await.map_err(|error| self.unusable(error))?;
         if !founders.is_empty() {
             founders::write(fs, self.dir, cluster_id, &founders).await.map_err(|error| self.unusable(error))?;
         }

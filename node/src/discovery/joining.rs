@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_api::readiness::NotReady;
 use cairn_api::v1::{Failure, Reason};
 use cairn_raft::PeerConnector;
 use futures::future::join_all;
@@ -65,7 +66,22 @@ pub(crate) struct Joining {
 
 impl Joining {
     pub(crate) async fn run(self) {
-        tokio::join!(self.become_voter(), self.announce());
+        tokio::join!(self.become_voter(), self.announce(), self.explain_removal());
+    }
+
+    /// Nobody may have asked for the removal: a node that starts once without its volume replaces itself.
+    async fn explain_removal(&self) {
+        let mut readiness = self.core.readiness.clone();
+        if readiness.wait_for(|reasons| reasons.contains(&NotReady::Removed)).await.is_err() {
+            return;
+        }
+        let reason = format!(
+            "node {} was removed from the cluster, or replaced itself during a start without this data directory; to add it \
+             again, stop it, empty its data directory and restart it",
+            self.core.identity.node_id
+        );
+        tracing::warn!(reason, "this data directory is obsolete");
+        self.core.wait_reason.current.send_replace(Some(reason));
     }
 
     async fn become_voter(&self) {

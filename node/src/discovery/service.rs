@@ -19,6 +19,10 @@ use crate::forwarding::CoreSlot;
 use crate::service::Changes;
 use crate::shards::Core;
 
+/// For an initial member that has only the first entry of each log, so that emptying it loses nothing.
+const UNFINISHED_BOOTSTRAP_REMEDY: &str =
+    "it has never stored a write; start the other initial members, or, if they were emptied, empty its data directory too";
+
 pub(crate) struct MemberService {
     response: DiscoverResponse,
     connector: Arc<dyn PeerConnector>,
@@ -59,7 +63,9 @@ impl MemberService {
         let deadline = tokio::time::Instant::now() + core.settings.request_deadline();
         for shard in &core.shards {
             core.barrier_of_member(shard, deadline).await.map_err(|failure| {
-                let message = format!("it reaches no quorum in shard {} ({}): {QUORUM_REMEDY}", shard.id, failure.message);
+                let is_unused = !self.response.founders.is_empty() && core.statuses().iter().all(|status| status.last == Some(0));
+                let remedy = if is_unused { UNFINISHED_BOOTSTRAP_REMEDY } else { QUORUM_REMEDY };
+                let message = format!("it reaches no quorum in shard {} ({}): {remedy}", shard.id, failure.message);
                 Failure::new(Reason::Unavailable, message)
             })?;
         }

@@ -7,7 +7,12 @@ use cairn_raft::NodeInfo;
 use uuid::Uuid;
 
 use super::DiscoveryRules;
+use super::candidate::QUORUM_REMEDY;
 use super::client::{Answer, Standing};
+use crate::settings::is_loopback;
+
+const OTHER_CLUSTER_REMEDY: &str = "if their cluster replaces this node's, as after a restore, stop this node, empty its data \
+    directory and remove any cluster.id; otherwise start the other nodes, or correct --peers";
 
 /// The answers of one round by address, or why there was none. It covers the listed peers, and members that have called.
 pub(super) type Answers = BTreeMap<String, Result<Answer, String>>;
@@ -67,7 +72,10 @@ impl Survey<'_> {
                     answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(|it| it.node.birth_id == self.birth_id));
                 let each: String = others.map(|(address, answer)| format!("; {address} {}", self.describe(answer))).collect();
                 let cluster = self.cluster_id.map_or_else(|| "its cluster".to_owned(), |id| format!("cluster {id}"));
-                Step::Wait(format!("no member of {cluster} responds{each}: {}", super::candidate::QUORUM_REMEDY))
+                let is_namesake =
+                    |it: &Answer| it.cluster_name == self.cluster_name && matches!(it.standing, Standing::Member { .. });
+                let remedy = if answers.values().flatten().any(is_namesake) { OTHER_CLUSTER_REMEDY } else { QUORUM_REMEDY };
+                Step::Wait(format!("no member of {cluster} responds{each}: {remedy}"))
             }
         }
     }
@@ -100,6 +108,11 @@ impl Survey<'_> {
             if !client_addresses.insert(&node.client_address) {
                 return Err(format!("two peers advertise {}: give each its own --advertise-host", node.client_address));
             }
+        }
+        // The first peer reaches itself on loopback, so calling the advertised addresses does not find this.
+        let (local, remote): (Vec<_>, Vec<_>) = founders.iter().map(|node| &node.peer_address).partition(|it| is_loopback(it));
+        if let (Some(local), Some(remote)) = (local.first(), remote.first()) {
+            return Err(format!("a listed peer advertises {local}, which {remote} cannot reach: check its --advertise-host"));
         }
         match (required.first(), founders.first()) {
             (_, Some(first)) if first.birth_id == self.birth_id => Ok(founders),
@@ -200,6 +213,25 @@ mod tests {
         let join = Step::Join { cluster_id: CLUSTER, shards: 2, members: vec!["n2:2".to_owned()] };
         assert_eq!(step(4, true, answers()), join);
         assert_eq!(step(3, false, answers()), join);
+    }
+
+    #[test]
+    fn first_peer_does_not_bootstrap_on_loopback_unless_all_are() {
+        let local = |n| (n, Ok(Answer { node: NodeInfo { peer_address: format!("localhost:{n}"), ..node(n) }, ..empty(n) }));
+        let mixed = step(1, true, vec![local(1)]);
+        assert!(matches!(&mixed, Step::Wait(why) if why.contains("localhost:1, which n2:2 cannot reach")), "{mixed:?}");
+        assert!(matches!(step(1, true, (1..=3).map(local).collect()), Step::Bootstrap(_)));
+    }
+
+    #[test]
+    fn damaged_node_of_a_replaced_cluster_is_told_to_empty_its_directory() {
+        let (listed, birth_id, cluster_id) = (&listed(), node(3).birth_id, Some(CLUSTER));
+        let survey =
+            Survey { cluster_name: "orders", listed, shards: 2, birth_id, is_empty: false, cluster_id, rules: &CairnRules };
+        for (answer, remedy) in [(member(1, Uuid::max(), &[]), OTHER_CLUSTER_REMEDY), (empty(1), QUORUM_REMEDY)] {
+            let step = survey.decide(&[("n1:2".to_owned(), Ok(answer))].into());
+            assert!(matches!(&step, Step::Wait(why) if why.ends_with(remedy)), "{step:?}");
+        }
     }
 
     #[test]

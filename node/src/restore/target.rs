@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_storage::fs::{DirLock, Fs, LOCK_NAME, make_dir};
 
 use super::RestoreError;
-use crate::data_dir::{LOST_AND_FOUND, log_dir, restore_marker, store_dir};
+use crate::data_dir::{LOST_AND_FOUND, candidate, log_dir, restore_marker, store_dir};
 
 /// Creates and locks the directory, and marks it as incomplete.
 pub(super) async fn claim(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn DirLock>, RestoreError> {
@@ -18,6 +18,10 @@ pub(super) async fn claim(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn DirLock>, R
     }
     let lock = fs.lock_dir(dir).await.map_err(&unusable)?;
     check_empty(fs, dir).await?;
+    // Left by a node that waited here. The lock shows that it has stopped, and creating the marker syncs the deletion.
+    for name in fs.list(dir).await.map_err(&unusable)?.iter().filter(|name| candidate::is_file(name)) {
+        fs.remove(&dir.join(name)).await.map_err(&unusable)?;
+    }
     restore_marker::create(fs, dir).await.map_err(unusable)?;
     Ok(lock.into())
 }
@@ -33,7 +37,7 @@ async fn check_empty(fs: &dyn Fs, dir: &Path) -> Result<(), RestoreError> {
         let is_harmless = if path == log_dir(dir) || path == store_dir(dir) {
             fs.list(&path).await.is_ok_and(|names| names.iter().all(|name| name == LOST_AND_FOUND))
         } else {
-            name == LOCK_NAME || name == LOST_AND_FOUND
+            name == LOCK_NAME || name == LOST_AND_FOUND || candidate::is_file(&name)
         };
         if !is_harmless {
             return Err(RestoreError::NotEmpty { dir: dir.to_owned(), found: format!("{name:?}") });

@@ -36,7 +36,7 @@ struct HttpState {
 pub(crate) struct Probes {
     pub metrics: Metrics,
     pub readiness: watch::Receiver<Vec<NotReady>>,
-    /// Explains [`NotReady::WaitingForCluster`].
+    /// Explains [`NotReady::WaitingForCluster`] and [`NotReady::Removed`].
     pub wait_reason: watch::Receiver<Option<String>>,
     pub core: CoreSlot,
 }
@@ -102,7 +102,7 @@ fn probe(state: &HttpState, counts: impl Fn(&NotReady) -> bool) -> (StatusCode, 
         return (StatusCode::OK, "ok\n".to_owned());
     }
     let line = |reason: &NotReady| match (reason, &*state.wait_reason.borrow()) {
-        (NotReady::WaitingForCluster, Some(why)) => format!("{reason} ({why})\n"),
+        (NotReady::WaitingForCluster | NotReady::Removed, Some(why)) => format!("{reason} ({why})\n"),
         _ => format!("{reason}\n"),
     };
     let lines = reasons.iter().map(line).collect();

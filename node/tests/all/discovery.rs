@@ -1,15 +1,15 @@
 //! Nodes with `discovery.peers`: bootstrap, joining and self-repair.
 
+mod disks;
 mod machines;
 
 use std::time::Duration;
 
 use cairn_node::restore::{Restore, Salvage};
 use cairn_node::{Components, Settings};
-use cairn_storage::fs::Fs;
 
 use crate::common::{Disk, SECRET, founder_settings};
-use machines::{Machines, settings};
+use machines::{Machines, settings, until};
 
 fn has_old_files(files: &[String]) -> bool {
     files.iter().any(|name| name.contains("replaced-by"))
@@ -50,6 +50,24 @@ async fn bootstrap_finishes_if_the_first_peer_is_wiped_in_the_middle() {
     machines.start(&[1, 3]);
     assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [4, 2, 3]);
     assert_eq!(machines.node(1).await.identity().cluster_id, cluster_id);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_peer_is_to_be_emptied_if_the_others_are_wiped_before_they_have_its_list() {
+    let mut machines = Machines::new(3);
+    machines.start(&[1, 2, 3]);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    for n in [2, 3] {
+        machines.machine(n).memory().fail_sync_after(0);
+    }
+    machines.node(1).await;
+    machines.wipe(2).await;
+    machines.wipe(3).await;
+    machines.start(&[2, 3]);
+    machines.expect_waiting(2, "empty its data directory too").await;
+    machines.wipe(1).await;
+    machines.start(&[1]);
+    assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 2, 3]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,19 +201,6 @@ async fn node_with_another_name_or_the_address_of_a_live_member_is_not_admitted(
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_wal_is_not_repaired_because_its_disk_may_come_back() {
-    let mut machines = Machines::three().await;
-    machines.stop(3).await;
-    let (fs, log) = (machines.machine(3).memory().clone(), std::path::Path::new("memory/log"));
-    for name in fs.list(log).await.expect("is listed") {
-        fs.remove(&log.join(name)).await.expect("is removed");
-    }
-    machines.start(&[3]);
-    let error = machines.try_node(3).await.err().expect("does not start");
-    assert!(error.is_damage() && error.to_string().contains("check that it is mounted"), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn cluster_with_a_founder_list_switches_to_peers() {
     let mut machines = Machines::new(3);
     for n in 1..=3 {
@@ -235,10 +240,17 @@ async fn empty_peers_join_a_restored_node_and_real_files_are_repaired() {
     let (components, target) =
         (Components::files().expect("threads"), Settings { data_dir: Some(new.clone()), ..settings(1, 3) });
     let salvage = Salvage::open(&[old], &components).await.expect("opens");
+    // A node has waited in the new directory.
+    (machines.machine(1).settings, machines.machine(1).disk) = (target.clone(), Disk::Files { dir: new.clone() });
+    machines.start(&[1]);
+    until("the node waits", async || new.join("candidate").exists()).await;
+    assert!(Restore::begin(&target, &components, salvage.source()).await.is_err(), "the node is running");
+    assert!(new.join("candidate").exists());
+    machines.stop(1).await;
     let mut restore = Restore::begin(&target, &components, salvage.source()).await.expect("begins");
     salvage.run(&mut restore, |_| {}).await.expect("runs");
     restore.finish().await.expect("finishes");
-    (machines.machine(1).settings, machines.machine(1).disk) = (target, Disk::Files { dir: new });
+    assert!(!new.join("candidate").exists());
     machines.start(&[1, 2, 3]);
     machines.expect_voters(&[1, 2, 3]).await;
 

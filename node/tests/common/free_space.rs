@@ -41,6 +41,14 @@ pub struct SizedFjall {
 }
 
 impl EngineFactory for SizedFjall {
+    fn set_aside(&self, dir: &Path, settings: &StorageSettings, suffix: &str) -> std::io::Result<()> {
+        cairn_node::FjallFactory.set_aside(dir, settings, suffix)
+    }
+
+    fn remove_set_aside(&self, dir: &Path) -> std::io::Result<()> {
+        cairn_node::FjallFactory.remove_set_aside(dir)
+    }
+
     fn open(&self, dir: &Path, _: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let (engine, _) = FjallEngine::open_or_renew(dir, FjallSettings::default())?;
         let free_space = self.free_space.clone();

@@ -66,10 +66,10 @@ impl Machine {
         fs
     }
 
-    /// The names in the data directory and the WAL.
+    /// The names in the data directory, the WAL and the state store.
     pub async fn files(&self) -> Vec<String> {
         let list = async |dir: &Path| self.fs().list(dir).await.unwrap_or_default();
-        [list(&self.dir()).await, list(&self.dir().join("log")).await].concat()
+        [list(&self.dir()).await, list(&self.dir().join("log")).await, list(&self.dir().join("tables")).await].concat()
     }
 
     pub async fn overwrite(&self, name: &str, offset: u64, bytes: &'static [u8]) {
