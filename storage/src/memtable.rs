@@ -88,7 +88,7 @@ impl Default for Guess {
 /// Prefetches the map entries with these [hashes](Seeded::hashes) into the CPU cache, and returns a guess for each.
 ///
 /// With precomputed hashes the lookups are so short that the CPU overlaps their cache misses.
-pub(crate) fn prefetch_entries<V>(map: &IndexMap<PersistenceId, V, Seeded>, hashes: &[u64]) -> Vec<Guess> {
+fn prefetch_entries<V>(map: &IndexMap<PersistenceId, V, Seeded>, hashes: &[u64]) -> Vec<Guess> {
     // Comparing the keys would stall on each cache miss.
     let guess = |hash: &u64| map.raw_entry_v1().index_from_hash(*hash, |_| true).map(Guess).unwrap_or_default();
     let guesses: Vec<Guess> = hashes.iter().map(guess).collect();

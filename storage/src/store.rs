@@ -319,6 +319,11 @@ impl ShardStore {
         self.inner.wake_flusher.notify_one();
     }
 
+    /// Limits the memory of the cached heads, in addition to [their number](StoreSettings::cached_heads_max).
+    pub fn limit_head_cache(&self, bytes_max: usize) {
+        self.inner.state_mut().cached.bytes_max = bytes_max;
+    }
+
     /// Polls the results of background compaction. Call it periodically, because the engine sends no notifications. A failed
     /// compaction [fails the store](Self::failed), and stale data that a compaction found is scheduled for GC.
     pub async fn look_after_merges(&self) {
@@ -433,7 +438,8 @@ impl Inner {
         self.opened_bytes.store(table.disk_bytes(), Ordering::Relaxed);
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
         let newest = newest_position(&meta.shard);
-        let new = State::new(table, generation, meta, &self.settings);
+        let mut new = State::new(table, generation, meta, &self.settings);
+        new.cached.bytes_max = self.state().cached.bytes_max;
         let old = std::mem::replace(&mut *self.state_mut(), new);
         // A freshly installed generation contains no deleted rows.
         *self.reclaim() = gc::events::Queue::new(removals, 0, PositionGc::new(self.settings.hash_seed, newest));
