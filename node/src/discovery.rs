@@ -109,7 +109,8 @@ fn settings_of(settings: &Settings, record: &Record) -> Settings {
     if settings.cluster.id.is_nil() {
         settings.cluster.id = record.identity.cluster_id;
     }
-    (settings.node.id, settings.cluster.shards) = (record.identity.node_id.0, record.shards);
+    settings.node.id = record.identity.node_id.0;
+    settings.set_shards(record.shards);
     settings
 }
 
@@ -127,7 +128,7 @@ fn check_shards(settings: &Settings, shards: u16) -> Result<(), StartError> {
 /// The problems that valid settings have with the cluster's shard count in place of their own.
 fn problems_with_shards(settings: &Settings, shards: u16) -> Vec<Problem> {
     let mut actual = settings.clone();
-    actual.cluster.shards = shards;
+    actual.set_shards(shards);
     let mut problems = actual.validate();
     // A program that embeds the node may have chosen to skip this check.
     if settings.data_dir.is_some() && settings.validate_reserve().is_empty() {

@@ -296,6 +296,7 @@ fn start_boxed(
         return Box::pin(std::future::ready(Err(StartError::Settings { problems })));
     }
     settings.apply_advertise_host();
+    settings.size_store_memory(None, |_| false);
     if !settings.discovery.is_enabled() {
         return Box::pin(start_or_roll_back(settings, components, wrap, None));
     }

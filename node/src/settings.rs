@@ -17,6 +17,7 @@ mod addresses;
 mod auth;
 mod console;
 mod discovery;
+mod memory;
 mod secret;
 mod tls;
 mod validate;
@@ -25,6 +26,7 @@ pub use addresses::AddressSettings;
 pub use auth::AuthSettings;
 pub use console::ConsoleSettings;
 pub use discovery::DiscoverySettings;
+pub use memory::MemorySettings;
 pub(crate) use secret::SECRET_CHARACTERS_MIN;
 pub use secret::Secret;
 pub use tls::{TlsMode, TlsSettings};
@@ -57,7 +59,7 @@ pub struct Settings {
     pub console: ConsoleSettings,
     /// Resource limits for clients.
     pub limits: LimitSettings,
-    /// The memory budget for clients.
+    /// Memory budgets.
     pub memory: MemorySettings,
     /// Raft timing and log retention.
     pub raft: RaftSettings,
@@ -178,17 +180,6 @@ pub struct LimitSettings {
     pub stalled_reader_ms: u64,
 }
 
-/// The memory budget for clients.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct MemorySettings {
-    /// Total size of the request and response buffers of all client calls, in bytes: a quarter for requests being received, a
-    /// quarter for commands in flight, and half for responses. Requests beyond it are rejected with a retry delay, and readers
-    /// wait their turn. At least 64 MiB. Default: 256 MiB.
-    pub buffer_bytes_max: usize,
-}
-
 /// Raft timing and log retention. Intervals and timeouts are at most one hour.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -229,15 +220,15 @@ pub struct StorageSettings {
     /// Cache of recent log entries for all shards, in bytes. Default: 8 MiB.
     pub log_cache_bytes_max: usize,
     /// Memtable size at which a shard flushes at the latest, in bytes. Up to three times as much is in memory during a flush.
-    /// Default: 8 MiB.
+    /// Default: a share of `memory.store_bytes`, or else 8 MiB.
     pub memtable_bytes: usize,
-    /// Block cache of the state store, in bytes. Default: 16 MiB.
+    /// Block cache of the state store, in bytes. Default: a share of `memory.store_bytes`, or else 16 MiB.
     pub table_cache_bytes: u64,
     /// Compress small rows, such as single events, in state stores created from now on. Uses less disk and more CPU. Default:
     /// false.
     pub compressed: bool,
     /// Journal heads (per-journal metadata) cached per shard. Each takes 300 bytes, or 2 KiB after many writers and snapshots.
-    /// Default: 65536.
+    /// Default: what fits in a share of `memory.store_bytes`, or else 65536.
     pub heads_cached_max: usize,
     /// Permanently deleting this many events at one time, over all shards, triggers a major compaction even if they are as little
     /// as 1/64 of the files that it rewrites. Default: 100000.
@@ -369,12 +360,6 @@ impl Default for LimitSettings {
             keepalive_timeout_ms: 10_000,
             stalled_reader_ms: 300_000,
         }
-    }
-}
-
-impl Default for MemorySettings {
-    fn default() -> Self {
-        Self { buffer_bytes_max: 256 * 1024 * 1024 }
     }
 }
 

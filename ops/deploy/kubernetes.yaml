@@ -75,6 +75,9 @@ spec:
                   fieldPath: metadata.namespace
             - name: DOMAIN
               value: cairn-peers.$(POD_NAMESPACE).svc
+            # Half of the memory request. Without a memory limit, the default would follow the machine's memory.
+            - name: CAIRN_MEMORY__STORE_BYTES
+              value: 512MiB
             - name: CAIRN_CLUSTER__SECRET
               valueFrom:
                 secretKeyRef:

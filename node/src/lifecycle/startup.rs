@@ -229,6 +229,9 @@ async fn open_shard(
         ..defaults
     };
     let store = ShardStore::open(engine, shard, Arc::clone(&components.blocking), Some(log.durable()), store_settings).await?;
+    if let Some(bytes) = settings.memory.head_cache_bytes {
+        store.limit_head_cache(bytes);
+    }
     opening.recovery.begin(&store, &log);
     let (peers, pace) = (Arc::clone(&opening.peers), components.pace.clone());
     let group_parts = GroupParts { log, tables: store, peers, pace, seed: seeds.raft };

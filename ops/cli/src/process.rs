@@ -2,5 +2,6 @@
 
 pub(crate) mod allocator;
 pub(crate) mod logging;
+pub(crate) mod memory_limit;
 pub(crate) mod rlimit;
 pub(crate) mod signals;

@@ -176,3 +176,25 @@ async fn disk_reserve_is_checked_against_the_stored_shard_count() {
     let error = refusal(&mut machines, 1).await;
     assert!(error.is_of_settings() && error.to_string().contains("at least 4 (shards) times"), "{error}");
 }
+
+#[tokio::test]
+async fn memory_budget_is_divided_among_the_stored_shard_count() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut machines = Machines::new(1);
+    machines.put_on_files(1, folder.path().to_owned());
+    machines.machine(1).settings.cluster.shards = 4;
+    machines.start(&[1]);
+    machines.expect_voters(&[1]).await;
+    machines.stop(1).await;
+
+    let settings = &mut machines.machine(1).settings;
+    (settings.cluster.shards, settings.storage) = (1, cairn_node::StorageSettings::default());
+    settings.disk.read_only_below_bytes = 192 << 20;
+    settings.size_store_memory(Some(8 << 30), |_| false);
+    assert_eq!(settings.storage.memtable_bytes, 48 << 20);
+    // Three would fit into the reserve, but not four.
+    settings.disk.read_only_below_bytes = 160 << 20;
+    assert_eq!([settings.validate(), settings.validate_reserve()].concat(), []);
+    machines.start(&[1]);
+    machines.expect_voters(&[1]).await;
+}

@@ -85,7 +85,7 @@ fn seconds(text: &str) -> Result<f64, String> {
 fn setting(text: &str) -> Result<String, String> {
     match text.split_once('=') {
         Some((key, _)) if !key.is_empty() => Ok(text.to_owned()),
-        _ => Err("expected KEY=VALUE, such as storage.memtable_bytes=67108864".to_owned()),
+        _ => Err("expected KEY=VALUE, such as memory.store_bytes=256MiB".to_owned()),
     }
 }
 

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 
 use crate::exit::ExitError;
 use crate::output::{Format, Row, eprint_line, line, plain};
-use crate::process::logging;
+use crate::process::{logging, memory_limit};
 use crate::settings::{self, Effective, Flag, Loaded, Problem, Sources};
 use crate::text::values;
 
@@ -72,15 +72,17 @@ fn key_value(text: &str) -> Result<(String, String), String> {
 }
 
 impl SettingsArguments {
-    /// Merges all layers and validates the result.
+    /// Merges all layers, validates the result, and sizes the state store's memory.
     ///
     /// # Errors
     /// Lists every problem, one per line.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
-        self.load_with(|_| {})
+        let mut loaded = self.load_with(|_| {})?;
+        size_store_memory(&mut loaded, memory_limit::available_bytes());
+        Ok(loaded)
     }
 
-    /// Like [`Self::load`], with a change before the validation.
+    /// Merges all layers, makes a change, and validates the result.
     ///
     /// # Errors
     /// Lists every problem, one per line.
@@ -196,6 +198,19 @@ fn listen_on_all_interfaces(loaded: &mut Loaded<Settings>) {
     }
 }
 
+/// Derives `memory.store_bytes` from the available memory unless it is set, and from it the sizes that nothing has set.
+fn size_store_memory(loaded: &mut Loaded<Settings>, available_bytes: Option<u64>) {
+    const BUDGET: &str = "memory.store_bytes";
+    const SIZES: [&str; 3] = ["storage.memtable_bytes", "storage.table_cache_bytes", "storage.heads_cached_max"];
+    let unset: Vec<_> = SIZES.into_iter().filter(|key| loaded.is_default(key)).collect();
+    // A node without a data directory needs its memory for the data.
+    let available_bytes = available_bytes.filter(|_| loaded.settings.data_dir.is_some() && !unset.is_empty());
+    loaded.settings.size_store_memory(available_bytes, |key| !unset.contains(&key));
+    if loaded.settings.memory.store_bytes.is_some() {
+        loaded.derived.extend(unset.into_iter().map(|key| (key, BUDGET)).chain([(BUDGET, "available memory")]));
+    }
+}
+
 /// Expands `~` in `data_dir` and makes it absolute, so that the operator sees which directory is meant.
 fn resolve_data_dir(loaded: &mut Loaded<Settings>) -> Result<(), Problem> {
     let Some(written) = loaded.settings.data_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) else { return Ok(()) };
@@ -272,7 +287,12 @@ mod tests {
         let mut missing = Vec::new();
         let defaults = toml::Table::try_from(Settings::default()).expect("settings are plain data");
         missing_from(&table, &defaults, "", &mut missing);
-        assert!(missing.is_empty(), "not in the file: {missing:?}");
+        // Setting these would override the memory budget.
+        assert_eq!(missing, ["storage.heads_cached_max", "storage.memtable_bytes", "storage.table_cache_bytes"]);
+        for key in missing {
+            let name = key.trim_start_matches("storage.");
+            assert!(DEFAULT_FILE.contains(&format!("\n# {name} = {}\n", defaults["storage"][name])), "{key}");
+        }
     }
 
     #[test]

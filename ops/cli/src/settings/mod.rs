@@ -12,6 +12,7 @@ mod listing;
 mod units;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use figment::error::{Actual, Kind};
@@ -80,6 +81,8 @@ pub struct Loaded<S> {
     pub settings: S,
     /// What the operator should know, although the settings are valid.
     pub warnings: Vec<Problem>,
+    /// The keys whose values were computed after loading, each with its source.
+    pub derived: BTreeMap<&'static str, &'static str>,
     places: Places,
 }
 
@@ -105,7 +108,7 @@ pub fn load<S: Serialize + DeserializeOwned + Default>(sources: &Sources) -> Res
     let places = Places { figment, file, flags };
     // Lossy extraction reads numbers and booleans from text, such as `"3"` and `TRUE`.
     match places.figment.extract_lossy::<S>() {
-        Ok(settings) if problems.is_empty() => return Ok(Loaded { settings, warnings, places }),
+        Ok(settings) if problems.is_empty() => return Ok(Loaded { settings, warnings, derived: BTreeMap::new(), places }),
         Ok(_) => {}
         Err(first) => problems.extend(places.problems::<S>(first)),
     }
@@ -140,7 +143,8 @@ impl<S: Serialize> Loaded<S> {
 
     /// Every value with its key and source, sorted by key.
     pub fn effective(&self) -> Vec<Effective> {
-        listing::effective(&self.settings, |key| self.places.of(key).unwrap_or_else(|| "default".to_owned()))
+        let unset = |key: &str| self.derived.get(key).copied().unwrap_or("default").to_owned();
+        listing::effective(&self.settings, |key| self.places.of(key).unwrap_or_else(|| unset(key)))
     }
 }
 

@@ -115,6 +115,21 @@ fn flags_override_variables_and_variables_override_the_file() {
 }
 
 #[test]
+fn memory_budget_sizes_what_is_not_set() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = write(dir.path(), &format!("{GOOD}[storage]\ntable_cache_bytes = '16 MiB'\n"));
+    let check = |budget| run(&["config", "check", "-o", "json", "--in-memory", "--config", &file, "--set", budget]);
+    let values = check("memory.store_bytes=384MiB").json();
+    let find =
+        |key: &str| values.as_array().expect("a list").iter().find(|each| each["key"] == key).expect("every key is listed");
+    let memtable = find("storage.memtable_bytes");
+    assert_eq!((&memtable["value"], &memtable["source"]), (&(32 << 20).into(), &"memory.store_bytes".into()));
+    assert_eq!(find("storage.table_cache_bytes")["value"], 16 << 20, "it is set, although to its default");
+    let small = check("memory.store_bytes=1MiB");
+    assert!(small.code == 3 && small.err.contains("memory.store_bytes: must be at least"), "{small:?}");
+}
+
+#[test]
 fn secret_is_read_from_a_variable_and_never_printed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), GOOD);

@@ -42,7 +42,12 @@ fn flood_of_idle_connections_stops_neither_storage_nor_other_ports() {
     }
     let dir = ClusterDir::new();
     let mut cluster = laid_out(&dir.cluster());
-    (1..=3).for_each(|node| start_under(&mut cluster, node, 1_024));
+    for node in 1..=3 {
+        let file = cluster.settings_file(node);
+        let text = std::fs::read_to_string(&file).expect("dev wrote it");
+        std::fs::write(&file, format!("{text}\n[storage]\nmemtable_bytes = '8 MiB'\n")).expect("the directory is writable");
+        start_under(&mut cluster, node, 1_024);
+    }
     cluster.ready();
     let (runtime, endpoints) = (one_thread(), cluster.endpoints.clone());
     let first = endpoints.split(',').next().expect("an endpoint");
