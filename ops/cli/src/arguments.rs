@@ -71,8 +71,8 @@ impl Arguments {
             Some(ValueSource::EnvVariable) => Some("CAIRN_ENDPOINTS"),
             _ => None,
         };
-        let is_given = |option: &&str| matches.value_source(option) == Some(ValueSource::CommandLine);
-        arguments.options.has_context_flag = is_given(&CONTEXT);
+        let is_given = |option: &str| matches.value_source(option) == Some(ValueSource::CommandLine);
+        arguments.options.has_context_flag = is_given(CONTEXT);
         if !arguments.options.has_context_flag {
             arguments.options.credentials.read_token_variable();
         }
@@ -81,7 +81,7 @@ impl Arguments {
             Some(_) => None,
             None => arguments.options.credentials.has_token().then_some("CAIRN_TOKEN"),
         };
-        match arguments.command.unused_options().into_iter().find(is_given) {
+        match arguments.command.unused_options().into_iter().find(|option| is_given(option)) {
             Some(option) => {
                 let message = format!("--{} does not apply to this command", option.replace('_', "-"));
                 Err(commands.error(ErrorKind::ArgumentConflict, message))
