@@ -21,8 +21,10 @@ use crate::plan::{Actors, Plan, Point};
 use crate::report::Sample;
 use crate::work::{FILL_BYTES, RetryingWriter, read_all, time_reading};
 
-/// A system that needs longer to prepare a point is reported as not measured.
-const PREPARATION_MAX: Duration = Duration::from_secs(180);
+/// The slowest accepted rate prepares a point in this time.
+const PREPARATION_MAX: Duration = Duration::from_secs(120);
+/// A system that falls this far behind that rate is reported as not measured, without waiting for the rest.
+const PREPARATION_LAG_MAX: Duration = Duration::from_secs(10);
 /// Writes in flight while preparing. More than in the measurement, to save time.
 const PREPARING_WRITERS: usize = 1024;
 /// Concurrent recoveries, and concurrent reads while verifying.
@@ -38,13 +40,13 @@ const REPLAY_CHECKS_MAX: usize = 1_000;
 /// Timeout for recovering all actors.
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(30 * 60);
 
-/// The system did not prepare a point within the time limit. This is not a failure.
+/// The system was too slow to prepare a point. This is not a failure.
 #[derive(Debug)]
 pub(crate) struct TooSlow;
 
 impl std::fmt::Display for TooSlow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "not measured: over {} s to prepare", PREPARATION_MAX.as_secs())
+        f.write_str("not measured: too slow to fill")
     }
 }
 
@@ -113,11 +115,17 @@ impl Journals {
         system.reserve(expected_events).await.context("reserve space")?;
         let tails = std::iter::repeat_with(Default::default).take(actors.journals).collect();
         let journals = Self { system: system.clone(), tails, payload: cairn_bench::payload(FILL_BYTES) };
-        let end = Instant::now() + PREPARATION_MAX;
+        let (start, begun) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+        let may_begin = move || {
+            let progress = begun.load(Ordering::Relaxed) as f64 / (actors.journals * actors.events) as f64;
+            let is_on_time = start.elapsed() < PREPARATION_MAX.mul_f64(progress) + PREPARATION_LAG_MAX;
+            begun.fetch_add(is_on_time.into(), Ordering::Relaxed);
+            is_on_time
+        };
         let writers = PREPARING_WRITERS.min(actors.journals);
         let share = |task| {
-            let pass = (task..actors.journals).step_by(writers);
-            std::iter::repeat_n(pass, actors.events).flatten().take_while(move |_| Instant::now() < end)
+            let (pass, may_begin) = ((task..actors.journals).step_by(writers), may_begin.clone());
+            std::iter::repeat_n(pass, actors.events).flatten().take_while(move |_| may_begin())
         };
         journals.write((0..writers).map(share), None).await.context("prepare the journals")?;
         if (0..actors.journals).any(|ordinal| journals.tail(ordinal).highest < actors.events as u64) {

@@ -109,9 +109,11 @@ async fn lost_event_fails_the_point() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_preparation_ends_at_the_time_limit() {
+async fn preparation_ends_early_only_if_it_would_miss_the_time_limit() {
+    let actors = Actors { journals: 10, events: 100 };
+    recover(&Fake::new(1_190, false).1, actors).await.expect("119 s are within the limit");
     let started = Instant::now();
-    let error = recover(&Fake::new(10_000, false).1, Actors { journals: 10, events: 100 }).await.expect_err("too slow");
+    let error = recover(&Fake::new(2_400, false).1, actors).await.expect_err("half the required rate");
     assert!(error.is::<TooSlow>(), "{error:#}");
-    assert_eq!(started.elapsed(), PREPARATION_MAX);
+    assert!(started.elapsed() < 3 * PREPARATION_LAG_MAX, "{:?}", started.elapsed());
 }
