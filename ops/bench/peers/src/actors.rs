@@ -37,16 +37,22 @@ const WINDOW_SECONDS_MAX: f64 = 10.0;
 const HIGHEST_CHECKS_MAX: usize = 100_000;
 /// How many journals are also replayed.
 const REPLAY_CHECKS_MAX: usize = 1_000;
-/// Timeout for recovering all actors.
-const RECOVERY_DEADLINE: Duration = Duration::from_secs(30 * 60);
+/// A system that needs longer to recover all actors is reported as not measured.
+const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The system was too slow to prepare a point. This is not a failure.
-#[derive(Debug)]
-pub(crate) struct TooSlow;
+/// The system was too slow for a point. This is not a failure.
+#[derive(Debug, PartialEq)]
+pub(crate) enum TooSlow {
+    Fill,
+    Recovery,
+}
 
 impl std::fmt::Display for TooSlow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("not measured: too slow to fill")
+        match self {
+            Self::Fill => f.write_str("not measured: too slow to fill"),
+            Self::Recovery => write!(f, "not measured: over {} s", RECOVERY_DEADLINE.as_secs()),
+        }
     }
 }
 
@@ -91,7 +97,7 @@ pub(crate) async fn recover(system: &Arc<dyn System>, actors: Actors) -> Result<
                 }
             });
         }
-        tokio::time::timeout_at(meter.end(), finish(tasks)).await.context("recovery timed out")?
+        tokio::time::timeout_at(meter.end(), finish(tasks)).await.map_err(|_| TooSlow::Recovery)?
     };
     measured_once(system, &meter, recoveries).await
 }
@@ -129,7 +135,7 @@ impl Journals {
         };
         journals.write((0..writers).map(share), None).await.context("prepare the journals")?;
         if (0..actors.journals).any(|ordinal| journals.tail(ordinal).highest < actors.events as u64) {
-            return Err(TooSlow.into());
+            return Err(TooSlow::Fill.into());
         }
         Ok(journals)
     }

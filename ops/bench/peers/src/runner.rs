@@ -170,8 +170,9 @@ impl Turn<'_> {
                 }
                 // Later rounds skip the point.
                 Err(error) if error.is::<TooSlow>() => {
-                    self.observer.skipped(&format!("{}, {point}", self.contender.title()), &TooSlow.to_string());
-                    self.report.points[index].contenders[self.index].lacks = Some(TooSlow.to_string());
+                    let reason = error.root_cause().to_string();
+                    self.observer.skipped(&format!("{}, {point}", self.contender.title()), &reason);
+                    self.report.points[index].contenders[self.index].lacks = Some(reason);
                 }
                 Err(error) => {
                     self.observer.failed(Some(point), &error);

@@ -12,6 +12,7 @@ use crate::plan::Sizes;
 #[derive(Clone, Default)]
 struct Fake {
     write_time: Duration,
+    replay_time: Duration,
     /// Whether a restart loses the last event of one journal.
     is_lossy: bool,
     stored: Arc<Mutex<BTreeMap<String, u64>>>,
@@ -36,6 +37,7 @@ impl System for Fake {
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
+        tokio::time::sleep(self.replay_time).await;
         self.highest(journal).await
     }
 
@@ -114,6 +116,15 @@ async fn preparation_ends_early_only_if_it_would_miss_the_time_limit() {
     recover(&Fake::new(1_190, false).1, actors).await.expect("119 s are within the limit");
     let started = Instant::now();
     let error = recover(&Fake::new(2_400, false).1, actors).await.expect_err("half the required rate");
-    assert!(error.is::<TooSlow>(), "{error:#}");
+    assert_eq!(error.downcast_ref(), Some(&TooSlow::Fill), "{error:#}");
     assert!(started.elapsed() < 3 * PREPARATION_LAG_MAX, "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_recovery_ends_at_the_time_limit() {
+    let system: Arc<dyn System> = Arc::new(Fake { replay_time: RECOVERY_DEADLINE / 4, ..Fake::default() });
+    let started = Instant::now();
+    let error = recover(&system, Actors { journals: 10 * READERS, events: 1 }).await.expect_err("ten turns of a quarter each");
+    assert_eq!(error.downcast_ref(), Some(&TooSlow::Recovery), "{error:#}");
+    assert!(started.elapsed() < 2 * RECOVERY_DEADLINE, "{:?}", started.elapsed());
 }
