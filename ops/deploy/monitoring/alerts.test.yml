@@ -234,3 +234,28 @@ tests:
             exp_annotations:
               summary: The backup agent at agent cannot be scraped
               description: No restore points are taken while it is down. Start `cairn backup run` with --listen-http.
+
+  - name: a backup agent whose scrape target disappears is reported, and so are lost objects
+    interval: 1m
+    input_series:
+      - series: up{job="cairn-backup", instance="agent"}
+        values: 1x20 stale
+      - series: cairn_backup_agent_losses_total{job="cairn-backup", instance="agent"}
+        values: 0x9 2x10 stale
+    alert_rule_test:
+      - { eval_time: 5m, alertname: CairnBackupObjectsLost, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: CairnBackupObjectsLost
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn-backup, instance: agent }
+            exp_annotations:
+              summary: Objects have disappeared from the backup archive
+              description: Older restore points may be lost. Run `cairn backup ls`, stop what deletes them, and restart the agent.
+      - { eval_time: 25m, alertname: CairnBackupAgentAbsent, exp_alerts: [] }
+      - eval_time: 35m
+        alertname: CairnBackupAgentAbsent
+        exp_alerts:
+          - exp_labels: { severity: critical, job: cairn-backup }
+            exp_annotations:
+              summary: Prometheus knows no backup agent
+              description: The cluster is not backed up, or its backup is unmonitored. Check the agent and the scrape job "cairn-backup".

@@ -203,6 +203,24 @@ groups:
           summary: "The backup agent at {{ $labels.instance }} cannot be scraped"
           description: No restore points are taken while it is down. Start `cairn backup run` with --listen-http.
 
+      # `up` itself disappears when service discovery drops the target. Delete this rule if you run no agent.
+      - alert: CairnBackupAgentAbsent
+        expr: absent(up{job="cairn-backup"})
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus knows no backup agent
+          description: The cluster is not backed up, or its backup is unmonitored. Check the agent and the scrape job "cairn-backup".
+
+      - alert: CairnBackupObjectsLost
+        expr: cairn_backup_agent_losses_total > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Objects have disappeared from the backup archive
+          description: Older restore points may be lost. Run `cairn backup ls`, stop what deletes them, and restart the agent.
+
       - alert: CairnBackupGaps
         expr: increase(cairn_backup_agent_gaps_total[6h]) > 2
         labels:
