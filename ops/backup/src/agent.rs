@@ -39,7 +39,7 @@ pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AgentSettings {
-    /// The time between restore points. Default: 5 s.
+    /// The time between restore points. None is stored while nothing changes. Default: 5 s.
     pub interval: Duration,
     /// How far back a restore must be possible. Older objects are deleted. Default: nothing is deleted.
     pub keep: Option<Duration>,
@@ -73,9 +73,10 @@ impl Default for AgentSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// The time of the archive's newest restore point, once the archive is open.
+    /// The time of the archive's newest restore point, once the archive is open. Unset while that point lacks objects.
     pub last_point: Option<Timestamp>,
-    /// When this agent took the last restore point that it has stored. Unlike `last_point`, a wrong clock cannot affect it.
+    /// When this agent last found that the newest restore point had all of the cluster's writes. It advances while the cluster is
+    /// idle and nothing is stored. Unlike `last_point`, a wrong clock cannot affect it.
     pub last_point_taken: Option<Instant>,
     /// Restore points stored.
     pub points: u64,
@@ -85,6 +86,8 @@ pub struct Status {
     pub bytes: u64,
     /// How often a shard needed a new base because the cluster had dropped entries.
     pub gaps: u64,
+    /// How often an object that the newest restore point needed was found missing.
+    pub losses: u64,
     /// Failed requests to the cluster or the store that were retried.
     pub failures: u64,
 }
@@ -99,6 +102,7 @@ pub struct Agent {
     id: u64,
     settings: AgentSettings,
     status: watch::Sender<Status>,
+    is_stopping: watch::Sender<bool>,
 }
 
 impl Agent {
@@ -123,6 +127,7 @@ impl Agent {
             id,
             settings,
             status: watch::Sender::default(),
+            is_stopping: watch::Sender::default(),
         }
     }
 
@@ -157,8 +162,11 @@ impl Agent {
     }
 
     /// Backs up continuously, continuing where the archive ends. Failures of the cluster and the store are retried without limit.
-    /// Returns only with an error that retrying cannot resolve.
-    pub async fn run(&self) -> Error {
+    /// After [`Self::stop`], returns the last restore point.
+    ///
+    /// # Errors
+    /// Only those that retrying cannot resolve.
+    pub async fn run(&self) -> Result<RestorePoint, Error> {
         let observed = self.clone();
         let objects = self.objects.retrying_forever(Arc::new(move |error| observed.note_failure(error)));
         let agent = Self { objects, ..self.clone() };
@@ -166,11 +174,17 @@ impl Agent {
             match Writer::start(agent.clone(), Goal::Continuous).await {
                 Ok(writer) => break writer,
                 Err(error) if error.is_transient() => self.note_failure(&error),
-                Err(error) => return error,
+                Err(error) => return Err(error),
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
-        writer.run().await.expect_err("a continuous backup never completes")
+        writer.run().await
+    }
+
+    /// Makes [`Self::run`] end with a restore point that has every write acknowledged before this call. That takes as long as the
+    /// cluster or the store is down.
+    pub fn stop(&self) {
+        self.is_stopping.send_replace(true);
     }
 
     fn note_failure(&self, error: &Error) {

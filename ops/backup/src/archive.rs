@@ -1,5 +1,6 @@
 //! Opens an archive and finds its restore points.
 
+mod presence;
 mod read;
 mod verify;
 
@@ -17,7 +18,7 @@ pub use verify::Verified;
 
 use crate::error::Error;
 use crate::format::envelope::{self, Opened};
-use crate::format::{BASES, Entries, Frames, Header, INCREMENTS, Manifest, Name};
+use crate::format::{Entries, Frames, Header, Manifest, Name};
 use crate::objects::{Objects, TIMEOUT_DEFAULT};
 
 /// Enough for the label of an increment with the largest number of shards.
@@ -95,7 +96,9 @@ impl Archive {
 
     pub(crate) async fn open_objects(objects: Objects) -> Result<Self, Error> {
         let header = match objects.read(Name::Header).await {
-            Err(Error::Missing { .. }) if Self::bytes_in(&objects).await?.is_none() => return Err(Error::NoArchive),
+            Err(Error::Missing { .. }) if objects.last_increment().await? == 0 && objects.parts().await?.is_empty() => {
+                return Err(Error::NoArchive);
+            }
             // An agent may have created the archive since the first read.
             Err(Error::Missing { .. }) => objects.read(Name::Header).await?,
             header => header?,
@@ -112,23 +115,22 @@ impl Archive {
 
     /// The archive as it is now.
     pub(crate) async fn refreshed(&self) -> Result<Self, Error> {
-        let highest = |highest: &mut u64, name, _| {
-            if let Name::Increment(number) = name {
-                *highest = number.max(*highest);
-            }
-        };
-        let mut last = self.objects.list(INCREMENTS, highest).await?;
+        let mut last = self.objects.last_increment().await?;
         while last > 0 {
             match self.manifest(last).await {
                 // Pruning may have overtaken the listing.
                 Err(missing @ Error::Missing { .. }) => {
-                    let newer = self.objects.list(INCREMENTS, highest).await?;
+                    let newer = self.objects.last_increment().await?;
                     last = Some(newer).filter(|newer| *newer > last).ok_or(missing)?;
                 }
                 manifest => return Ok(Self { last, manifest: manifest?, ..self.clone() }),
             }
         }
         Ok(self.clone())
+    }
+
+    pub(crate) fn with_few_attempts(&self) -> Self {
+        Self { objects: self.objects.with_few_attempts(), ..self.clone() }
     }
 
     /// The id of the cluster that the archive holds.
@@ -155,18 +157,16 @@ impl Archive {
         self.manifest.shards.get(usize::from(shard)).map(|shard| shard.index)
     }
 
-    /// The total size of the bases and increments.
+    /// About the total size of the bases and the retained increments.
     ///
     /// # Errors
     /// See [`Self::open`].
     pub async fn bytes(&self) -> Result<u64, Error> {
-        Ok(Self::bytes_in(&self.objects).await?.unwrap_or(0))
-    }
-
-    async fn bytes_in(objects: &Objects) -> Result<Option<u64>, Error> {
-        let add = |total: &mut Option<u64>, _, bytes| *total.get_or_insert(0) += bytes;
-        let totals = [objects.list(BASES, add).await?, objects.list(INCREMENTS, add).await?];
-        Ok(totals.into_iter().flatten().reduce(|first, second| first + second))
+        let oldest = match self.oldest_point().await {
+            Err(Error::NoRestorePoint | Error::Missing { .. } | Error::Pruned { .. }) => self.manifest.clone(),
+            oldest => oldest?.manifest,
+        };
+        Ok(self.objects.parts().await?.values().sum::<u64>() + self.manifest.increment_bytes(self.last, &oldest))
     }
 
     /// The oldest restore point that is retained.
@@ -185,29 +185,53 @@ impl Archive {
         let Some(Timestamp(time)) = time.filter(|time| time.0 < self.manifest.time) else {
             return self.point(self.manifest.newest_point).await;
         };
-        let oldest = self.oldest_point().await?;
-        if oldest.time.0 > time {
-            return Err(Error::TooEarly { oldest: oldest.time });
+        let oldest = self.manifest.oldest_point;
+        if oldest == 0 {
+            return Err(Error::NoRestorePoint);
         }
-        let (mut at_or_before, mut after, mut point) = (oldest.number, self.last, oldest.number);
+        // Binary search. A lost increment fails it only if it may be the point itself.
+        let (mut at_or_before, mut point) = (oldest - 1, None);
+        let (mut after, mut found_after, mut time_after) = (self.last, self.last, self.manifest.time);
         while at_or_before + 1 < after {
-            let middle = at_or_before.midpoint(after);
-            let manifest = self.retained_manifest(middle).await?;
+            let middle = if point.is_none() { oldest } else { at_or_before.midpoint(after) };
+            let (found, manifest) = self.first_manifest_from(middle).await?;
             if manifest.time <= time {
-                (at_or_before, point) = (middle, manifest.newest_point);
+                (at_or_before, point) = (found, Some(manifest.newest_point));
             } else {
-                after = middle;
+                (after, found_after, time_after) = (middle, found, manifest.time);
             }
         }
-        self.point(point).await
+        if found_after != after {
+            return Err(Error::Missing { object: Name::Increment(after).to_string() });
+        }
+        self.point(point.ok_or(Error::TooEarly { oldest: Timestamp(time_after) })?).await
     }
 
-    /// The newest `limit` restore points, newest first.
+    /// The first increment from `number` on that has not been lost.
+    async fn first_manifest_from(&self, number: u64) -> Result<(u64, Manifest), Error> {
+        let found = match self.retained_manifest(number).await {
+            Err(missing @ Error::Missing { .. }) => *self.objects.increments(number..=self.last).await?.first().ok_or(missing)?,
+            manifest => return Ok((number, manifest?)),
+        };
+        Ok((found, self.retained_manifest(found).await?))
+    }
+
+    /// The newest `limit` restore points, newest first. Skips those whose own increment is lost. See also
+    /// [`Self::missing_objects`].
     ///
     /// # Errors
     /// See [`Self::open`].
     pub async fn points(&self, limit: usize) -> Result<Vec<RestorePoint>, Error> {
-        let numbers = (self.manifest.oldest_point.max(1)..=self.manifest.newest_point).rev();
+        let numbers = self.manifest.oldest_point.max(1)..=self.manifest.newest_point;
+        match self.points_among(numbers.clone().rev(), limit).await {
+            Err(Error::Missing { .. }) => {
+                self.points_among(self.objects.increments(numbers).await?.into_iter().rev(), limit).await
+            }
+            points => points,
+        }
+    }
+
+    async fn points_among(&self, numbers: impl Iterator<Item = u64>, limit: usize) -> Result<Vec<RestorePoint>, Error> {
         let read = |number| async move {
             match self.retained_manifest(number).await {
                 Ok(manifest) if manifest.newest_point == number => RestorePoint::new(number, manifest).map(Some),
@@ -291,6 +315,11 @@ impl Archive {
             return Err(Error::damaged(name, format!("is from another archive than object {}", Name::Header)));
         }
         Ok(opened)
+    }
+
+    /// Encodes the header again.
+    pub(crate) fn header(&self) -> PutPayload {
+        self.seal(Name::Header, &Header::new(self.cluster_id, self.shards), &())
     }
 
     /// Encodes an object of this archive.

@@ -10,7 +10,7 @@ pub enum Error {
     #[error("{0}")]
     InvalidTarget(String),
     /// A request to the store failed, also when it was repeated.
-    #[error("{action} {object}: {cause}")]
+    #[error("{action} {object}: {}", with_causes(cause))]
     Store {
         /// What the request was meant to do.
         action: &'static str,
@@ -94,11 +94,28 @@ pub enum Error {
         object: String,
     },
     /// The agent's own last increment no longer exists.
-    #[error("object {object} has disappeared: the target was removed or unmounted, or another agent has taken over")]
+    #[error("object {object} has disappeared: it was deleted, or another agent has taken over")]
     Disappeared {
         /// The increment.
         object: String,
     },
+    /// The whole archive is gone. A running agent waits for it to return.
+    #[error("the archive has disappeared; mount its volume again, or restart the agent to begin a new archive")]
+    Vanished,
+}
+
+/// HTTP errors leave their cause, such as an untrusted certificate, out of their own message.
+fn with_causes(error: &object_store::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(std::error::Error::source(error), |cause| cause.source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    if text.contains("UnknownIssuer") {
+        text.push_str("; set AWS_CA_BUNDLE to a PEM file with the server's certificate authority");
+    }
+    text
 }
 
 impl Error {

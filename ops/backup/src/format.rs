@@ -3,6 +3,7 @@
 //! | Name | Summary | Body |
 //! |---|---|---|
 //! | `cairn-archive` | [`Header`] | Empty |
+//! | `cairn-reserve` | None: it only takes up space | |
 //! | `bases/<begun>-shard-<shard>-<id>-<part>` | Empty | [`Frames`] |
 //! | `increments/<number>` | [`Manifest`] | [`Entries`] |
 //!
@@ -22,11 +23,14 @@ use prost::Message;
 
 pub(crate) const BASES: &str = "bases";
 pub(crate) const INCREMENTS: &str = "increments";
+/// What a request costs a restore, in bytes. It makes many small increments lead to a new base too.
+pub(crate) const REQUEST_COST: u64 = 16 << 10;
 
 /// The name of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name {
     Header,
+    Reserve,
     Part { begun: u64, shard: u16, id: u64, part: u32 },
     Increment(u64),
 }
@@ -36,10 +40,12 @@ impl Name {
         Path::from(self.to_string())
     }
 
-    /// Returns `None` for a file that is not a part or an increment. Such files are never read or deleted.
+    /// Returns `None` for a file that is not Cairn's. Such files are never read or deleted.
     pub(crate) fn parse(path: &Path) -> Option<Self> {
-        let (folder, file) = path.as_ref().split_once('/')?;
+        let (folder, file) = path.as_ref().split_once('/').unwrap_or(("", path.as_ref()));
         let name = match (folder, &file.split('-').collect::<Vec<_>>()[..]) {
+            ("", ["cairn", "archive"]) => Self::Header,
+            ("", ["cairn", "reserve"]) => Self::Reserve,
             (INCREMENTS, [number]) => Self::Increment(number.parse().ok()?),
             (BASES, [begun, "shard", shard, id, part]) => Self::Part {
                 begun: begun.parse().ok()?,
@@ -57,6 +63,7 @@ impl fmt::Display for Name {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Header => out.write_str("cairn-archive"),
+            Self::Reserve => out.write_str("cairn-reserve"),
             Self::Part { begun, shard, id, part } => write!(out, "{BASES}/{begun:012}-shard-{shard}-{id:016x}-{part:06}"),
             Self::Increment(number) => write!(out, "{INCREMENTS}/{number:012}"),
         }
@@ -71,6 +78,12 @@ pub(crate) struct Header {
     pub cluster_id: Bytes,
     #[prost(uint32, tag = "2")]
     pub shards: u32,
+}
+
+impl Header {
+    pub(crate) fn new(cluster_id: uuid::Uuid, shards: u16) -> Self {
+        Self { cluster_id: Bytes::copy_from_slice(cluster_id.as_bytes()), shards: shards.into() }
+    }
 }
 
 /// The state of the whole archive after an increment, so that a reader or a restarted agent needs only the last one.
@@ -96,15 +109,28 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
+    /// The shards that have a base.
+    pub(crate) fn bases(&self) -> impl Iterator<Item = (u16, &Base)> {
+        (0..).zip(&self.shards).filter_map(|(shard, state)| Some((shard, state.base.as_ref()?)))
+    }
+
     /// The first increment that a restore to this one reads.
     pub(crate) fn first_needed(&self) -> u64 {
-        self.shards.iter().filter_map(|shard| Some(shard.base.as_ref()?.entries_from)).min().unwrap_or(1)
+        self.bases().map(|(_, base)| base.entries_from).min().unwrap_or(1)
+    }
+
+    /// About the size of the increments from the first that `oldest` needs to this one, whose number is `number`.
+    pub(crate) fn increment_bytes(&self, number: u64, oldest: &Self) -> u64 {
+        let (first, cost) = oldest.bases().map(|(_, base)| (base.entries_from, base.cost_before)).min().unwrap_or((1, 0));
+        let count = (number + 1).saturating_sub(first);
+        let entries = self.cost.saturating_sub(cost).saturating_sub(count.saturating_mul(REQUEST_COST));
+        entries.saturating_add(count.saturating_mul(self.encoded_len() as u64 + envelope::OVERHEAD_BYTES))
     }
 
     /// Whether this restore point or a later one may need an object.
     pub(crate) fn retains(&self, name: Name) -> bool {
         match name {
-            Name::Header => true,
+            Name::Header | Name::Reserve => true,
             Name::Increment(number) => number >= self.first_needed(),
             Name::Part { begun, shard, .. } => {
                 self.shards.get(usize::from(shard)).and_then(|shard| shard.base.as_ref()).is_none_or(|base| begun >= base.begun)

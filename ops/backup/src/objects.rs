@@ -3,6 +3,8 @@
 //! Invariant: a create whose outcome is unknown is only ever repeated with the same bytes. An object that already exists with
 //! these bytes is therefore our own, and any other content shows a second writer.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use crate::error::Error;
-use crate::format::Name;
+use crate::format::{BASES, INCREMENTS, Name};
 
 /// The default limit of one attempt. It only catches a store that has no timeouts of its own, such as a hung mount.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
@@ -20,6 +22,8 @@ pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 pub(crate) const ATTEMPTS: u32 = 4;
 /// Far above any object that an agent writes. A larger one is refused unread.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;
+/// The objects in one request to S3, when listing or deleting.
+pub(crate) const PAGE: usize = 1_000;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
@@ -27,19 +31,37 @@ type StoreResult<T> = object_store::Result<T>;
 /// Called with each failure that will be retried.
 pub(crate) type Observer = Arc<dyn Fn(&Error) + Send + Sync>;
 
+/// Exponential backoff between the attempts of a request.
+#[derive(Default)]
+pub(crate) struct Backoff {
+    failures: u32,
+}
+
+impl Backoff {
+    pub(crate) async fn wait(&mut self) {
+        tokio::time::sleep(BACKOFF_MAX.min(BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(self.failures)))).await;
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.failures >= ATTEMPTS
+    }
+}
+
 /// The objects at one URL.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Objects({store})")]
 pub(crate) struct Objects {
     store: Arc<dyn ObjectStore>,
     timeout: Duration,
+    attempts: u32,
     /// If set, requests are retried without limit.
     observer: Option<Observer>,
 }
 
 impl Objects {
     pub(crate) fn new(store: Arc<dyn ObjectStore>, timeout: Duration) -> Self {
-        Self { store, timeout, observer: None }
+        Self { store, timeout, attempts: ATTEMPTS, observer: None }
     }
 
     pub(crate) fn retrying_forever(&self, observer: Observer) -> Self {
@@ -50,18 +72,29 @@ impl Objects {
         Self { observer: None, ..self.clone() }
     }
 
+    pub(crate) fn with_one_attempt(&self) -> Self {
+        Self { attempts: 1, ..self.with_few_attempts() }
+    }
+
     /// Stores an object durably, unless another one has its name.
     pub(crate) async fn create(&self, name: Name, payload: PutPayload) -> Result<(), Error> {
+        match self.create_or_read(name, payload.clone()).await? {
+            Some(found) if found != Bytes::from(payload) => Err(Error::SecondAgent { object: name.to_string() }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Stores an object durably, or else returns the one that has its name. An oversized one is returned as empty.
+    pub(crate) async fn create_or_read(&self, name: Name, payload: PutPayload) -> Result<Option<Bytes>, Error> {
         let path = name.path();
         let attempt = || async {
             if self.put_if_absent(&path, payload.clone()).await? {
-                return Ok(true);
+                return Ok(None);
             }
             let existing = self.store.get(&path).await?;
-            Ok(existing.meta.size == payload.content_length() as u64 && existing.bytes().await? == Bytes::from(payload.clone()))
+            Ok(Some(if existing.meta.size > OBJECT_BYTES_MAX { Bytes::new() } else { existing.bytes().await? }))
         };
-        let is_ours = self.retry("write", &path, || self.timed(attempt())).await?;
-        if is_ours { Ok(()) } else { Err(Error::SecondAgent { object: name.to_string() }) }
+        self.retry("write", &path, || self.timed(attempt())).await
     }
 
     /// Whether the store refuses to create an object that exists. `content` must be what the object holds.
@@ -116,14 +149,77 @@ impl Objects {
         self.retry("read", &name.path(), attempt).await?.ok_or_else(|| Error::Missing { object: name.to_string() })
     }
 
-    /// Folds over the names and sizes of the archive's objects in a folder, in any order.
-    pub(crate) async fn list<T: Default>(&self, folder: &str, add: impl Fn(&mut T, Name, u64)) -> Result<T, Error> {
+    /// The parts of all bases, with their sizes.
+    pub(crate) async fn parts(&self) -> Result<BTreeMap<Name, u64>, Error> {
+        let add = |parts: &mut BTreeMap<_, _>, name, bytes| {
+            parts.insert(name, bytes);
+            true
+        };
+        self.list(BASES, None, add).await
+    }
+
+    /// The increments that exist in a range, ascending. Lists little beyond the range, unless the store's listings are unordered.
+    pub(crate) async fn increments(&self, range: RangeInclusive<u64>) -> Result<Vec<u64>, Error> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let add = |(numbers, is_unordered): &mut (Vec<u64>, bool), name, _| {
+            let Name::Increment(number) = name else { return true };
+            *is_unordered |= numbers.last().is_some_and(|last| *last > number);
+            numbers.push(number);
+            *is_unordered || numbers.len() < PAGE || number < *range.end()
+        };
+        let (mut numbers, _) = self.list(INCREMENTS, range.start().checked_sub(1).map(Name::Increment), add).await?;
+        numbers.retain(|number| range.contains(number));
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// The highest number of an increment, or 0.
+    ///
+    /// The numbers are dense, so an exponential search gets near the end. Only a listing decides, because the search takes a lost
+    /// increment for the end.
+    pub(crate) async fn last_increment(&self) -> Result<u64, Error> {
+        let add = |(count, highest): &mut (usize, u64), name, _| {
+            if let Name::Increment(number) = name {
+                (*count, *highest) = (*count + 1, number.max(*highest));
+            }
+            *count < PAGE
+        };
+        let mut last = 0;
+        loop {
+            let (count, highest) = self.list(INCREMENTS, Some(Name::Increment(last)), add).await?;
+            last = last.max(highest);
+            if count < PAGE {
+                return Ok(last);
+            }
+            let (mut step, mut is_growing) = (PAGE as u64, true);
+            while step >= PAGE as u64 / 2 {
+                let exists = self.exists(Name::Increment(last.saturating_add(step))).await?;
+                last = last.saturating_add(if exists { step } else { 0 });
+                is_growing &= exists;
+                step = if is_growing { step.saturating_mul(2) } else { step / 2 };
+            }
+        }
+    }
+
+    /// Folds over the names and sizes of the archive's objects in a folder, in any order, until `add` returns `false`.
+    async fn list<T: Default>(
+        &self,
+        folder: &str,
+        after: Option<Name>,
+        add: impl Fn(&mut T, Name, u64) -> bool,
+    ) -> Result<T, Error> {
         let path = Path::from(folder);
         let attempt = || async {
-            let (mut objects, mut total) = (self.store.list(Some(&path)), T::default());
+            let mut objects = match after {
+                Some(after) => self.store.list_with_offset(Some(&path), &after.path()),
+                None => self.store.list(Some(&path)),
+            };
+            let mut total = T::default();
             while let Some(object) = self.timed(async { objects.next().await.transpose() }).await? {
-                if let Some(name) = Name::parse(&object.location) {
-                    add(&mut total, name, object.size);
+                if Name::parse(&object.location).is_some_and(|name| !add(&mut total, name, object.size)) {
+                    break;
                 }
             }
             Ok(total)
@@ -133,8 +229,7 @@ impl Objects {
 
     /// Deletes objects, roughly in order. One that does not exist counts as deleted.
     pub(crate) async fn delete(&self, names: &[Name]) -> Result<(), Error> {
-        // The limit of one request to S3.
-        for batch in names.chunks(1_000) {
+        for batch in names.chunks(PAGE) {
             let attempt = || async {
                 let paths: Vec<_> = batch.iter().map(|name| Ok(name.path())).collect();
                 let mut results = self.store.delete_stream(stream::iter(paths).boxed());
@@ -160,20 +255,18 @@ impl Objects {
     where
         Attempt: Future<Output = StoreResult<T>>,
     {
-        let (mut failures, mut backoff) = (0_u32, BACKOFF_MIN);
+        let mut backoff = Backoff::default();
         loop {
             let error = match attempt().await {
                 Ok(value) => return Ok(value),
                 Err(cause) => Error::Store { action, object: path.to_string(), cause: Box::new(cause) },
             };
-            failures = failures.saturating_add(1);
             match &self.observer {
                 Some(observer) => observer(&error),
-                None if failures == ATTEMPTS => return Err(error),
+                None if backoff.failures + 1 == self.attempts => return Err(error),
                 None => {}
             }
-            tokio::time::sleep(backoff).await;
-            backoff = BACKOFF_MAX.min(backoff * 2);
+            backoff.wait().await;
         }
     }
 }

@@ -3,23 +3,30 @@
 //! Invariant: no metadata service is contacted unless [`TargetOptions::instance_credentials`] is set. Left to itself,
 //! `object_store` falls back to one.
 
+mod directory;
+mod listing;
+
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File};
-use std::path::{Path, PathBuf};
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
-use object_store::local::LocalFileSystem;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::prefix::PrefixStore;
-use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
 
 use crate::error::Error;
 use crate::objects::ATTEMPTS;
+use crate::target::directory::Directory;
+use crate::target::listing::FilteringConnector;
 
 const FORMS: &str = "expected a directory, file:///PATH or s3://BUCKET/PREFIX";
+/// Ten times a bundle of all public authorities.
+const CA_BUNDLE_BYTES_MAX: u64 = 2 << 20;
 
 /// Where an archive is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +47,7 @@ pub enum Target {
 #[derive(Clone, derive_more::Debug)]
 #[non_exhaustive]
 pub struct TargetOptions {
-    /// Whether to create a directory that does not exist.
+    /// Whether to open it for writing, which creates a directory that does not exist.
     pub create: bool,
     /// The environment variables. Those that start with `AWS_` configure S3.
     #[debug(skip)]
@@ -94,12 +101,13 @@ impl Target {
     /// - [`Error::NoArchive`] if the directory does not exist and is not to be created.
     pub fn open(&self, options: &TargetOptions) -> Result<Arc<dyn ObjectStore>, Error> {
         match self {
-            Self::Directory(path) => open_directory(path, options.create),
+            Self::Directory(path) => Ok(Arc::new(Directory::open(path, options.create)?)),
             Self::S3 { bucket, prefix } => {
                 // reqwest is built without a provider, and uses the process's default. It is an error only to install a second.
                 let provider = cairn_api::crypto_provider().map_err(|error| Error::InvalidTarget(error.to_string()))?;
                 drop(rustls::crypto::CryptoProvider::install_default(Arc::unwrap_or_clone(provider)));
-                let store = s3_builder(options)?.with_bucket_name(bucket).build();
+                let connector = FilteringConnector { depth: prefix.parts().count() };
+                let store = s3_builder(options)?.with_bucket_name(bucket).with_http_connector(connector).build();
                 let store = store.map_err(|error| Error::InvalidTarget(format!("check the AWS_* variables: {error}")))?;
                 Ok(Arc::new(PrefixStore::new(store, prefix.clone())))
             }
@@ -116,31 +124,31 @@ impl fmt::Display for Target {
     }
 }
 
-fn open_directory(path: &Path, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
-    let unusable = |error: &dyn fmt::Display| Error::InvalidTarget(format!("cannot use the directory: {error}"));
-    match path.metadata() {
-        Ok(found) if found.is_dir() => {}
-        Ok(_) => return Err(unusable(&"it is a file")),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unusable(&error)),
-        Err(_) if create => create_directory(path).map_err(|error| unusable(&error))?,
-        Err(_) => return Err(Error::NoArchive),
+/// Trusts the certificate authorities in a PEM file, besides the system's.
+fn trusting(path: &str) -> Result<ClientOptions, Error> {
+    let invalid = |why: &dyn fmt::Display| Error::InvalidTarget(format!("AWS_CA_BUNDLE {path:?}: {why}"));
+    let mut pem = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(CA_BUNDLE_BYTES_MAX + 1).read_to_end(&mut pem))
+        .map_err(|error| invalid(&error))?;
+    match Certificate::from_pem_bundle(&pem) {
+        Ok(found) if !found.is_empty() && pem.len() as u64 <= CA_BUNDLE_BYTES_MAX => {
+            Ok(found.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate))
+        }
+        _ => Err(invalid(&"expected PEM certificates, in at most 2 MiB")),
     }
-    Ok(Arc::new(LocalFileSystem::new_with_prefix(path).map_err(|error| unusable(&error))?.with_fsync(true)))
-}
-
-/// Creates a directory and its parents durably. Only the owner has access, because an archive holds all of a cluster's data.
-fn create_directory(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    let mut builder = DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.recursive(true).create(&path)?;
-    path.ancestors().take(missing + 1).try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
 fn s3_builder(options: &TargetOptions) -> Result<AmazonS3Builder, Error> {
+    let variable = |name: &str| options.variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
     let mut builder = AmazonS3Builder::new();
+    if let Some(path) = variable("AWS_CA_BUNDLE") {
+        builder = builder.with_client_options(trusting(path)?);
+    }
+    // Object Lock requires a checksum. The variable is the AWS tools' switch for servers that reject one.
+    if !variable("AWS_REQUEST_CHECKSUM_CALCULATION").is_some_and(|value| value.eq_ignore_ascii_case("when_required")) {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     for (name, value) in options.variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
         let value = value.trim();
         if let (Ok(key), false) = (name.to_lowercase().parse(), value.is_empty()) {
@@ -174,8 +182,11 @@ fn check_variable(key: Key, value: &str) -> Result<(), &'static str> {
     let is_word = value.chars().all(|c| c.is_ascii_graphic());
     let (is_valid, expected) = match key {
         Key::Endpoint | Key::S3Endpoint => {
-            let is_url = Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-            (is_word && is_url && value.contains("://"), "a URL such as https://s3.example:9000")
+            let is_url = Url::parse(value).is_ok_and(|url| {
+                // Errors quote the URL.
+                matches!(url.scheme(), "http" | "https") && url.password().is_none()
+            });
+            (is_word && is_url && value.contains("://"), "a URL such as https://s3.example:9000, without a password")
         }
         Key::Region | Key::DefaultRegion => {
             (value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)), "a name such as eu-west-1")

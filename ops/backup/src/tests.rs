@@ -2,8 +2,10 @@
 
 mod agent;
 mod damage;
+mod loss;
 mod model;
 mod retention;
+mod space;
 mod store;
 mod target;
 
@@ -56,7 +58,7 @@ impl World {
 
     fn spawn(&mut self) -> (Agent, JoinHandle<Error>) {
         let agent = self.agent();
-        (agent.clone(), tokio::spawn(async move { agent.run().await }))
+        (agent.clone(), tokio::spawn(async move { agent.run().await.unwrap_err() }))
     }
 
     /// Writes to every shard once a second.

@@ -32,7 +32,7 @@ pub(super) async fn supervise(backup: &Backup) -> Broken {
         let second_at = Some(rng.time(Duration::ZERO, life)).filter(|_| rng.chance(SECOND_AGENT_CHANCE));
         let competing = async {
             sleep(second_at?).await;
-            if backup.until.is_over() { None } else { timeout(DOWN_MAX, second.run()).await.ok() }
+            if backup.until.is_over() { None } else { timeout(DOWN_MAX, second.run()).await.ok()?.err() }
         };
         let killed = async {
             sleep(life).await;
@@ -42,7 +42,7 @@ pub(super) async fn supervise(backup: &Backup) -> Broken {
         };
         let error = tokio::select! {
             biased;
-            error = first.run() => Some(error),
+            ended = first.run() => ended.err(),
             Some(error) = competing => Some(error),
             () = killed => None,
         };

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_api::v1::{EntriesResponse, MarkResponse, ShardPoint};
 
 use crate::agent::Agent;
@@ -18,7 +17,7 @@ impl Agent {
         let (cluster, shards) = self.source.identity().await?;
         let archive = match Archive::open_objects(self.objects.clone()).await {
             Err(Error::NoArchive) => {
-                let header = Header { cluster_id: Bytes::copy_from_slice(cluster.as_bytes()), shards: shards.into() };
+                let header = Header::new(cluster, shards);
                 self.objects.create(Name::Header, envelope::seal(self.id, Name::Header, &header, &())).await?;
                 Archive::open_objects(self.objects.clone()).await?
             }
@@ -31,17 +30,32 @@ impl Agent {
             return Err(Error::OtherHistory { object: Name::Header.to_string(), shard: archive.shards().min(shards) });
         }
         // Some S3 clones ignore the condition, and two agents would then overwrite each other's increments.
-        if !self.objects.refuses_to_replace(Name::Header, self.objects.read(Name::Header).await?).await? {
+        let header = self.objects.read(Name::Header).await?;
+        let is_refused = match self.objects.with_few_attempts().refuses_to_replace(Name::Header, header.clone()).await {
+            // A full bucket may reject even this write.
+            Err(_) if self.settings.keep.is_some() => {
+                self.free_reserve().await;
+                self.objects.refuses_to_replace(Name::Header, header).await?
+            }
+            is_refused => is_refused?,
+        };
+        if !is_refused {
             let message = "the store ignores conditional writes (If-None-Match), which an archive needs; use another store";
             return Err(Error::InvalidTarget(message.to_owned()));
         }
         let last_point = match archive.point_at(None).await {
             // If another agent is pruning, the first increment settles which one continues.
-            Err(Error::NoRestorePoint | Error::Pruned { .. }) => None,
+            Err(Error::NoRestorePoint | Error::Pruned { .. } | Error::Missing { .. }) => None,
             point => Some(point?.time),
         };
         self.status.send_modify(|status| status.last_point = last_point);
         Ok(archive)
+    }
+
+    pub(super) async fn free_reserve(&self) {
+        if let Err(error) = self.objects.with_few_attempts().delete(&[Name::Reserve]).await {
+            self.note_failure(&error);
+        }
     }
 
     /// Takes a restore point, which can never be behind the archive.
@@ -62,12 +76,8 @@ impl Agent {
     }
 
     /// Returns the shards whose logs cannot be shown to continue the archive, because the last archived entry is gone.
-    pub(super) async fn shards_with_gaps(&self, archive: &Archive) -> Result<Vec<u16>, Error> {
+    pub(super) async fn shards_with_gaps(&self, archive: &Archive, mark: &MarkResponse) -> Result<Vec<u16>, Error> {
         let mut gaps = Vec::new();
-        if archive.last == 0 {
-            return Ok(gaps);
-        }
-        let mark = self.mark(archive, None).await?;
         for ((shard, state), point) in (0..).zip(&archive.manifest.shards).zip(&mark.shards) {
             if state.base.is_none() || (point.index == state.index && point.state_hash == state.state_hash) {
                 continue;

@@ -3,7 +3,13 @@
 //! A base and a pruning pass make progress during rounds, but their results are applied only between rounds. A restore point is
 //! therefore taken after its bases, and an increment never spans a gap.
 
-use std::pin::Pin;
+mod check;
+mod commit;
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,10 +26,8 @@ use crate::agent::time::Stamp;
 use crate::agent::{Agent, RETRY_DELAY, micros, prune};
 use crate::archive::{Archive, RestorePoint};
 use crate::error::Error;
-use crate::format::{Base, Entries, Manifest, Name, ShardEntries, entry_checksum};
+use crate::format::{Base, Entries, Manifest, ShardEntries};
 
-/// What a request costs a restore, in bytes. It makes many small increments lead to a new base too.
-const REQUEST_COST: u64 = 16 << 10;
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The longest pause before a base that replaces another is tried again.
 const REBASE_DELAY_MAX: Duration = Duration::from_secs(600);
@@ -63,15 +67,20 @@ pub(super) struct Writer {
     /// Whether each shard's entries are being archived, which starts when a base is opened and ends at a gap.
     is_followed: Vec<bool>,
     bases_requested: u64,
-    /// The `begun` of the base that was requested last.
-    last_begun: u64,
+    /// The `begun` of the base that was requested last, until it is stored or has failed.
+    copying: Option<u64>,
+    /// When the archive is next checked for missing objects.
+    check_at: Instant,
+    /// Suspends the jobs, so that a base cannot take the space of the reserve.
+    lacks_reserve: Arc<AtomicBool>,
     /// No base is replaced before this time, and the pause that the next failure adds.
     rebase_at: Instant,
     rebase_delay: Duration,
     /// When the last mark was taken.
     stamp: Option<Stamp>,
-    /// The node's clock at the last restore point, in microseconds.
+    /// The node's clock at the last restore point or at the start, in microseconds, and when that was.
     cluster_time: Option<i64>,
+    cluster_time_read: Instant,
     /// Since when steps have failed without a base or a restore point being stored.
     failing_since: Option<Instant>,
     /// Whether it has stored a base or a restore point, which shows that its credentials were right.
@@ -81,7 +90,12 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) async fn start(agent: Agent, goal: Goal) -> Result<Self, Error> {
         let archive = agent.open_archive().await?;
-        let gaps = agent.shards_with_gaps(&archive).await?;
+        let mark = if archive.last == 0 { None } else { Some(agent.mark(&archive, None).await?) };
+        let cluster_time_read = Instant::now();
+        let gaps = match &mark {
+            Some(mark) => agent.shards_with_gaps(&archive, mark).await?,
+            None => Vec::new(),
+        };
         let mut next = archive.manifest.clone();
         if goal == Goal::FullBackup {
             // It does not need the entries since the last backup, which may be many.
@@ -92,11 +106,14 @@ impl Writer {
             entries: no_entries(&archive),
             entries_bytes: 0,
             bases_requested: 0,
-            last_begun: 0,
+            copying: None,
+            check_at: Instant::now(),
+            lacks_reserve: Arc::default(),
             rebase_at: Instant::now(),
             rebase_delay: RETRY_DELAY,
             stamp: None,
-            cluster_time: None,
+            cluster_time: mark.map(|mark| mark.unix_millis.saturating_mul(1_000)),
+            cluster_time_read,
             failing_since: None,
             has_stored: false,
             agent,
@@ -110,11 +127,13 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Returns the restore point of a full backup.
+    /// Returns the restore point of a full backup, or the last one of an agent that is stopped.
     pub(super) async fn run(mut self) -> Result<RestorePoint, Error> {
         let interval = self.agent.settings.interval.min(INTERVAL_MAX);
-        let (mut base, mut base_shard, mut pruning): (Job<Step>, u16, Job<u64>) = (MaybeDone::Gone, 0, MaybeDone::Gone);
+        let (mut base, mut base_shard, mut pruning): (Job<Step>, u16, Job<_>) = (MaybeDone::Gone, 0, MaybeDone::Gone);
         let (mut round_at, mut base_at, mut prune_at) = (Instant::now(), Instant::now(), Instant::now());
+        let (mut stopping, mut is_last) = (self.agent.is_stopping.subscribe(), self.goal == Goal::FullBackup);
+        self.restore_reserve().await?;
         loop {
             match take(&mut base) {
                 Some(Ok(Step::Opened { base: opened, state, frames })) => {
@@ -129,8 +148,10 @@ impl Writer {
                 Some(Ok(Step::Stored(stored))) => {
                     let had_all_bases = self.has_all_bases();
                     self.adopt_base(base_shard, stored);
-                    if !had_all_bases && self.has_all_bases() {
-                        round_at = Instant::now();
+                    if self.has_all_bases() {
+                        // A long copy leaves time for its first parts to be deleted.
+                        self.check_at = Instant::now();
+                        round_at = if had_all_bases { round_at } else { Instant::now() };
                     }
                 }
                 Some(Err(error)) => {
@@ -144,6 +165,7 @@ impl Writer {
                 }
                 None => {}
             }
+            self.copying = self.copying.filter(|_| !matches!(base, MaybeDone::Gone));
             let base_is_waiting = matches!(base, MaybeDone::Gone) && Instant::now() < base_at;
             if matches!(base, MaybeDone::Gone)
                 && !base_is_waiting
@@ -153,41 +175,53 @@ impl Writer {
             }
 
             match take(&mut pruning) {
-                Some(Ok(oldest)) => self.next.oldest_point = oldest.max(self.next.oldest_point),
+                Some(Ok(Some(RestorePoint { number, .. }))) => self.next.oldest_point = number.max(self.next.oldest_point),
+                // A release can overtake a pass.
+                None | Some(Ok(None) | Err(Error::Pruned { .. })) => {}
                 // Backups matter more than pruning, so even damage does not stop the agent.
                 Some(Err(error)) => self.agent.note_failure(&error),
-                None => {}
             }
 
             tokio::select! {
                 biased;
+                true = stopping.wait_for(|is_stopping| *is_stopping).map(|stopped| stopped.is_ok()), if !is_last => {
+                    (is_last, self.check_at) = (true, Instant::now());
+                }
                 () = finished(&mut base) => continue,
                 () = finished(&mut pruning) => continue,
                 () = tokio::time::sleep_until(base_at), if base_is_waiting => continue,
                 () = tokio::time::sleep_until(round_at) => {}
             }
 
-            round_at = Instant::now() + interval;
+            round_at = Instant::now() + if is_last { RETRY_DELAY.min(interval) } else { interval };
             let was_followed = self.is_followed[usize::from(base_shard)];
-            let jobs = async {
-                futures::join!(finished(&mut base), finished(&mut pruning));
-                std::future::pending().await
-            };
-            let round = tokio::select! {
-                biased;
-                round = self.round() => round,
-                never = jobs => never,
+            let round = {
+                let lacks_reserve = self.lacks_reserve.clone();
+                let mut jobs = pin!(async {
+                    futures::join!(finished(&mut base), finished(&mut pruning));
+                    std::future::pending().await
+                });
+                // The round sets the flag, and is polled first.
+                let jobs = std::future::poll_fn(|context| match lacks_reserve.load(Ordering::Relaxed) {
+                    true => Poll::Pending,
+                    false => jobs.as_mut().poll(context),
+                });
+                tokio::select! {
+                    biased;
+                    round = self.round(is_last) => round,
+                    never = jobs => never,
+                }
             };
             if was_followed && !self.is_followed[usize::from(base_shard)] {
                 // The gap may be after the base that is being copied.
-                base = MaybeDone::Gone;
+                (base, self.copying) = (MaybeDone::Gone, None);
             }
             match round {
-                Ok(Some(point)) if self.goal == Goal::FullBackup => return Ok(point),
-                Ok(Some(_)) if matches!(pruning, MaybeDone::Gone) && Instant::now() >= prune_at => {
+                Ok(Some(point)) if is_last => return Ok(point),
+                // Also without a restore point, because a first base may be waiting for space.
+                Ok(_) if !is_last && matches!(pruning, MaybeDone::Gone) && Instant::now() >= prune_at => {
                     if let Some(keep) = self.agent.settings.keep {
-                        let copying = (!matches!(base, MaybeDone::Gone)).then_some(self.last_begun);
-                        pruning = MaybeDone::Future(prune::prune(self.archive.clone(), self.cutoff(keep), copying).boxed());
+                        pruning = MaybeDone::Future(prune::prune(self.archive.clone(), self.cutoff(keep), self.copying).boxed());
                         prune_at = Instant::now() + PRUNE_INTERVAL_MAX.min(keep / 8);
                     }
                 }
@@ -218,7 +252,9 @@ impl Writer {
 
     /// The time back to which restore points are retained. It takes two wrong clocks to prune too much.
     fn cutoff(&self, keep: Duration) -> Timestamp {
-        Timestamp(self.agent.now().min(self.cluster_time.unwrap_or(i64::MIN)).saturating_sub(micros(keep)))
+        let cluster_time =
+            self.cluster_time.map_or(i64::MIN, |time| time.saturating_add(micros(self.cluster_time_read.elapsed())));
+        Timestamp(self.agent.now().min(cluster_time).saturating_sub(micros(keep)))
     }
 
     fn has_all_bases(&self) -> bool {
@@ -247,7 +283,7 @@ impl Writer {
         let at = usize::from(shard);
         self.bases_requested += 1;
         let begun = self.archive.last + 1;
-        self.last_begun = begun;
+        self.copying = Some(begun);
         let base = Base {
             begun,
             id: xxhash_rust::xxh3::xxh3_64_with_seed(&self.bases_requested.to_be_bytes(), self.agent.id),
@@ -283,7 +319,10 @@ impl Writer {
     }
 
     /// Archives the new entries, and returns the restore point at their end if there is one.
-    async fn round(&mut self) -> Result<Option<RestorePoint>, Error> {
+    async fn round(&mut self, is_last: bool) -> Result<Option<RestorePoint>, Error> {
+        if Instant::now() >= self.check_at {
+            self.check_objects().await?;
+        }
         let short_deadline = SHORT_DEADLINE.min(self.agent.settings.deadline);
         // Without a restore point, the entries are still archived, so that the cluster can drop them.
         let (mark, mut failure) = match self.has_all_bases() {
@@ -312,10 +351,10 @@ impl Writer {
             }
         }
         match mark.filter(|mark| self.has_reached(mark)) {
-            Some(mark) => self.store_point(mark).await.map(Some),
+            Some(mark) => self.store_point(mark, is_last).await.map(Some),
             None => {
-                if self.entries_bytes > 0 {
-                    self.store_increment().await?;
+                if self.entries_bytes > 0 || self.next.oldest_point != self.archive.manifest.oldest_point {
+                    self.store_increment(false).await?;
                 }
                 failure.map_or(Ok(None), Err)
             }
@@ -346,7 +385,7 @@ impl Writer {
             }
             for entry in response.entries.into_iter().take_while(|entry| entry.index <= end) {
                 if self.entries_bytes > 0 && self.entries_bytes >= self.agent.settings.object_bytes {
-                    self.store_increment().await?;
+                    self.store_increment(false).await?;
                     archived = self.next.shards[at].index;
                 }
                 self.add(at, entry);
@@ -366,50 +405,31 @@ impl Writer {
         self.entries.shards[at].entries.push(entry);
     }
 
-    async fn store_point(&mut self, mark: MarkResponse) -> Result<RestorePoint, Error> {
+    /// Stores a restore point, unless it would repeat the last one. A run's first and last points are always stored.
+    async fn store_point(&mut self, mark: MarkResponse, is_last: bool) -> Result<RestorePoint, Error> {
         self.cluster_time = Some(mark.unix_millis.saturating_mul(1_000));
+        self.cluster_time_read = Instant::now();
         for (state, point) in self.next.shards.iter_mut().zip(mark.shards) {
             state.state_hash = point.state_hash;
         }
-        self.next.newest_point = self.archive.last + 1;
-        if self.next.oldest_point == 0 {
-            self.next.oldest_point = self.next.newest_point;
+        let stored = &self.archive.manifest;
+        let is_repeat = !is_last
+            && self.agent.status.borrow().points > 0
+            && stored.newest_point == self.archive.last
+            && (&stored.shards, stored.oldest_point) == (&self.next.shards, self.next.oldest_point);
+        if is_repeat {
+            self.check_is_last_writer().await?
+        } else {
+            self.store_increment(true).await?
         }
-        self.store_increment().await?;
-        let point = RestorePoint::new(self.archive.last, self.archive.manifest.clone())?;
+        let number = self.archive.manifest.newest_point;
+        let point = RestorePoint::new(number, self.archive.manifest.clone())?;
         (self.failing_since, self.has_stored) = (None, true);
         self.agent.status.send_modify(|status| {
             (status.last_point, status.last_point_taken) = (Some(point.time), self.stamp.map(|stamp| stamp.taken));
-            status.points += 1;
+            status.points += u64::from(!is_repeat);
         });
         Ok(point)
-    }
-
-    async fn store_increment(&mut self) -> Result<(), Error> {
-        let (previous, number) = (self.archive.last, self.archive.last + 1);
-        let entries = std::mem::replace(&mut self.entries, no_entries(&self.archive));
-        for (state, new) in self.next.shards.iter_mut().zip(&entries.shards) {
-            if let Some(last) = new.entries.last() {
-                state.entry_checksum = Some(entry_checksum(last));
-            }
-            // An idle shard must not keep old increments alive.
-            if let Some(base) = state.base.as_mut().filter(|base| state.index <= base.index) {
-                (base.entries_from, base.cost_before) = (number, self.next.cost);
-            }
-        }
-        self.next.cost += REQUEST_COST + std::mem::take(&mut self.entries_bytes) as u64;
-        let object = self.archive.seal(Name::Increment(number), &self.next, &entries);
-        drop(entries);
-        let bytes = object.content_length() as u64;
-        self.agent.objects.create(Name::Increment(number), object).await?;
-        // The number is also free if another agent has used and pruned it, or if the archive is gone.
-        let predecessor = if previous == 0 { Name::Header } else { Name::Increment(previous) };
-        if !self.agent.objects.exists(predecessor).await? {
-            return Err(Error::Disappeared { object: predecessor.to_string() });
-        }
-        (self.archive.last, self.archive.manifest) = (number, self.next.clone());
-        self.agent.status.send_modify(|status| status.bytes += bytes);
-        Ok(())
     }
 }
 

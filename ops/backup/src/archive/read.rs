@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::archive::{Archive, RestorePoint, state_hash};
 use crate::error::Error;
-use crate::format::{Base, Entries, INCREMENTS, Manifest, Name};
+use crate::format::{Base, Entries, Manifest, Name};
 
 /// How many objects are read ahead.
 pub(super) const OBJECTS_IN_FLIGHT: usize = 4;
@@ -19,7 +19,7 @@ pub(super) const OBJECTS_IN_FLIGHT: usize = 4;
 pub struct Piece {
     /// The object's name, for error messages.
     pub object: String,
-    /// The size of the object. The sizes add up to about [`Archive::bytes_to_read`].
+    /// The size of the object. The sizes add up to about [`RestorePoint::bytes_to_read`].
     pub bytes: u64,
     /// What to do, in order.
     pub contents: Vec<(ShardId, Content)>,
@@ -48,6 +48,14 @@ pub enum Content {
     },
 }
 
+impl RestorePoint {
+    /// About how many bytes [`Archive::read`] reads.
+    #[must_use]
+    pub fn bytes_to_read(&self) -> u64 {
+        self.manifest.increment_bytes(self.number, &self.manifest) + self.shards.iter().map(|shard| shard.base_bytes).sum::<u64>()
+    }
+}
+
 impl Archive {
     /// Streams the base of each shard in turn, and then the entries of all shards up to `point`. A shard's entries are contiguous.
     ///
@@ -70,20 +78,6 @@ impl Archive {
             std::future::ready(replay.piece(number, &manifest, entries, bytes))
         });
         parts.buffered(OBJECTS_IN_FLIGHT).chain(increments).boxed()
-    }
-
-    /// About how many bytes [`Self::read`] reads.
-    ///
-    /// # Errors
-    /// If the store fails.
-    pub async fn bytes_to_read(&self, point: &RestorePoint) -> Result<u64, Error> {
-        let needed = point.manifest.first_needed()..=point.number;
-        let add = |total: &mut u64, name, bytes| {
-            if matches!(name, Name::Increment(number) if needed.contains(&number)) {
-                *total += bytes;
-            }
-        };
-        Ok(self.objects.list(INCREMENTS, add).await? + point.shards.iter().map(|shard| shard.base_bytes).sum::<u64>())
     }
 
     async fn piece_of_base(self, shard: u16, base: Base, part: u32) -> Result<Piece, Error> {

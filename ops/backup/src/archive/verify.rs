@@ -56,8 +56,8 @@ impl Archive {
                 }
             }
             if number >= oldest.number {
-                for (shard, base) in (0..).zip(&manifest.shards).filter_map(|(shard, state)| Some((shard, state.base.clone()?))) {
-                    bases.insert((base.begun, shard, base.id), base);
+                for (shard, base) in manifest.bases() {
+                    bases.insert((base.begun, shard, base.id), base.clone());
                 }
             }
             let is_retained_point = number >= oldest.number && manifest.newest_point == number;

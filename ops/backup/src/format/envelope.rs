@@ -13,6 +13,8 @@ use crate::error::Error;
 use crate::format::Name;
 
 pub(crate) const VERSION: u16 = 1;
+/// About what the envelope adds to an increment.
+pub(crate) const OVERHEAD_BYTES: u64 = 72;
 const MAGIC: [u8; 8] = *b"CAIRNBAK";
 const PREFIX_BYTES: usize = 14;
 const CHECKSUM_BYTES: usize = 8;

@@ -42,6 +42,22 @@ async fn time_selects_the_last_point_at_or_before_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stopped_agent_ends_with_every_earlier_write() {
+    // Also during the first bases, and in the middle of a round.
+    for milliseconds in (0..20).chain(4_995..5_015) {
+        let mut world = World::new();
+        let agent = world.agent();
+        let stop = async {
+            sleep(Duration::from_millis(milliseconds)).await;
+            world.cluster.write(30);
+            agent.stop();
+        };
+        let (point, ()) = tokio::join!(agent.run(), stop);
+        assert_eq!(restore(&world.archive().await.unwrap(), &point.unwrap()).await.unwrap(), world.cluster.logs());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn agent_can_be_killed_at_any_time() {
     let mut world = World::new();
     world.settings =
@@ -204,7 +220,7 @@ async fn full_backup_gives_up_on_a_dead_store_or_cluster() {
 async fn store_that_ignores_conditions_is_refused() {
     let mut world = World::new();
     world.store.inject(Fault::IgnoreConditions);
-    assert!(world.agent().run().await.to_string().contains("ignores conditional writes"));
+    assert!(world.agent().run().await.unwrap_err().to_string().contains("ignores conditional writes"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -241,7 +257,7 @@ async fn other_cluster_is_refused() {
     let mut world = World::new();
     world.agent().create().await.unwrap();
     world.cluster.state().id = Uuid::max();
-    assert!(matches!(world.agent().run().await, Error::OtherCluster { .. }));
+    assert!(matches!(world.agent().run().await.unwrap_err(), Error::OtherCluster { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -252,7 +268,7 @@ async fn other_history_under_the_same_id_is_refused() {
         let names = world.store.names().await;
         *world.cluster.state() = super::model::State { history: 1, ..Default::default() };
         world.cluster.write(entries);
-        assert!(matches!(world.agent().run().await, Error::OtherHistory { .. }), "{entries}");
+        assert!(matches!(world.agent().run().await.unwrap_err(), Error::OtherHistory { .. }), "{entries}");
         assert!(matches!(world.agent().create().await, Err(Error::OtherHistory { .. })), "{entries}");
         assert_eq!(world.store.names().await, names);
     }
@@ -281,7 +297,11 @@ async fn pruning_keeps_the_whole_window_and_bounds_the_archive() {
         assert!((40_000_000..65_000_000).contains(&age), "the oldest point is {age} us old");
     }
     let names = world.store.names().await;
-    assert!(early_names.iter().filter(|name| names.contains(name)).eq(["cairn-archive", "increments/notes.txt"]));
+    assert!(early_names.iter().filter(|name| names.contains(name)).eq([
+        "cairn-archive",
+        "cairn-reserve",
+        "increments/notes.txt"
+    ]));
     let newest = crate::RestorePoint::new(early.manifest.newest_point, early.manifest.clone()).unwrap();
     assert!(matches!(restore(&early, &newest).await, Err(Error::Pruned { .. })), "pruning is not reported as damage");
 }

@@ -48,9 +48,11 @@ async fn every_retained_point_restores_after_idle_periods_slow_bases_gaps_and_re
 /// An idle archive whose last point has a new base of shard 0, which needs earlier increments than the oldest point does.
 async fn with_a_point_that_reaches_back() -> World {
     let mut world = World::new();
-    let (_, running) = world.spawn();
-    sleep(32 * SECOND).await;
-    running.abort();
+    for _ in 0..7 {
+        let (_, running) = world.spawn();
+        sleep(SECOND).await;
+        running.abort();
+    }
     let archive = world.archive().await.unwrap();
     let (mut manifest, name) = (archive.manifest.clone(), Name::Increment(archive.last + 1));
     (manifest.oldest_point, manifest.newest_point) = (archive.last, archive.last + 1);

@@ -1,5 +1,6 @@
 //! A store in memory whose writes can fail.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -22,12 +23,19 @@ pub(super) enum Fault {
     /// A write that succeeds is reported as failed.
     LoseReply,
     IgnoreConditions,
+    /// Writes fail if the objects would take more bytes than this.
+    Capacity(u64),
+    /// Writes of increments fail, and take effect when the reserve is deleted.
+    Delay,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct FaultyStore {
     pub inner: Arc<InMemory>,
     fault: Mutex<Fault>,
+    delayed: Arc<Mutex<Option<(Path, PutPayload)>>>,
+    /// The objects that listings have returned.
+    pub listed: Arc<AtomicU64>,
 }
 
 impl FaultyStore {
@@ -37,6 +45,10 @@ impl FaultyStore {
 
     pub(super) async fn names(&self) -> Vec<String> {
         self.inner.list(None).map_ok(|object| object.location.to_string()).try_collect().await.unwrap()
+    }
+
+    pub(super) async fn bytes(&self) -> u64 {
+        self.inner.list(None).try_fold(0, async |total, object| Ok(total + object.size)).await.unwrap()
     }
 
     pub(super) async fn content(&self, name: &str) -> Bytes {
@@ -65,7 +77,12 @@ impl ObjectStore for FaultyStore {
         let failure = object_store::Error::Generic { store: "test", source: "injected failure".into() };
         let fault = *self.fault.lock().unwrap();
         match fault {
-            Fault::None => self.inner.put_opts(location, payload, options).await,
+            Fault::Capacity(bytes) if self.bytes().await + payload.content_length() as u64 > bytes => Err(failure),
+            Fault::Delay if location.as_ref().starts_with("increments") && self.inner.head(location).await.is_err() => {
+                *self.delayed.lock().unwrap() = Some((location.clone(), payload));
+                Err(failure)
+            }
+            Fault::None | Fault::Capacity(_) | Fault::Delay => self.inner.put_opts(location, payload, options).await,
             Fault::Fail => Err(failure),
             Fault::Stall => std::future::pending().await,
             Fault::LoseReply => self.inner.put_opts(location, payload, options).await.and(Err(failure)),
@@ -82,11 +99,27 @@ impl ObjectStore for FaultyStore {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.inner.delete_stream(locations)
+        let (inner, delayed) = (self.inner.clone(), self.delayed.clone());
+        let deleted = self.inner.delete_stream(locations).and_then(move |location| {
+            let late = delayed.lock().unwrap().take_if(|_| location.as_ref() == "cairn-reserve");
+            let inner = inner.clone();
+            async move {
+                if let Some((late, payload)) = late {
+                    inner.put(&late, payload).await?;
+                }
+                Ok(location)
+            }
+        });
+        Box::pin(deleted)
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.inner.list(prefix)
+        self.list_with_offset(prefix, &Path::default())
+    }
+
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        let listed = self.listed.clone();
+        Box::pin(self.inner.list_with_offset(prefix, offset).inspect_ok(move |_| _ = listed.fetch_add(1, Ordering::Relaxed)))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {

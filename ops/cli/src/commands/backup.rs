@@ -9,7 +9,7 @@ mod verify;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use cairn_backup::object_store::ObjectStore;
 use cairn_backup::{Archive, Error, RestorePoint, Target, TargetOptions};
 use cairn_machine::Timestamp;
@@ -20,6 +20,7 @@ use crate::commands::journal::time;
 use crate::exit::ExitError;
 use crate::global_options::GlobalOptions;
 use crate::process::signals;
+use crate::text::times::Period;
 use crate::text::values;
 
 /// Footer of the help of each subcommand.
@@ -84,7 +85,7 @@ pub async fn run(command: &BackupCommand, options: &GlobalOptions) -> anyhow::Re
 
 impl Destination {
     fn name(&self) -> String {
-        format!("back up to {}", self.to)
+        format!("back up to {}", without_password(&self.to))
     }
 
     fn open(&self, deadline: Duration) -> anyhow::Result<Arc<dyn ObjectStore>> {
@@ -97,7 +98,7 @@ impl Destination {
 impl Origin {
     /// The context of errors.
     pub fn name(&self) -> String {
-        format!("archive {}", self.from)
+        format!("archive {}", without_password(&self.from))
     }
 
     /// Opens the archive. `deadline` limits the retries of each request.
@@ -107,6 +108,15 @@ impl Origin {
     pub async fn open(&self, deadline: Duration) -> anyhow::Result<Archive> {
         Ok(Archive::open(target(&self.from)?.open(&target_options(self.instance_credentials, deadline))?).await?)
     }
+}
+
+/// Hides the credentials in a URL such as `s3://KEY:SECRET@bucket`, which other tools accept.
+fn without_password(url: &str) -> String {
+    let hidden = url.split_once("://").and_then(|(scheme, rest)| {
+        let (user, location) = rest.rsplit_once('@')?;
+        user.split('/').next()?.contains(':').then(|| format!("{scheme}://(hidden)@{location}"))
+    });
+    hidden.unwrap_or_else(|| url.to_owned())
 }
 
 fn target(url: &str) -> anyhow::Result<Target> {
@@ -124,12 +134,23 @@ fn target_options(instance_credentials: bool, deadline: Duration) -> TargetOptio
     options
 }
 
-/// The last restore point at or before `at`, in Unix milliseconds, or else the newest.
+/// The last restore point at or before the end of `at`, or else the newest.
 ///
 /// # Errors
-/// If there is none, or the archive is damaged.
-pub async fn point_at(archive: &Archive, at: Option<i64>) -> anyhow::Result<RestorePoint> {
-    let at = at.map(|milliseconds| Timestamp(milliseconds.saturating_mul(1_000)));
+/// If there is none, `at` is in the future, or the archive is damaged.
+pub async fn point_at(archive: &Archive, at: Option<Period>) -> anyhow::Result<RestorePoint> {
+    let timestamp = |milliseconds: i64| Timestamp(milliseconds.saturating_mul(1_000));
+    if let Some(start) = at.filter(|at| at.is_future()).map(|at| timestamp(at.first)) {
+        // This machine's clock may be behind the archive's.
+        let newest = archive.point_at(None).await?.time;
+        if start > newest {
+            let (start, newest) = (time(start), time(newest));
+            bail!(ExitError::input(format!(
+                "--at {start} is in the future; check its unit and offset, or omit it to restore the newest point, at {newest}"
+            )));
+        }
+    }
+    let at = at.map(|at| timestamp(at.last));
     match (archive.point_at(at).await, at) {
         (Err(error @ Error::TooEarly { oldest }), Some(at)) => {
             Err(error).context(format!("--at {} is before {}", time(at), time(oldest)))
@@ -146,10 +167,14 @@ struct PointView {
     time: String,
     /// The last log index of each shard.
     indexes: Vec<u64>,
+    /// In `ls`, an object whose loss makes the point unusable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing: Option<String>,
 }
 
 impl From<&RestorePoint> for PointView {
     fn from(point: &RestorePoint) -> Self {
-        Self { point: point.number, time: time(point.time), indexes: point.shards.iter().map(|shard| shard.index).collect() }
+        let indexes = point.shards.iter().map(|shard| shard.index).collect();
+        Self { point: point.number, time: time(point.time), indexes, missing: None }
     }
 }

@@ -20,7 +20,7 @@ use crate::global_options::GlobalOptions;
 use crate::output::eprint_line;
 use crate::process::rlimit;
 use crate::progress;
-use crate::text::values;
+use crate::text::{times, values};
 
 /// Footer of the help.
 pub const HELP: &str = "\
@@ -38,8 +38,8 @@ pub struct RestoreArguments {
     #[arg(long, group = "source", value_name = "URL")]
     from: Option<String>,
     /// Last point up to TIME [default: the newest].
-    #[arg(long, conflicts_with = "from_data_dir", value_name = "TIME", value_parser = values::time_until)]
-    at: Option<i64>,
+    #[arg(long, conflicts_with = "from_data_dir", value_name = "TIME", value_parser = times::cluster_time)]
+    at: Option<times::Period>,
     /// Get S3 credentials from a metadata service.
     #[arg(long, conflicts_with = "from_data_dir")]
     instance_credentials: bool,

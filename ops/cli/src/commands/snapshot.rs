@@ -24,7 +24,7 @@ use crate::global_options::GlobalOptions;
 use crate::output::{eprint_line, to_standard_output};
 use crate::process::signals;
 use crate::progress;
-use crate::text::values;
+use crate::text::times;
 use view::SnapshotView;
 
 /// Time for the read behind the warning of `save`. The snapshot is saved by then, so the result must not wait long.
@@ -98,7 +98,7 @@ pub struct SaveArguments {
     /// Input file, or `-` for standard input.
     file: PathBuf,
     /// Unix ms or date [default: the leader's clock].
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = values::time_from)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = times::timestamp)]
     timestamp: Option<i64>,
     /// Serializer id.
     #[arg(long, value_name = "ID", default_value_t = 0, allow_hyphen_values = true)]
@@ -118,10 +118,10 @@ pub struct Bounds {
     #[arg(long, value_name = "N")]
     to: Option<u64>,
     /// Earliest timestamp (Unix ms, or date in UTC).
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = values::time_from)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = times::since)]
     since: Option<i64>,
     /// Latest timestamp (Unix ms, or date in UTC).
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = values::time_until)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = times::until)]
     until: Option<i64>,
 }
 

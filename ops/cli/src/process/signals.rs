@@ -63,11 +63,19 @@ pub fn exit_soon(exit: Exit) {
 /// # Errors
 /// If the thread cannot be spawned.
 pub fn exit_watchdog() -> anyhow::Result<oneshot::Sender<()>> {
+    exit_watchdog_after(Duration::ZERO)
+}
+
+/// Like [`exit_watchdog`], for a command that keeps working for up to `grace` after a signal.
+///
+/// # Errors
+/// If the thread cannot be spawned.
+pub fn exit_watchdog_after(grace: Duration) -> anyhow::Result<oneshot::Sender<()>> {
     let (watched, noticed) = oneshot::channel();
-    let watch = async {
+    let watch = async move {
         let overdue = async {
             stop().await?;
-            tokio::time::sleep(CANCEL_TIMEOUT).await;
+            tokio::time::sleep(grace.saturating_add(CANCEL_TIMEOUT)).await;
             anyhow::Ok(())
         };
         tokio::select! {

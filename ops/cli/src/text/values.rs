@@ -7,9 +7,6 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::{DecodeError, Engine, alphabet};
 use bytesize::ByteSize;
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use jiff::Timestamp;
-use jiff::civil::{Date, Time};
-use jiff::tz::Offset;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
@@ -68,32 +65,6 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
         })
 }
 
-/// Parses a time to Unix milliseconds. A date means its first millisecond in UTC.
-pub fn time_from(text: &str) -> Result<i64, String> {
-    time(text, Time::MIN)
-}
-
-/// Parses an inclusive upper bound to Unix milliseconds. A date means its last millisecond in UTC.
-pub fn time_until(text: &str) -> Result<i64, String> {
-    time(text, Time::constant(23, 59, 59, 999_000_000))
-}
-
-fn time(text: &str, time_of_day: Time) -> Result<i64, String> {
-    let text = text.trim();
-    if let Ok(milliseconds) = text.parse() {
-        return Ok(milliseconds);
-    }
-    // `Date::from_str` would also accept a time without an offset, and drop it.
-    let date = Date::strptime("%Y-%m-%d", text).ok().filter(|date| date.to_string() == text);
-    let time = match date {
-        Some(date) => Offset::UTC.to_timestamp(date.to_datetime(time_of_day)),
-        None => text.parse::<Timestamp>(),
-    };
-    time.map(Timestamp::as_millisecond).map_err(|_| {
-        "expected Unix milliseconds, a date in UTC (2026-01-31) or a time with its offset (2026-01-31T12:00:00Z)".to_owned()
-    })
-}
-
 /// Replaces a leading `~` with the home directory, which a shell does not do in files, in quotes or after `--flag=`. A path that
 /// exists as written is kept.
 fn path(text: PathBuf) -> Result<PathBuf, String> {
@@ -143,15 +114,6 @@ mod tests {
         assert_eq!(["10s", "1h 30m", "1.5 s", "5M", "250ms"].map(milliseconds), [10_000, 5_400_000, 1_500, 300_000, 250].map(Ok));
         for text in ["500us", "1 MiB", "-1s", ""] {
             milliseconds(text).expect_err(text);
-        }
-    }
-
-    #[test]
-    fn date_covers_its_whole_day_in_utc() {
-        assert_eq!((time_from("1970-01-02"), time_until("1970-01-02")), (Ok(86_400_000), Ok(2 * 86_400_000 - 1)));
-        assert_eq!(["-5", "1970-01-01T01:00:01+01:00", "1970-01-01 00:00:02Z"].map(time_until), [-5, 1_000, 2_000].map(Ok));
-        for text in ["01/02/2026", "01-02-03", "2026-02-30", "2026-01-31T12:00:00"] {
-            time_from(text).expect_err(text);
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::{ClusterDir, serialize_tests};
 
 fn at(endpoint: String, url: &str) -> Archive {
     let keys = [("AWS_ACCESS_KEY_ID", "test".to_owned()), ("AWS_SECRET_ACCESS_KEY", "test".to_owned())];
-    Archive { url: url.to_owned(), variables: keys.into_iter().chain([("AWS_ENDPOINT_URL", endpoint)]).collect() }
+    Archive::at(url.to_owned(), keys.into_iter().chain([("AWS_ENDPOINT_URL", endpoint)]).collect())
 }
 
 fn on_server(url: &str) -> Archive {
@@ -46,13 +46,34 @@ fn bucket_is_pruned_and_a_wrong_one_is_reported() {
 }
 
 #[test]
+#[ignore = "needs an S3 server: run ops/backup/test-s3"]
+fn locked_bucket_with_a_private_authority_and_foreign_keys_is_usable() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let cluster = single_node(&root.cluster());
+    let variable = |name| std::env::var(name).expect("ops/backup/test-s3 runs this test");
+    let mut archive = at(variable("TEST_S3_TLS_ENDPOINT"), "s3://locked/prod");
+    let untrusted = archive.run(&["--deadline", "300ms", "backup", "ls", "--from"]);
+    assert!(untrusted.err.contains("invalid peer certificate"), "{untrusted:?}");
+    refused(untrusted, 5, "AWS_CA_BUNDLE");
+
+    archive.variables.push(("AWS_CA_BUNDLE", variable("TEST_S3_CA_BUNDLE")));
+    archive.create(&cluster).ok();
+    archive.run(&["backup", "verify", "--deep", "--from"]).ok();
+    archive.variables.push(("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required".to_owned()));
+    refused(archive.create(&cluster), 5, "Object Lock");
+    archive.variables.push(("AWS_CA_BUNDLE", text(&cluster.settings_file(1)).to_owned()));
+    refused(archive.create(&cluster), 3, "expected PEM certificates");
+}
+
+#[test]
 fn without_credentials_no_request_is_made_unless_a_metadata_service_is_allowed() {
     let root = ClusterDir::new();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
     let address = listener.local_addr().expect("is bound").to_string();
     let variables = ["AWS_ENDPOINT_URL", "AWS_METADATA_ENDPOINT"].map(|name| (name, format!("http://{address}")));
-    let archive = Archive { url: "s3://backups".to_owned(), variables: variables.to_vec() };
+    let archive = Archive::at("s3://backups".to_owned(), variables.to_vec());
     let dir = root.cluster();
     let commands: [&[&str]; 5] = [
         &["--endpoints", &address, "backup", "create", "--to"],

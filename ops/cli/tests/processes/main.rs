@@ -8,6 +8,7 @@ mod addresses;
 mod backup;
 mod backup_damage;
 mod backup_s3;
+mod backup_trust;
 mod cut_flush;
 mod deployment;
 mod descriptors;

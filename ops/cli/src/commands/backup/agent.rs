@@ -3,18 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use bytesize::ByteSize;
 use cairn_backup::{Agent, AgentSettings, Status};
 use cairn_node::{Clock, SystemClock};
 use clap::Args;
 use serde::Serialize;
+use tokio::net::TcpListener;
 use uuid::Uuid;
 
 use crate::client::cluster::connect_with_log_filter;
 use crate::commands::backup::{Destination, PointView, metrics};
 use crate::commands::journal::time;
+use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
-use crate::output::{Format, Item};
+use crate::output::{Format, Item, eprint_line};
 use crate::process::signals;
 use crate::progress;
 use crate::text::values;
@@ -28,7 +31,7 @@ pub struct RunArguments {
     #[command(flatten)]
     pub(super) destination: Destination,
     /// Prune what is older [default: keep all].
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = retention)]
     keep: Option<Duration>,
     /// Time between restore points [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
@@ -42,12 +45,20 @@ pub struct RunArguments {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    // Minutes in a setting, and months to `humantime`. Guessing wrong would prune an archive.
+    // Minutes in a setting, and months to `humantime`.
     if text.contains('M') {
         return Err("write the unit in lowercase, such as 90min, 12h, 30d or 6months".to_owned());
     }
     let duration = humantime::parse_duration(text.trim()).map_err(|error| error.to_string())?;
     if duration < INTERVAL_MIN { Err(format!("expected at least {INTERVAL_MIN:?}")) } else { Ok(duration) }
+}
+
+fn retention(text: &str) -> Result<Duration, String> {
+    // Other backup tools read `m` as months. Guessing wrong would prune an archive.
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit.eq_ignore_ascii_case("m")) {
+        return Err("`m` can mean minutes or months; write `min` or `months`, such as 90min or 6months".to_owned());
+    }
+    duration(text)
 }
 
 #[derive(Serialize)]
@@ -80,15 +91,35 @@ fn progress_text(status: &Status) -> String {
 
 pub(super) async fn run(arguments: &RunArguments, options: &GlobalOptions) -> anyhow::Result<()> {
     // The agent can be dropped at any time. The watchdog ends it even if its output is blocked.
-    let _watchdog = signals::exit_watchdog()?;
-    tokio::select! {
+    let _watchdog = signals::exit_watchdog_after(options.deadline)?;
+    let mut signal = std::pin::pin!(signals::stop());
+    let (agent, listener) = tokio::select! {
         biased;
-        stopped = signals::stop() => stopped,
-        failed = back_up(arguments, options) => failed,
-    }
+        signal = &mut signal => return signal.and(Err(ExitError::new(Exit::Unavailable, "stopped before backing up anything").into())),
+        started = start(arguments, options) => started?,
+    };
+    let overdue = async {
+        signal.await?;
+        agent.stop();
+        tokio::time::timeout(options.deadline, signals::stop()).await.ok().transpose()
+    };
+    let point = tokio::select! {
+        biased;
+        second_signal = overdue => {
+            if second_signal?.is_some() {
+                bail!(ExitError::new(Exit::Interrupted, "interrupted"));
+            }
+            bail!(no_last_point(&agent.status().borrow(), options.deadline));
+        }
+        point = agent.run() => point?,
+        never = metrics::serve(listener, agent.status()) => match never {},
+        never = show_progress(&agent, options.output) => match never {},
+    };
+    eprint_line(format_args!("Stored the last restore point, {} at {}.", point.number, time(point.time)));
+    Ok(())
 }
 
-async fn back_up(arguments: &RunArguments, options: &GlobalOptions) -> anyhow::Result<()> {
+async fn start(arguments: &RunArguments, options: &GlobalOptions) -> anyhow::Result<(Agent, Option<TcpListener>)> {
     let mut settings = AgentSettings::default();
     settings.keep = arguments.keep;
     settings.interval = arguments.interval.unwrap_or(settings.interval);
@@ -96,12 +127,17 @@ async fn back_up(arguments: &RunArguments, options: &GlobalOptions) -> anyhow::R
     let listener = metrics::listen(arguments.listen_http.as_deref()).await?;
     let agent = agent(&arguments.destination, settings, "info", options).await?;
     agent.check().await?;
-    tokio::select! {
-        biased;
-        error = agent.run() => Err(error.into()),
-        never = metrics::serve(listener, agent.status()) => match never {},
-        never = show_progress(&agent, options.output) => match never {},
-    }
+    Ok((agent, listener))
+}
+
+fn no_last_point(status: &Status, deadline: Duration) -> ExitError {
+    let state = match status.last_point {
+        Some(newest) => format!("may lack the writes after {}", time(newest)),
+        None => "has no current restore point".to_owned(),
+    };
+    let deadline = humantime::format_duration(deadline);
+    let remedy = "run the agent again, and stop it while the cluster and the target are up";
+    ExitError::new(Exit::Unavailable, format!("no last restore point within {deadline}, so the archive {state}; {remedy}"))
 }
 
 /// The first restore point of a run.
@@ -161,6 +197,12 @@ mod tests {
         );
         for text in ["6M", "30", "0s", "-1d", ""] {
             duration(text).expect_err(text);
+        }
+        for text in ["6m", "6M", "6 m", "1y6m", "6m1d"] {
+            assert!(retention(text).is_err_and(|error| error.contains("minutes or months")), "{text}");
+        }
+        for text in ["6min", "6months", "500ms", "1y 30d"] {
+            retention(text).expect(text);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::progress;
 /// # Errors
 /// If an object is damaged or cannot be read, or the engine fails. The error names the object.
 pub async fn feed(archive: &Archive, point: &RestorePoint, restore: &mut Restore) -> anyhow::Result<()> {
-    let bar = progress::of_file("restore", archive.bytes_to_read(point).await?);
+    let bar = progress::of_file("restore", point.bytes_to_read());
     // Downloads make progress only while their stream is polled, so that happens alongside the engine's work.
     let (sender, mut pieces) = mpsc::channel(1);
     let download = async {

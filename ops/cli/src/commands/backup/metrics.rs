@@ -62,11 +62,12 @@ fn age(status: &Status, uptime: Duration, now: Timestamp) -> Duration {
 fn render(status: &Status, uptime: Duration, now: Timestamp) -> String {
     let age = age(status, uptime, now).as_secs_f64();
     let metrics = [
-        ("restore_point_age_seconds", "gauge", "Time since the last restore point.", age),
+        ("restore_point_age_seconds", "gauge", "Time since the newest restore point was known to have every write.", age),
         ("restore_points_total", "counter", "Restore points stored.", status.points as f64),
         ("bases_total", "counter", "Bases stored.", status.bases as f64),
         ("bytes_total", "counter", "Bytes stored.", status.bytes as f64),
         ("gaps_total", "counter", "New bases needed because the cluster had dropped entries.", status.gaps as f64),
+        ("losses_total", "counter", "Objects of the newest restore point found missing.", status.losses as f64),
         ("failures_total", "counter", "Failed requests that were retried.", status.failures as f64),
     ];
     let lines = metrics.map(|(name, kind, help, value)| {

@@ -9,11 +9,13 @@ use crate::commands::backup::{self, Origin};
 use crate::commands::journal::time;
 use crate::commands::restore::Target;
 use crate::output::eprint_line;
+use crate::text::times::Period;
 
-/// Restores the last point at or before `at`, in Unix milliseconds, or else the newest.
-pub(super) async fn feed(origin: &Origin, at: Option<i64>, deadline: Duration, target: &Target) -> anyhow::Result<Restore> {
+/// Restores the last point at or before `at`, or else the newest.
+pub(super) async fn feed(origin: &Origin, at: Option<Period>, deadline: Duration, target: &Target) -> anyhow::Result<Restore> {
     let archive = origin.open(deadline).await.with_context(|| origin.name())?;
     let point = backup::point_at(&archive, at).await.with_context(|| origin.name())?;
+    archive.check_complete(&point).await.with_context(|| origin.name())?;
     let mut restore = target.begin(Source::new(archive.cluster_id(), archive.shards())).await?;
     eprint_line(format_args!("Restoring point {} at {} of cluster {}.", point.number, time(point.time), archive.cluster_id()));
     if let Err(error) = backup::feed::feed(&archive, &point, &mut restore).await {

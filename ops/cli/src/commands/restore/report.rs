@@ -18,6 +18,8 @@ struct Report<'a> {
     shards: Vec<ShardReport>,
     /// The command line that starts the node, one word per element.
     start: Vec<String>,
+    /// The variables that must replace the secrets that `start` omits.
+    secret_variables: Vec<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -32,7 +34,8 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
     let settings = &restored.settings;
     let cluster = format!("--set cluster.id={} --set cluster.shards={}", settings.cluster.id, settings.cluster.shards);
     let mut start = vec!["cairn".to_owned(), "node".to_owned()];
-    start.extend(arguments.flags());
+    let (flags, secret_variables) = without_secrets(arguments.flags());
+    start.extend(flags);
     start.extend(["--data-dir".to_owned(), dir.display().to_string()]);
     start.extend(settings.cluster.join.then(|| "--join".to_owned()));
     // With peers, the node takes both from its directory.
@@ -45,10 +48,12 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
         offsets_valid_to: found.fork.0,
     });
     let (cluster_id, restored_from, node_id) = (settings.cluster.id, restored.source.cluster_id, settings.node.id);
-    let report = Report { cluster_id, restored_from, node_id, data_dir: dir, shards: shards.collect(), start };
+    let report = Report { cluster_id, restored_from, node_id, data_dir: dir, shards: shards.collect(), start, secret_variables };
 
     let journals: u64 = report.shards.iter().map(|shard| shard.journals).sum();
-    let start: Vec<_> = report.start.iter().map(|word| quoted(word)).collect();
+    // The shell refuses to run the command until the variables are set.
+    let secrets = report.secret_variables.iter().map(|name| format!("{name}=\"${{{name}:?}}\""));
+    let start: Vec<_> = secrets.chain(report.start.iter().map(|word| quoted(word))).collect();
     let (start, endpoint) = (start.join(" "), quoted(settings.client_address()));
     let steps = if discovers {
         format!(
@@ -71,16 +76,47 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
    cairn cluster add HOST:PORT --endpoints {endpoint}"
         )
     };
+    let secrets = match report.secret_variables.join(" and ").as_str() {
+        "" => String::new(),
+        names => format!("\nSecrets are not printed. For every node, set {names} to what you passed with --set."),
+    };
     let text = format!(
         "\
 Restored {journals} journals of cluster {restored_from} into {dir}.
-The new cluster id is {cluster_id}. Writers of the old cluster are fenced.
+The new cluster id is {cluster_id}. Writers of the old cluster are fenced.{secrets}
 
 {steps}
 4. Restart the applications, and back up the new cluster to a new location.",
         dir = dir.display(),
     );
     output.record_or_lines(&report, &text.lines().map(str::to_owned).collect::<Vec<_>>())
+}
+
+/// Removes each `--set` that holds a secret. Also returns the variables that set the same.
+fn without_secrets(flags: Vec<String>) -> (Vec<String>, Vec<&'static str>) {
+    const SECRETS: [(&str, &str); 2] =
+        [("secret", "CAIRN_CLUSTER__SECRET"), ("secret_accepted", "CAIRN_CLUSTER__SECRET_ACCEPTED")];
+    let (mut kept, mut variables, mut flags) = (Vec::new(), Vec::new(), flags.into_iter());
+    while let Some(flag) = flags.next() {
+        let Some(setting) = (flag == "--set").then(|| flags.next()).flatten() else {
+            kept.push(flag);
+            continue;
+        };
+        // `--set cluster={...}` sets several keys.
+        let table = setting.strip_prefix("cluster=").and_then(|_| setting.parse::<toml::Table>().ok());
+        let settings = match table.as_ref().and_then(|table| table["cluster"].as_table()) {
+            Some(table) => table.iter().map(|(key, value)| format!("cluster.{key}={value}")).collect(),
+            None => vec![setting],
+        };
+        for setting in settings {
+            let key = setting.split_once('=').and_then(|(key, value)| Some((key.strip_prefix("cluster.")?, value)));
+            match SECRETS.iter().find(|(secret, _)| key.is_some_and(|(key, value)| key == *secret && !value.is_empty())) {
+                Some((_, variable)) => variables.push(*variable),
+                None => kept.extend(["--set".to_owned(), setting]),
+            }
+        }
+    }
+    (kept, variables)
 }
 
 /// Quotes a word for a POSIX shell, if it needs it.
@@ -92,6 +128,15 @@ fn quoted(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secrets_are_replaced_by_their_variables() {
+        let flags =
+            ["--insecure", "--set", "cluster.secret=X", "--set", "a=b", "--set", "cluster={shards=2,secret_accepted='X'}"];
+        let (kept, variables) = without_secrets(flags.map(str::to_owned).into());
+        assert_eq!(kept, ["--insecure", "--set", "a=b", "--set", "cluster.shards=2"]);
+        assert_eq!(variables, ["CAIRN_CLUSTER__SECRET", "CAIRN_CLUSTER__SECRET_ACCEPTED"]);
+    }
 
     #[test]
     fn only_words_with_shell_syntax_are_quoted() {
