@@ -141,6 +141,12 @@ impl Grants<'_> {
         self.0.as_ref().filter(|(_, principal)| !principal.is_anonymous()).map(|(_, principal)| principal.name.as_str())
     }
 
+    /// The prefixes that the caller may read, unless it may read every journal.
+    pub(crate) fn readable(&self) -> Option<&[String]> {
+        let prefixes = self.0.as_ref()?.1.prefixes(Access::Read);
+        (!prefixes.contains("")).then(|| prefixes.as_slice())
+    }
+
     /// Whether a response may show metrics.
     pub(crate) fn may_monitor(&self) -> bool {
         self.0.as_ref().is_none_or(|(_, principal)| principal.has_role(Role::Monitor))
@@ -170,8 +176,13 @@ impl Visible {
     }
 
     /// Disjoint, in ascending order.
-    pub(crate) fn prefixes(&self) -> &[String] {
-        self.prefixes.as_slice()
+    pub(crate) fn prefixes(&self) -> Arc<[String]> {
+        self.prefixes.shared()
+    }
+
+    /// The part that starts with `prefix`, which may be empty.
+    pub(crate) fn within(&self, prefix: &str) -> Self {
+        Self { prefixes: self.prefixes.within(prefix), is_restricted: self.is_restricted }
     }
 
     /// The prefix to read a shard with. Pass each page to [`Self::filter`].

@@ -1,19 +1,25 @@
 //! Sets of persistence ids, given by their prefixes.
 
+use std::sync::Arc;
+
 /// Sorted, and none starts with another. So their ranges of ids are disjoint and ascending.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Prefixes(Vec<String>);
+pub(super) struct Prefixes(Arc<[String]>);
 
 impl Prefixes {
     pub(super) fn new<P: Into<String>>(prefixes: impl IntoIterator<Item = P>) -> Self {
         let mut prefixes: Vec<String> = prefixes.into_iter().map(Into::into).collect();
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, kept| later.starts_with(kept.as_str()));
-        Self(prefixes)
+        Self(prefixes.into())
     }
 
     pub(super) fn as_slice(&self) -> &[String] {
         &self.0
+    }
+
+    pub(super) fn shared(&self) -> Arc<[String]> {
+        Arc::clone(&self.0)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -28,7 +34,12 @@ impl Prefixes {
 
     /// The part of the set that starts with `prefix`.
     pub(super) fn within(&self, prefix: &str) -> Self {
-        if self.contains(prefix) { Self::new([prefix]) } else { Self::new(self.0.iter().filter(|own| own.starts_with(prefix))) }
+        if self.contains(prefix) {
+            return Self::new([prefix]);
+        }
+        let from_prefix = &self.0[self.0.partition_point(|own| own.as_str() < prefix)..];
+        let within = &from_prefix[..from_prefix.partition_point(|own| own.starts_with(prefix))];
+        if within.len() == self.0.len() { self.clone() } else { Self(within.into()) }
     }
 
     /// The longest prefix of the whole set.

@@ -135,40 +135,27 @@ pub(super) async fn list(
     let _listing = core.read_budgets.listing_permit(deadline).await?;
     let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
     let limit = list.limit as usize;
-    let (mut journals, mut more) = (Vec::new(), false);
-    let has_ids_after = |prefix: &&String| {
-        after
-            .as_ref()
-            .map(PersistenceId::as_str)
-            .is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
-    };
-    for prefix in visible.prefixes().iter().filter(has_ids_after) {
-        let found = list_prefix(core, prefix, after.as_ref(), limit).await.map_err(|error| visible.failure(&error))?;
-        journals.extend(found.journals);
-        more = found.more;
-        if more || journals.len() > limit {
-            break;
-        }
-    }
+    let listed = merge_shards(core, visible, after.as_ref(), limit).await;
+    let Listed { journals, more } = listed.map_err(|error| visible.failure(&error))?;
     let page = page(journals, limit);
     Ok(v1::ListResponse { more: more || page.more, ..page })
 }
 
-/// The first journals with a prefix, in order and without a gap.
+/// The first visible journals, in order and without a gap.
 struct Listed {
     journals: Vec<Listing>,
     more: bool,
 }
 
 /// Merges a page from each shard.
-async fn list_prefix(core: &Core, prefix: &str, after: Option<&PersistenceId>, limit: usize) -> Result<Listed, StoreError> {
+async fn merge_shards(core: &Core, visible: &Visible, after: Option<&PersistenceId>, limit: usize) -> Result<Listed, StoreError> {
     let shard_limit = limit.min(2 * limit / core.shards.len() + SHARD_JOURNALS_SPARE);
     let mut journals = Vec::new();
     // If a shard's page ends early, later ids from other shards must wait for the next page.
     let mut complete_to: Option<PersistenceId> = None;
     let mut more = false;
     for shard in &core.shards {
-        let page = shard.store().list_journals(prefix, after, shard_limit).await?;
+        let page = shard.store().list_journals_within(visible.prefixes(), after, shard_limit).await?;
         if page.has_more {
             more = true;
             let last = page.journals.last().map(|journal| journal.persistence_id.clone());
