@@ -4,8 +4,10 @@
 //! preserves the order of fields and the digits of large numbers. Input of any content is safe: depth and size are bounded.
 
 use std::fmt::Write;
+use std::io::Read;
 
 use ciborium::Value;
+use flate2::bufread::MultiGzDecoder;
 use serde::de::IgnoredAny;
 
 /// The deepest nesting that is decoded.
@@ -20,7 +22,7 @@ const CBOR_SERIALIZER_ID: i32 = 4201;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Decoded<'a> {
-    /// JSON, on one line and without control characters.
+    /// JSON, on one line. Only quotes, backslashes and characters that control the display are escaped.
     Json(String),
     /// CBOR, converted to JSON of the same form. Byte strings become `"0x…"`, keys and non-finite numbers become strings, and
     /// tags are dropped.
@@ -75,6 +77,28 @@ pub fn decode(serializer_id: i32, bytes: &[u8]) -> Decoded<'_> {
     }
 }
 
+/// What [`gunzip`] found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gunzipped {
+    /// The contents, or their start.
+    pub bytes: Vec<u8>,
+    /// Whether the stream ended within the limit, with the right checksum.
+    pub is_whole: bool,
+}
+
+/// Decompresses up to `bytes_max` bytes of gzip, in which Pekko's serializers store large values. Returns `None` for other data.
+#[must_use]
+pub fn gunzip(compressed: &[u8], bytes_max: usize) -> Option<Gunzipped> {
+    if !compressed.starts_with(b"\x1f\x8b") {
+        return None;
+    }
+    let mut bytes = Vec::new();
+    let read = MultiGzDecoder::new(compressed).take((bytes_max as u64).saturating_add(1)).read_to_end(&mut bytes);
+    let is_whole = read.is_ok() && bytes.len() <= bytes_max;
+    bytes.truncate(bytes_max);
+    (is_whole || !bytes.is_empty()).then_some(Gunzipped { bytes, is_whole })
+}
+
 /// Spreads [decoded JSON](Decoded::json) over indented lines.
 #[must_use]
 pub fn indent(json: &str) -> String {
@@ -85,7 +109,32 @@ pub(crate) fn is_printable(text: &str) -> bool {
     !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r'))
 }
 
-/// Replaces the white space between the tokens of valid JSON. Returns `None` beyond [`DEPTH_MAX`].
+/// Whether a character would act on the text around it: controls, line separators, and overrides of the writing direction.
+fn controls_display(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// The character of the escape sequence that follows a backslash, and the text after it. `None` if it must stay escaped.
+fn unescape(text: &str) -> Option<(char, &str)> {
+    fn unit(text: &str) -> Option<(u16, &str)> {
+        let (digits, rest) = text.strip_prefix('u')?.split_at_checked(4)?;
+        Some((u16::from_str_radix(digits, 16).ok()?, rest))
+    }
+    if let Some(rest) = text.strip_prefix('/') {
+        return Some(('/', rest));
+    }
+    let (first, rest) = unit(text)?;
+    let (c, rest) = match char::from_u32(first.into()) {
+        Some(c) => (c, rest),
+        None => {
+            let (second, rest) = unit(rest.strip_prefix('\\')?)?;
+            (char::decode_utf16([first, second]).next()?.ok()?, rest)
+        }
+    };
+    (!controls_display(c) && !matches!(c, '"' | '\\')).then_some((c, rest))
+}
+
+/// Replaces the white space between the tokens of valid JSON, and needless escapes. Returns `None` beyond [`DEPTH_MAX`].
 fn lay_out(json: &str, indents: bool) -> Option<String> {
     let mut out = String::with_capacity(json.len());
     let break_line = |out: &mut String, depth: usize| {
@@ -95,11 +144,20 @@ fn lay_out(json: &str, indents: bool) -> Option<String> {
         }
     };
     let (mut depth, mut is_in_string, mut is_escaped, mut previous) = (0_usize, false, false, ' ');
-    for c in json.chars() {
+    let mut characters = json.chars();
+    while let Some(c) = characters.next() {
         if is_in_string {
+            if c == '\\'
+                && !is_escaped
+                && let Some((plain, rest)) = unescape(characters.as_str())
+            {
+                out.push(plain);
+                characters = rest.chars();
+                continue;
+            }
             is_in_string = is_escaped || c != '"';
             is_escaped = !is_escaped && c == '\\';
-            match c.is_control() {
+            match controls_display(c) {
                 true => write!(out, "\\u{:04x}", u32::from(c)).ok()?,
                 false => out.push(c),
             }
@@ -217,6 +275,28 @@ mod tests {
         let compact = r#"{"z":[1.50,123456789012345678901234567890],"a":"x \" {\\","c":"\u009b","e":{}}"#;
         assert_eq!(decode(0, json.as_bytes()), Decoded::Json(compact.to_owned()));
         assert_eq!(indent(r#"{"a":[1,[]],"b":"{,:"}"#), "{\n  \"a\": [\n    1,\n    []\n  ],\n  \"b\": \"{,:\"\n}");
+    }
+
+    #[test]
+    fn only_needless_escapes_are_replaced() {
+        assert_eq!(decode(0, br#"{"caf\u00E9":"\ud83e\udea8 a\/b"}"#).json(), Some(r#"{"café":"🪨 a/b"}"#));
+        for kept in [r#""\\u00e9 \u0022 \u005c \n \u001b \u009b \u202e""#, r#""\ud800 \udc00\ud800 \ud800\n""#] {
+            assert_eq!(decode(0, kept.as_bytes()).json(), Some(kept));
+        }
+        assert_eq!(decode(0, "\"\u{202e}\"".as_bytes()).json(), Some(r#""\u202e""#));
+        assert_eq!(indent(r#""cut \u00"#), r#""cut \u00"#);
+    }
+
+    #[test]
+    fn gzip_is_whole_only_if_it_is_intact_and_within_the_limit() {
+        let mut gzip = Vec::new();
+        flate2::bufread::GzEncoder::new(&[7; 1000][..], flate2::Compression::fast())
+            .read_to_end(&mut gzip)
+            .expect("is in memory");
+        let found = |bytes: &[u8], bytes_max| gunzip(bytes, bytes_max).map(|found| (found.bytes.len(), found.is_whole));
+        assert_eq!([found(&gzip, 1000), found(&gzip, 999)], [Some((1000, true)), Some((999, false))]);
+        assert_eq!(found(&gzip[..gzip.len() - 1], 2000), Some((1000, false)));
+        assert_eq!([found(b"{}", 9), found(b"\x1f\x8bnot gzip at all", 9)], [None, None]);
     }
 
     #[test]

@@ -2,17 +2,24 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cairn_node::payload::{decode, indent};
+use cairn_node::payload::{Decoded, decode, gunzip, indent};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-/// Serialized bytes, and their value if they are JSON or CBOR.
+/// Gzip is decompressed up to the larger of this size and [`GZIP_RATIO_MAX`] times its own, so that memory follows the input.
+const GUNZIPPED_BYTES_MAX: usize = 1024 * 1024;
+const GZIP_RATIO_MAX: usize = 64;
+
+/// Serialized bytes, and their value if they are JSON, CBOR or compressed text.
 #[derive(Clone, Debug, Serialize)]
 pub struct Content {
     #[serde(flatten)]
     data: Data,
     /// `json`, `cbor`, `text` or `binary`.
     format: &'static str,
+    /// `gzip` if `format` and `decoded` describe the decompressed bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compression: Option<&'static str>,
     #[serde(skip_serializing_if = "is_absent_or_unportable")]
     decoded: Option<Box<RawValue>>,
 }
@@ -32,9 +39,13 @@ impl Content {
             Ok(text) => Data::Text(text.to_owned()),
             Err(_) => Data::Base64(BASE64_STANDARD.encode(bytes)),
         };
-        let value = decode(serializer_id, bytes);
-        let decoded = value.json().and_then(|json| RawValue::from_string(json.to_owned()).ok());
-        Self { data, format: value.format(), decoded }
+        let gunzipped = gunzip(bytes, GUNZIPPED_BYTES_MAX.max(GZIP_RATIO_MAX * bytes.len())).filter(|found| found.is_whole);
+        let value = decode(serializer_id, gunzipped.as_ref().map_or(bytes, |found| &found.bytes));
+        let decoded = match &value {
+            Decoded::Text(text) if gunzipped.is_some() => serde_json::value::to_raw_value(text).ok(),
+            value => value.json().and_then(|json| RawValue::from_string(json.to_owned()).ok()),
+        };
+        Self { data, format: value.format(), compression: gunzipped.is_some().then_some("gzip"), decoded }
     }
 
     /// The most readable form. Control characters are left for `output` to escape.

@@ -225,6 +225,21 @@ fn events_are_shown_decoded_and_exported_as_stored() {
 }
 
 #[test]
+fn gzip_is_shown_decoded_unless_it_is_corrupt() {
+    let site = Site::start();
+    let (json, text) =
+        ("H4sIAAAAAAACA6tWykvMTVWyUkpOTIspNTBItVSqBQDpeMhhFAAAAA==", "H4sIAAAAAAACAyvISczMUyjPL0opBgCJ8rixCwAAAA==");
+    let cut = &json[..json.len() - 8];
+    site.run(&format!("journal append a --base64 {json} {text} {cut}")).ok();
+    let table = site.run("journal read a").ok();
+    let shown: Vec<_> = table.lines().filter_map(|line| line.rsplit("  ").next()).collect();
+    assert_eq!(shown, [r#"{"name":"café"}"#, r#""plain words""#, &format!("base64:{cut}")]);
+    let payload = &site.events("read a")[0]["payload"];
+    let expected = [json!(json), json!("json"), json!("gzip"), json!({"name": "café"})];
+    assert_eq!(["base64", "format", "compression", "decoded"].map(|field| payload[field].clone()), expected);
+}
+
+#[test]
 fn snapshots_are_shown_decoded_and_one_above_the_highest_gets_a_warning() {
     let site = Site::start();
     site.run("journal append a one two").ok();
