@@ -6,10 +6,12 @@
 //! - Every page passes [`admit`](Console::admit), and reads journals only through a [`Browser`].
 //! - Stored data reaches the browser only as escaped text. The content security policy allows only the embedded assets.
 
+mod address;
 mod assets;
 mod cluster;
 mod format;
 mod journals;
+mod key;
 mod origin;
 mod sign_in;
 mod views;
@@ -17,15 +19,14 @@ mod views;
 use std::sync::{Arc, Weak};
 
 use askama::Template;
-use axum::extract::{DefaultBodyLimit, Query, Request, State};
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::get;
 use axum::{Router, middleware};
 use cairn_api::readiness::NotReady;
 use cairn_api::v1::{Failure, Reason};
-use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,9 @@ use crate::rpc_error;
 use crate::service::browse::Browser;
 use crate::settings::is_loopback;
 use crate::shards::Core;
+use address::Parameters;
+pub use key::CONSOLE_KEY_FILE;
+pub(crate) use key::Key;
 use sign_in::Sessions;
 
 /// Pages are rendered on the threads that run Raft, so only this many are in progress at once. Others wait.
@@ -44,7 +48,7 @@ const PAGES_MAX: usize = 8;
 /// Fits a token and the address of any page.
 const FORM_BYTES_MAX: usize = 32 * 1024;
 
-const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
+const SECURITY_HEADERS: [(HeaderName, &str); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; \
@@ -54,6 +58,7 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
     (header::X_FRAME_OPTIONS, "DENY"),
     (header::REFERRER_POLICY, "same-origin"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,14 +110,15 @@ pub(crate) fn routes(core: CoreSlot, readiness: watch::Receiver<Vec<NotReady>>, 
     let mut routes = Router::new()
         .route("/assets/{name}", get(assets::serve))
         .route("/sign-in", get(sign_in::form).post(sign_in::submit))
-        .route("/sign-out", post(sign_in::sign_out));
+        .route("/sign-out", get(async || Redirect::to("./")).post(sign_in::sign_out))
+        .fallback(unknown_path);
     for (path, page) in PAGES {
         routes =
             routes.route(path, get(move |State(console): State<Arc<Console>>, request: Request| serve(console, page, request)));
     }
     routes
         .route_layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
-        .route_layer(middleware::map_response(with_security_headers))
+        .layer(middleware::map_response(with_security_headers))
         .with_state(Arc::new(console))
 }
 
@@ -126,6 +132,8 @@ async fn with_security_headers(mut response: Response) -> Response {
 /// What surrounds every page.
 #[derive(Clone, Default)]
 struct Frame {
+    /// The relative path to the top level. Empty except on the page of an unknown path.
+    root: String,
     /// The selected entry of the navigation.
     section: &'static str,
     /// The node that serves the page. `None` until the visitor is admitted.
@@ -138,17 +146,10 @@ struct Frame {
 }
 
 /// An admitted request for a page.
-struct Visit<'a> {
+struct Visit {
     browser: Browser,
     frame: Frame,
-    request: &'a Parts,
-}
-
-impl Visit<'_> {
-    fn query<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        let invalid = |cause: String| Failure::new(Reason::Invalid, format!("the address is malformed ({cause})"));
-        Query::try_from_uri(&self.request.uri).map(|Query(query)| query).map_err(|rejection| invalid(rejection.body_text()))
-    }
+    parameters: Parameters,
 }
 
 async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response {
@@ -156,7 +157,7 @@ async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response 
     let Some(core) = console.core() else { return console.starting() };
     let visit = match console.admit(&core, page, &request) {
         Ok(visit) => visit,
-        Err(refusal) => return *refusal,
+        Err(response) => return *response,
     };
     let rendering = async {
         match page {
@@ -181,7 +182,7 @@ async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response 
     };
     match rendered {
         Ok(html) => Html(visit.browser.account.charged(html)).into_response(),
-        Err(failure) => failed(&visit.frame, &failure),
+        Err(failure) => failed(&visit, page, &failure),
     }
 }
 
@@ -203,13 +204,17 @@ impl Console {
         ([(header::REFRESH, "2")], page).into_response()
     }
 
-    /// Authenticates a request, and decides whether a caller without credentials may see the page.
-    fn admit<'a>(&self, core: &Arc<Core>, page: Page, request: &'a Parts) -> Result<Visit<'a>, Box<Response>> {
+    /// Authenticates a request, and decides whether it may see the page. The error is the response to send instead.
+    fn admit(&self, core: &Arc<Core>, page: Page, request: &Parts) -> Result<Visit, Box<Response>> {
+        let (parameters, next) = (Parameters::of(&request.uri), sign_in::without_key(&request.uri));
+        if core.console_key.is_some() && !parameters.text("key").is_empty() {
+            return Err(Box::new(self.sign_in(core, request, parameters.text("key"), &next)));
+        }
         let session = self.sessions.token_hash(core, &request.headers);
         let can_sign_out = session.is_some();
         let ask_for_token = |failure: Failure| {
             let has_header = request.headers.contains_key(header::AUTHORIZATION);
-            let page = sign_in::ask(core, request, &request.uri.to_string(), (can_sign_out || has_header).then_some(&failure));
+            let page = self.ask(core, request, &next, (can_sign_out || has_header).then_some(&failure));
             let used_session = !has_header && core.gate.as_ref().is_some_and(|gate| gate.accepts_tokens(security(request)));
             // Its token was revoked. Without the session, the visitor has the grants of a certificate or of `anonymous` again.
             let Some(token_hash) = session.as_deref().filter(|_| used_session) else { return Box::new(page) };
@@ -221,7 +226,14 @@ impl Console {
             None => Caller::unrestricted(),
         };
         let principal = caller.grants().map_err(ask_for_token)?.name().map(str::to_owned);
+        // Without access control, only the key opens a session.
+        let has_credential = if core.gate.is_some() { principal.is_some() } else { session.is_some() };
+        let is_public = core.settings.console.show_journals || (page == Page::Cluster && !self.may_be_rebound(request));
+        if !has_credential && !is_public {
+            return Err(Box::new(self.ask(core, request, &next, None)));
+        }
         let frame = Frame {
+            root: String::new(),
             section: match page {
                 Page::Cluster => "cluster",
                 Page::Tags => "tags",
@@ -233,21 +245,14 @@ impl Console {
             principal,
             may_be_stale: page != Page::Cluster && core.readiness.borrow().iter().any(|reason| *reason != NotReady::ReadOnly),
         };
-        if frame.principal.is_none() {
-            let refuse = |frame: Frame, title, remedy| match core.gate {
-                Some(_) => Box::new(sign_in::ask(core, request, &request.uri.to_string(), None)),
-                None => Box::new(problem(&frame, StatusCode::FORBIDDEN, title, remedy)),
-            };
-            origin::check_local(&core.settings, self.listens_on_loopback, &request.headers)
-                .map_err(|remedy| refuse(Frame::default(), "The console is hidden", remedy))?;
-            if page != Page::Cluster {
-                origin::check_journals(&core.settings, self.listens_on_loopback, request)
-                    .map_err(|remedy| refuse(Frame { may_be_stale: false, ..frame.clone() }, "Journals are hidden", remedy))?;
-            }
-        }
         let Abort(abort) = request.extensions.get::<Abort>().expect("every connection has one");
         let (account, deadline) = (core.memory.account(abort.clone()), Instant::now() + core.settings.request_deadline());
-        Ok(Visit { browser: Browser { core: Arc::clone(core), caller, account, deadline }, frame, request })
+        Ok(Visit { browser: Browser { core: Arc::clone(core), caller, account, deadline }, frame, parameters })
+    }
+
+    /// Whether the request may come from a web site that reaches this loopback listener by DNS rebinding.
+    fn may_be_rebound(&self, request: &Parts) -> bool {
+        self.listens_on_loopback && !origin::has_loopback_host(&request.headers)
     }
 }
 
@@ -265,13 +270,23 @@ struct ProblemPage<'a> {
     frame: &'a Frame,
     title: &'a str,
     text: String,
+    /// The text in the search form, if that is offered.
+    search: Option<&'a str>,
+    readable: Option<journals::Readable>,
 }
 
 fn problem(frame: &Frame, status: StatusCode, title: &str, text: &str) -> Response {
-    (status, Html(render(&ProblemPage { frame, title, text: format::sentence(text) }))).into_response()
+    let page = ProblemPage { frame, title, text: format::sentence(text), search: None, readable: None };
+    (status, Html(render(&page))).into_response()
 }
 
-fn failed(frame: &Frame, failure: &Failure) -> Response {
+async fn unknown_path(uri: Uri) -> Response {
+    let frame = Frame { root: "../".repeat(uri.path().matches('/').count().saturating_sub(1)), ..Frame::default() };
+    problem(&frame, StatusCode::NOT_FOUND, "Not found", "the console has no page at this address; the link may have been cut off")
+}
+
+/// Explains a failure, and offers a search if another journal may be what the visitor wants.
+fn failed(visit: &Visit, page: Page, failure: &Failure) -> Response {
     let (status, title) = match failure.reason() {
         Reason::Invalid | Reason::TooLarge => (StatusCode::BAD_REQUEST, "Invalid request"),
         Reason::Unauthenticated => (StatusCode::UNAUTHORIZED, "Not signed in"),
@@ -280,5 +295,15 @@ fn failed(frame: &Frame, failure: &Failure) -> Response {
         Reason::Damaged => (StatusCode::INTERNAL_SERVER_ERROR, "Stored data is corrupt"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "Not available"),
     };
-    problem(frame, status, title, &failure.message)
+    let readable = journals::Readable::of(visit);
+    let may_search = page != Page::Cluster && page != Page::Tags && readable.as_ref().is_none_or(|it| !it.prefixes.is_empty());
+    let is_search_useful = may_search && status.is_client_error();
+    let page = ProblemPage {
+        frame: &visit.frame,
+        title,
+        text: format::sentence(&failure.message),
+        search: is_search_useful.then(|| visit.parameters.text("id")),
+        readable: readable.filter(|_| is_search_useful),
+    };
+    (status, Html(render(&page))).into_response()
 }

@@ -45,6 +45,7 @@ pub use cairn_storage::EntryId;
 pub use cairn_storage::store::{AppliedEntry, AppliedObserver, Applying, CairnStateMachine, StateMachine};
 pub use clock::{Clock, SystemClock};
 pub use components::{Components, EngineFactory, FjallFactory, LogOpening, LogRunner, OnRuntime, OnThread};
+pub use console::CONSOLE_KEY_FILE;
 pub use data_dir::identity::IdentityError;
 pub use embedded::EmbeddedError;
 pub use error::{DigestError, Failed, StartError};

@@ -132,6 +132,12 @@ impl Node {
         self.inner.core.identity
     }
 
+    /// The key that the web console asks for before it shows journals. `None` if it asks for none.
+    #[must_use]
+    pub fn console_key(&self) -> Option<&str> {
+        self.inner.core.console_key.as_ref().map(crate::console::Key::reveal)
+    }
+
     /// The node's network. Clients in the same program use [`Node::connector`].
     #[must_use]
     pub fn network(&self) -> Arc<dyn Network> {
@@ -392,6 +398,7 @@ async fn start(
     let groups = recovery.report_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
+    let console_key = crate::console::Key::open(&settings, &*components.fs, &dir).await;
     let command_bytes_max = settings.limits.in_flight_bytes_max.min(Budget::command_bytes(settings.memory.buffer_bytes_max));
     // A sequence of its own, so that requests do not change what the rest of the node draws.
     let request_random = StdRng::from_seed(components.seed.map(|byte| !byte));
@@ -404,6 +411,7 @@ async fn start(
         bases: PermitPool::new(BASES_MAX),
         forwarding,
         gate,
+        console_key,
         listen_address: addresses.client.clone(),
         admission: Admission::new(settings.limits.in_flight_commands_max, command_bytes_max),
         memory: Budget::new(settings.memory.buffer_bytes_max, &metrics),

@@ -91,6 +91,8 @@ pub(crate) struct Core {
     pub shards: Vec<Shard>,
     /// `None` without access control.
     pub gate: Option<Arc<Gate>>,
+    /// `None` unless the console asks for it.
+    pub console_key: Option<crate::console::Key>,
     /// The address that the client port is bound to.
     pub listen_address: String,
     pub admission: Arc<Admission>,

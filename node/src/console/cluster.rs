@@ -264,7 +264,7 @@ struct ClusterPage<'a> {
     sample: String,
 }
 
-pub(super) fn page(visit: &Visit<'_>, &TimedSurvey { ref survey, seconds, .. }: &TimedSurvey) -> Result<String, Failure> {
+pub(super) fn page(visit: &Visit, &TimedSurvey { ref survey, seconds, .. }: &TimedSurvey) -> Result<String, Failure> {
     let (core, may_monitor) = (&*visit.browser.core, visit.browser.caller.grants()?.may_monitor());
     let shards = survey.shards();
     let alarms = alarms::of(survey, &shards);

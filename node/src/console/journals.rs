@@ -3,30 +3,50 @@
 use askama::Template;
 use cairn_api::v1::{Failure, JournalInfo, Reason};
 use cairn_machine::{PersistenceId, Position, StoredEvent};
-use serde::Deserialize;
 
+use super::address::{incomplete, trim};
 use super::views::{Detail, EventView, PayloadView, SnapshotView};
 use super::{Frame, Visit, format, render};
-use crate::service::browse::Journal;
+use crate::service::browse::{Cursor, Journal};
 
-const PAGE_JOURNALS: u32 = 50;
+const PAGE_JOURNALS: usize = 50;
 /// Events or snapshots.
 const PAGE_ROWS: usize = 25;
+const PREFIXES_SHOWN_MAX: usize = 20;
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ListQuery {
-    prefix: String,
-    after: String,
+/// The grants of a visitor who may not read every journal.
+pub(super) struct Readable {
+    pub prefixes: Vec<String>,
+    /// The number of those that are not shown.
+    pub others: usize,
+}
+
+impl Readable {
+    pub(super) fn of(visit: &Visit) -> Option<Self> {
+        let grants = visit.browser.caller.grants().ok()?;
+        let all = grants.readable()?;
+        let (shown, others) = all.split_at(all.len().min(PREFIXES_SHOWN_MAX));
+        Some(Self { prefixes: shown.to_vec(), others: others.len() })
+    }
 }
 
 #[derive(Template)]
 #[template(path = "journals.html")]
 struct ListPage<'a> {
     frame: &'a Frame,
-    query: ListQuery,
+    search: &'a str,
+    prefix: &'a str,
+    readable: Option<Readable>,
     journals: Vec<JournalRow>,
-    next: Option<String>,
+    is_first: bool,
+    next: Option<Cursor>,
+}
+
+impl ListPage<'_> {
+    /// The parameter that selects the journals.
+    fn filter(&self) -> (&'static str, &str) {
+        if self.search.is_empty() { ("prefix", self.prefix) } else { ("search", self.search) }
+    }
 }
 
 struct JournalRow {
@@ -50,11 +70,17 @@ impl From<JournalInfo> for JournalRow {
     }
 }
 
-pub(super) async fn list(visit: &Visit<'_>) -> Result<String, Failure> {
-    let query: ListQuery = visit.query()?;
-    let page = visit.browser.journals(&query.prefix, &query.after, PAGE_JOURNALS).await?;
-    let next = page.journals.last().filter(|_| page.more).map(|last| last.persistence_id.clone());
-    Ok(render(&ListPage { frame: &visit.frame, query, journals: page.journals.into_iter().map(Into::into).collect(), next }))
+pub(super) async fn list(visit: &Visit) -> Result<String, Failure> {
+    let Visit { browser, frame, parameters } = visit;
+    let (search, prefix) = (trim(parameters.text("search")), parameters.text("prefix"));
+    let cursor = Cursor { after: parameters.text("after").to_owned(), is_scanning: parameters.flag("scan") };
+    let is_first = cursor.after.is_empty() && !cursor.is_scanning;
+    let page = match search {
+        "" => browser.journals(prefix, &cursor.after, PAGE_JOURNALS).await?,
+        _ => browser.search(search, cursor, PAGE_JOURNALS).await?,
+    };
+    let journals = page.items.into_iter().map(Into::into).collect();
+    Ok(render(&ListPage { frame, search, prefix, readable: Readable::of(visit), journals, is_first, next: page.next }))
 }
 
 /// The top of a journal's pages.
@@ -84,14 +110,6 @@ impl Heading {
     }
 }
 
-/// Bounds are inclusive. A page shows the newest rows of its range, or the oldest if only `from` is set.
-#[derive(Deserialize)]
-struct RangeQuery {
-    id: String,
-    from: Option<u64>,
-    to: Option<u64>,
-}
-
 #[derive(Template)]
 #[template(path = "journal.html")]
 struct EventsPage<'a> {
@@ -103,29 +121,51 @@ struct EventsPage<'a> {
     older: Option<u64>,
     /// The `from` of the newer page. `None` on the newest.
     newer: Option<u64>,
+    /// The event that is marked and open.
+    at: Option<u64>,
 }
 
-pub(super) async fn events(visit: &Visit<'_>) -> Result<String, Failure> {
-    let RangeQuery { id, from, to } = visit.query()?;
-    let journal = visit.browser.journal(&id).await?;
-    let (min, max) = (from.unwrap_or(0), to.unwrap_or(u64::MAX));
-    let backward = from.is_none() || to.is_some();
+impl EventsPage<'_> {
+    fn marks(&self, event: &EventView) -> bool {
+        self.at == Some(event.number)
+    }
+
+    /// The number to mark, if no event has it.
+    fn absent(&self) -> Option<String> {
+        self.at.filter(|at| self.events.iter().all(|event| event.number != *at)).map(format::count)
+    }
+}
+
+/// `from` and `to` are inclusive. A page shows the newest rows of its range, or the oldest if only `from` is set. It always has
+/// the event `at`, by default in its middle.
+pub(super) async fn events(visit: &Visit) -> Result<String, Failure> {
+    let parameters = &visit.parameters;
+    let (from, to, at) = (parameters.number("from")?, parameters.number("to")?, parameters.number("at")?);
+    let journal = visit.browser.journal(parameters.id()?).await?;
+    let around = at.filter(|_| from.is_none()).map(|at| at.saturating_add(PAGE_ROWS as u64 / 2));
+    let (min, mut max) = (from.unwrap_or(0), to.or(around).unwrap_or(u64::MAX));
+    let mut backward = from.is_none() || to.is_some();
     let mut page = journal.events((min, max), backward, PAGE_ROWS, EventView::row).await?;
+    // Large payloads end a page early.
+    if let Some((at, next)) = at.zip(page.next)
+        && (if backward { min..=next } else { next..=max }).contains(&at)
+    {
+        (max, backward) = (at, true);
+        page = journal.events((0, max), backward, PAGE_ROWS, EventView::row).await?;
+    }
     let (older, newer) = if backward {
         (page.next, (max < journal.head.highest.0).then(|| max + 1))
     } else {
         page.items.reverse();
         (min.checked_sub(1).filter(|older| *older > journal.head.removed_to.0), page.next)
     };
-    Ok(render(&EventsPage { frame: &visit.frame, journal: Heading::of(&journal), events: page.items, older, newer }))
+    Ok(render(&EventsPage { frame: &visit.frame, journal: Heading::of(&journal), events: page.items, older, newer, at }))
 }
 
-#[derive(Deserialize)]
-struct ItemQuery {
-    id: String,
-    number: u64,
-    #[serde(default)]
-    hex: bool,
+/// The id and number of an event or snapshot, and whether it is shown as hex.
+fn item(visit: &Visit) -> Result<(&str, u64, bool), Failure> {
+    let parameters = &visit.parameters;
+    Ok((parameters.id()?, parameters.number("number")?.ok_or_else(|| incomplete("sequence number"))?, parameters.flag("hex")))
 }
 
 #[derive(Template)]
@@ -136,10 +176,10 @@ struct EventPage<'a> {
     is_hex: bool,
 }
 
-pub(super) async fn event(visit: &Visit<'_>) -> Result<String, Failure> {
-    let ItemQuery { id, number, hex } = visit.query()?;
+pub(super) async fn event(visit: &Visit) -> Result<String, Failure> {
+    let (id, number, hex) = item(visit)?;
     let view = |id: &PersistenceId, event: &StoredEvent| EventView::of(id, event, Detail::full(hex));
-    let mut page = visit.browser.journal(&id).await?.events((number, number), false, 1, view).await?;
+    let mut page = visit.browser.journal(id).await?.events((number, number), false, 1, view).await?;
     let event = page.items.pop().ok_or_else(|| missing("event", number))?;
     Ok(render(&EventPage { frame: &visit.frame, event, is_hex: hex }))
 }
@@ -158,9 +198,9 @@ struct SnapshotsPage<'a> {
     is_newest: bool,
 }
 
-pub(super) async fn snapshots(visit: &Visit<'_>) -> Result<String, Failure> {
-    let RangeQuery { id, to, .. } = visit.query()?;
-    let journal = visit.browser.journal(&id).await?;
+pub(super) async fn snapshots(visit: &Visit) -> Result<String, Failure> {
+    let (id, to) = (visit.parameters.id()?, visit.parameters.number("to")?);
+    let journal = visit.browser.journal(id).await?;
     let page = journal.snapshots(to.unwrap_or(u64::MAX), PAGE_ROWS, SnapshotView::of).await?;
     let journal = Heading::of(&journal);
     Ok(render(&SnapshotsPage { frame: &visit.frame, journal, snapshots: page.items, older: page.next, is_newest: to.is_none() }))
@@ -170,49 +210,50 @@ pub(super) async fn snapshots(visit: &Visit<'_>) -> Result<String, Failure> {
 #[template(path = "snapshot.html")]
 struct SnapshotPage<'a> {
     frame: &'a Frame,
-    id: String,
+    id: &'a str,
     snapshot: SnapshotView,
     contents: PayloadView,
     metadata: Option<PayloadView>,
     is_hex: bool,
 }
 
-pub(super) async fn snapshot(visit: &Visit<'_>) -> Result<String, Failure> {
-    let ItemQuery { id, number, hex } = visit.query()?;
+pub(super) async fn snapshot(visit: &Visit) -> Result<String, Failure> {
+    let (id, number, hex) = item(visit)?;
     let detail = Detail::full(hex);
-    let found = visit.browser.journal(&id).await?.snapshot(number, detail.decoded_bytes_max).await?;
+    let found = visit.browser.journal(id).await?.snapshot(number, detail.decoded_bytes_max).await?;
     let (info, bytes) = found.ok_or_else(|| missing("snapshot", number))?;
     let contents = PayloadView::new(info.serializer_id, &info.manifest, &bytes, info.bytes_total, detail);
     let metadata = info.metadata.as_ref().map(|metadata| PayloadView::of(metadata, detail));
     Ok(render(&SnapshotPage { frame: &visit.frame, id, snapshot: SnapshotView::of(&info), contents, metadata, is_hex: hex }))
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct TagQuery {
-    tag: String,
-    /// One position per shard, separated by dots.
-    after: String,
-}
-
 #[derive(Template)]
 #[template(path = "tags.html")]
 struct TagPage<'a> {
     frame: &'a Frame,
-    query: TagQuery,
+    tag: &'a str,
+    is_first: bool,
     events: Vec<EventView>,
+    /// One position per shard, separated by dots.
     next: Option<String>,
 }
 
-pub(super) async fn tagged(visit: &Visit<'_>) -> Result<String, Failure> {
-    let query: TagQuery = visit.query()?;
-    if query.tag.is_empty() {
-        return Ok(render(&TagPage { frame: &visit.frame, query, events: Vec::new(), next: None }));
+pub(super) async fn tagged(visit: &Visit) -> Result<String, Failure> {
+    let Visit { browser, frame, parameters } = visit;
+    let (mut tag, is_first) = (parameters.text("tag"), parameters.text("after").is_empty());
+    if tag.is_empty() {
+        return Ok(render(&TagPage { frame, tag, is_first, events: Vec::new(), next: None }));
     }
-    let after = positions(&query.after, visit.browser.core.shards.len())?;
-    let page = visit.browser.tagged(&query.tag, after, PAGE_ROWS, EventView::row).await?;
+    let after = positions(parameters.text("after"), browser.core.shards.len())?;
+    let visible = browser.caller.authorize_prefix("")?;
+    let mut page = browser.tagged(tag, &visible, after.clone(), PAGE_ROWS, EventView::row).await?;
+    // The blanks were pasted with it, because no tag has them.
+    if is_first && page.items.is_empty() && page.next.is_none() && ![tag, ""].contains(&trim(tag)) {
+        tag = trim(tag);
+        page = browser.tagged(tag, &visible, after, PAGE_ROWS, EventView::row).await?;
+    }
     let next = page.next.map(|positions| positions.iter().map(ToString::to_string).collect::<Vec<_>>().join("."));
-    Ok(render(&TagPage { frame: &visit.frame, query, events: page.items, next }))
+    Ok(render(&TagPage { frame, tag, is_first, events: page.items, next }))
 }
 
 fn positions(text: &str, shards: usize) -> Result<Vec<Position>, Failure> {
@@ -220,6 +261,5 @@ fn positions(text: &str, shards: usize) -> Result<Vec<Position>, Failure> {
         return Ok(vec![Position(0); shards]);
     }
     let positions: Option<Vec<_>> = text.split('.').map(|position| position.parse().ok().map(Position)).collect();
-    let invalid = || Failure::new(Reason::Invalid, format!("`after` must be {shards} positions, separated by dots"));
-    positions.filter(|positions| positions.len() == shards).ok_or_else(invalid)
+    positions.filter(|positions| positions.len() == shards).ok_or_else(|| incomplete("position for each shard"))
 }

@@ -1,4 +1,4 @@
-//! Signing in with a token.
+//! Signing in with a token, or with the [key](super::key) on a node without access control.
 //!
 //! The cookie holds a session id and not the token, because a browser sends cookies to every port of a host, and the token may
 //! allow writes. A session stands for its token's hash, which is looked up in the current policy on every request.
@@ -12,11 +12,11 @@ use axum::Form;
 use axum::extract::{FromRequest, Request, State};
 use axum::http::request::Parts;
 use axum::http::uri::PathAndQuery;
-use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use cairn_api::v1::Failure;
+use cairn_api::v1::{Failure, Reason};
 use rand::Rng;
 use ring::hmac;
 use serde::Deserialize;
@@ -93,11 +93,12 @@ fn session_id<'a>(core: &Core, headers: &'a HeaderMap) -> Option<&'a str> {
         .find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
 }
 
-/// The header that sets the session cookie. An empty id deletes it.
+/// The header that sets the session cookie. An empty id deletes it. `Lax` lets links from other sites work, and no `GET` changes
+/// stored data.
 pub(super) fn cookie(core: &Core, request: &Parts, id: &str) -> [(HeaderName, String); 1] {
     let secure = if security(request).is_tls() { "; Secure" } else { "" };
     let expiry = if id.is_empty() { "; Max-Age=0" } else { "" };
-    [(header::SET_COOKIE, format!("{}={id}; HttpOnly; SameSite=Strict{secure}{expiry}", cookie_name(core)))]
+    [(header::SET_COOKIE, format!("{}={id}; HttpOnly; SameSite=Lax{secure}{expiry}", cookie_name(core)))]
 }
 
 /// Redirects to a page, and sets the session [`cookie`].
@@ -107,33 +108,87 @@ fn redirect(core: &Core, request: &Parts, id: &str, next: &str) -> Response {
     (cookie(core, request, id), Redirect::to(&next)).into_response()
 }
 
+/// A page's address without the key, which must not stay in the address bar or return in a page.
+pub(super) fn without_key(uri: &Uri) -> String {
+    let others: Vec<_> =
+        uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty() && !it.starts_with("key=")).collect();
+    if others.is_empty() { uri.path().to_owned() } else { format!("{}?{}", uri.path(), others.join("&")) }
+}
+
+/// What the page asks for.
+enum Wanted {
+    Token,
+    /// There is no form, so that the token is not sent in plain text.
+    Tls,
+    /// With the path of its file, unless the visitor may be another web site.
+    Key(Option<String>),
+    KeyInMemory,
+    /// The node could not store a key.
+    Nothing,
+}
+
 #[derive(Template)]
 #[template(path = "sign_in.html")]
 struct SignInPage<'a> {
     frame: Frame,
-    /// Otherwise there is no form, so that the token is not sent.
-    accepts_tokens: bool,
+    wanted: Wanted,
     next: &'a str,
     error: Option<String>,
 }
 
-/// Asks for a token, to continue at the page `next`.
-pub(super) fn ask(core: &Core, request: &Parts, next: &str, refusal: Option<&Failure>) -> Response {
-    let accepts_tokens = core.gate.as_ref().is_some_and(|gate| gate.accepts_tokens(security(request)));
-    let error = refusal.map(|failure| format::sentence(&failure.message));
-    let page = SignInPage { frame: Frame::default(), accepts_tokens, next, error };
-    (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], Html(render(&page))).into_response()
+impl Console {
+    /// Asks for a token or the key, to continue at the page `next`.
+    pub(super) fn ask(&self, core: &Core, request: &Parts, next: &str, refusal: Option<&Failure>) -> Response {
+        let sees_cluster = core.gate.is_none() && !self.may_be_rebound(request);
+        let wanted = match (&core.gate, core.console_key.as_ref().map(|key| &key.path)) {
+            (Some(gate), _) if gate.accepts_tokens(security(request)) => Wanted::Token,
+            (Some(_), _) => Wanted::Tls,
+            (None, Some(Some(path))) => Wanted::Key(sees_cluster.then(|| path.display().to_string())),
+            (None, Some(None)) => Wanted::KeyInMemory,
+            (None, None) => Wanted::Nothing,
+        };
+        let frame = Frame { node_id: sees_cluster.then_some(core.identity.node_id.0), ..Frame::default() };
+        let page = SignInPage { frame, wanted, next, error: refusal.map(|failure| format::sentence(&failure.message)) };
+        (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], Html(render(&page))).into_response()
+    }
+
+    /// Opens a session and continues at the page `next`, or asks again.
+    pub(super) fn sign_in(&self, core: &Core, request: &Parts, secret: &str, next: &str) -> Response {
+        let hash = match (&core.gate, &core.console_key) {
+            (Some(gate), _) => gate.sign_in(secret, security(request)),
+            (None, Some(key)) if key.matches(secret) => Ok(token_hash(key.reveal())),
+            (None, _) => Err(Failure::new(Reason::Unauthenticated, "this is not the key of this node; each node has its own")),
+        };
+        match hash {
+            Ok(hash) => {
+                self.sessions.close(core, &request.headers);
+                redirect(core, request, &self.sessions.open(core, secret, hash), next)
+            }
+            Err(failure) => self.ask(core, request, next, Some(&failure)),
+        }
+    }
+}
+
+fn has_sign_in(core: &Core) -> bool {
+    core.gate.is_some() || core.console_key.is_some()
+}
+
+/// Another site can neither guess the key nor change who is signed in with it. So its forms also work behind a proxy that
+/// replaces `Host`.
+fn is_forged(core: &Core, request: &Parts) -> bool {
+    core.gate.is_some() && origin::is_cross_origin(&request.headers)
 }
 
 pub(super) async fn form(State(console): State<Arc<Console>>, request: Parts) -> Response {
     match console.core() {
-        Some(core) if core.gate.is_some() => ask(&core, &request, "/", None),
+        Some(core) if has_sign_in(&core) => console.ask(&core, &request, "/", None),
         _ => Redirect::to("./").into_response(),
     }
 }
 
 #[derive(Deserialize)]
 struct SignIn {
+    /// Or the key.
     token: String,
     #[serde(default)]
     next: String,
@@ -141,8 +196,10 @@ struct SignIn {
 
 pub(super) async fn submit(State(console): State<Arc<Console>>, parts: Parts, request: Request) -> Response {
     let Some(core) = console.core() else { return console.starting() };
-    let Some(gate) = &core.gate else { return Redirect::to("./").into_response() };
-    if origin::is_cross_origin(&parts.headers) {
+    if !has_sign_in(&core) {
+        return Redirect::to("./").into_response();
+    }
+    if is_forged(&core, &parts) {
         return from_another_site();
     }
     let deadline = Duration::from_millis(core.settings.limits.handshake_deadline_ms);
@@ -152,18 +209,12 @@ pub(super) async fn submit(State(console): State<Arc<Console>>, parts: Parts, re
         Some(Ok(Err(rejection))) => return rejection.into_response(),
         Some(Err(_)) | None => return StatusCode::REQUEST_TIMEOUT.into_response(),
     };
-    match gate.sign_in(&form.token, security(&parts)) {
-        Ok(hash) => {
-            console.sessions.close(&core, &parts.headers);
-            redirect(&core, &parts, &console.sessions.open(&core, &form.token, hash), &form.next)
-        }
-        Err(failure) => ask(&core, &parts, &form.next, Some(&failure)),
-    }
+    console.sign_in(&core, &parts, &form.token, &form.next)
 }
 
 pub(super) async fn sign_out(State(console): State<Arc<Console>>, request: Parts) -> Response {
     let Some(core) = console.core() else { return console.starting() };
-    if origin::is_cross_origin(&request.headers) {
+    if is_forged(&core, &request) {
         return from_another_site();
     }
     console.sessions.close(&core, &request.headers);

@@ -40,6 +40,8 @@ pub(super) struct PayloadView {
     /// `JSON`, `CBOR`, `Text` or `Hex`.
     pub format: &'static str,
     pub is_json: bool,
+    /// Whether it is shown decompressed.
+    pub is_gzip: bool,
     pub preview: String,
     pub text: String,
     pub is_truncated: bool,
@@ -54,6 +56,9 @@ impl PayloadView {
     pub(super) fn new(serializer_id: i32, manifest: &str, bytes: &[u8], bytes_total: u64, detail: Detail) -> Self {
         let bytes = &bytes[..bytes.len().min(detail.decoded_bytes_max)];
         let is_whole = bytes.len() as u64 == bytes_total;
+        let gunzipped = if detail.is_hex { None } else { payload::gunzip(bytes, detail.decoded_bytes_max) };
+        let (bytes, is_whole) =
+            gunzipped.as_ref().map_or((bytes, is_whole), |found| (&found.bytes[..], is_whole && found.is_whole));
         let decoded = match (detail.is_hex, is_whole) {
             (true, _) => Decoded::Binary(bytes),
             (false, true) => payload::decode(serializer_id, bytes),
@@ -75,7 +80,8 @@ impl PayloadView {
             }
         };
         let (manifest, size, is_json) = (manifest.to_owned(), format::size(bytes_total), decoded.json().is_some());
-        Self { serializer_id, manifest, size, format, is_json, preview, text, is_truncated: is_cut || !is_whole }
+        let (is_gzip, is_truncated) = (gunzipped.is_some(), is_cut || !is_whole);
+        Self { serializer_id, manifest, size, format, is_json, is_gzip, preview, text, is_truncated }
     }
 }
 

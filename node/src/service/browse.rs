@@ -26,6 +26,9 @@ use crate::shards::{Core, Shard};
 const PAYLOAD_BYTES_TARGET: usize = 1024 * 1024;
 /// A page of a tag ends early after this many reads that found nothing to show.
 const EMPTY_READS_MAX: usize = 128;
+/// A page of a search ends early after this many reads of [`SCAN_JOURNALS`] ids.
+const SCAN_READS_MAX: usize = 20;
+const SCAN_JOURNALS: usize = 1000;
 
 /// Reads on behalf of one request.
 pub(crate) struct Browser {
@@ -49,13 +52,76 @@ pub(crate) struct Page<T, Next> {
     pub next: Option<Next>,
 }
 
+/// Where a listing or a search continues.
+pub(crate) struct Cursor {
+    pub after: String,
+    /// Whether a search has passed the ids that start with its text.
+    pub is_scanning: bool,
+}
+
 impl Browser {
     /// The journals with a prefix that sort after `after`.
-    pub(crate) async fn journals(&self, prefix: &str, after: &str, limit: u32) -> Result<v1::ListResponse, Failure> {
-        let visible = self.caller.authorize_prefix(prefix)?;
-        let request = v1::ListRequest { prefix: prefix.to_owned(), after: after.to_owned(), limit, freshness: None };
+    pub(crate) async fn journals(
+        &self,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Page<v1::JournalInfo, Cursor>, Failure> {
+        self.list(&self.caller.authorize_prefix(prefix)?, prefix, after, limit).await
+    }
+
+    /// The journals whose ids start with `text`, which a seek finds, and then those that contain it in any case, which takes a
+    /// bounded scan.
+    pub(crate) async fn search(
+        &self,
+        text: &str,
+        cursor: Cursor,
+        limit: usize,
+    ) -> Result<Page<v1::JournalInfo, Cursor>, Failure> {
+        let visible = self.caller.authorize_prefix("")?;
+        let Cursor { mut after, is_scanning } = cursor;
+        let mut items = Vec::new();
+        if !is_scanning {
+            let page = self.list(&visible.within(text), text, &after, limit).await?;
+            if page.next.is_some() {
+                return Ok(page);
+            }
+            (items, after) = (page.items, String::new());
+        }
+        let lowercase = text.to_lowercase();
+        let end = |items, after| Ok(Page { items, next: Some(Cursor { after, is_scanning: true }) });
+        for _ in 0..SCAN_READS_MAX {
+            let page = self.list(&visible, "", &after, SCAN_JOURNALS).await?;
+            for journal in page.items {
+                let id = &journal.persistence_id;
+                let matches = !id.starts_with(text) && (id.contains(text) || id.to_lowercase().contains(&lowercase));
+                if matches && items.len() == limit {
+                    return end(items, after);
+                }
+                after.clone_from(id);
+                items.extend(matches.then_some(journal));
+            }
+            if page.next.is_none() {
+                return Ok(Page { items, next: None });
+            }
+        }
+        end(items, after)
+    }
+
+    async fn list(
+        &self,
+        visible: &Visible,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Page<v1::JournalInfo, Cursor>, Failure> {
+        let request =
+            v1::ListRequest { prefix: prefix.to_owned(), after: after.to_owned(), limit: limit as u32, freshness: None };
         let list = List { freshness: Freshness::Local, ..List::try_from(request)? };
-        journal::list(&self.core, &self.account, list, &visible, self.deadline).await
+        let page = journal::list(&self.core, &self.account, list, visible, self.deadline).await?;
+        let last = page.journals.last().filter(|_| page.more);
+        let next = last.map(|last| Cursor { after: last.persistence_id.clone(), is_scanning: false });
+        Ok(Page { items: page.journals, next })
     }
 
     /// Fails with `NOT_FOUND` if the journal does not exist on this replica.
@@ -74,11 +140,11 @@ impl Browser {
     pub(crate) async fn tagged<T>(
         &self,
         tag: &str,
+        visible: &Visible,
         after: Vec<Position>,
         limit: usize,
         view: impl Fn(&PersistenceId, &StoredEvent) -> T,
     ) -> Result<Page<T, Vec<Position>>, Failure> {
-        let visible = self.caller.authorize_prefix("")?;
         if tag.len() > TAG_BYTES_MAX {
             return Err(Failure::new(Reason::Invalid, format!("a tag has at most {TAG_BYTES_MAX} bytes")));
         }
@@ -89,7 +155,7 @@ impl Browser {
         let (mut items, mut bytes, mut empty_reads) = (Vec::new(), 0, 0);
         while empty_reads < EMPTY_READS_MAX {
             if let Some(scan) = scans.iter_mut().find(|scan| scan.ahead.is_none() && !scan.is_at_end) {
-                scan.advance(self, tag, &visible, &view).await?;
+                scan.advance(self, tag, visible, &view).await?;
                 empty_reads += usize::from(scan.ahead.is_none() && !scan.is_at_end);
                 continue;
             }

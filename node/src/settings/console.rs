@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct ConsoleSettings {
     /// Serve the console. The probes and `/metrics` do not depend on it. Default: true.
     pub enabled: bool,
-    /// Show journals to callers without credentials on any address: all of them without `auth.file`, and otherwise those that
-    /// `[anonymous]` may read. Default: false, which requires a loopback listener, a loopback `Host` header and no
-    /// proxy's headers. On a loopback listener, that also applies to the cluster page.
+    /// Show journals to callers without credentials: all of them without `auth.file`, and otherwise those that `[anonymous]` may
+    /// read. Default: false, which requires a token with `auth.file`, and the node's console key without it.
     pub show_journals: bool,
 }
 

@@ -1,6 +1,9 @@
-//! The web console over HTTP. `access/console.rs` covers tokens, and `../browser` the scripts.
+//! The web console over HTTP. `console/key.rs` covers the key, `access/console.rs` tokens, and `../browser` the scripts.
 
-use std::io;
+mod finding;
+mod key;
+
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -73,7 +76,7 @@ impl Page {
 
 async fn start(shards: u16, change: impl Fn(&mut Settings)) -> Cluster {
     let on_loopback = |settings: &mut Settings| {
-        settings.listen.http = LOOPBACK.to_owned();
+        (settings.listen.http, settings.console.show_journals) = (LOOPBACK.to_owned(), true);
         change(settings);
     };
     Cluster::of_founders_with(1, shards, |_| Disk::memory(), on_loopback).await
@@ -123,7 +126,7 @@ fn encoded(text: &str) -> String {
 fn data_pages(id: &str, tag: &str) -> [String; 6] {
     let (id, tag) = (encoded(id), encoded(tag));
     [
-        format!("/journals?prefix={id}"),
+        format!("/journals?search={id}"),
         format!("/journal?id={id}"),
         format!("/event?id={id}&number=1"),
         format!("/snapshots?id={id}"),
@@ -133,65 +136,8 @@ fn data_pages(id: &str, tag: &str) -> [String; 6] {
 }
 
 #[tokio::test]
-async fn journals_need_a_loopback_listener_and_host_or_the_setting() {
-    let local = ["localhost", "LOCALHOST:1", "127.0.0.1:7301", "127.8.8.8", "[::1]", "[::1]:7301"];
-    let foreign = ["example.com", "localhost.example.com", "127.0.0.1.example.com:7301", "10.0.0.1:7301", "0.0.0.0", ""];
-    for (address, show_journals) in [(LOOPBACK, false), ("0.0.0.0:7301", false), ("0.0.0.0:7301", true)] {
-        let change =
-            |settings: &mut Settings| (settings.listen.http, settings.console.show_journals) = (address.into(), show_journals);
-        let cluster = start(1, change).await;
-        write(&cluster, "a", [v1::Event { tags: vec!["t".into()], ..event(1, b"private") }]).await;
-        save(&cluster, "a", 1, "private").await;
-        for host in local.iter().chain(&foreign) {
-            let get =
-                async |path: &str| Page::request(&cluster, 1, &format!("GET {path}"), &[&format!("Host: {host}")], "").await;
-            if address == LOOPBACK && foreign.contains(host) {
-                let page = get("/").await;
-                page.assert(403, "Open the console at localhost");
-                assert!(!page.body.contains("Node 1"), "{}", page.body);
-            } else {
-                get("/").await.assert(200, "Node 1");
-            }
-            get("/readyz").await.assert(200, "ok");
-            get("/metrics").await.assert(200, "cairn_uptime_seconds");
-            for path in data_pages("a", "t") {
-                let page = get(&path).await;
-                if show_journals || (address == LOOPBACK && local.contains(host)) {
-                    page.assert(200, if path.starts_with("/journals") { "journal?id=a" } else { "private" });
-                } else {
-                    page.assert(403, "console.show_journals = true");
-                    assert!(!page.body.contains("private") && page.journals().is_empty(), "{host} {path}");
-                }
-            }
-        }
-    }
-}
-
-#[tokio::test]
-async fn request_through_a_proxy_is_not_local() {
-    for show_journals in [false, true] {
-        let cluster = start(1, |settings| settings.console.show_journals = show_journals).await;
-        cluster.write("a", 1, b"private").await;
-        for header in
-            ["Forwarded: for=a", "X-Forwarded-For: 127.0.0.1", "x-forwarded-proto: https", "X-Real-IP: ::1", "Via: 1.1 a"]
-        {
-            let get =
-                async |path: &str| Page::request(&cluster, 1, &format!("GET {path}"), &["Host: localhost", header], "").await;
-            for (path, text) in [("/", "Node 1"), ("/journal?id=a", "private")] {
-                let page = get(path).await;
-                assert_eq!(page.body.contains(text), show_journals, "{header}: {}", page.body);
-                if !show_journals {
-                    page.assert(403, "through a proxy");
-                }
-            }
-            assert_eq!([get("/metrics").await.status, get("/livez").await.status], [200, 200]);
-        }
-    }
-}
-
-#[tokio::test]
 async fn disabled_console_leaves_the_probes_and_metrics() {
-    let cluster = start(1, |settings| (settings.console.enabled, settings.console.show_journals) = (false, true)).await;
+    let cluster = start(1, |settings| settings.console.enabled = false).await;
     let others = ["/", "/sign-in", "/sign-out", "/assets/console.js"].map(str::to_owned);
     for path in data_pages("a", "t").into_iter().chain(others) {
         let page = get(&cluster, &path).await;
@@ -311,25 +257,51 @@ async fn payloads_are_decoded_and_large_ones_are_truncated() {
 }
 
 #[tokio::test]
+async fn gzip_is_decoded_within_the_limits() {
+    let cluster = start(1, |_| {}).await;
+    let gzip = |text: &str| {
+        let mut bytes = Vec::new();
+        flate2::bufread::GzEncoder::new(text.as_bytes(), flate2::Compression::fast()).read_to_end(&mut bytes).unwrap();
+        bytes
+    };
+    let (large, huge) = (format!(r#"["{}","caf\u00e9"]"#, "x".repeat(100_000)), "x".repeat(10_000_000));
+    write(&cluster, "a", [event(1, &gzip(r#"{"a":"<b>"}"#)), event(2, &gzip(&large)), event(3, &gzip(&huge))]).await;
+    get(&cluster, "/journal?id=a").await.assert(200, "{&#34;a&#34;:&#34;&#60;b&#62;&#34;}");
+    get(&cluster, "/event?id=a&number=1&hex=true").await.assert(200, "000000  1f 8b");
+    let whole = get(&cluster, "/event?id=a&number=2").await;
+    assert!(whole.body.contains("café") && whole.body.contains(">gzip<") && !whole.body.contains("Truncated"));
+    let cut = get(&cluster, "/event?id=a&number=3").await;
+    assert!(cut.body.contains("xxxx") && cut.body.contains("Truncated") && cut.body.len() < 150_000);
+}
+
+#[tokio::test]
 async fn bad_addresses_get_an_explanation() {
     let cluster = start(2, |_| {}).await;
     cluster.write("a", 1, b"x").await;
     let (long, max) = ("x".repeat(2000), u64::MAX);
     for (path, status, text) in [
-        ("/journal".to_owned(), 400, "missing field"),
+        ("/journal".to_owned(), 400, "names no journal"),
+        ("/event?id=a&num".to_owned(), 400, "may have been cut off"),
+        ("/snapshot?id=a&number=".to_owned(), 400, "names no sequence number"),
+        ("/event?id=a&number=1&hex=tr".to_owned(), 200, "Event 1"),
+        ("/journal?id=a&to=".to_owned(), 200, "data-number"),
+        ("/jour".to_owned(), 404, "no page at this address"),
+        ("/journals/a/b".to_owned(), 404, "href=\"../../assets/console.css"),
         ("/journal?id=+".to_owned(), 400, "blank"),
-        ("/journal?id=a&to=-1".to_owned(), 400, "malformed"),
+        ("/journal?id=a&to=-1".to_owned(), 400, "not a sequence number"),
         ("/journal?id=b".to_owned(), 404, "There is no journal"),
         (format!("/journal?id=a&from={max}"), 200, "No events here"),
         (format!("/event?id=a&number={max}"), 404, "no event"),
         (format!("/snapshot?id=a&number={max}"), 404, "no snapshot"),
         (format!("/journals?prefix={long}"), 400, "1024"),
         (format!("/tags?tag={long}"), 400, "at most 256 bytes"),
-        ("/tags?tag=t&after=1".to_owned(), 400, "2 positions"),
+        ("/tags?tag=t&after=1".to_owned(), 400, "may have been cut off"),
         (format!("/tags?tag=t&after={max}.{max}"), 200, "No more events"),
         ("/assets/..%2Fconsole.rs".to_owned(), 404, ""),
     ] {
-        get(&cluster, &path).await.assert(status, text);
+        let page = get(&cluster, &path).await;
+        page.assert(status, text);
+        assert!(page.header("content-security-policy").is_some(), "{path}");
     }
     assert_eq!(Page::request(&cluster, 1, "POST /journal?id=a", &["Host: localhost"], "").await.status, 405);
 }

@@ -58,16 +58,33 @@ class Cluster(ExitStack):
         self.processes[node].kill()
         self.processes[node].wait()
 
-    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+    def console_key(self, node: int) -> str:
+        return (self.directory / f"data-{node}" / "console-key").read_text().strip()
+
+    def run(self, *arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
         command = [os.environ["CAIRN"], *arguments]
         return subprocess.run(
-            command, check=False, cwd=self.directory, env=self.variables, capture_output=True, text=True, timeout=TIMEOUT
+            command,
+            check=False,
+            cwd=self.directory,
+            env=self.variables,
+            input=text,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT,
         )
 
-    def cairn(self, *arguments: str) -> str:
-        ended = self.run(*arguments)
+    def cairn(self, *arguments: str, text: str = "") -> str:
+        ended = self.run(*arguments, text=text)
         assert ended.returncode == 0, ended
         return ended.stdout
 
     def leaders(self) -> list[int]:
-        return [shard["leader"] for shard in json.loads(self.cairn("cluster", "status", "-o", "json"))["shards"]]
+        """Waits for any election in progress."""
+        deadline = time.monotonic() + TIMEOUT
+        while True:
+            leaders = [shard["leader"] for shard in json.loads(self.cairn("cluster", "status", "-o", "json"))["shards"]]
+            if None not in leaders:
+                return leaders
+            assert time.monotonic() < deadline, leaders
+            time.sleep(0.2)

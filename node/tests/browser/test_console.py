@@ -1,6 +1,7 @@
 """Uses the console in headless Chromium. Every test also fails on a script error, a CSP violation or a foreign request."""
 
 import base64
+import json
 import os
 import re
 import unittest
@@ -26,12 +27,14 @@ class Console(unittest.TestCase):
     def setUpClass(cls) -> None:
         expect.set_options(timeout=TIMEOUT * 1000)
         arguments = ["--no-proxy-server", f"--host-resolver-rules=MAP {FOREIGN_HOST} 127.0.0.1"]
+        arguments += ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
         playwright = cls.enterClassContext(sync_playwright())
         cls.browser = cls.enterClassContext(playwright.chromium.launch(executable_path=os.environ["CHROMIUM"], args=arguments))
 
     def setUp(self) -> None:
         # The certificate's authority exists only in the test.
-        self.page = self.enterContext(self.browser.new_context(ignore_https_errors=True)).new_page()
+        context = self.browser.new_context(ignore_https_errors=True, permissions=["clipboard-read", "clipboard-write"])
+        self.page = self.enterContext(context).new_page()
         self.page.set_default_timeout(TIMEOUT * 1000)
         self.problems: list[str] = []
         self.origins: set[str] = set()
@@ -58,8 +61,8 @@ class Console(unittest.TestCase):
 
     def open_journal(self, persistence_id: str) -> None:
         """Searches for it, until this replica has it."""
-        self.open("journals")
-        self.page.get_by_label("Prefix").fill(persistence_id[:-1])
+        self.open(f"journals?key={self.cluster.console_key(NODES[0])}")
+        self.page.get_by_label("Persistence id").fill(f" {persistence_id[1:]} ")
         link = self.page.get_by_role("link", name=persistence_id, exact=True)
         for _ in range(TIMEOUT * 5):
             with self.page.expect_navigation():
@@ -100,6 +103,7 @@ class Journals(Console):
         self.page.get_by_role("button", name="Live").click()
         self.append("tail", "third")
         expect(self.page.locator("#facts dd").first).to_have_text("3")
+        expect(self.page.locator("#news")).to_have_text("New events, up to 3")
         self.assertEqual(self.events.count(), 2)
         self.page.get_by_role("button", name="Paused").click()
         expect(self.events).to_have_count(3)
@@ -129,14 +133,80 @@ class Journals(Console):
         expect(self.events.locator(".manifest")).to_have_text(MARKUP)
         expect(self.page.locator("main").locator("img, script")).to_have_count(0)
 
-    def test_foreign_host_gets_no_event(self) -> None:
+    def test_key_is_asked_for_and_does_not_stay_in_the_address(self) -> None:
         self.append("hidden", "private")
         self.open_journal("hidden")
-        self.assertEqual(self.open("journal?id=hidden", host=FOREIGN_HOST), 403)
-        self.assertNotIn("private", self.page.content())
-        expect(self.page.locator("main")).to_contain_text("console.show_journals")
-        self.assertEqual(self.open("", host=FOREIGN_HOST), 403)
+        self.assertEqual(self.open("", host=FOREIGN_HOST), 401)
         expect(self.page.locator(".node")).to_have_count(0)
+        self.page.context.clear_cookies()
+        self.assertEqual(self.open("journal?id=hidden"), 401)
+        self.assertNotIn("private", self.page.content())
+        key = (self.cluster.directory / self.page.locator(".path").inner_text()).read_text().strip()
+        self.page.get_by_label("Key").fill(key)
+        self.page.keyboard.press("Enter")
+        expect(self.events.locator(".preview")).to_have_text(["private"])
+        self.open(f"?key={key}")
+        self.assertEqual(urlsplit(self.page.url).query, "")
+
+    def test_link_from_another_site_keeps_the_session(self) -> None:
+        self.append("linked", "private")
+        self.open_journal("linked")
+        target = self.page.url
+        self.open("livez", host=FOREIGN_HOST)
+        self.page.set_content(f'<a href="{target}">link</a>')
+        self.page.get_by_role("link").click()
+        expect(self.events.locator(".preview")).to_have_text(["private"])
+
+    def test_place_in_a_busy_journal_is_kept(self) -> None:
+        self.append("busy", "first", "wanted", "--tag", "busy")
+        self.open_journal("busy")
+        marked = self.page.locator(".event[aria-current][open] .preview")
+        summary = self.page.locator("[data-number='2'] summary")
+        summary.click()
+        expect(self.page.locator("#live")).to_have_text("Paused")
+        self.append("busy", "third")
+        expect(self.page.get_by_role("link", name="New events, up to 3")).to_be_visible()
+        summary.click()
+        expect(self.events).to_have_count(3)
+        expect(self.page.locator("#news")).to_be_hidden()
+
+        summary.click()
+        self.append("busy", "--atomic", *["more"] * 1300)
+        expect(self.page.get_by_role("link", name="New events, up to 1,303")).to_be_visible()
+        self.page.get_by_role("link", name="Open event").click()
+        expect(self.page.locator("h1")).to_have_text("Event 2")
+        self.page.go_back()
+        expect(marked).to_have_text("wanted")
+        expect(marked).to_be_in_viewport()
+
+        self.page.get_by_label("Go to sequence number").fill("1,234")
+        self.page.keyboard.press("Enter")
+        expect(self.page.locator(".event[aria-current] .sequence")).to_have_text("1234")
+        self.open("tags?tag=busy")
+        self.events.first.locator("summary").click()
+        self.page.get_by_role("link", name="Show in journal").click()
+        expect(marked).to_have_text("first")
+
+    def test_payload_is_copied_whole_or_the_button_says_otherwise(self) -> None:
+        value = [f"café {number}" for number in range(2000)]
+        self.append("copied", json.dumps(value), "two\r\nlines")
+        self.cluster.cairn("journal", "append", "copied", text="x" * 200_000)
+        self.open_journal("copied")
+
+        def copy(scope: Locator, confirmation: str) -> str:
+            scope.locator(".copy").click()
+            expect(scope.locator(".copy")).to_have_text(confirmation)
+            return self.page.evaluate("navigator.clipboard.readText()")
+
+        expect(self.events).to_have_count(3)
+        for summary in self.page.locator("summary").all():
+            summary.click()
+        self.assertEqual(json.loads(copy(self.events.nth(2), "Copied")), value)
+        self.assertEqual(copy(self.events.nth(1), "Copied"), "two\r\nlines")
+        copy(self.events.nth(0), "Only the start was copied")
+        self.open("event?id=copied&number=1")
+        expect(self.page.locator("pre")).to_contain_text("café 1999")
+        self.assertTrue(self.page.locator("pre").evaluate("pre => pre.scrollHeight <= pre.clientHeight"))
 
     def test_pages_fit_a_phone(self) -> None:
         long = "x" * 300
@@ -148,6 +218,11 @@ class Journals(Console):
             for summary in self.page.locator("summary").all():
                 summary.click()
             self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 390, path)
+        self.open("")
+        expect(self.page.locator("#shards tbody tr").last).to_be_in_viewport()
+        self.assertEqual(self.open("no/such/page"), 404)
+        self.page.get_by_role("link", name="All journals").click()
+        expect(self.page.locator("h1")).to_have_text("Journals")
 
 
 class Failures(Console):
@@ -179,6 +254,24 @@ class Failures(Console):
         expect(states[victim]).to_have_text("Ready")
         self.cluster.kill(survivor)
         expect(self.page.get_by_text("This page is out of date.")).to_be_visible()
+        expect(self.page.locator("#health .pill, .node .pill")).to_have_text(["Unknown"] * 4)
+        self.cluster.start_node(survivor)
+        expect(self.page.locator("#health .pill")).to_have_text("Healthy")
+
+    def test_states_change_while_text_is_selected(self) -> None:
+        self.cluster = self.enterContext(Cluster(NODES))
+        self.cluster.start(shards=1)
+        self.open("")
+        card = self.page.locator(f"[data-node='{NODES[1]}']")
+        expect(card.locator(".pill")).to_have_text("Ready")
+        card.locator("dd").first.select_text()
+        self.cluster.kill(NODES[1])
+        expect(card.locator(".pill.critical")).to_have_text("Unreachable")
+        expect(card).to_have_class(re.compile("critical"))
+        self.assertEqual(self.page.evaluate("getSelection().toString()"), self.cluster.addresses[NODES[1]]["client"])
+        self.page.keyboard.press("Control+a")
+        self.cluster.kill(NODES[2])
+        expect(self.page.locator("#health .pill.critical")).to_have_text("Unavailable")
 
 
 class AccessControl(Console):
@@ -204,12 +297,12 @@ class AccessControl(Console):
         self.page.keyboard.press("Enter")
         expect(self.events.locator(".preview")).to_have_text(["placed"])
         [cookie] = self.page.context.cookies()
-        self.assertEqual((cookie["httpOnly"], cookie["secure"], cookie["sameSite"]), (True, True, "Strict"))
+        self.assertEqual((cookie["httpOnly"], cookie["secure"], cookie["sameSite"]), (True, True, "Lax"))
         self.assertNotIn(token, " ".join([cookie["value"], *self.requests]))
 
         self.assertEqual(self.open("journal?id=invoice%7C1", scheme="https"), 403)
         self.assertNotIn("private", self.page.content())
-        self.open("journals", scheme="https")
+        self.page.get_by_role("link", name="order|", exact=True).click()
         expect(self.page.locator("#journals a")).to_have_text(["order|1"])
         self.page.get_by_role("link", name="order|1").click()
         expect(self.events).to_have_count(1)

@@ -109,6 +109,13 @@ fn of_member(survey: &Survey, shards: &[ShardState<'_>], member: &Member) -> Vec
         }
     };
     let mut alarms = of_readiness(status, shards);
+    let without_vote: Vec<_> =
+        shards.iter().filter(|state| !state.shard.voters.contains(&id)).map(|state| state.shard.shard).collect();
+    if !without_vote.is_empty() && alarms.is_empty() {
+        let title = format!("node {id} is not a voter in {}", format::list("shard", &without_vote));
+        let advice = "It does not count towards a quorum. If adding or removing it was interrupted, repeat that.";
+        alarms.push(Alarm::warning(&title, advice));
+    }
     let is_responding = |node_id: &u64| survey.member(*node_id).and_then(Member::status).is_some();
     let cut_off: Vec<_> =
         status.peers.iter().filter(|peer| !peer.reachable).map(|peer| peer.node_id).filter(is_responding).collect();
@@ -124,8 +131,7 @@ fn of_member(survey: &Survey, shards: &[ShardState<'_>], member: &Member) -> Vec
     {
         let (amount, direction) =
             (format::duration(micros.unsigned_abs() / 1_000_000), if micros > 0 { "ahead of" } else { "behind" });
-        let advice =
-            "A leader's clock sets the times of events, and those never go back. Synchronize the clock, for example with NTP.";
+        let advice = "Synchronize it, for example with NTP. The cluster's time is right only while most clocks are.";
         alarms.push(Alarm::warning(&format!("the clock of node {id} is {amount} {direction} the others"), advice));
     }
     alarms
@@ -168,6 +174,7 @@ fn of_readiness(status: &StatusResponse, shards: &[ShardState<'_>]) -> Vec<Alarm
             "read_only" => {
                 (Level::Critical, "rejects writes", "The disks of too many other nodes are nearly full. Free space on them.")
             }
+            "too_few_voters" => (Level::Critical, "rejects writes", detail.as_str()),
             "wrong_address" => (Level::Critical, "is not at the address that the cluster knows", detail.as_str()),
             "failed" => (Level::Critical, "hit a fatal error", "Its log has the cause."),
             _ => (Level::Warning, "is not ready", reason.as_str()),
@@ -212,6 +219,10 @@ mod tests {
         assert_eq!(
             titles(|status| status.peers = vec![v1::PeerStatus { node_id: 2, ..Default::default() }]),
             ["Node 3 cannot reach node 2."]
+        );
+        assert_eq!(
+            titles(|status| status.shard_states[0] = v1::Shard { term: 2, leader: 3, voters: vec![1, 3], ..Default::default() }),
+            ["Node 2 is not a voter in shard 0."]
         );
         assert_eq!(titles(|status| status.policy_hash = "1".to_owned()), ["The nodes' access files differ."]);
     }

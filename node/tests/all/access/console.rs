@@ -1,5 +1,6 @@
 //! The console with access control: tokens, sessions, grants and revocation.
 
+use cairn_api::v1;
 use cairn_node::Settings;
 
 use super::{ROOT, Secured, policy};
@@ -28,7 +29,7 @@ impl Secured {
     async fn sign_in(&self, token: &str) -> String {
         let page = self.post("/sign-in", "Origin: http://node", &format!("token={token}")).await;
         let (cookie, attributes) = page.header("set-cookie").expect("a session").split_once("; ").unwrap();
-        assert_eq!((page.status, attributes), (303, "HttpOnly; SameSite=Strict"));
+        assert_eq!((page.status, attributes), (303, "HttpOnly; SameSite=Lax"));
         assert!(!page.head.contains(token), "{}", page.head);
         format!("Cookie: other=ë; {cookie}")
     }
@@ -111,7 +112,7 @@ async fn token_is_neither_requested_nor_accepted_in_plain_text() {
 }
 
 #[tokio::test]
-async fn anonymous_grants_apply_only_to_local_requests() {
+async fn anonymous_grants_show_no_journal_without_the_setting() {
     let policy = format!("{}[anonymous]\nread = ['a-']", policy(&[]));
     let secured = Secured::start_with(1, 1, &policy, |settings| settings.listen.http = "127.0.0.1:7301".into()).await;
     secured.seed("a-1", 1).await;
@@ -120,7 +121,51 @@ async fn anonymous_grants_apply_only_to_local_requests() {
     secured.page("/", "Accept: */*").await.assert(401, "name=\"token\"");
     secured.page("/", "Authorization: Bearer root").await.assert(200, "Node 1");
     secured.page("/journals", "Accept: */*").await.assert(401, "name=\"token\"");
-    assert_eq!(Page::request(&secured.cluster, 1, "GET /journals", &["Host: localhost"], "").await.journals(), ["a-1"]);
+    for path in ["/journals", "/journal?id=a-1"] {
+        Page::request(&secured.cluster, 1, &format!("GET {path}"), &["Host: localhost"], "").await.assert(401, "name=\"token\"");
+    }
+    assert_eq!(secured.cluster.node(1).console_key(), None);
+}
+
+#[tokio::test]
+async fn dead_ends_name_the_readable_prefixes_and_keep_the_form() {
+    let secured = Secured::start(1, 2, &policy(&[("reader", "read = ['a-', '<c>']")])).await;
+    secured.seed("b-1", 1).await;
+    let session = secured.sign_in("reader").await;
+    for (path, status) in [("/journals", 200), ("/journals?search=b", 200), ("/journals?prefix=b", 403), ("/journal?id=b-1", 403)]
+    {
+        let page = secured.page(path, &session).await;
+        page.assert(status, "role=\"search\"");
+        assert_eq!(page.between("href=\"journals?prefix=", "<"), ["%3Cc%3E\">&#60;c&#62;", "a-\">a-"], "{path}");
+        assert!(!page.body.contains("No journals yet") && page.journals().is_empty(), "{path}");
+    }
+    secured.seed("a-b-1", 1).await;
+    assert_eq!(secured.page("/journals?search=b-1", &session).await.journals(), ["a-b-1"]);
+}
+
+#[tokio::test]
+async fn reads_of_a_listing_do_not_grow_with_the_prefixes() {
+    let prefixes: Vec<_> = (0..10_000).map(|number| format!("t{number:04}-")).collect();
+    let secured = Secured::start(1, 2, &policy(&[("reader", &format!("read = {prefixes:?}"))])).await;
+    for id in ["a", "t0000-1", "t5000", "t5000-1", "t9999-1", "z"] {
+        secured.seed(id, 1).await;
+    }
+    let session = secured.sign_in("reader").await;
+    let jobs = &secured.cluster.members[&1].jobs_allowed;
+    let before = jobs.available_permits();
+    let (mut after, mut listed) = (String::new(), Vec::new());
+    loop {
+        let request = v1::ListRequest { after, limit: 1, ..Default::default() };
+        let page: v1::ListResponse = secured.unary("reader", "Journal/List", &request).await.unwrap();
+        listed.extend(page.journals.into_iter().map(|journal| journal.persistence_id));
+        after = listed.last().unwrap().clone();
+        if !page.more {
+            break;
+        }
+    }
+    assert_eq!(listed, ["t0000-1", "t5000-1", "t9999-1"]);
+    assert!(before - jobs.available_permits() < 100, "{} reads", before - jobs.available_permits());
+    secured.page("/journals", &session).await.assert(200, "and 9,980 more");
 }
 
 #[tokio::test]

@@ -106,7 +106,7 @@ fn print_banner(cluster: &LocalCluster, shards: u32, persistent: bool, dir: &std
         ))?;
     }
     if let Some(node) = cluster.nodes().first() {
-        line(format_args!("console: http://{}/", node.http_address))?;
+        line(format_args!("console: {}", node.console_address()))?;
     }
     let kept = if persistent { "data is kept in" } else { "data (deleted on exit) is in" };
     line(format_args!("{kept} {}", dir.display()))?;

@@ -8,6 +8,7 @@ mod acceptance;
 mod auth;
 mod commands;
 mod config;
+mod console;
 mod contexts;
 mod demo;
 mod directory_sync;
