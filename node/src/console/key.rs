@@ -76,13 +76,14 @@ async fn create(fs: &dyn Fs, path: &Path) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_storage::fs::MemoryFs;
+    use cairn_storage::fs::OsFs;
 
     use super::*;
 
     #[tokio::test]
     async fn key_is_kept_unless_its_file_is_unusable() {
-        let (fs, dir) = (MemoryFs::new(), Path::new("data"));
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let (fs, dir) = (OsFs::inline(), &temporary.path().join("data"));
         let open = async || Key::open(&Settings::default(), &fs, dir).await;
         assert!(open().await.is_none(), "the file cannot be written");
         fs.create_dir_all(dir).await.expect("is made");
