@@ -179,6 +179,8 @@ impl FjallEngine {
             OpenCheckError::Io(error) => EngineError::Unopenable { place: place(), reason: error.to_string() },
         })?;
         crate::fs::create_private_dir(dir).map_err(|error| open_error(dir, &error.into()))?;
+        crate::fs::make_private(dir);
+        crate::fs::make_new_files_private(dir);
         let opened = Database::builder(dir)
             .cache_size(settings.cache_bytes)
             .max_cached_files(Some(settings.cached_files()))

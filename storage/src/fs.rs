@@ -18,8 +18,7 @@ mod os;
 
 pub use memory::MemoryFs;
 pub use os::OsFs;
-pub(crate) use os::create_private_dir;
-pub(crate) use os::disk_space;
+pub(crate) use os::{create_private_dir, disk_space, make_new_files_private, make_private};
 
 /// The file that [`Fs::lock_dir`] may create in the directory.
 pub const LOCK_NAME: &str = "LOCK";
@@ -72,7 +71,10 @@ pub trait Fs: Send + Sync + std::fmt::Debug + 'static {
     }
     /// Creates a directory and its missing ancestors. [`make_dir`] also makes them durable.
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Opens a file.
+    /// Closes an existing directory to other users, which also protects the files of earlier releases. A directory of another
+    /// owner, such as the root of a volume, stays as it is.
+    async fn make_private(&self, _dir: &Path) {}
+    /// Opens a file. A new one is accessible only to its owner.
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
     /// Like [`File::read_at`], for a file that is not open. The real file system holds a descriptor only during the system calls,
     /// so waiting callers use none.

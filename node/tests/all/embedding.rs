@@ -1,7 +1,7 @@
 //! Embedded nodes, on files and in memory, used through the real client without opening a port. Also covers lost and corrupt
 //! files.
 
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -53,6 +53,35 @@ async fn embedded_node_keeps_its_data_and_locks_its_directory() {
         writer.append(vec![start]).await.expect("is stored");
         drop(cairn);
         node.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn embedded_node_keeps_its_files_private_in_directories_that_were_open() {
+    /// Everything below `dir` that others can read or enter. `is_deep` also looks into directories that they cannot.
+    fn open_below(dir: &Path, is_deep: bool) -> Vec<PathBuf> {
+        let paths = std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("it is readable").path());
+        let open = paths.flat_map(|path| match path.metadata() {
+            Ok(found) if found.permissions().mode() & 0o077 != 0 => vec![path],
+            _ if is_deep => open_below(&path, is_deep),
+            _ => Vec::new(),
+        });
+        open.collect()
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    for _ in 0..2 {
+        for dir in ["", "log", "tables"].map(|name| folder.path().join(name)) {
+            std::fs::create_dir_all(&dir).expect("the folder is writable");
+            std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755)).expect("it is ours");
+        }
+        let node = Node::embedded(Some(folder.path().to_owned())).await.expect("starts");
+        let mut writer = client_of(&node).await.journal("account-1").expect("a name").claim().await.expect("is claimed");
+        writer.append(vec![7; 4096]).await.expect("is stored");
+        drop(writer);
+        node.shutdown().await;
+        let has_acls = rustix::fs::getxattr(folder.path(), "system.posix_acl_default", &mut [0; 256][..]).err()
+            == Some(rustix::io::Errno::NODATA);
+        assert_eq!(open_below(folder.path(), has_acls), Vec::<PathBuf>::new());
     }
 }
 

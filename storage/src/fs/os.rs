@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -70,6 +70,33 @@ pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
+/// See [`Fs::make_private`]. Blocks.
+pub(crate) fn make_private(dir: &Path) {
+    let restricted = fs::metadata(dir).and_then(|found| match found.permissions().mode() {
+        mode if mode & 0o077 == 0 => Ok(()),
+        mode => fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o077)),
+    });
+    if let Err(error) = restricted {
+        tracing::debug!(dir = %dir.display(), %error, "cannot make the directory private");
+    }
+}
+
+/// Makes everything that is created below `dir` private, with a default ACL, which overrides the umask (`acl(5)`). fjall sets no
+/// modes, and the umask belongs to the program that embeds the node. Without ACLs, the mode of `dir` protects the files. Blocks.
+pub(crate) fn make_new_files_private(dir: &Path) {
+    const VERSION: [u8; 4] = 2_u32.to_le_bytes();
+    /// The tags of the owner, the group and others, with their permissions.
+    const ENTRIES: [(u16, u16); 3] = [(0x01, 0o7), (0x04, 0), (0x20, 0)];
+    const NO_ID: [u8; 4] = [0xff; 4];
+    let entries = ENTRIES.map(|(tag, permissions)| [&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &NO_ID].concat());
+    let list = [VERSION.to_vec(), entries.concat()].concat();
+    if cfg!(target_os = "linux")
+        && let Err(error) = rustix::fs::setxattr(dir, "system.posix_acl_default", &list, rustix::fs::XattrFlags::empty())
+    {
+        tracing::debug!(dir = %dir.display(), %error, "cannot set a default ACL");
+    }
+}
+
 #[async_trait]
 impl Fs for OsFs {
     fn outlives_the_process(&self) -> Option<bool> {
@@ -78,6 +105,14 @@ impl Fs for OsFs {
 
     async fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.run("create directory", dir, create_private_dir).await
+    }
+
+    async fn make_private(&self, dir: &Path) {
+        let made = self.run("restrict", dir, |dir| {
+            make_private(dir);
+            Ok(())
+        });
+        drop(made.await);
     }
 
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
@@ -156,7 +191,7 @@ fn options(mode: OpenMode) -> OpenOptions {
             options.write(true);
         }
         OpenMode::Create => {
-            options.write(true).create(true).truncate(false);
+            options.write(true).create(true).truncate(false).mode(0o600);
         }
     }
     options

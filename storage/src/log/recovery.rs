@@ -90,6 +90,7 @@ pub(super) async fn recover(fs: &Arc<dyn Fs>, dir: &Path, settings: &LogSettings
     }
     let (numbers, unfinished) = segment_names(&**fs, dir).await?;
     let (mut last, mark) = LastFile::open(&**fs, dir).await?;
+    fs.make_private(dir).await;
     let mut scan =
         Scan { fs, dir, settings, rebuild: Rebuild::default(), segments: BTreeMap::new(), end: None, next_batch: None };
     scan.read_segments(&numbers).await?;
