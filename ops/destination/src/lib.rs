@@ -1,39 +1,24 @@
 //! Atomic file output for commands: write to a temporary file, then rename it. Start at [`Destination`].
 //!
-//! Invariant: the file appears under its name only when it is complete. A command that fails or is interrupted leaves the
-//! previous file unchanged. The exception is a mount point, which is overwritten in place at the end.
+//! Invariants
+//! - The file appears under its name only when it is complete. A command that fails or is interrupted leaves the previous file
+//!   unchanged. The exception is a mount point, which is overwritten in place at the end.
+//! - Only its owner can read it, also if it replaces a file that others could.
 
-use std::fs::{File, Metadata, Permissions};
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
-use rustix::io::Errno;
 use rustix::process::geteuid;
 use tempfile::NamedTempFile;
 
-/// The mode of a new file, before the umask is applied.
-const PERMISSIONS: u32 = 0o666;
-/// The owner bits of `PERMISSIONS`.
-const OWNER: u32 = 0o600;
-/// The "others" bits of `PERMISSIONS`.
-const OTHERS: u32 = 0o006;
 /// The sticky bit. In such a directory, like `/tmp`, only owners may replace a file (`rename(2)`).
 const STICKY: u32 = 0o1000;
 /// Root is exempt from the sticky bit.
 const ROOT: u32 = 0;
-/// The extended attribute in which Linux stores a file's ACL (`acl(5)`).
-const ACL_XATTR: &str = "system.posix_acl_access";
-/// The maximum size of any extended attribute.
-const XATTR_BYTES_MAX: usize = 64 * 1024;
-/// The error returned for a missing attribute.
-#[cfg(target_os = "linux")]
-const NO_ATTRIBUTE: Errno = Errno::NODATA;
-#[cfg(not(target_os = "linux"))]
-const NO_ATTRIBUTE: Errno = Errno::NOATTR;
 /// Linux's limit on following symlinks.
 const LINKS_MAX: usize = 40;
 
@@ -84,15 +69,14 @@ impl Destination {
             let file = File::options().append(true).open(&path)?;
             return Ok(Self { path, out: Out::Direct(file) });
         }
-        let mode = if found.is_some() { OWNER } else { PERMISSIONS };
-        let temporary = tempfile::Builder::new().prefix(".cairn-").permissions(Permissions::from_mode(mode)).tempfile_in(&dir);
+        // Its mode is 0600.
+        let temporary = tempfile::Builder::new().prefix(".cairn-").tempfile_in(&dir);
         // Name the directory as the cause: the file itself may be writable, as when it is bind-mounted into a container.
         let temporary = temporary.map_err(|error| {
             io::Error::other(format!("cannot create a temporary file next to it; the directory must be writable: {error}"))
         })?;
         if let Some(found) = &found {
             check_replaceable(geteuid().as_raw(), &dir, &path, found)?;
-            copy_permissions(temporary.as_file(), &path, found);
         }
         Ok(Self { path, out: Out::Temporary(temporary) })
     }
@@ -135,25 +119,6 @@ fn check_replaceable(user: u32, dir: &Path, path: &Path, found: &Metadata) -> io
         return Err(io::Error::other("the existing file belongs to another user, and its directory has the sticky bit set"));
     }
     Ok(())
-}
-
-/// Copies the group, mode and ACL of the replaced file. If the group cannot be copied, the new group gets no more access than
-/// "others". If the permissions cannot be copied, the file stays private to its owner.
-fn copy_permissions(file: &File, path: &Path, replaced: &Metadata) {
-    let is_same_group = fchown(file, None, Some(replaced.gid())).is_ok();
-    let mut list = vec![0; XATTR_BYTES_MAX];
-    match getxattr(path, ACL_XATTR, &mut list[..]) {
-        // With an ACL, the group bits of the mode are the ACL mask and not the group's permissions, so only the ACL is copied.
-        Ok(bytes) if is_same_group => fsetxattr(file, ACL_XATTR, &list[..bytes], XattrFlags::empty()).unwrap_or_default(),
-        Err(NO_ATTRIBUTE | Errno::NOTSUP) => {
-            // The file may have inherited a default ACL from its directory.
-            let _ = fremovexattr(file, ACL_XATTR);
-            let mode = replaced.mode() & PERMISSIONS;
-            let allowed = if is_same_group { PERMISSIONS } else { OWNER | (mode & OTHERS) << 3 | OTHERS };
-            drop(file.set_permissions(Permissions::from_mode(mode & allowed)));
-        }
-        Ok(_) | Err(_) => {}
-    }
 }
 
 /// Renames the temporary file to `path`. A mount point, such as a file bind-mounted into a container, cannot be replaced and is
@@ -220,16 +185,18 @@ impl Write for Destination {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
     use std::os::fd::AsRawFd;
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 
     #[test]
-    fn replacement_keeps_the_mode_and_the_symlink() {
+    fn replacement_is_private_and_keeps_the_symlink() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (file, link) = (dir.path().join("file"), dir.path().join("link"));
         std::fs::write(&file, "before").expect("the directory is ours");
-        std::fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("the file is ours");
+        std::fs::set_permissions(&file, Permissions::from_mode(0o644)).expect("the file is ours");
         std::os::unix::fs::symlink(&file, &link).expect("the directory is ours");
         let mut to = Destination::open(&link).expect("it can be written");
         to.write_all(b"after").expect("write succeeds");
@@ -238,18 +205,6 @@ mod tests {
         assert_eq!(std::fs::read(&file).expect("it is there"), b"after");
         assert_eq!(std::fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600);
         assert!(std::fs::symlink_metadata(&link).expect("it is there").is_symlink());
-    }
-
-    #[test]
-    fn replacement_keeps_the_group() {
-        let file = NamedTempFile::new().expect("a temporary file");
-        file.as_file().set_permissions(Permissions::from_mode(0o640)).expect("the file is ours");
-        // Only root may assign an arbitrary group.
-        drop(std::os::unix::fs::chown(file.path(), None, Some(4_242)));
-        let readers = || std::fs::metadata(file.path()).map(|found| (found.gid(), found.mode())).expect("it is there");
-        let before = readers();
-        write_and_finish(file.path(), b"after");
-        assert_eq!(readers(), before);
     }
 
     fn write_and_finish(path: &Path, bytes: &[u8]) {

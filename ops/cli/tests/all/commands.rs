@@ -192,8 +192,10 @@ fn export_warns_even_if_stdout_fails_and_accepts_non_utf8_paths() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn export_keeps_the_acl_of_the_replaced_file_and_ignores_the_default_acl() {
-    use rustix::fs::{XattrFlags, getxattr, setxattr};
+fn export_is_private_despite_the_acl_of_the_replaced_file_or_the_directory() {
+    use std::os::unix::fs::MetadataExt;
+
+    use rustix::fs::{XattrFlags, setxattr};
     const ACCESS_LIST: &str = "system.posix_acl_access";
     // Version 2, then tag, permissions and id for the owner, one user with read access, the group, the mask and others.
     let entries = [(0x01, 6, u32::MAX), (0x02, 4, 5_001), (0x04, 0, u32::MAX), (0x10, 4, u32::MAX), (0x20, 0, u32::MAX)];
@@ -208,13 +210,13 @@ fn export_keeps_the_acl_of_the_replaced_file_and_ignores_the_default_acl() {
     }
     setxattr(dir.path(), "system.posix_acl_default", &list, XattrFlags::empty()).expect("the directory is writable");
     let cluster = Cluster::dev(&data.path().join("cluster"), &["--nodes", "1"]);
-    let lists = files.map(|file| {
+    let modes = files.map(|file| {
         let ended = cluster.command(&["journal", "export"]).arg(&file).output().expect("the binary runs");
         assert!(ended.status.success(), "{ended:?}");
-        let mut found = [0; 256];
-        getxattr(&file, ACCESS_LIST, &mut found[..]).ok().map(|bytes| found[..bytes].to_vec())
+        file.metadata().expect("it exists").mode() & 0o777
     });
-    assert_eq!(lists, [Some(list), None]);
+    // The group's bits are the mask of the ACL.
+    assert_eq!(modes, [0o600; 2]);
 }
 
 #[test]
