@@ -2,11 +2,10 @@
 
 mod handshake;
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_api::x509;
+use cairn_api::{input, x509};
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
@@ -77,14 +76,20 @@ impl Tls {
         for path in self.ca_file.iter_mut().chain(identity) {
             *path = std::path::absolute(&*path).unwrap_or_else(|_| path.clone());
         }
-        let contents: Contents = self.paths().map(|path| std::fs::read(path).map_err(|error| unreadable(path, &error))).collect();
+        let contents = self.read();
         let config = self.config(&contents).map_err(invalid)?;
         let current = Mutex::new(Current { contents, config });
         Ok(Arc::new(TlsConnector(Arc::new(Shared { tls: self, server_name, inner, current }))))
     }
 
-    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        self.ca_file.iter().chain(self.identity_files.iter().flat_map(|(certificate, key)| [certificate, key]))
+    /// Blocks.
+    fn read(&self) -> Contents {
+        let paths = self.ca_file.iter().chain(self.identity_files.iter().flat_map(|(certificate, key)| [certificate, key]));
+        let read = |path: &PathBuf| {
+            let read = input::read_file(path, input::FILE_BYTES_MAX);
+            read.map_err(|error| format!("the TLS file {} cannot be read: {error}", input::shown(path)))
+        };
+        paths.map(read).collect()
     }
 
     fn config(&self, contents: &Contents) -> Result<Arc<ClientConfig>, String> {
@@ -102,6 +107,7 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some((certificate_path, key_path)) => {
                 let chain = x509::certificates(next()).map_err(|reason| problem("certificate", certificate_path, reason))?;
+                x509::check_client(&chain[0]).map_err(|reason| problem("certificate", certificate_path, reason))?;
                 let key = x509::private_key(next()).map_err(|reason| problem("key", key_path, reason))?;
                 let config = builder.with_client_auth_cert(chain, key);
                 config.map_err(|error| problem("key", key_path, x509::key_problem(&error, certificate_path)))?
@@ -113,12 +119,8 @@ impl Tls {
     }
 }
 
-/// The contents of [`Tls::paths`], or why one cannot be read.
+/// The contents of the CA, certificate and key files that are set, or why one cannot be read.
 type Contents = Result<Vec<Vec<u8>>, String>;
-
-fn unreadable(path: &Path, error: &io::Error) -> String {
-    format!("the TLS file {} cannot be read: {error}", path.display())
-}
 
 fn system_authorities() -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
@@ -151,17 +153,11 @@ struct Current {
 }
 
 impl Shared {
-    async fn read(&self) -> Contents {
-        let mut contents = Vec::new();
-        let paths: Vec<_> = self.tls.paths().collect();
-        for path in paths {
-            contents.push(tokio::fs::read(path).await.map_err(|error| unreadable(path, &error))?);
-        }
-        Ok(contents)
-    }
-
     async fn config(&self) -> Arc<ClientConfig> {
-        let contents = self.read().await;
+        let tls = self.tls.clone();
+        #[expect(clippy::disallowed_methods, reason = "these are real files, and a client has no injected executor")]
+        let read = tokio::task::spawn_blocking(move || tls.read());
+        let contents = read.await.unwrap_or_else(|error| Err(error.to_string()));
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if contents != current.contents {
             match self.tls.config(&contents) {

@@ -1,11 +1,10 @@
 //! The bearer token that every call carries. No message or `Debug` output shows it.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_api::input;
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 
@@ -86,7 +85,7 @@ impl Token {
             TokenSource::File(path) => {
                 // The program may change its working directory.
                 let path = std::path::absolute(&path).unwrap_or(path);
-                let header = read(&path).map_err(|why| format!("the token file {} {why}", path.display()));
+                let header = read(&path).map_err(|why| format!("the token file {} {why}", input::shown(&path)));
                 // A pipe can be read only once, and opening it again could block.
                 (header, path.is_file().then_some(path))
             }
@@ -115,10 +114,7 @@ impl Token {
 
 /// An error continues a sentence about the file.
 fn read(path: &Path) -> Result<AsciiMetadataValue, String> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(2 * TOKEN_BYTES_MAX as u64).read_to_end(&mut bytes));
-    read.map_err(|error| format!("cannot be read: {error}"))?;
-    header_of(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes))
+    header_of(&input::read_file(path, 4 * TOKEN_BYTES_MAX as u64).map_err(|error| format!("cannot be read: {error}"))?)
 }
 
 fn header_of(token: &[u8]) -> Result<AsciiMetadataValue, String> {

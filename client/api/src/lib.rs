@@ -16,6 +16,9 @@
 
 pub mod event;
 pub mod failure;
+// For the node, the client and the CLI.
+#[doc(hidden)]
+pub mod input;
 pub mod journal;
 mod net;
 mod number;
@@ -36,7 +39,7 @@ pub use net::crypto::crypto_provider;
 pub use net::tcp::connect_tcp;
 // For the node, the client and the CLI.
 #[doc(hidden)]
-pub use net::x509;
+pub use net::{tls_error, x509};
 pub use number::sequence_number;
 pub use offset::Offset;
 pub use read::{Count, Read};

@@ -3,4 +3,5 @@
 pub(crate) mod crypto;
 pub(crate) mod dns_cache;
 pub(crate) mod tcp;
+pub mod tls_error;
 pub mod x509;

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use cairn_api::tls_error;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription as Alert, CertificateError, ClientConfig, Error};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
@@ -47,16 +48,16 @@ pub(super) async fn open(io: Box<dyn Io>, config: Arc<ClientConfig>, name: Serve
     match opening.await {
         Ok(stream) => Ok(Box::new(PrefaceSent { stream, skip: PREFACE.len() })),
         Err(error) => {
-            let explained = error.get_ref().and_then(|cause| explain(cause.downcast_ref()?, has_certificate));
+            let explained = explain(&error, has_certificate);
             Err(explained.map_or(error, |message| Mismatch(message).into()))
         }
     }
 }
 
 /// Says what does not fit, or `None` if the failure may be transient.
-fn explain(error: &Error, has_certificate: bool) -> Option<String> {
-    use CertificateError::{BadSignature, ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer};
-    let text = match error {
+fn explain(error: &io::Error, has_certificate: bool) -> Option<String> {
+    use CertificateError::{BadSignature, ExpiredContext, NotValidForNameContext, UnknownIssuer};
+    let text = match error.get_ref()?.downcast_ref()? {
         Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             "the node's certificate was not issued by a CA that this client trusts: use the cluster's CA file"
         }
@@ -64,11 +65,11 @@ fn explain(error: &Error, has_certificate: bool) -> Option<String> {
             let seconds = time.as_secs().saturating_sub(not_after.as_secs());
             return Some(format!("the node's certificate expired {seconds} s ago by this machine's clock: renew it"));
         }
-        Error::InvalidCertificate(NotValidYetContext { .. }) => "the node's certificate is not valid yet: check the clocks",
         Error::InvalidCertificate(cause @ NotValidForNameContext { .. }) => {
-            return Some(format!("wrong host name: {cause}; add the name to the node's certificate, or set the TLS server name"));
+            let cause = tls_error::of_certificate(cause);
+            return Some(format!("wrong host name: the node's certificate {cause}; add the name, or set the TLS server name"));
         }
-        Error::InvalidCertificate(cause) => return Some(format!("the node's certificate is invalid: {cause}")),
+        Error::InvalidCertificate(cause) => return Some(format!("the node's certificate {}", tls_error::of_certificate(cause))),
         Error::InvalidMessage(_) => "this client uses TLS, but the port answered in plain text: check the node's tls.mode",
         Error::AlertReceived(Alert::InternalError | Alert::CloseNotify | Alert::UserCanceled) => return None,
         Error::AlertReceived(Alert::NoApplicationProtocol) => "the port does not serve gRPC: is it the node's HTTP port?",
@@ -79,11 +80,11 @@ fn explain(error: &Error, has_certificate: bool) -> Option<String> {
         Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) if has_certificate => {
             "the client certificate was not issued by a CA in the node's tls.client_ca_file"
         }
-        Error::AlertReceived(alert @ (Alert::UnsupportedCertificate | Alert::BadCertificate | Alert::CertificateUnknown)) => {
-            return Some(format!("the node rejected the client certificate ({alert:?}): was it issued for a client?"));
+        Error::AlertReceived(Alert::UnsupportedCertificate | Alert::BadCertificate | Alert::CertificateUnknown) => {
+            "the node rejected the client certificate: was it issued for a client?"
         }
         Error::AlertReceived(_) | Error::PeerIncompatible(_) => {
-            return Some(format!("the TLS handshake failed ({error}): is this a node's client port?"));
+            return Some(format!("the TLS handshake failed ({}): is this a node's client port?", tls_error::of_handshake(error)));
         }
         _ => return None,
     };

@@ -1,4 +1,4 @@
-//! Reads certificates and keys from PEM files, for nodes and clients.
+//! Reads certificates and keys from PEM files, and checks that they fit their use, for nodes and clients.
 //!
 //! An error completes a sentence that starts with the file's name. It never quotes the file, which may hold a key.
 
@@ -6,21 +6,18 @@ use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
 const MALFORMED: &str = "is not valid PEM: is it truncated?";
-
-fn without_byte_order_mark(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-}
+const NOT_X509: &str = "holds a certificate that is not valid X.509 version 3: issue it again, with a subject alternative name";
 
 /// All certificates of a file, in order. There is at least one.
 ///
 /// # Errors
 /// If the file is malformed or has no certificate.
 pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_byte_order_mark(bytes)).collect();
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     match all {
         Ok(all) if all.is_empty() => Err("holds no certificate: expected PEM with a `BEGIN CERTIFICATE` line".to_owned()),
         Ok(all) => Ok(all),
@@ -33,7 +30,7 @@ pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String
 /// # Errors
 /// If the file is malformed or has no unencrypted key.
 pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(without_byte_order_mark(bytes)).map_err(|error| match error {
+    PrivateKeyDer::from_pem_slice(bytes).map_err(|error| match error {
         _ if String::from_utf8_lossy(bytes).contains("ENCRYPTED") => {
             "holds an encrypted key: decrypt it with `openssl pkey`".to_owned()
         }
@@ -45,13 +42,24 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 /// The certificates of a file as trusted authorities.
 ///
 /// # Errors
-/// Those of [`certificates`], or if a certificate is invalid.
+/// Those of [`certificates`], or if a certificate is invalid or none can have issued another.
 pub fn authorities(bytes: &[u8]) -> Result<RootCertStore, String> {
+    let all = certificates(bytes)?;
+    if !all.iter().any(may_be_trusted) {
+        return Err("holds no CA certificate: use the certificate of the authority that issued it".to_owned());
+    }
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(bytes)? {
-        roots.add(certificate).map_err(|error| format!("holds an invalid certificate ({error})"))?;
+    for certificate in all {
+        roots.add(certificate).map_err(|_| "holds a malformed certificate: copy the file again")?;
     }
     Ok(roots)
+}
+
+/// Whether a certificate is an authority's or self-signed. One that does not parse may be a root of X.509 version 1.
+fn may_be_trusted(certificate: &CertificateDer<'_>) -> bool {
+    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return true };
+    parsed.issuer() == parsed.subject()
+        || matches!(usage_error(certificate, KeyUsage::server_auth()), Some(webpki::Error::CaUsedAsEndEntity))
 }
 
 /// Why a key cannot be used with the certificate in the file `certificate`.
@@ -59,19 +67,90 @@ pub fn authorities(bytes: &[u8]) -> Result<RootCertStore, String> {
 pub fn key_problem(error: &rustls::Error, certificate: &std::path::Path) -> String {
     match error {
         rustls::Error::InconsistentKeys(_) => format!("is not the key of the first certificate in {}", certificate.display()),
-        error => format!("cannot be used with the certificate in {} ({error})", certificate.display()),
+        _ => "holds a damaged or unsupported key: use ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits".to_owned(),
     }
+}
+
+/// Checks everything that clients require of a node's certificate, except its dates, its issuer and a particular name.
+///
+/// # Errors
+/// If every client would refuse it.
+pub fn check_server(certificate: &CertificateDer<'_>) -> Result<(), String> {
+    check_usage(certificate, KeyUsage::server_auth(), "node")?;
+    if hosts(certificate).is_empty() {
+        let remedy = "issue one that names the node's hosts, for example with `cairn certs node`";
+        return Err(format!("holds a certificate without a DNS name or an IP address as subject alternative name: {remedy}"));
+    }
+    Ok(())
+}
+
+/// Like [`check_server`], for a client's certificate, which needs no name.
+///
+/// # Errors
+/// If every node would refuse it.
+pub fn check_client(certificate: &CertificateDer<'_>) -> Result<(), String> {
+    check_usage(certificate, KeyUsage::client_auth(), "client")
+}
+
+fn check_usage(certificate: &CertificateDer<'_>, usage: KeyUsage, holder: &str) -> Result<(), String> {
+    let problem = match usage_error(certificate, usage) {
+        // The issuer is checked last.
+        Some(webpki::Error::UnknownIssuer) => return Ok(()),
+        Some(webpki::Error::CaUsedAsEndEntity) => format!("starts with a CA's certificate, which a {holder} cannot present"),
+        Some(webpki::Error::RequiredEkuNotFoundContext(_) | webpki::Error::EmptyEkuExtension) => {
+            format!("holds a certificate that was not issued for a {holder} (see its extended key usage)")
+        }
+        _ => return Err(NOT_X509.to_owned()),
+    };
+    Err(format!("{problem}: issue one that fits, for example with `cairn certs {holder}`"))
+}
+
+/// The first error at a time when the certificate is valid. `None` if it is malformed.
+fn usage_error(certificate: &CertificateDer<'_>, usage: KeyUsage) -> Option<webpki::Error> {
+    verify_at(certificate, expiry(certificate)?, usage)
+}
+
+/// webpki has no accessors for dates and usage, but reports them in the errors of a verification without authorities.
+fn verify_at(certificate: &CertificateDer<'_>, time: UnixTime, usage: KeyUsage) -> Option<webpki::Error> {
+    EndEntityCert::try_from(certificate).ok()?.verify_for_usage(&[], &[], &[], time, usage, None, None).err()
 }
 
 /// The end of a certificate's validity, or `None` if it is malformed.
 #[must_use]
 pub fn expiry(certificate: &CertificateDer<'_>) -> Option<UnixTime> {
-    // webpki has no accessor, but it checks the dates first and reports them.
-    let end_of_time = UnixTime::since_unix_epoch(Duration::MAX);
-    let parsed = EndEntityCert::try_from(certificate).ok()?;
-    match parsed.verify_for_usage(&[], &[], &[], end_of_time, KeyUsage::server_auth(), None, None) {
-        Err(webpki::Error::CertExpired { not_after, .. }) => Some(not_after),
+    match verify_at(certificate, UnixTime::since_unix_epoch(Duration::MAX), KeyUsage::server_auth())? {
+        webpki::Error::CertExpired { not_after, .. } => Some(not_after),
         _ => None,
+    }
+}
+
+/// Whether a certificate's validity begins after `now`.
+#[must_use]
+pub fn is_early(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
+    matches!(verify_at(certificate, now, KeyUsage::server_auth()), Some(webpki::Error::CertNotValidYet { .. }))
+}
+
+/// The DNS names, in lower case, and the IP addresses for which a certificate is valid.
+#[must_use]
+pub fn hosts(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return Vec::new() };
+    let mut hosts: Vec<_> = parsed.valid_dns_names().map(str::to_ascii_lowercase).collect();
+    // webpki lists IP addresses only in the error for a name that does not match.
+    let no_host = ServerName::try_from("invalid").expect("it is a DNS name");
+    if let Err(webpki::Error::CertNotValidForName(found)) = parsed.verify_is_valid_for_subject_name(&no_host) {
+        let addresses = found.presented.iter().filter_map(|name| name.strip_prefix("IpAddress(")?.strip_suffix(')'));
+        hosts.extend(addresses.map(str::to_owned));
+    }
+    hosts
+}
+
+/// Whether a certificate is valid for a DNS name or an IP address, or lists the same wildcard.
+#[must_use]
+pub fn is_valid_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return false };
+    match ServerName::try_from(host.trim_matches(['[', ']'])) {
+        Ok(name) => parsed.verify_is_valid_for_subject_name(&name).is_ok(),
+        Err(_) => parsed.valid_dns_names().any(|name| name.eq_ignore_ascii_case(host)),
     }
 }
 
