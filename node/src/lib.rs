@@ -49,7 +49,7 @@ pub use console::CONSOLE_KEY_FILE;
 pub use data_dir::identity::IdentityError;
 pub use embedded::EmbeddedError;
 pub use error::{DigestError, Failed, StartError};
-pub use network::{Addresses, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
+pub use network::{Addresses, DualStackNetwork, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
 pub use node::{Node, ShardDigest};
 pub use settings::{
     AddressSettings, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, ConsoleSettings, DiscoverySettings,

@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
 mod acceptor;
 pub(crate) mod connector;
+mod dual_stack;
 mod in_process;
 mod peer_keys;
 pub(crate) mod port_tls;
@@ -16,6 +17,7 @@ mod security;
 mod tls;
 
 pub(crate) use acceptor::{Acceptor, AcceptorSettings, Connection};
+pub use dual_stack::DualStackNetwork;
 pub use in_process::DuplexNetwork;
 pub(crate) use security::ConnectionSecurity;
 pub(crate) use tls::{CurrentPeerTls, PeerTls, TlsNetwork};
@@ -81,11 +83,10 @@ impl Network for TcpNetwork {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         let mut listening = Err(io::Error::new(io::ErrorKind::InvalidInput, "the host name resolves to no address"));
         for address in lookup_host(address).await? {
-            listening = listening.or_else(|_| listen_at(address));
+            listening = listening
+                .or_else(|_| Tcp::listen(if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?, address));
         }
-        let listener = listening?;
-        let address = listener.local_addr()?.to_string();
-        Ok(Box::new(Tcp { listener, address }))
+        Ok(Box::new(listening?))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
@@ -93,18 +94,20 @@ impl Network for TcpNetwork {
     }
 }
 
-/// Like [`TcpListener::bind`], but with a backlog larger than 128.
-fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // On Windows, `SO_REUSEADDR` would let other processes bind a port that is in use.
-    socket.set_reuseaddr(cfg!(unix))?;
-    socket.bind(address)?;
-    socket.listen(LISTEN_BACKLOG)
-}
-
 struct Tcp {
     listener: TcpListener,
     address: String,
+}
+
+impl Tcp {
+    /// Like [`TcpListener::bind`], but with a backlog larger than 128.
+    fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<Self> {
+        // On Windows, `SO_REUSEADDR` would let other processes bind a port that is in use.
+        socket.set_reuseaddr(cfg!(unix))?;
+        socket.bind(address)?;
+        let listener = socket.listen(LISTEN_BACKLOG)?;
+        Ok(Self { address: listener.local_addr()?.to_string(), listener })
+    }
 }
 
 #[async_trait]

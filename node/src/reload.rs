@@ -5,15 +5,16 @@
 //! key derivation does not delay Raft, and a busy state store does not delay a revocation.
 //!
 //! Invariants
-//! - An invalid or unreadable file stops a node from starting. In a running node it leaves the last valid state in use.
+//! - An invalid or unreadable file stops a node from starting. In a running node it leaves the last valid state in use, and
+//!   shows in the node's status until it is valid.
 //! - A change applies only once two consecutive polls agree, which skips a file that is being written.
 
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs};
+use std::{fmt, fs, io};
 
+use cairn_api::input;
 use cairn_storage::blocking::{BlockingExt, ThreadBlocking};
 use futures::FutureExt;
 use prometheus::IntGauge;
@@ -26,7 +27,8 @@ use crate::settings::{Problem, Settings};
 use crate::telemetry::metrics::Metrics;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// A reason may quote a name from the file.
+const REASON_BYTES_MAX: usize = 400;
 
 /// A settings key and the path that it names.
 pub(crate) type Source = (&'static str, PathBuf);
@@ -40,23 +42,21 @@ pub(crate) struct File {
 }
 
 impl File {
-    /// The contents as text, without a byte order mark.
+    /// The contents as text.
     pub(crate) fn text(&self) -> Result<&str, Problem> {
-        // UTF-16 without a byte order mark can be valid UTF-8, with NUL characters.
-        let text = str::from_utf8(&self.bytes).ok().filter(|text| !text.contains('\0'));
-        let text = text.ok_or_else(|| self.invalid("is not UTF-8 text: save it with that encoding"))?;
-        Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
+        input::text(&self.bytes).map_err(|error| self.invalid(error))
     }
 
     /// A problem with this file. `reason` is logged, so it must not quote a secret.
     pub(crate) fn invalid(&self, reason: impl fmt::Display) -> Problem {
-        Problem { key: self.key.to_owned(), beside: None, reason: format!("{}: {reason}", self.path.display()) }
+        let reason = format!("{}: {}", input::shown(&self.path), input::brief(&reason.to_string(), REASON_BYTES_MAX));
+        Problem { key: self.key.to_owned(), beside: None, reason }
     }
 }
 
 impl Settings {
     /// Reads the certificate, access control and secret files that these settings name, as a starting node does, and returns
-    /// their problems. This blocks.
+    /// their problems. Those include a certificate that is not valid now, with which a node still starts. This blocks.
     #[must_use]
     pub fn check_files(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
@@ -86,11 +86,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let mut bytes = Vec::new();
-    if fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
-    }
-    Ok(bytes)
+    input::read_file(path, input::FILE_BYTES_MAX)
 }
 
 /// Starts the tasks that watch files.
@@ -145,7 +141,7 @@ async fn keep_current<T: Send + Sync + 'static>(
             }
             Some(Err(problem)) => {
                 invalid.set(1);
-                tracing::error!(files = name, %problem, "invalid configuration file: the previous contents stay in use, and a restart would fail");
+                tracing::error!(files = name, %problem, "invalid configuration file: the previous contents stay in use");
             }
         }
     }
@@ -161,23 +157,28 @@ struct Watched<T> {
     seen: Result<Vec<File>, Problem>,
     /// What was last applied or reported.
     handled: Result<Vec<File>, Problem>,
+    /// Why that was refused, if it was.
+    refusal: Option<Problem>,
 }
 
 impl<T> Watched<T> {
     fn open(sources: Vec<Source>, parse: Parse<T>) -> Result<(Self, T), Problem> {
         let files = read_all(&sources)?;
         let value = parse(&files)?;
-        Ok((Self { sources, parse, seen: Ok(files.clone()), handled: Ok(files) }, value))
+        Ok((Self { sources, parse, seen: Ok(files.clone()), handled: Ok(files), refusal: None }, value))
     }
 
-    /// Returns the result of a change, once.
+    /// Returns the result of a change, once. Refused files are parsed again, because a certificate becomes valid with time.
     fn poll(&mut self) -> Option<Result<T, Problem>> {
         let before = std::mem::replace(&mut self.seen, read_all(&self.sources));
-        if self.seen != before || self.seen == self.handled {
+        let is_changed = self.seen != self.handled;
+        if self.seen != before || !(is_changed || self.refusal.is_some()) {
             return None;
         }
         self.handled = before;
-        Some(self.handled.as_ref().map_err(Problem::clone).and_then(|files| (self.parse)(files)))
+        let parsed = self.handled.as_ref().map_err(Problem::clone).and_then(|files| (self.parse)(files));
+        self.refusal = parsed.as_ref().err().cloned();
+        (is_changed || parsed.is_ok()).then_some(parsed)
     }
 }
 
@@ -215,6 +216,23 @@ mod tests {
         assert_eq!(reasons(), [Ok(23)]);
     }
 
+    #[test]
+    fn refused_file_applies_once_it_has_become_valid() {
+        use std::sync::atomic::{AtomicU32, Ordering};
+        static NOW: AtomicU32 = AtomicU32::new(1);
+        let due = |files: &[File]| match number(files)? {
+            start if start > NOW.load(Ordering::Relaxed) => Err(files[0].invalid("is early")),
+            start => Ok(start),
+        };
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(file.path(), "1").expect("writes");
+        let (mut watched, _) = Watched::open(vec![("key", file.path().to_owned())], Box::new(due)).expect("valid");
+        fs::write(file.path(), "2").expect("writes");
+        assert!(matches!([watched.poll(), watched.poll(), watched.poll()], [None, Some(Err(_)), None]));
+        NOW.store(2, Ordering::Relaxed);
+        assert_eq!([watched.poll(), watched.poll()], [Some(Ok(2)), None]);
+    }
+
     #[cfg(unix)]
     #[test]
     fn follows_a_swapped_symlink_as_in_a_kubernetes_volume() {
@@ -234,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn only_regular_files_of_utf8_text_and_bounded_size_are_read() {
+    fn only_regular_files_of_text_and_bounded_size_are_read() {
         let dir = tempfile::tempdir().expect("a directory");
         let load_from = |path: &Path| load(&[("key", path.to_owned())], number).map_err(|problem| problem.reason);
         let load_bytes = |bytes: &[u8]| {
@@ -242,10 +260,8 @@ mod tests {
             load_from(&dir.path().join("file"))
         };
         assert_eq!(load_bytes("\u{feff}7".as_bytes()), Ok(7));
-        for utf16 in [&b"\xff\xfe7\0"[..], b"7\0"] {
-            assert!(load_bytes(utf16).expect_err("UTF-16").contains("not UTF-8"));
-        }
-        assert!(load_bytes(&vec![b'7'; 5 << 20]).expect_err("too large").contains("larger than 4 MiB"));
+        assert!(load_bytes(b"7\xeb").expect_err("Windows-1252").contains("not UTF-8"));
+        assert!(load_bytes(&vec![b'7'; 5 << 20]).expect_err("too large").contains("longer than"));
         assert!(load_from(dir.path()).expect_err("a directory").contains("not a regular file"));
     }
 }

@@ -40,7 +40,11 @@ fn source(settings: &AuthSettings) -> Option<Source> {
 }
 
 fn parse(files: &[File]) -> Result<Policy, Problem> {
-    Policy::parse(files[0].text()?).map_err(|reason| files[0].invalid(reason))
+    let policy = Policy::parse(files[0].text()?).map_err(|reason| files[0].invalid(reason))?;
+    if policy.refuses_everyone() {
+        tracing::warn!(file = %files[0].path.display(), "auth.file lists no credential, so the node refuses every client");
+    }
+    Ok(policy)
 }
 
 /// What a call presents.

@@ -141,7 +141,8 @@ pub(super) struct Policy {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
-    principals: Option<BTreeMap<String, Entry>>,
+    #[serde(default)]
+    principals: BTreeMap<String, Entry>,
     anonymous: Option<Entry>,
 }
 
@@ -159,12 +160,6 @@ struct Entry {
 impl Policy {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let Document { principals, anonymous } = toml::from_str(text).map_err(|error| describe(text, &error))?;
-        // More likely a failed deployment than a wish to lock everyone out.
-        if principals.is_none() && anonymous.is_none() {
-            return Err(
-                "has no principal: add the entry that `cairn auth token` prints, or `[principals]` to refuse everyone".into()
-            );
-        }
         if let Some(entry) = &anonymous {
             entry.check_prefixes().map_err(|reason| format!("{ANONYMOUS}.{reason}"))?;
             if !entry.tokens.is_empty() || !entry.certificates.is_empty() {
@@ -178,13 +173,17 @@ impl Policy {
             hash: sha256_hex(text.as_bytes())[..POLICY_HASH_DIGITS].to_owned(),
         };
         let of_everyone = anonymous.unwrap_or_default();
-        for (name, entry) in principals.unwrap_or_default() {
+        for (name, entry) in principals {
             if name == ANONYMOUS {
                 return Err(format!("principals.{name}: the name is reserved; grants for everyone go into `[{ANONYMOUS}]`"));
             }
             policy.add(&name, &entry, &of_everyone).map_err(|reason| format!("principals.{name}.{reason}"))?;
         }
         Ok(policy)
+    }
+
+    pub(super) fn refuses_everyone(&self) -> bool {
+        self.by_token.is_empty() && self.by_certificate.is_empty() && self.anonymous.is_none()
     }
 
     fn add(&mut self, name: &str, entry: &Entry, of_everyone: &Entry) -> Result<(), String> {
@@ -264,9 +263,9 @@ mod tests {
 
     #[test]
     fn last_credential_and_last_principal_can_be_removed() {
-        for text in ["[principals]", "[principals.app]\ntokens = []\nread = ['']"] {
+        for text in ["", "# nothing\n", "[principals]", "[principals.app]\ntokens = []\nread = ['']"] {
             let policy = Policy::parse(text).expect("is valid");
-            assert!(policy.by_token.is_empty() && policy.anonymous.is_none());
+            assert!(policy.refuses_everyone());
         }
     }
 
@@ -275,7 +274,6 @@ mod tests {
         let hash = token_hash("one");
         let shared = format!("[principals.a]\ntokens = ['{hash}']\n[principals.b]\ntokens = ['{hash}']");
         for (text, expected) in [
-            ("# nothing\n", "has no principal"),
             ("[principals.a]\ntokens = ['SECRET']", "principals.a.tokens[0]: must be `sha256:`"),
             ("[principals.a]\ntokens = 'SECRET'", "line 2: invalid type"),
             ("[principals.a]\ntokens = [SECRET]", "line 2: "),

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::x509;
+use cairn_api::{tls_error, x509};
 use cairn_raft::LogThrottle;
 use futures::FutureExt;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -126,7 +126,7 @@ impl PortTls {
     fn log(&self, error: &io::Error) {
         // Other kinds are connection failures.
         if error.kind() == io::ErrorKind::InvalidData && self.handshake_log.is_due() {
-            tracing::warn!(port = ?self.port, %error, "TLS handshake with a client failed");
+            tracing::warn!(port = ?self.port, error = %tls_error::of_handshake(error), "TLS handshake with a client failed");
         }
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
+use cairn_api::tls_error;
 use cairn_raft::LogThrottle;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -142,11 +143,12 @@ impl Network for TlsNetwork {
             Ok(stream) => Ok(Box::new(PeerStream::open(stream.into(), self.current.clone()))),
             // Other error kinds are connection failures.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let (kind, error) = (error.kind(), tls_error::of_handshake(&error));
                 if self.outbound_log.is_due() {
                     tracing::warn!(peer = address, %error, "TLS handshake with a peer failed: it has a different cluster secret, or none");
                 }
                 Err(io::Error::new(
-                    error.kind(),
+                    kind,
                     format!("the peer has a different cluster secret, or none; is the address a client port? ({error})"),
                 ))
             }
@@ -212,6 +214,7 @@ impl PeerStream {
             let result = ready!(Pin::new(handshake).poll(cx));
             let result = result.inspect_err(|error| {
                 if error.kind() == io::ErrorKind::InvalidData && inbound_log.is_due() {
+                    let error = tls_error::of_handshake(error);
                     tracing::warn!(%error, "rejected a connection to the peer port: it has a different cluster secret, or none");
                 }
             });

@@ -112,6 +112,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
         secret_fingerprints: core.peer_tls.as_ref().map(|tls| tls.borrow().fingerprints()).unwrap_or_default(),
         open_to_anyone: crate::access::is_open_to_anyone(&core.settings.tls, core.gate.as_deref(), &core.listen_address),
         policy_hash: core.gate.as_ref().map(|gate| gate.policy_hash()).unwrap_or_default(),
+        invalid_files: core.metrics.invalid_files(core.clock.now().0 / 1_000_000),
         clock_skew_micros: clock_skew_micros(&peers),
         peers,
     }

@@ -177,6 +177,20 @@ impl Metrics {
         self.config_file_invalid.with_label_values(&[files])
     }
 
+    /// The groups of reloaded files that are invalid, or hold a certificate that has expired. The status reads them from the
+    /// gauges, so that it agrees with the alerts.
+    pub(crate) fn invalid_files(&self, now_unix_seconds: i64) -> Vec<String> {
+        let gauges = |vector: &dyn Collector| vector.collect().into_iter().flat_map(|mut family| family.take_metric());
+        let invalid = gauges(&self.config_file_invalid).filter(|gauge| gauge.get_gauge().get_value() > 0.0);
+        let mut files: Vec<_> = invalid.map(|gauge| gauge.get_label()[0].value().to_owned()).collect();
+        #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
+        let has_expired = gauges(&self.certificate_expiry).any(|gauge| gauge.get_gauge().get_value() < now_unix_seconds as f64);
+        files.extend(has_expired.then(|| "tls".to_owned()));
+        files.sort();
+        files.dedup();
+        files
+    }
+
     /// Records the free disk space.
     pub(crate) fn disk_free(&self, bytes: u64) {
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]

@@ -58,6 +58,10 @@ pub(super) fn of(survey: &Survey, shards: &[ShardState<'_>]) -> Vec<Alarm> {
         let advice = "What a client may do depends on the node that it reaches. Give every node the same auth.file.";
         alarms.push(Alarm::warning("the nodes' access files differ", advice));
     }
+    for status in survey.statuses().filter(|status| !status.invalid_files.is_empty()) {
+        let title = format!("node {} has invalid files: {}", status.node_id, status.invalid_files.join(", "));
+        alarms.push(Alarm::warning(&title, "It keeps their previous contents. Its log gives the reason."));
+    }
     alarms.sort_by_key(|alarm| alarm.level);
     alarms
 }
