@@ -3,7 +3,8 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::error::ErrorKind;
+use cairn_api::input::brief;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
@@ -13,10 +14,13 @@ use crate::commands::{
 };
 use crate::exit;
 use crate::global_options::GlobalOptions;
+use crate::output::one_line;
 
 /// Argument ids of [`GlobalOptions`], without the context and the credentials.
 const GLOBAL_OPTIONS: &[&str] = &["endpoints", "output", "deadline"];
 const CONTEXT: &str = "context";
+/// The longest argument that an error quotes, in bytes.
+const QUOTED_BYTES_MAX: usize = 200;
 
 /// The options in `cairn --help`. clap's own list would add a line each for `--help` and `--version`.
 const OPTIONS_HELP: &str = "      --endpoints <HOST:PORT>  Nodes, comma-separated [env: CAIRN_ENDPOINTS]
@@ -63,7 +67,7 @@ impl Arguments {
     fn read_without_variables(line: &[OsString], options: &[&str]) -> Result<Self, clap::Error> {
         let without = |commands: clap::Command, option| commands.mut_arg(option, |argument| argument.env(None));
         let mut commands = options.iter().fold(Self::command(), without);
-        let matches = commands.try_get_matches_from_mut(line)?;
+        let matches = commands.try_get_matches_from_mut(line).map_err(quoting_safely)?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         arguments.options.normalize_endpoints();
         arguments.options.endpoints_origin = match matches.value_source("endpoints") {
@@ -89,6 +93,25 @@ impl Arguments {
             None => Ok(arguments),
         }
     }
+}
+
+/// Escapes and shortens the arguments that an error quotes, and hides those that may be secret.
+fn quoting_safely(mut error: clap::Error) -> clap::Error {
+    let is_setting = error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string().starts_with("--set "));
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
+        let Some(ContextValue::String(text)) = error.get(kind) else { continue };
+        let is_secret = auth::is_token(text)
+            || text.contains("PRIVATE KEY")
+            || (kind == ContextKind::InvalidValue && is_setting && text.contains("secret"))
+            || text.starts_with("cluster.secret");
+        let quoted = if is_secret { "(hidden)".to_owned() } else { one_line(&brief(text, QUOTED_BYTES_MAX)) };
+        if quoted != *text {
+            error.insert(kind, ContextValue::String(quoted));
+            // The tips quote it again.
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
 }
 
 /// Top-level subcommands.

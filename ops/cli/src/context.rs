@@ -40,11 +40,12 @@ pub fn name(text: &str) -> Result<String, &'static str> {
     is_plain.then(|| text.to_owned()).ok_or("a name starts with a letter or a digit, and may also have `-`, `_` and `.`")
 }
 
-/// Fills in what the flags and variables leave open from the named context, or else from the current one.
+/// Fills in what the flags and variables leave open from the named context, or else from the current one. With
+/// `needs_flag`, only `--context` may select one.
 ///
 /// # Errors
-/// If a context and endpoints conflict, or the file is invalid or has no such context.
-pub fn apply(options: &mut GlobalOptions) -> Result<(), ExitError> {
+/// If a context and endpoints conflict, the flag is needed, or the file is invalid or has no such context.
+pub fn apply(options: &mut GlobalOptions, needs_flag: bool) -> Result<(), ExitError> {
     // An empty variable counts as unset. An empty flag is a mistake, such as a script's unset variable.
     let named = options.context.as_deref().filter(|name| options.has_context_flag || !name.is_empty());
     if let Some(origin) = options.endpoints_origin {
@@ -63,6 +64,10 @@ pub fn apply(options: &mut GlobalOptions) -> Result<(), ExitError> {
     let contexts = Contexts::read()?;
     let Some(name) = named.or(contexts.current.as_deref()) else { return Ok(()) };
     let context = contexts.get(name)?;
+    if needs_flag && !options.has_context_flag {
+        let message = format!("this command uses context {name:?} only if you name it: pass --context {name}, or --endpoints");
+        return Err(ExitError::new(Exit::Usage, message));
+    }
     if let Some(variable) = options.token_variable.filter(|_| context.credentials.has_token()) {
         eprint_line(format_args!(
             "cairn: warning: {variable} replaces the token of context {name:?}; unset it, or pass --context {name}"

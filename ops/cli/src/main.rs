@@ -24,6 +24,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use arguments::{Arguments, Command};
+use rustix::fs::Mode;
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
@@ -38,8 +39,14 @@ fn main() -> ExitCode {
 }
 
 fn start(arguments: &mut Arguments) -> anyhow::Result<()> {
+    // Libraries create the files of the state store and of archives, and set no modes.
+    if !matches!(arguments.command, Command::ManPages { .. }) {
+        rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    }
     if arguments.command.uses_context() {
-        context::apply(&mut arguments.options)?;
+        // A benchmark loads a cluster and leaves journals in it.
+        let needs_flag = matches!(arguments.command, Command::Bench(_));
+        context::apply(&mut arguments.options, needs_flag)?;
     }
     // A single thread measured fastest for a node, whose work is many small steps on shared state. The WAL and the state store
     // have their own threads.

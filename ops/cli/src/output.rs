@@ -1,13 +1,20 @@
 //! Output formatting: tables, or JSON with a stable schema.
 //!
-//! Invariant: table output escapes control characters, so stored data cannot move the cursor, break a line or reorder it.
-//! JSON output writes the same characters as escapes, which leaves its values unchanged.
+//! Invariants
+//! - All text has its control characters escaped, so stored data cannot move the cursor, break a line or reorder it. JSON writes
+//!   the same characters as escapes, which leaves its values unchanged.
+//! - A line on standard error is short, whatever input it quotes.
 
+use std::borrow::Cow;
 use std::io::Write;
 
 use anyhow::Context;
+use cairn_api::input::brief;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
+
+/// The longest line on standard error, in bytes.
+const ERROR_LINE_BYTES_MAX: usize = 2_000;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -77,20 +84,21 @@ impl Format {
     }
 
     fn json(self, document: &impl Serialize) -> anyhow::Result<()> {
-        line(format_args!("{}", escape_json(serde_json::to_string_pretty(document)?)))
+        line(format_args!("{}", escape_json(&serde_json::to_string_pretty(document)?)))
     }
 }
 
 fn json_line(document: &impl Serialize) -> anyhow::Result<()> {
-    line(format_args!("{}", escape_json(serde_json::to_string(document)?)))
+    line(format_args!("{}", escape_json(&serde_json::to_string(document)?)))
 }
 
 /// Writes a line to standard output. Unlike `println!`, returns an error on a closed pipe.
 pub fn line(text: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
-    to_standard_output(|out| writeln!(out, "{text}"))
+    let text = text.to_string();
+    to_standard_output(|out| writeln!(out, "{}", escape_lines(&text)))
 }
 
-/// Writes to standard output and flushes. The error context keeps a full local disk from being mistaken for a full cluster.
+/// Writes exact bytes to standard output and flushes. The error context keeps a full local disk from being mistaken for a full cluster.
 pub fn to_standard_output(write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     write(&mut out).and_then(|()| out.flush()).context("write to standard output")
@@ -98,7 +106,9 @@ pub fn to_standard_output(write: impl FnOnce(&mut dyn Write) -> std::io::Result<
 
 /// Writes a line to standard error. Write errors are ignored, so they affect neither the command nor its exit code.
 pub fn eprint_line(text: std::fmt::Arguments<'_>) {
-    drop(writeln!(std::io::stderr(), "{text}"));
+    let text = text.to_string();
+    let lines: Vec<_> = text.split('\n').map(|line| brief(line, ERROR_LINE_BYTES_MAX)).collect();
+    drop(writeln!(std::io::stderr(), "{}", escape_lines(&lines.join("\n"))));
 }
 
 /// Formats a JSON value for a table cell.
@@ -127,28 +137,37 @@ fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table {
 
 /// Escapes control characters. Names and payloads are untrusted input.
 pub fn one_line(text: &str) -> String {
-    text.chars().flat_map(|c| if is_unsafe(c) { c.escape_default().collect() } else { vec![c] }).collect()
+    escape(text, is_unsafe, |c| c.escape_default().to_string()).into_owned()
 }
 
-/// Whether a terminal may act on a character: controls, line separators, and overrides of the writing direction.
-fn is_unsafe(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+/// Like [`one_line`], but keeps line feeds.
+pub fn escape_lines(text: &str) -> Cow<'_, str> {
+    escape(text, |c| c != '\n' && is_unsafe(c), |c| c.escape_default().to_string())
 }
 
 /// Escapes the unsafe characters that JSON allows in a string.
-fn escape_json(json: String) -> String {
-    let is_raw = |c: char| c > '~' && is_unsafe(c);
-    if !json.contains(is_raw) {
-        return json;
+pub fn escape_json(json: &str) -> Cow<'_, str> {
+    // Exports pass through here. Each of those characters starts with one of these bytes.
+    if memchr::memchr3(0x7f, 0xc2, 0xe2, json.as_bytes()).is_none() {
+        return json.into();
     }
-    json.chars().fold(String::new(), |mut escaped, c| {
-        if is_raw(c) {
-            escaped += &format!("\\u{:04x}", u32::from(c));
-        } else {
-            escaped.push(c);
-        }
-        escaped
-    })
+    escape(json, |c| c > '~' && is_unsafe(c), |c| format!("\\u{:04x}", u32::from(c)))
+}
+
+/// Whether a terminal may act on a character: controls, line separators, and overrides of the writing direction.
+pub fn is_unsafe(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+fn escape(text: &str, is_escaped: impl Fn(char) -> bool, escaped: impl Fn(char) -> String) -> Cow<'_, str> {
+    if !text.contains(&is_escaped) {
+        return text.into();
+    }
+    let mut all = String::with_capacity(text.len());
+    for c in text.chars() {
+        if is_escaped(c) { all += &escaped(c) } else { all.push(c) }
+    }
+    all.into()
 }
 
 #[cfg(test)]

@@ -29,7 +29,8 @@ pub const HELP: &str = "\
 Suites: append, replay, highest, actors, all (those four), retention, queries,
 idle-actors.
 
-The events are deleted afterward. Empty journals named bench-* remain.";
+The events are deleted afterward. Empty journals named bench-* remain.
+It uses a context only if --context names it.";
 
 /// Arguments of `cairn bench`.
 #[derive(Debug, Args)]

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use cairn_api::x509;
+use cairn_api::{input, x509};
 use cairn_node::{Clock, SystemClock};
 use clap::{Args, Subcommand, value_parser};
 use rcgen::{
@@ -166,7 +166,7 @@ fn read_authority(dir: &Path) -> Result<(Issuer<'static, KeyPair>, Duration), Ex
     let (certificate_path, key_path) = paths(dir, CA);
     let read = |path: &Path| {
         let unreadable = |error| ExitError::input(format!("read {}: {error}; `cairn certs ca` creates it", path.display()));
-        std::fs::read_to_string(path).map_err(unreadable)
+        input::read_file(path, input::FILE_BYTES_MAX).and_then(|bytes| input::text(&bytes).map(str::to_owned)).map_err(unreadable)
     };
     let invalid = |path: &Path, reason: &str| ExitError::input(format!("{} {reason}", path.display()));
     let key = KeyPair::from_pem(&read(&key_path)?).map_err(|_| invalid(&key_path, "is not a key from `cairn certs ca`"))?;

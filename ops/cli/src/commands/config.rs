@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use cairn_node::{ListenSettings, Settings};
+use cairn_node::{DualStackNetwork, ListenSettings, Settings};
 use clap::{Args, Subcommand};
 
 use crate::exit::ExitError;
 use crate::output::{Format, Row, eprint_line, line, plain};
 use crate::process::{logging, memory_limit};
-use crate::settings::{self, Effective, Flag, Loaded, Problem, Sources};
+use crate::settings::{self, Effective, Flag, Loaded, PROBLEMS_MAX, Problem, Sources};
 use crate::text::values;
 
 /// Footer of the help of the commands that load settings.
@@ -75,7 +75,7 @@ impl SettingsArguments {
     /// Merges all layers, validates the result, and sizes the state store's memory.
     ///
     /// # Errors
-    /// Lists every problem, one per line.
+    /// Lists the problems, one per line.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
         let mut loaded = self.load_with(|_| {})?;
         size_store_memory(&mut loaded, memory_limit::available_bytes());
@@ -85,7 +85,7 @@ impl SettingsArguments {
     /// Merges all layers, makes a change, and validates the result.
     ///
     /// # Errors
-    /// Lists every problem, one per line.
+    /// Lists the problems, one per line.
     pub fn load_with(&self, change: impl FnOnce(&mut Settings)) -> anyhow::Result<Loaded<Settings>> {
         let mut loaded: Loaded<Settings> = settings::load(&self.sources()?).map_err(|problems| invalid_settings(&problems))?;
         listen_on_all_interfaces(&mut loaded);
@@ -93,6 +93,7 @@ impl SettingsArguments {
         let found = [loaded.settings.validate(), loaded.settings.validate_reserve()].concat();
         let mut problems: Vec<_> = found
             .iter()
+            .take(PROBLEMS_MAX + 1)
             .map(|problem| {
                 let located = loaded.problem(&problem.key, &problem.reason);
                 match problem.beside {
@@ -198,6 +199,18 @@ fn listen_on_all_interfaces(loaded: &mut Loaded<Settings>) {
     }
 }
 
+/// The network for the listeners that [`listen_on_all_interfaces`] has put on IPv4, in case the advertised name means IPv6.
+pub fn dual_stack(loaded: &Loaded<Settings>) -> Option<DualStackNetwork> {
+    let Settings { discovery, listen, .. } = &loaded.settings;
+    let all = [("listen.client", &listen.client), ("listen.peer", &listen.peer), ("listen.http", &listen.http)];
+    let wildcards = all.into_iter().filter(|(key, address)| loaded.is_default(key) && address.starts_with("0.0.0.0:"));
+    let advertised = || loaded.settings.peer_address().rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
+    Some(DualStackNetwork {
+        advertised_host: discovery.advertise_host.clone().or_else(advertised)?,
+        wildcards: wildcards.map(|(_, address)| address.clone()).collect(),
+    })
+}
+
 /// Derives `memory.store_bytes` from the available memory unless it is set, and from it the sizes that nothing has set.
 fn size_store_memory(loaded: &mut Loaded<Settings>, available_bytes: Option<u64>) {
     const BUDGET: &str = "memory.store_bytes";
@@ -235,7 +248,8 @@ fn has_files(dir: &Path) -> bool {
 }
 
 fn invalid_settings(problems: &[Problem]) -> anyhow::Error {
-    let lines: Vec<_> = problems.iter().map(ToString::to_string).collect();
+    let mut lines: Vec<_> = problems.iter().take(PROBLEMS_MAX).map(ToString::to_string).collect();
+    lines.extend((problems.len() > PROBLEMS_MAX).then(|| "there are more problems; correct these first".to_owned()));
     anyhow!(ExitError::input(lines.join("\n")))
 }
 

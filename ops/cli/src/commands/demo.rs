@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytesize::ByteSize;
+use cairn_api::input;
 use cairn_client::Cairn;
 use clap::Args;
 use tempfile::TempDir;
@@ -33,6 +34,8 @@ use kill::Kill;
 use record::{Journals, Record};
 use reporter::Reporter;
 
+/// The largest file of events, in bytes. The demo keeps them in memory.
+const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Sample events from the start of a public project's history. Embedded so that the demo runs from any directory.
 const SAMPLE: &[u8] = include_bytes!("../../data/sample.jsonl");
 /// Disk usage of three nodes, in bytes. Nearly all of it is two WAL segments per node.
@@ -79,7 +82,7 @@ pub async fn run(arguments: &DemoArguments) -> anyhow::Result<()> {
     ensure!(!dir.join(CLUSTER_FILE).exists(), ExitError::new(Exit::Failed, format!("{} already holds a cluster", dir.display())));
     check_free_space(&dir)?;
     let events = match &arguments.file {
-        Some(path) => std::fs::read(path).with_context(|| format!("read {}", path.display()))?,
+        Some(path) => input::read_file(path, FILE_BYTES_MAX).with_context(|| format!("read {}", path.display()))?,
         None => SAMPLE.to_vec(),
     };
     let in_time = async {

@@ -1,13 +1,14 @@
 //! `cairn node`: runs one node until a stop signal or a fatal error.
 
 use std::io::Read;
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
-use cairn_node::{Components, Node, Settings};
+use cairn_node::{Components, DualStackNetwork, Node, Settings};
 use clap::Args;
 use futures::FutureExt;
 
-use crate::commands::config::SettingsArguments;
+use crate::commands::config::{SettingsArguments, dual_stack};
 use crate::error;
 use crate::exit::Exit;
 use crate::process::{logging, rlimit, signals};
@@ -28,7 +29,9 @@ pub struct NodeArguments {
 /// # Errors
 /// If the node fails to start or hits a fatal error.
 pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
-    let Loaded { settings, warnings, .. } = arguments.settings.load()?;
+    let loaded = arguments.settings.load()?;
+    let network = dual_stack(&loaded);
+    let Loaded { settings, warnings, .. } = loaded;
     let _flush_guard = logging::to_standard_error_non_blocking(&settings.telemetry)?;
     for warning in warnings {
         tracing::warn!("{warning}");
@@ -36,16 +39,19 @@ pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
     if let Some(dir) = &settings.data_dir {
         tracing::info!(data_dir = %dir.display(), store_memory_bytes = settings.memory.store_bytes, "starting");
     }
-    let ended = serve(settings, arguments.stop_with_parent).await;
+    let ended = serve(settings, network, arguments.stop_with_parent).await;
     signals::exit_soon(ended.as_ref().map_or_else(error::exit_of, |()| Exit::Success));
     ended
 }
 
-async fn serve(settings: Settings, stop_with_parent: bool) -> anyhow::Result<()> {
+async fn serve(settings: Settings, network: Option<DualStackNetwork>, stop_with_parent: bool) -> anyhow::Result<()> {
     rlimit::raise_limit();
     // With peers, the id is not known yet.
     let name = if settings.discovery.is_enabled() { "the node".to_owned() } else { format!("node {}", settings.node.id) };
-    let components = Components::production(&settings).context("initialize the node's components")?;
+    let mut components = Components::production(&settings).context("initialize the node's components")?;
+    if let Some(network) = network {
+        components.network = Arc::new(network);
+    }
     let mut signalled = std::pin::pin!(signalled());
     // Startup may wait a long time for peers, and is safe to cancel at any point.
     let node = tokio::select! {

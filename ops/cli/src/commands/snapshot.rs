@@ -21,7 +21,7 @@ use crate::client::cluster::{connect, connect_for_upload};
 use crate::commands::journal::FromNode;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
-use crate::output::{eprint_line, to_standard_output};
+use crate::output::{eprint_line, line, to_standard_output};
 use crate::process::signals;
 use crate::progress;
 use crate::text::times;
@@ -241,6 +241,9 @@ async fn load(persistence_id: &str, file: &Path, bounds: &Bounds, options: &Glob
     let to = atomic_file::open(file)?;
     let snapshot = newest(persistence_id, bounds, options).await?;
     let Some(mut to) = to else {
+        if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+            return line(format_args!("{}", String::from_utf8_lossy(&snapshot.bytes)));
+        }
         return to_standard_output(|out| out.write_all(&snapshot.bytes));
     };
     to.write_all(&snapshot.bytes).with_context(|| format!("write {}", file.display()))?;

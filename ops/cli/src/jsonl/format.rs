@@ -7,24 +7,29 @@
 //! - Parsing a rendered line returns the same event. Rendering a parsed line returns the same bytes, if the line was in canonical
 //!   form: fields in the order below, with no spaces between them.
 //! - Content that the format cannot represent is an error. It is never dropped.
+//! - A rendered line has no character on which a terminal acts.
 
 use std::borrow::Cow;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use cairn_api::input::brief;
 use cairn_machine::{Event, Payload, PersistenceId, SequenceNumber, StoredEvent};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::fields::{self, Kind, Whole, or_default};
-use crate::output::one_line;
+use crate::output::{escape_json, is_unsafe, one_line};
 use crate::text::values;
 
 /// Serializer id of a payload built from `timestamp_ms` and `event`. Persisted: never reuse.
 pub const LINE_SERIALIZER_ID: i32 = 0;
 /// Manifest of a payload built from `timestamp_ms` and `event`. Persisted: never reuse.
 pub const LINE_MANIFEST: &str = "cairn.line.v1";
+
+/// The longest message of the JSON parser, in bytes. It quotes names and values whole.
+const MESSAGE_BYTES_MAX: usize = 360;
 
 /// Footer of `cairn journal import --help`.
 pub const FORMAT: &str = r#"Each line is one event, with either a serialized payload or free-form JSON:
@@ -161,7 +166,8 @@ impl From<serde_json::Error> for LineError {
             return Self::Incomplete;
         }
         let (text, line, column) = (error.to_string(), error.line(), error.column());
-        let message = one_line(text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text));
+        let message = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
+        let message = one_line(&brief(message, MESSAGE_BYTES_MAX));
         Self::Json { message, line: line.max(1) as u64, column: column as u64 }
     }
 }
@@ -216,19 +222,20 @@ impl Line {
             metadata: event.metadata.as_ref().map(PayloadText::encode),
             tags: event.tags.clone(),
         };
-        serde_json::to_writer(&mut *out, &text).expect("serializing string keys to memory cannot fail");
+        let json = serde_json::to_string(&text).expect("serializing string keys to memory cannot fail");
+        out.extend_from_slice(escape_json(&json).as_bytes());
         out.push(b'\n');
     }
 }
 
 /// Returns the two fields if the payload round-trips as free-form JSON. Any client can store other bytes under the same
-/// serializer id and manifest.
+/// serializer id and manifest, and escaping a control character would change the bytes.
 fn line_payload(payload: &Payload) -> Option<LinePayload<'_>> {
     if payload.serializer_id != LINE_SERIALIZER_ID || payload.manifest != LINE_MANIFEST {
         return None;
     }
     let fields: LinePayload<'_> = serde_json::from_slice(&payload.bytes).ok()?;
-    let same = serde_json::to_vec(&fields).is_ok_and(|again| again == payload.bytes) && !payload.bytes.contains(&b'\n');
+    let same = serde_json::to_string(&fields).is_ok_and(|again| again.as_bytes() == payload.bytes && !again.contains(is_unsafe));
     same.then_some(fields)
 }
 

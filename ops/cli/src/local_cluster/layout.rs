@@ -8,6 +8,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use cairn_api::input::{self, FILE_BYTES_MAX};
 use cairn_machine::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -71,7 +72,7 @@ impl Layout {
         if !path.exists() {
             return Ok(None);
         }
-        let text = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+        let text = input::read_file(&path, FILE_BYTES_MAX).with_context(|| format!("read {}", path.display()))?;
         let mut layout: Self = serde_json::from_slice(&text).with_context(|| format!("read {}", path.display()))?;
         layout.place(dir)?;
         Ok(Some(layout))
@@ -154,7 +155,8 @@ impl Layout {
 impl NodeFiles {
     /// A foreign file at one of this node's paths. Generated settings left by an incomplete creation do not count.
     fn conflicting_path(&self) -> Option<&Path> {
-        let are_ours = || std::fs::read_to_string(&self.settings).is_ok_and(|text| text.is_empty() || text.contains(HEADING));
+        let is_ours = |bytes: Vec<u8>| input::text(&bytes).is_ok_and(|text| text.is_empty() || text.contains(HEADING));
+        let are_ours = || input::read_file(&self.settings, FILE_BYTES_MAX).is_ok_and(is_ours);
         if self.settings.exists() && !are_ours() {
             return Some(&self.settings);
         }

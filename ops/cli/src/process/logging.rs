@@ -1,5 +1,6 @@
 //! Logging setup: filter, format and a non-blocking writer.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{anyhow, bail};
@@ -7,11 +8,15 @@ use cairn_node::{LogFormat, TelemetrySettings};
 use tracing::subscriber::Interest;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{DynFilterFn, LevelFilter, Targets};
-use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
+
+use crate::output::{escape_json, one_line};
 
 /// Maximum number of log lines queued for standard error.
 const LINES_QUEUED_MAX: usize = 8_192;
@@ -78,7 +83,7 @@ pub fn filter(telemetry: &TelemetrySettings) -> anyhow::Result<EnvFilter> {
 /// # Errors
 /// If the filter is invalid or a logger is already installed.
 pub fn to_standard_error(telemetry: &TelemetrySettings) -> anyhow::Result<()> {
-    write_to(std::io::stderr, telemetry)
+    write_to(io::stderr, telemetry)
 }
 
 /// Like [`to_standard_error`], but never blocks the caller. A background thread writes the lines, and they are dropped when its
@@ -88,7 +93,7 @@ pub fn to_standard_error(telemetry: &TelemetrySettings) -> anyhow::Result<()> {
 /// See [`to_standard_error`].
 pub fn to_standard_error_non_blocking(telemetry: &TelemetrySettings) -> anyhow::Result<WorkerGuard> {
     let lines = NonBlockingBuilder::default().buffered_lines_limit(LINES_QUEUED_MAX).thread_name("cairn-lines");
-    let (lines, flush_guard) = lines.lossy(true).finish(std::io::stderr());
+    let (lines, flush_guard) = lines.lossy(true).finish(io::stderr());
     write_to(lines, telemetry).map(|()| flush_guard)
 }
 
@@ -96,15 +101,51 @@ fn write_to(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static, telemet
     let filter = filter(telemetry)?;
     // Drop lines that cannot be written (full disk, closed pipe). Reporting that on standard error would panic in the task that
     // logged.
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
     let set = match telemetry.format {
         LogFormat::Text => {
-            let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
+            let lines = lines
+                .fmt_fields(Escaped(DefaultFields::new()))
+                .with_writer(writer)
+                .with_ansi(io::IsTerminal::is_terminal(&io::stderr()));
             lines.finish().with(without_expected_errors(telemetry, &IS_STOPPING)).try_init()
         }
-        LogFormat::Json => lines.json().finish().with(without_expected_errors(telemetry, &IS_STOPPING)).try_init(),
+        LogFormat::Json => {
+            let lines = lines.json().with_writer(Escaped(writer));
+            lines.finish().with(without_expected_errors(telemetry, &IS_STOPPING)).try_init()
+        }
     };
     set.map_err(|error| anyhow!("initialize logging: {error}"))
+}
+
+/// Escapes control characters, which clients can put into ids and errors: in the fields of a text line, or in a JSON line.
+struct Escaped<T>(T);
+
+impl<'writer> FormatFields<'writer> for Escaped<DefaultFields> {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        self.0.format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&one_line(&text))
+    }
+}
+
+impl<'a, M: MakeWriter<'a>> MakeWriter<'a> for Escaped<M> {
+    type Writer = Escaped<M::Writer>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        Escaped(self.0.make_writer())
+    }
+}
+
+impl<W: io::Write> io::Write for Escaped<W> {
+    /// Each call has a whole line.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escape_json(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 #[cfg(test)]

@@ -1,16 +1,13 @@
 //! The settings file, with the line of every key.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use toml::Spanned;
+use cairn_api::input;
 use toml::de::{DeTable, DeValue};
 
 use super::{Problem, units};
-use crate::text::encoding;
 
-/// Maximum file size in bytes. The path may name a device or a data file by mistake.
+/// Maximum file size in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A parsed TOML settings file.
@@ -24,11 +21,12 @@ pub struct SettingsFile {
 impl SettingsFile {
     /// Reads and parses a file.
     pub fn read(path: &Path) -> Result<Self, Problem> {
-        let whole = |message: String| Problem { place: path.display().to_string(), key: String::new(), message };
-        let mut text = read_text(path).map_err(|error| whole(error.to_string()))?;
+        let text = input::read_file(path, FILE_BYTES_MAX).and_then(|bytes| input::text(&bytes).map(str::to_owned));
+        let mut text =
+            text.map_err(|error| Problem { place: input::shown(path), key: String::new(), message: error.to_string() })?;
         let mut parsed = toml::from_str::<toml::Table>(&text);
-        while let Some(repaired) = parsed.as_ref().err().and_then(|error| repair(&text, error.span()?.start)) {
-            text = repaired;
+        if parsed.is_err() {
+            text = text.split_inclusive('\n').map(|line| repair(line).unwrap_or_else(|| line.to_owned())).collect();
             parsed = toml::from_str(&text);
         }
         match parsed {
@@ -56,68 +54,47 @@ impl SettingsFile {
         &self.table
     }
 
-    /// The line of a dotted key (1-based), or `None` if the file does not have it. Array elements are addressed by index.
-    pub fn line(&self, key: &str) -> Option<usize> {
-        let root = DeTable::parse(&self.text).ok()?;
-        let mut names = key.split('.');
-        let mut offset = None;
-        let mut value: Option<&Spanned<DeValue<'_>>> = None;
-        let mut table: Option<&DeTable<'_>> = Some(root.get_ref());
-        for name in names.by_ref() {
-            let (start, found) = match (table, value.map(|spanned| spanned.get_ref())) {
-                (Some(table), _) => {
-                    let (key, found) = table.iter().find(|(key, _)| key.get_ref() == name)?;
-                    (key.span().start, found)
-                }
-                (None, Some(DeValue::Array(array))) => {
-                    let found = array.get(name.parse::<usize>().ok()?)?;
-                    (found.span().start, found)
-                }
-                _ => return None,
-            };
-            offset = Some(start);
-            value = Some(found);
-            table = match found.get_ref() {
-                DeValue::Table(inner) => Some(inner),
-                _ => None,
-            };
-        }
-        offset.map(|offset| line_at(&self.text, offset))
+    /// Whether the file has a dotted key. Array elements are addressed by index.
+    pub fn has(&self, key: &str) -> bool {
+        self.offsets(key).len() == key.split('.').count()
     }
 
     /// Formats `path:line` for a key, or for its nearest enclosing section in the file.
     pub fn place(&self, key: &str) -> String {
-        let mut key = Some(key);
-        while let Some(name) = key {
-            if let Some(line) = self.line(name) {
-                return format!("{}:{line}", self.path.display());
-            }
-            key = name.rsplit_once('.').map(|(parent, _)| parent);
+        match self.offsets(key).last() {
+            Some(offset) => format!("{}:{}", self.path.display(), line_at(&self.text, *offset)),
+            None => self.path.display().to_string(),
         }
-        self.path.display().to_string()
+    }
+
+    /// Where each part of a dotted key is in the text, as far as the file has them.
+    fn offsets(&self, key: &str) -> Vec<usize> {
+        let Ok(root) = DeTable::parse(&self.text) else { return Vec::new() };
+        let root = DeValue::Table(root.into_inner());
+        let mut value = &root;
+        let offsets = key.split('.').map_while(|name| {
+            let (span, found) = match value {
+                DeValue::Table(table) => table.iter().find(|(key, _)| key.get_ref() == name).map(|(key, to)| (key.span(), to))?,
+                DeValue::Array(array) => array.get(name.parse::<usize>().ok()?).map(|found| (found.span(), found))?,
+                _ => return None,
+            };
+            value = found.get_ref();
+            Some(span.start)
+        });
+        offsets.collect()
     }
 }
 
-fn read_text(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("longer than {FILE_BYTES_MAX} bytes, so it is not a settings file")));
-    }
-    encoding::decode(bytes)
-}
-
-/// Rewrites the line at `offset` as TOML if it has `TRUE`, or a size or duration without quotes, as a variable may.
-fn repair(text: &str, offset: usize) -> Option<String> {
-    let start = text.get(..offset)?.rfind('\n').map_or(0, |end| end + 1);
-    let (key, rest) = text[start..].lines().next()?.split_once('=')?;
+/// Rewrites a line as TOML if it has `TRUE`, or a size or duration without quotes, as a variable may.
+fn repair(line: &str) -> Option<String> {
+    let (key, rest) = line.lines().next()?.split_once('=')?;
     let written = rest.split('#').next()?;
     let (value, lowercase) = (written.trim(), written.trim().to_lowercase());
     let repaired = match lowercase.as_str() {
         "true" | "false" => lowercase,
         _ => units::convert(key.trim(), value)?.ok()?.to_string(),
     };
-    let at = start + key.len() + 1;
-    (repaired != value).then(|| format!("{} {repaired} {}", &text[..at], &text[at + written.len()..]))
+    DeValue::parse(value).is_err().then(|| format!("{key}= {repaired} {}", &line[key.len() + 1 + written.len()..]))
 }
 
 fn line_at(text: &str, offset: usize) -> usize {

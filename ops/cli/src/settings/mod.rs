@@ -6,6 +6,7 @@
 //! Invariants
 //! - An unknown key is an error. Only a variable that resembles no setting is ignored, with a warning.
 //! - Every problem names its location: a line of the file, a variable or a flag.
+//! - Problems are few and short. Finding and locating one takes time in proportion to the input, so their number is limited.
 
 mod file;
 mod listing;
@@ -15,6 +16,7 @@ mod variables;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use cairn_api::input::brief;
 use figment::error::{Actual, Kind};
 use figment::providers::Serialized;
 use figment::value::{Dict, Map, Value};
@@ -28,7 +30,14 @@ use units::WithUnits;
 pub use variables::VARIABLE_PREFIX;
 use variables::{VariableLayer, variable};
 
+use crate::output::one_line;
+
 const FLAGS: &str = "flags";
+/// The most problems that are reported. One more is collected, to tell whether that was all.
+pub const PROBLEMS_MAX: usize = 10;
+/// The longest key and message that are printed, in bytes.
+const KEY_BYTES_MAX: usize = 100;
+const MESSAGE_BYTES_MAX: usize = 600;
 
 /// The inputs of all layers.
 #[derive(Clone, Debug, Default)]
@@ -65,12 +74,12 @@ pub struct Problem {
 
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for part in [&self.place, &self.key] {
+        for (part, bytes_max) in [(&self.place, MESSAGE_BYTES_MAX), (&self.key, KEY_BYTES_MAX)] {
             if !part.is_empty() {
-                write!(f, "{part}: ")?;
+                write!(f, "{}: ", one_line(&brief(part, bytes_max)))?;
             }
         }
-        f.write_str(&self.message)
+        f.write_str(&one_line(&brief(&self.message, MESSAGE_BYTES_MAX)))
     }
 }
 
@@ -89,7 +98,7 @@ pub struct Loaded<S> {
 /// Merges all layers.
 ///
 /// # Errors
-/// As many problems as can be found in one pass.
+/// The problems that can be found in one pass, up to one more than [`PROBLEMS_MAX`] for the values.
 pub fn load<S: Serialize + DeserializeOwned + Default>(sources: &Sources) -> Result<Loaded<S>, Vec<Problem>> {
     let mut figment = Figment::from(Serialized::defaults(S::default()));
     let mut file = None;
@@ -189,7 +198,7 @@ impl Places {
             return flag.name.clone();
         }
         match &self.file {
-            Some(file) if file.line(key).is_some() => file.place(key),
+            Some(file) if file.has(key) => file.place(key),
             _ => variable(key),
         }
     }
@@ -198,12 +207,12 @@ impl Places {
         self.flags.iter().rev().find(|flag| flag.key == key || key.starts_with(&format!("{}.", flag.key)))
     }
 
-    /// Collects all deserialization errors. serde stops at the first, so this removes the offending value and tries again.
+    /// Collects the deserialization errors. serde stops at the first, so this removes the offending value and tries again.
     fn problems<S: DeserializeOwned>(&self, first: figment::Error) -> Vec<Problem> {
         let mut problems: Vec<Problem> = Vec::new();
         let mut values = self.figment.extract::<Value>().ok();
         let mut found = Some(first);
-        while let Some(error) = found.take() {
+        while let Some(error) = found.take().filter(|_| problems.len() <= PROBLEMS_MAX) {
             let path = error.path.clone();
             let problem = self.problem(error);
             let is_new = problems.iter().all(|known| known.key != problem.key);
@@ -245,11 +254,13 @@ impl Places {
                     Some(metadata) => self.in_layer(metadata, &parents),
                     None => self.of(&parents),
                 };
-                let of_unit = match kind {
+                let message = match kind {
+                    // The value is not quoted, because `cluster = "..."` may be a misplaced secret.
+                    Kind::InvalidType(_, expected) if expected.starts_with("struct ") => Some("must be a section".to_owned()),
                     Kind::InvalidType(Actual::Str(text), _) => units::convert(&parents, text).and_then(Result::err),
                     _ => None,
                 };
-                Problem { place: place.unwrap_or_default(), message: of_unit.unwrap_or_else(|| kind.to_string()), key: parents }
+                Problem { place: place.unwrap_or_default(), message: message.unwrap_or_else(|| kind.to_string()), key: parents }
             }
         }
     }

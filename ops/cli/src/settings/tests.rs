@@ -200,7 +200,7 @@ fn wrong_unit_is_reported_with_an_example() {
 #[test]
 fn endless_file_is_refused() {
     let problems = load::<Sample>(&Sources { file: Some("/dev/zero".into()), ..Sources::default() }).expect_err("it is endless");
-    assert!(problems[0].message.starts_with("longer than"), "{problems:?}");
+    assert!(problems[0].message.contains("longer than"), "{problems:?}");
 }
 
 #[test]

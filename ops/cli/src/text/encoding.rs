@@ -1,4 +1,4 @@
-//! Converts input to UTF-8. Compression and encoding are recognized by the first bytes, never by the file name.
+//! Converts streamed input to UTF-8. Compression and encoding are recognized by the first bytes, never by the file name.
 
 use std::io::{self, Cursor};
 
@@ -63,24 +63,6 @@ async fn peek(mut input: impl AsyncRead + Unpin + 'static) -> io::Result<(Vec<u8
     Ok((start.clone(), Box::new(BufReader::with_capacity(READ_BYTES, Cursor::new(start).chain(rest)))))
 }
 
-/// Decodes a whole file, and removes its byte order mark.
-///
-/// # Errors
-/// If it is neither UTF-8 nor UTF-16.
-pub fn decode(mut bytes: Vec<u8>) -> io::Result<String> {
-    if let Some(mut decoder) = Utf16::detect(&bytes)? {
-        let mut input = BytesMut::from(&std::mem::take(&mut bytes)[..]);
-        while let Some(text) = decoder.decode_eof(&mut input)? {
-            bytes.extend_from_slice(&text);
-        }
-    }
-    let text = std::str::from_utf8(&bytes).map_err(|error| {
-        let line = memchr::memchr_iter(b'\n', &bytes[..error.valid_up_to()]).count() + 1;
-        invalid(format!("line {line} is not UTF-8; save the file as UTF-8"))
-    })?;
-    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
-}
-
 fn invalid(message: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message.into())
 }
@@ -91,17 +73,12 @@ struct Utf16 {
 }
 
 impl Utf16 {
-    /// Returns a decoder if text that begins with `start` is UTF-16. JSON and TOML begin with an ASCII character and contain no
-    /// zero byte, so this needs no byte order mark.
+    /// Returns a decoder if text that begins with `start` is UTF-16.
     fn detect(start: &[u8]) -> io::Result<Option<Self>> {
         if let Some((_, remedy)) = UNSUPPORTED.iter().find(|(first, _)| start.starts_with(first)) {
             return Err(invalid(*remedy));
         }
-        Ok(match start {
-            [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(Self { unit: u16::from_le_bytes }),
-            [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(Self { unit: u16::from_be_bytes }),
-            _ => None,
-        })
+        Ok(cairn_api::input::utf16_byte_order(start).map(|unit| Self { unit }))
     }
 }
 
@@ -164,7 +141,6 @@ mod tests {
                 for form in [&bytes, &gzip(&bytes).await, &members] {
                     assert_eq!(streamed(form).await.expect("it is valid"), TEXT, "{form:?}");
                 }
-                assert_eq!(decode(bytes).expect("it is valid"), TEXT);
             }
         }
         assert_eq!(streamed(b"").await.expect("it is empty"), "");
@@ -192,11 +168,8 @@ mod tests {
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
             (b"PK\x03\x04", "zip"),
         ] {
-            for error in [streamed(bytes).await, decode(bytes.to_vec())].map(|read| read.expect_err(expected)) {
-                assert!(error.to_string().contains(expected), "{error}");
-            }
+            let error = streamed(bytes).await.expect_err(expected);
+            assert!(error.to_string().contains(expected), "{error}");
         }
-        let error = decode(b"a\nZo\xeb\n".to_vec()).expect_err("it is Windows-1252");
-        assert_eq!(error.to_string(), "line 2 is not UTF-8; save the file as UTF-8");
     }
 }

@@ -112,6 +112,20 @@ fn context_selects_the_cluster_unless_a_flag_or_variable_does() {
 }
 
 #[test]
+fn bench_uses_a_context_only_if_the_flag_names_it() {
+    const BENCH: &str = "bench --writers 1 --seconds 0.1 --warm-up-seconds 0.1";
+    let user = User::new();
+    let cluster = Cluster::dev(&user.path("cluster"), &["--nodes", "1"]);
+    user.run(&format!("context add prod --use --endpoints {}", cluster.endpoints)).ok();
+    for variables in [&[][..], &[("CAIRN_CONTEXT", "prod")]] {
+        assert_fails(&user.run_with(variables, BENCH), 2, "pass --context prod");
+    }
+    assert!(!user.run("journal ls").ok().contains("bench-"));
+    user.run(&format!("{BENCH} --context prod")).ok();
+    assert!(user.run("journal ls").ok().contains("bench-"));
+}
+
+#[test]
 fn credentials_go_only_to_the_cluster_of_their_context_and_are_never_printed() {
     let user = User::new();
     let policy = ["app --token-file app --write=", "viewer --token-file viewer --read="]

@@ -6,6 +6,7 @@ mod support;
 
 mod acceptance;
 mod auth;
+mod bad_input;
 mod commands;
 mod config;
 mod console;
@@ -15,8 +16,10 @@ mod directory_sync;
 mod input;
 mod inspecting;
 mod layering;
+mod leaks;
 mod membership;
 mod moved_actors;
 mod packaging;
+mod reloading;
 mod signals_and_pipes;
 mod tls;

@@ -64,6 +64,8 @@ struct NodeView {
     open_to_anyone: bool,
     /// Identifies its `auth.file`. Empty without one, and `None` if the node did not respond.
     policy_hash: Option<String>,
+    /// The reloaded files that it cannot use: `auth`, `tls` or `cluster_secret`.
+    invalid_files: Vec<String>,
     /// Its clock minus the median of the members' clocks, if known.
     clock_skew_micros: Option<i64>,
     /// The other members, as it sees them.
@@ -249,7 +251,7 @@ impl ClusterView {
             let without_vote = self.nodes.iter().find(|node| !voters.contains(&node.node_id))?;
             Some(format!("node {} is not a voter in shard {shard}", without_vote.node_id))
         });
-        not_ready.chain(of_shards).next()
+        not_ready.chain(of_shards).chain(access::problems(&self.nodes)).next()
     }
 }
 
@@ -441,6 +443,7 @@ fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
         read_only: status.read_only,
         open_to_anyone: status.open_to_anyone,
         policy_hash,
+        invalid_files: status.invalid_files,
         clock_skew_micros: status.clock_skew_micros,
         peers: status.peers.into_iter().map(Into::into).collect(),
     }

@@ -30,7 +30,7 @@ use crate::jsonl::fields::{self, Kind, Whole};
 use crate::jsonl::format::{LineError, PayloadText};
 use crate::jsonl::import::InputLines;
 use crate::jsonl::{input_file, output_file};
-use crate::output::eprint_line;
+use crate::output::{eprint_line, escape_json};
 
 /// Footer of `cairn snapshot import --help`.
 pub(super) const FORMAT: &str = r#"Each line is a snapshot (`metadata` is optional) or a fully deleted journal:
@@ -155,8 +155,7 @@ async fn export_journal(
 }
 
 fn write_line(out: &mut impl Write, text: &impl Serialize) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, text)?;
-    out.write_all(b"\n")
+    writeln!(out, "{}", escape_json(&serde_json::to_string(text)?))
 }
 
 impl From<Snapshot> for Text {

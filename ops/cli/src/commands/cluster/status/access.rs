@@ -24,8 +24,22 @@ pub(super) fn summary(nodes: &[NodeView]) -> Vec<String> {
     if files.keys().all(|hash| hash.is_empty()) { Vec::new() } else { files.iter().map(line).collect() }
 }
 
+/// What fails `--check`: a revocation or a renewal that a node has not applied.
+pub(super) fn problems(nodes: &[NodeView]) -> impl Iterator<Item = String> {
+    let problem = |node_id, files: &str| {
+        let what = match files {
+            "auth" => "auth.file is invalid, so its previous rules still apply",
+            "cluster_secret" => "auth.cluster_secret_file is invalid, so its previous secrets still apply",
+            "tls" => "its TLS files are unusable, or its certificate has expired",
+            _ => "a reloaded file is invalid",
+        };
+        format!("node {node_id}: {what}; see its log, or run `cairn config check` there")
+    };
+    nodes.iter().flat_map(move |node| node.invalid_files.iter().map(move |files| problem(node.node_id, files)))
+}
+
 pub(super) fn warnings(nodes: &[NodeView]) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(problems(nodes));
     for (has_file, risk) in
         [(false, "can read and delete everything: set auth.file"), (true, "has the grants of [anonymous] in auth.file")]
     {
