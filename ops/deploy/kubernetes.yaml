@@ -3,6 +3,8 @@
 #   kubectl create secret generic cairn --from-literal=cluster-secret="$(openssl rand -hex 32)"
 #   kubectl apply -f kubernetes.yaml
 #
+# After a later change, apply it and run ./kubernetes-update, which restarts one pod at a time.
+#
 # Clients need no credentials. The NetworkPolicy admits only pods of this namespace with the label cairn-client=true.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -15,8 +17,9 @@ spec:
   replicas: 3
   # No node is ready until all three run, so the default policy would never start the second pod.
   podManagementPolicy: Parallel
-  # Lets leadership settle between the steps of a rolling update.
-  minReadySeconds: 10
+  # With that policy, a rolling update ignores the disruption budget, and can stop a second pod while one is down.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app.kubernetes.io/name: cairn
@@ -99,7 +102,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # /readyz succeeds once the node has caught up, so rolling updates and evictions wait for that.
+          # /readyz succeeds once the node has caught up, so updates and drains wait for that.
           readinessProbe:
             httpGet:
               path: /readyz

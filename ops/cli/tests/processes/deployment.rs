@@ -1,6 +1,8 @@
 //! Runs the files in `ops/deploy` without a container engine. Each container becomes a process with its own loopback address.
 
+mod hosts;
 mod manifests;
+mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -248,7 +250,7 @@ fn debian_settings_are_valid_only_once_filled_in() {
         std::fs::write(&file, text).expect("the directory is writable");
         run(&["config", "check", "-o", "json", "--config", &file])
     };
-    assert_eq!(check(&[]).code, 3, "the unit does not restart after this code");
+    assert_eq!(check(&[]).code, 3);
     let open = check(&["cluster_name", "peers", "advertise_host"]);
     assert!(open.code == 3 && open.err.contains("anonymous"), "{open:?}");
     let settings = check(&["cluster_name", "peers", "advertise_host", "allow_anonymous"]).json();

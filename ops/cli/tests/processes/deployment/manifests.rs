@@ -117,6 +117,7 @@ pub fn stateful_set() -> Vec<Container> {
 
     // Without these, the first pod would wait for the others forever.
     assert_eq!(text(&set["spec"]["podManagementPolicy"]), "Parallel");
+    assert_eq!(text(&set["spec"]["updateStrategy"]["type"]), "OnDelete", "a rolling update would ignore the budget");
     let headless = &of_kind("Service").find(|service| service["metadata"]["name"] == *service_name).expect("its service")["spec"];
     assert_eq!((text(&headless["clusterIP"]), headless["publishNotReadyAddresses"].as_bool()), ("None", Some(true)));
 
