@@ -143,8 +143,8 @@ impl Cairn {
 
     /// Subscribes to all events of a shard after a position, in commit order: first the stored events, then new ones.
     ///
-    /// The stream yields [`Error::Invalid`] if the shard has not assigned `after` yet. That can happen after the cluster was
-    /// restored from a backup.
+    /// The stream yields [`Error::Invalid`] if the shard has not assigned `after` yet. A restored cluster assigns positions again,
+    /// so pass a stored one to [`Cairn::check_positions`] first, or use [`Cairn::subscribe`], which checks its offsets.
     pub fn follow_shard(&self, shard: ShardId, after: Position) -> FollowShardRequest {
         FollowShardRequest::new(self.clone(), shard, after)
     }

@@ -1,6 +1,7 @@
 //! Subscribe: streams the events of all shards, with one offset to resume from.
 
 mod offset;
+mod positions;
 
 use std::future::ready;
 use std::sync::Arc;

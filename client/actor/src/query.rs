@@ -120,7 +120,8 @@ impl ReadJournal {
     /// Streams the stored and future events with a tag, after `offset`.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the offset's form does not match this cluster, or [`Error::Unavailable`] if no node responds.
+    /// [`Error::Invalid`] if the offset is not of this cluster, [`Error::Rewind`] if it is past the point at which this cluster
+    /// was restored, or [`Error::Unavailable`] if no node responds.
     ///
     /// Akka: `EventsByTagQuery.eventsByTag`.
     pub async fn events_by_tag(&self, tag: impl Into<String>, offset: &Offset) -> Result<Envelopes, Error> {

@@ -47,7 +47,7 @@ impl Cluster for ClusterService {
         let leaderless = shard_states.iter().filter(|state| state.leader == 0);
         Ok(Response::new(StatusResponse {
             not_ready: leaderless.map(|state| NotReady::NoLeader(ShardId(state.shard as u16)).to_string()).collect(),
-            cluster_id: "memory".to_owned(),
+            cluster_id: super::streams_service::CLUSTER_ID.to_string(),
             node_id: World::node_id(self.node).0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             shards: u32::try_from(shard_states.len()).unwrap_or(u32::MAX),

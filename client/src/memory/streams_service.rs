@@ -14,8 +14,8 @@ use super::journal_service::{Wait, damaged, highest_in, progress};
 use super::responses::{MESSAGE_EVENTS_MAX, Messages, fitting, until_broken};
 use super::world::World;
 
-/// The cluster id in offsets. All in-memory clusters have the same one.
-const CLUSTER_ID: Uuid = Uuid::from_bytes(*b"cairn in memory.");
+/// The cluster id. All in-memory clusters have the same one.
+pub(super) const CLUSTER_ID: Uuid = Uuid::from_bytes(*b"cairn in memory.");
 
 pub(super) struct StreamsService {
     pub(super) world: Arc<World>,

@@ -581,6 +581,10 @@ impl Router {
         self.map().shards()
     }
 
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.map().cluster_id()
+    }
+
     /// Returns the channels to an address, creating them if necessary.
     pub(crate) fn node(self: &Arc<Self>, address: &str) -> Result<Arc<Node>, Failed> {
         if let Some(node) = self.usable(address) {

@@ -74,6 +74,10 @@ impl ShardMap {
         self.cluster.0.get().map(|known| known.shards)
     }
 
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.cluster.0.get().map(|known| known.id.clone())
+    }
+
     /// The shard of a slice, or `None` until a member has responded.
     pub(crate) fn shard_of(&self, slice: Slice) -> Option<ShardId> {
         self.shards().map(|shards| slice.shard(shards))

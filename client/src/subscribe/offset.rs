@@ -5,7 +5,9 @@ use std::str::FromStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use cairn_machine::Position;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::error::Error;
 
@@ -38,6 +40,12 @@ impl SubscriptionOffset {
     /// Copies the bytes, so that a stored offset does not keep its message in memory.
     pub(crate) fn received(bytes: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(bytes))
+    }
+
+    /// Returns the id of the offset's cluster and its position in each shard, or `None` for [`Self::START`].
+    #[must_use]
+    pub fn positions(&self) -> Option<(Uuid, Vec<Position>)> {
+        cairn_api::Offset::from_bytes(&self.0).ok().map(|offset| (offset.cluster_id(), offset.positions().to_vec()))
     }
 
     /// Returns the offset as bytes.

@@ -19,7 +19,7 @@ pub struct Envelope<E> {
     pub persistence_id: PersistenceId,
     /// The event's sequence number.
     pub sequence_number: SequenceNumber,
-    /// When the event was stored, by the leader's clock.
+    /// When the event was stored, by the cluster's time.
     pub timestamp: Timestamp,
     /// The event's tags.
     ///

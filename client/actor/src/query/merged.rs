@@ -65,8 +65,8 @@ pub(super) async fn merged<T: InShard>(
     request: impl Fn(ShardId, Position) -> FollowShardRequest<T>,
     is_selected: impl Fn(&T) -> bool + Send + 'static,
 ) -> Result<BoxStream<'static, Result<(T, Offset), Error>>, Error> {
-    let shards = cairn.shards().await?;
-    let positions = offset.positions(shards)?;
+    let (cluster_id, shards) = (Some(cairn.cluster_id().await?), cairn.shards().await?);
+    let positions = offset.positions(cairn, shards).await?;
     let slices_each = SLICES / shards;
     let opening = (slices.start() / slices_each..=slices.end() / slices_each).map(ShardId).map(|shard| {
         let request = request(shard, positions.get(&shard).copied().unwrap_or_default());
@@ -95,7 +95,7 @@ pub(super) async fn merged<T: InShard>(
             {
                 positions.insert(skipped.shard, skipped.position);
             }
-            let offset = Offset::Positions { shards, positions: positions.clone() };
+            let offset = Offset::Positions { cluster_id, shards, positions: positions.clone() };
             return Ok(Some(((*item, offset), (positions, all))));
         }
         Ok(None)

@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use cairn_client::{Error, Position, SequenceNumber, ShardId};
+use cairn_client::{Cairn, Error, Position, SequenceNumber, ShardId, SubscriptionOffset};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 /// A position from which a query can resume. It is exclusive: the query starts with the next event.
 ///
 /// To store an offset, use its string form, which is also its serde representation.
+///
+/// A restored cluster accepts the offsets of the original up to the restore point. For a later one a query fails with
+/// [`Error::Rewind`], whose offset converts to this type.
 ///
 /// Akka: `Offset`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +30,9 @@ pub enum Offset {
     Sequence(SequenceNumber),
     /// A position in each shard of a cluster. A shard that is not listed is at its start.
     Positions {
+        /// The cluster that assigned the positions. `None` in an offset that was stored before version 0.3, which is not checked
+        /// against a restore.
+        cluster_id: Option<Uuid>,
         /// The cluster's shard count.
         shards: u16,
         /// The last position delivered or skipped in each shard.
@@ -44,13 +51,33 @@ impl Offset {
     /// Before the first event.
     pub const START: Self = Self::Start;
 
-    /// Returns the per-shard positions, checking that the offset is for `shards` shards.
-    pub(super) fn positions(&self, shards: u16) -> Result<BTreeMap<ShardId, Position>, Error> {
+    /// Returns the per-shard positions, checking that they name the same events in this cluster of `shards` shards.
+    pub(super) async fn positions(&self, cairn: &Cairn, shards: u16) -> Result<BTreeMap<ShardId, Position>, Error> {
         match self {
             Self::Start => Ok(BTreeMap::new()),
-            Self::Positions { shards: found, positions } if *found == shards => Ok(positions.clone()),
+            Self::Positions { cluster_id, shards: found, positions } if *found == shards => {
+                if let Some(cluster_id) = cluster_id {
+                    cairn.check_positions(*cluster_id, positions.clone()).await.map_err(in_query_terms)?;
+                }
+                Ok(positions.clone())
+            }
             other => Err(Error::Invalid { message: format!("offset {other} is not valid for a query over {shards} shards") }),
         }
+    }
+}
+
+/// Makes the message of a rewind name an offset that a query accepts.
+fn in_query_terms(error: Error) -> Error {
+    let Error::Rewind { offset, message } = error else { return error };
+    Error::Rewind { message: message.replace(&offset.to_string(), &Offset::from(&offset).to_string()), offset }
+}
+
+impl From<&SubscriptionOffset> for Offset {
+    fn from(offset: &SubscriptionOffset) -> Self {
+        let Some((cluster_id, positions)) = offset.positions() else { return Self::Start };
+        let shards = positions.len() as u16;
+        let positions = (0..).map(ShardId).zip(positions).filter(|(_, position)| position.0 > 0).collect();
+        Self::Positions { cluster_id: Some(cluster_id), shards, positions }
     }
 }
 
@@ -59,8 +86,9 @@ impl fmt::Display for Offset {
         match self {
             Self::Start => f.write_str("start"),
             Self::Sequence(number) => write!(f, "sequence:{}", number.0),
-            Self::Positions { shards, positions } => {
+            Self::Positions { cluster_id, shards, positions } => {
                 write!(f, "positions:{shards}")?;
+                cluster_id.iter().try_for_each(|id| write!(f, "@{id}"))?;
                 positions.iter().try_for_each(|(shard, position)| write!(f, ",{}={}", shard.0, position.0))
             }
         }
@@ -83,7 +111,12 @@ fn parse(text: &str) -> Option<Offset> {
         return Some(Offset::Sequence(SequenceNumber(number.parse().ok()?)));
     }
     let mut fields = text.strip_prefix("positions:")?.split(',');
-    let shards = fields.next()?.parse().ok()?;
+    let head = fields.next()?;
+    let (shards, cluster_id) = match head.split_once('@') {
+        Some((shards, id)) => (shards, Some(id.parse().ok()?)),
+        None => (head, None),
+    };
+    let shards = shards.parse().ok()?;
     let mut positions = BTreeMap::new();
     for field in fields {
         let (shard, position) = field.split_once('=')?;
@@ -92,7 +125,7 @@ fn parse(text: &str) -> Option<Offset> {
             return None;
         }
     }
-    Some(Offset::Positions { shards, positions })
+    Some(Offset::Positions { cluster_id, shards, positions })
 }
 
 impl From<Offset> for String {

@@ -449,13 +449,22 @@ async fn offset_round_trips_as_text_and_is_valid_only_for_its_cluster() {
             .try_collect()
             .await
             .expect("is read");
-        let others = [Offset::START, Offset::Sequence(SequenceNumber(7))];
+        let others = [Offset::START, "positions:4,1=2".parse().expect("the form of 0.2.0"), Offset::Sequence(SequenceNumber(7))];
         for offset in all.iter().map(|envelope| envelope.offset.clone()).chain(others) {
             assert_eq!(offset.to_string().parse(), Ok(offset.clone()));
             let json = serde_json::to_string(&offset).expect("is written");
             assert_eq!(serde_json::from_str::<Offset>(&json).expect("is read"), offset);
         }
-        for text in ["", "sequence:", "sequence:x", "positions:", "positions:4,4=1", "positions:4,1=1,1=2", "positions:4,1"] {
+        for text in [
+            "",
+            "sequence:",
+            "sequence:x",
+            "positions:",
+            "positions:4,4=1",
+            "positions:4,1=1,1=2",
+            "positions:4,1",
+            "positions:4@",
+        ] {
             assert!(text.parse::<Offset>().is_err(), "{text}");
         }
         for foreign in [Offset::Sequence(SequenceNumber(1)), "positions:64,63=9".parse().expect("an offset")] {

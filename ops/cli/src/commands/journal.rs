@@ -4,6 +4,7 @@ mod append;
 mod import_export;
 mod query;
 mod read;
+mod tail_shard;
 mod view;
 
 pub use view::time;

@@ -121,6 +121,10 @@ fn name_in(entity_type: &str, slice: u16) -> String {
         .expect("an id in this slice exists")
 }
 
+async fn with_cluster_id(cairn: &Cairn, positions: &str) -> String {
+    format!("positions:4@{},{positions}", cairn.cluster_id().await.expect("the cluster responds"))
+}
+
 #[tokio::test]
 async fn last_offset_of_a_current_query_skips_events_of_other_types_and_slices() {
     for (busy, slices) in [(name_in("Other", 256), 0..=1023), (name_in("Account", 257), 0..=256)] {
@@ -129,7 +133,10 @@ async fn last_offset_of_a_current_query_skips_events_of_other_types_and_slices()
             fixture.persist_numbered(&name_in("Account", 0), 1..=1).await;
             let events = fixture.read.current_events_by_slices(Some("Account"), slices.clone(), &Offset::START).await;
             let offsets = events.expect("the query starts").map_ok(|envelope| envelope.offset.to_string());
-            assert_eq!(offsets.try_collect::<Vec<_>>().await.expect("is read"), ["positions:4,0=1,1=20"]);
+            assert_eq!(
+                offsets.try_collect::<Vec<_>>().await.expect("is read"),
+                [with_cluster_id(&fixture.cairn, "0=1,1=20").await]
+            );
         }
     }
 }
@@ -141,7 +148,7 @@ async fn live_offset_advances_in_a_shard_without_matching_events() {
         let mut events = fixture.read.events_by_slices(None, 0..=256, &Offset::START).await.expect("the query starts");
         assert_silent(&mut events).await;
         fixture.persist_numbered(&name_in("Account", 0), 1..=1).await;
-        assert_eq!(take(&mut events, 1).await[0].offset.to_string(), "positions:4,0=1,1=20");
+        assert_eq!(take(&mut events, 1).await[0].offset.to_string(), with_cluster_id(&fixture.cairn, "0=1,1=20").await);
     }
 }
 

@@ -4,11 +4,12 @@ use anyhow::{Context, anyhow};
 use cairn_api::Freshness;
 use cairn_api::readiness::NotReady;
 use cairn_client::{Error, Journal};
-use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId, StoredEvent};
+use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent};
 use clap::Args;
 use futures::{Stream, StreamExt, TryStreamExt};
 
 use super::FromNode;
+use super::tail_shard::{self, After};
 use super::view::EventView;
 use crate::client::cluster::connect;
 use crate::client::direct::NodeClient;
@@ -60,8 +61,8 @@ pub struct TailArguments {
     #[arg(long, value_name = "N")]
     shard: Option<u16>,
     /// With --shard: start after this.
-    #[arg(long, value_name = "POSITION", default_value_t = 0, conflicts_with = "persistence_id")]
-    after: u64,
+    #[arg(long, value_name = "POSITION[@CLUSTER]", default_value = "0", conflicts_with = "persistence_id")]
+    after: After,
 }
 
 impl FromNode {
@@ -158,12 +159,7 @@ pub async fn tail(arguments: &TailArguments, options: &GlobalOptions) -> anyhow:
             };
             print(journal.persistence_id(), journal.follow(from), options.output).await?;
         }
-        (None, Some(shard)) => {
-            let mut events = cairn.follow_shard(ShardId(shard), Position(arguments.after)).start();
-            while let Some(event) = events.next().await? {
-                options.output.item(&EventView::of(&event.persistence_id, event.stored))?;
-            }
-        }
+        (None, Some(shard)) => tail_shard::run(&cairn, ShardId(shard), arguments.after, options.output).await?,
         (None, None) => {}
     }
     Ok(())
