@@ -38,7 +38,7 @@ pub struct NewSnapshot {
     pub payload: Payload,
     /// Optional metadata, up to 64 KiB.
     pub metadata: Option<Payload>,
-    /// A timestamp that is stored unchanged. `None` uses the leader's clock, in milliseconds since the Unix epoch.
+    /// A timestamp that is stored unchanged. `None` uses the cluster's time, in milliseconds since the Unix epoch.
     pub timestamp: Option<i64>,
 }
 

@@ -83,7 +83,7 @@ pub struct Appended {
     pub previous: SequenceNumber,
     /// The position of its first event in the shard. The other events have consecutive positions.
     pub position: Position,
-    /// When it was stored, according to the leader's clock.
+    /// When it was stored, by the cluster's time.
     pub timestamp: Timestamp,
 }
 

@@ -1,8 +1,12 @@
 //! Injectable wall clock, so that the simulation can control it. Everything else measures time with `tokio::time`.
 
+mod cluster;
+
 use cairn_machine::Timestamp;
 
-/// A source of wall-clock time. A leader replicates its value in each log entry, and nodes compare theirs to report skew.
+pub(crate) use cluster::{Certainty, ClusterClock};
+
+/// A source of wall-clock time. Nodes compare theirs, and a leader replicates the median in each log entry.
 pub trait Clock: Send + Sync + 'static {
     /// Microseconds since the Unix epoch. The value may jump: the state machine keeps stored timestamps non-decreasing.
     fn now(&self) -> Timestamp;

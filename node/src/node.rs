@@ -31,6 +31,7 @@ use crate::admission::stream_permits::PermitPool;
 use crate::admission::{Admission, InFlight};
 use crate::backup::WrapBackupReplica;
 use crate::backup::holds::Holds;
+use crate::clock::ClusterClock;
 use crate::components::Components;
 use crate::data_dir::{self, candidate, identity, log_dir, quarantine, wal_owner};
 use crate::discovery::joining::{Joining, WaitReason};
@@ -370,7 +371,8 @@ async fn start(
         };
         tracing::warn!(address, "anyone who can reach the client port {risk}");
     }
-    let peers = Peers::new(identity, connector.clone());
+    let clock = Arc::new(ClusterClock::new(Arc::clone(&components.clock)));
+    let peers = Peers::with_clock(identity, connector.clone(), clock.clone());
     let recovery = Recovery::default();
     let (state, disk) = watch::channel(DiskState::default());
     let local_disk = LocalDisk {
@@ -386,6 +388,7 @@ async fn start(
         dir: &dir,
         identity,
         peers: Arc::clone(&peers),
+        clock: &clock,
         metrics: metrics.clone(),
         resources: &resources,
         addresses: &addresses,
@@ -406,7 +409,7 @@ async fn start(
     let relay =
         |group| wrap(Arc::new(ShardRelay::new(group, Arc::clone(&forwarding), settings.request_deadline(), stop.clone())));
     let core = Arc::new(Core {
-        shards: startup::shards(&groups, &settings, &components, &metrics, &resources, relay, &wrap_backup),
+        shards: startup::shards(&groups, &settings, &clock, &metrics, &resources, relay, &wrap_backup),
         backup_holds: Holds::new(groups.all(), &settings.backup),
         bases: PermitPool::new(BASES_MAX),
         forwarding,
@@ -435,7 +438,7 @@ async fn start(
         readiness: readiness.clone(),
         wait_reason,
         process: Arc::clone(&components.process),
-        clock: Arc::clone(&components.clock),
+        clock,
         draining: CancellationToken::new(),
         stopping: CancellationToken::new(),
         started,

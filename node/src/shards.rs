@@ -21,7 +21,7 @@ use crate::admission::stream_permits::{Permit, PermitPool};
 use crate::admission::{Admission, InFlight};
 use crate::backup::BackupReplica;
 use crate::backup::holds::Holds;
-use crate::clock::Clock;
+use crate::clock::ClusterClock;
 use crate::discovery::joining::WaitReason;
 use crate::forwarding::{Channels, Relay, Routing};
 use crate::health::disk_space::DiskState;
@@ -119,7 +119,7 @@ pub(crate) struct Core {
     /// Set while a node that joins by discovery is not a voter yet.
     pub wait_reason: WaitReason,
     pub process: Arc<dyn Process>,
-    pub clock: Arc<dyn Clock>,
+    pub clock: Arc<ClusterClock>,
     /// Cancelled when shutdown begins: the node is not ready and transfers leadership.
     pub draining: CancellationToken,
     /// Cancelled next: streams end.

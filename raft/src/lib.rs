@@ -44,6 +44,7 @@ pub use log_throttle::LogThrottle;
 pub use runtime::time_control::TimeControl;
 pub use settings::{GroupSettings, Timing};
 pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted, is_majority};
+pub use transport::peers::clock::{ClockExchange, ClockReport};
 pub use transport::peers::ping::Pinger;
 pub use transport::peers::{Fitness, Hello, PeerConnector, Peers};
 

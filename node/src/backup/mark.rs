@@ -11,23 +11,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::v1::{Failure, MarkResponse, Reason, ShardPoint};
-use cairn_machine::ShardId;
+use cairn_machine::{ShardId, Timestamp};
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::peers;
+use crate::clock::Certainty;
 use crate::proposer::Pause;
 use crate::rpc_error;
 use crate::shards::{Core, Shard};
 
 /// How long the unpaused attempt waits for leaders. After that the agent tries another node.
 const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Takes a restore point.
 pub(crate) async fn take(core: &Core, deadline: Instant) -> Result<MarkResponse, Failure> {
     // This attempt suffices for an idle cluster. It also fails if a shard has no leader, before any other has paused needlessly.
     let local = core.shards.iter().map(applied_point).collect::<Result<_, _>>()?;
-    if let Some(mark) = confirm(core, local, deadline.min(Instant::now() + LEADERS_WAIT_MAX)).await? {
+    let leaders_deadline = deadline.min(Instant::now() + LEADERS_WAIT_MAX);
+    await_second_clock(core, leaders_deadline).await?;
+    if let Some(mark) = confirm(core, local, leaders_deadline).await? {
         return Ok(mark);
     }
     if let [shard] = core.shards.as_slice() {
@@ -38,6 +42,19 @@ pub(crate) async fn take(core: &Core, deadline: Instant) -> Result<MarkResponse,
     let paused = timeout_at(deadline, try_join_all(core.shards.iter().map(|shard| pause_leader(core, shard)))).await;
     let (points, _pauses): (Vec<_>, Vec<_>) = paused.map_err(|_| too_slow())??.into_iter().unzip();
     confirm(core, points, deadline).await.ok().flatten().ok_or_else(too_slow)
+}
+
+/// A follower that has just started may not have read any peer's clock yet.
+async fn await_second_clock(core: &Core, deadline: Instant) -> Result<(), Failure> {
+    let has_other_voter =
+        |shard: &Shard| shard.group.watch().borrow().members.voters.iter().any(|voter| voter.node_id != core.identity.node_id);
+    while core.clock.certainty() == Certainty::Alone && core.shards.iter().any(has_other_voter) {
+        if Instant::now() + CLOCK_POLL_INTERVAL >= deadline {
+            return Err(Failure::new(Reason::NoLeader, "no restore point: no other member has reported its clock to this node"));
+        }
+        tokio::time::sleep(CLOCK_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// The second round. Returns `None` if a shard has committed more than its point.
@@ -53,7 +70,14 @@ async fn confirm(core: &Core, points: Vec<ShardPoint>, deadline: Instant) -> Res
 
 fn stamped(core: &Core, shards: Vec<ShardPoint>) -> MarkResponse {
     // Rounded up, so that every write in the point was sent before it.
-    MarkResponse { shards, unix_millis: core.clock.now().0.div_euclid(1_000) + 1 }
+    let millis = |time: Timestamp| time.0.div_euclid(1_000) + 1;
+    let (time, certainty) = core.clock.read();
+    let witness = match certainty {
+        Certainty::Alone => None,
+        Certainty::Disputed { other } => Some(other),
+        Certainty::Confirmed => Some(time),
+    };
+    MarkResponse { shards, unix_millis: millis(time), witness_unix_millis: witness.map(millis) }
 }
 
 /// Pauses a shard's leader until the returned guard is dropped.

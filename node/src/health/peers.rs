@@ -1,9 +1,11 @@
 //! Peer monitor: probes every other member, and reports whether it responds and how far its clock is from this node's.
 //!
 //! Raft sends nothing between two followers, and an idle shard shows no lag for a dead one. Clock offsets are estimated with
-//! Cristian's algorithm. The results only feed logs, metrics and the status: no decision depends on them.
+//! Cristian's algorithm. They feed logs, metrics and the status. The same responses keep the [cluster's
+//! time](crate::clock::ClusterClock).
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,10 +16,13 @@ use cairn_raft::{NodeInfo, Pinger};
 use futures::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use crate::clock::Certainty;
 use crate::health::change_log::{ChangeLog, Line};
 use crate::shards::Core;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval of extra probes while two clocks disagree, so that a third decides as soon as its node is up.
+const DISPUTE_INTERVAL: Duration = Duration::from_millis(100);
 /// Probe timeout, unless Raft's election timeout is longer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Consecutive failures after which a peer is unreachable. A count, not a time, so that a pause of this node blames no peer.
@@ -49,9 +54,17 @@ pub(crate) async fn monitor(core: Arc<Core>) {
     let mut peers = BTreeMap::<NodeId, (Pinger, Peer)>::new();
     let mut rounds = tokio::time::interval(PROBE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut members = BTreeMap::new();
     loop {
-        rounds.tick().await;
-        let members = other_members(&core);
+        tokio::select! {
+            biased;
+            _ = rounds.tick() => {}
+            never = seek_third_clock(&core, &members, &mut peers) => match never {},
+        }
+        members = other_members(&core);
+        if members.is_empty() {
+            core.clock.forget_peers();
+        }
         for (gone, _) in peers.iter().filter(|(id, _)| !members.contains_key(id)) {
             core.metrics.forget_peer(*gone);
         }
@@ -64,6 +77,21 @@ pub(crate) async fn monitor(core: Arc<Core>) {
         core.metrics.peers(&statuses, clock_skew_micros(&statuses));
         *core.peer_health.0.lock().expect("lock is not poisoned") = statuses;
     }
+}
+
+/// Probes for clocks only. Failures do not count, or a peer would be unreachable sooner than usual.
+async fn seek_third_clock(
+    core: &Core,
+    members: &BTreeMap<NodeId, NodeInfo>,
+    peers: &mut BTreeMap<NodeId, (Pinger, Peer)>,
+) -> Infallible {
+    while members.len() > 1 && core.clock.certainty() != Certainty::Confirmed {
+        tokio::time::sleep(DISPUTE_INTERVAL).await;
+        if matches!(core.clock.certainty(), Certainty::Disputed { .. }) {
+            join_all(peers.iter_mut().map(|(id, (pinger, _))| pinger.ping(&members[id], PROBE_TIMEOUT))).await;
+        }
+    }
+    std::future::pending().await
 }
 
 /// The other members of any shard. A removed node has none, although its last membership lists them.
@@ -80,7 +108,7 @@ async fn probe(core: &Core, member: &NodeInfo, pinger: &mut Pinger, peer: &mut P
     let timeout = PROBE_TIMEOUT.max(Duration::from_millis(core.settings.raft.election_timeout_ms_max));
     let sent = Instant::now();
     match pinger.ping(member, timeout).await {
-        Ok(theirs) => peer.record_response(theirs, core.clock.now(), sent.elapsed()),
+        Ok(theirs) => peer.record_response(theirs, core.clock.own(), sent.elapsed()),
         Err(status) => peer.record_failure(status.message()),
     }
     peer.log(member);
@@ -166,7 +194,7 @@ impl Peer {
                     peer,
                     offset_seconds,
                     suppressed,
-                    "a peer's clock differs from this node's: synchronize them, because events keep their leader's timestamp"
+                    "a peer's clock differs from this node's: synchronize them, because the cluster tolerates only one wrong clock"
                 );
             } else {
                 tracing::info!(peer, offset_seconds, suppressed, "a peer's clock agrees with this node's again");

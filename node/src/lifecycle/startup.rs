@@ -22,6 +22,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use tracing::Instrument;
 
 use crate::backup::{self, WrapBackupReplica};
+use crate::clock::ClusterClock;
 use crate::components::{BLOCKING_THREADS, Components};
 use crate::data_dir::{founders, log_dir, peer_hints, quarantine, store_dir};
 use crate::discovery::service::MemberService;
@@ -53,6 +54,7 @@ pub(crate) struct Opening<'a> {
     pub dir: &'a Path,
     pub identity: Identity,
     pub peers: Arc<Peers>,
+    pub clock: &'a Arc<ClusterClock>,
     pub metrics: Metrics,
     pub resources: &'a Resources,
     pub addresses: &'a Addresses,
@@ -233,6 +235,7 @@ async fn open_shard(
         store.limit_head_cache(bytes);
     }
     opening.recovery.begin(&store, &log);
+    opening.clock.note_log(&log).await;
     let (peers, pace) = (Arc::clone(&opening.peers), components.pace.clone());
     let group_parts = GroupParts { log, tables: store, peers, pace, seed: seeds.raft };
     Ok(Group::start(group_settings, group_parts).await?)
@@ -295,8 +298,8 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
 }
 
 fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], opening: &Opening<'_>) {
-    let (core, resources, clock) = (opening.core, opening.resources, Arc::clone(&opening.components.clock));
-    let service = PeerService::new(Arc::clone(groups)).with_clock(move || clock.now());
+    let (core, resources) = (opening.core, opening.resources);
+    let service = PeerService::new(Arc::clone(groups)).with_clock(opening.clock.clone());
     let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
     let mut routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
     let discovery = &opening.settings.discovery;
@@ -312,7 +315,7 @@ fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], open
 pub(crate) fn shards(
     groups: &Groups,
     settings: &Settings,
-    components: &Components,
+    clock: &Arc<ClusterClock>,
     metrics: &Metrics,
     resources: &Resources,
     relay: impl Fn(Group) -> Arc<dyn Relay>,
@@ -329,7 +332,7 @@ pub(crate) fn shards(
             let (proposer, task) = Proposer::start(
                 target,
                 group.tables().clone(),
-                Arc::clone(&components.clock),
+                clock.clone(),
                 metrics,
                 proposer_settings,
                 resources.stop.clone(),

@@ -44,7 +44,7 @@ pub struct Archive {
 pub struct RestorePoint {
     /// The number of the increment that ends at this point.
     pub number: u64,
-    /// The agent's clock just after the point was taken. The point has no write that was sent later.
+    /// The cluster's time just after the point was taken. The point has no write that was sent later.
     pub time: Timestamp,
     /// The state of each shard.
     pub shards: Vec<ShardPoint>,

@@ -14,7 +14,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use cairn_machine::{NodeId, Timestamp};
+use cairn_machine::NodeId;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderError};
@@ -41,6 +41,7 @@ use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::replication::divergence_check::applied_state;
 use crate::transport::append_timeout;
+use crate::transport::peers::clock::{ClockExchange, ClockReport};
 use crate::transport::peers::{CLUSTER_KEY, FROM_KEY, NOT_NOW, ReadKind, TO_KEY, put_hello};
 use crate::transport::wire::{
     put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_ballot, take_log_id, take_shard,
@@ -54,7 +55,7 @@ type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[derive(Clone)]
 pub struct PeerService {
     groups: Arc<Groups>,
-    clock: Option<Arc<dyn Fn() -> Timestamp + Send + Sync>>,
+    clock: Option<Arc<dyn ClockExchange>>,
 }
 
 impl PeerService {
@@ -64,10 +65,10 @@ impl PeerService {
         Self { groups, clock: None }
     }
 
-    /// Reports the wall clock `now` to [probes](crate::Pinger).
+    /// Reports `clock` to [probes](crate::Pinger) and candidates.
     #[must_use]
-    pub fn with_clock(self, now: impl Fn() -> Timestamp + Send + Sync + 'static) -> Self {
-        Self { clock: Some(Arc::new(now)), ..self }
+    pub fn with_clock(self, clock: Arc<dyn ClockExchange>) -> Self {
+        Self { clock: Some(clock), ..self }
     }
 
     /// Serves peers on the `incoming` connections, with all limits applied, until `stop` completes.
@@ -179,7 +180,12 @@ impl PeerService {
         let response = async { if pre { group.raft().pre_vote(vote).await } else { group.raft().vote(vote).await } };
         let response = group.runtime().scope(response).await;
         let response = response.map_err(|error| stopped(&error))?;
-        Ok(Response::new(put_vote_response(&response)))
+        let (clock_micros, confirmed_micros) = self.clock_fields();
+        Ok(Response::new(proto::VoteReply { clock_micros, confirmed_micros, ..put_vote_response(&response) }))
+    }
+
+    fn clock_fields(&self) -> (Option<i64>, Option<i64>) {
+        ClockReport::put(self.clock.as_ref().map(|clock| clock.report()))
     }
 }
 
@@ -187,8 +193,12 @@ impl PeerService {
 impl Peer for PeerService {
     async fn hello(&self, request: Request<proto::HelloRequest>) -> Result<Response<proto::HelloReply>, Status> {
         self.admit_cluster(request.metadata())?;
-        let clock_micros = self.clock.as_ref().map(|now| now().0);
-        Ok(Response::new(proto::HelloReply { clock_micros, ..put_hello(&self.groups.hello(), self.groups.process().id) }))
+        let (clock_micros, confirmed_micros) = self.clock_fields();
+        Ok(Response::new(proto::HelloReply {
+            clock_micros,
+            confirmed_micros,
+            ..put_hello(&self.groups.hello(), self.groups.process().id)
+        }))
     }
 
     type AppendStream = ReplyStream<proto::AppendReply>;

@@ -38,6 +38,7 @@ use crate::replication::state::ReplicationState;
 use crate::runtime::{self, NodeRuntime};
 use crate::store::checkpoint_handle::CheckpointHandle;
 use crate::store::log_store::LogFloor;
+use crate::transport::peers::clock::ClockReport;
 use crate::transport::peers::{NOT_NOW, PeerLink, Peers};
 use crate::transport::revocable_stream::{StreamOwner, revocable};
 use crate::transport::wire::check_response_ballot;
@@ -136,12 +137,14 @@ impl PeerNetwork {
         // An inconsistent replica might win the election and overwrite acknowledged entries.
         self.shared.replication.check_consistent()?;
         let message = self.request(put_vote_request(self.shared.shard, &request));
+        let sent = tokio::time::Instant::now();
         let reply = self
             .link()?
             .unary(option.hard_ttl(), |mut client| async move {
                 if pre { client.pre_vote(message).await } else { client.vote(message).await }
             })
             .await?;
+        self.shared.peers.observe_clock(&self.node, ClockReport::take(reply.clock_micros, reply.confirmed_micros), sent);
         let response = take_vote_response(&reply)?;
         check_response_ballot(&response.vote, &request.vote)?;
         Ok(response)

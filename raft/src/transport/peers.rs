@@ -5,6 +5,7 @@
 //! - An unreachable peer is backed off briefly, so nothing here spins. A peer that reports one shard as unavailable stays usable
 //!   for the others.
 
+pub(crate) mod clock;
 pub(crate) mod ping;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use crate::log_throttle::LogThrottle;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::transport::heartbeat_stream::HeartbeatStream;
+use crate::transport::peers::clock::{ClockExchange, ClockReport};
 use crate::transport::relocation::Overrides;
 use crate::transport::wire::{put_node, take_node, take_shard, take_uuid};
 
@@ -159,12 +161,25 @@ pub struct Peers {
     connector: Arc<dyn PeerConnector>,
     links: Mutex<BTreeMap<String, Arc<PeerLink>>>,
     pub(crate) overrides: Overrides,
+    clock: Option<Arc<dyn ClockExchange>>,
 }
 
 impl Peers {
     /// Creates an empty pool. Connections are opened on demand.
     pub fn new(identity: Identity, connector: Arc<dyn PeerConnector>) -> Arc<Self> {
-        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default() })
+        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default(), clock: None })
+    }
+
+    /// Like [`Self::new`], and passes the clocks that members report to `clock`.
+    pub fn with_clock(identity: Identity, connector: Arc<dyn PeerConnector>, clock: Arc<dyn ClockExchange>) -> Arc<Self> {
+        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default(), clock: Some(clock) })
+    }
+
+    /// Takes the clock in the response to a request that was `sent` to `member`.
+    pub(crate) fn observe_clock(&self, member: &NodeInfo, report: Option<ClockReport>, sent: Instant) {
+        if let Some((clock, report)) = self.clock.as_ref().zip(report) {
+            clock.observe(member, report, sent.elapsed());
+        }
     }
 
     /// This node's identity.
@@ -385,6 +400,7 @@ pub(crate) fn put_hello(hello: &Hello, process_id: u64) -> proto::HelloReply {
         disk_nearly_full: hello.disk_nearly_full,
         heartbeat_ms: hello.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
         clock_micros: None,
+        confirmed_micros: None,
         process_id,
     }
 }

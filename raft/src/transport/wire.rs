@@ -167,6 +167,7 @@ pub(crate) fn put_vote_response(response: &VoteResponse<Types>) -> proto::VoteRe
         ballot: Some(put_ballot(&response.vote)),
         granted: response.vote_granted,
         last: response.last_log_id.as_ref().map(put_log_id),
+        ..proto::VoteReply::default()
     }
 }
 

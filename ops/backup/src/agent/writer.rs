@@ -250,11 +250,16 @@ impl Writer {
         Ok(())
     }
 
+    /// The time by which restore points are dated, once there is one.
+    fn now(&self) -> i64 {
+        self.stamp.map_or_else(|| self.agent.now(), Stamp::now)
+    }
+
     /// The time back to which restore points are retained. It takes two wrong clocks to prune too much.
     fn cutoff(&self, keep: Duration) -> Timestamp {
         let cluster_time =
             self.cluster_time.map_or(i64::MIN, |time| time.saturating_add(micros(self.cluster_time_read.elapsed())));
-        Timestamp(self.agent.now().min(cluster_time).saturating_sub(micros(keep)))
+        Timestamp(self.now().min(cluster_time).saturating_sub(micros(keep)))
     }
 
     fn has_all_bases(&self) -> bool {
@@ -263,7 +268,7 @@ impl Writer {
 
     /// Shards without a base come first, because there are no restore points meanwhile. Then the oldest base does.
     fn shard_due_for_base(&self) -> Option<u16> {
-        let (settings, now) = (&self.agent.settings, self.agent.now());
+        let (settings, now) = (&self.agent.settings, self.now());
         let bases = || self.next.shards.iter().map(|state| state.base.as_ref());
         let cost_max = settings.rebase_bytes_min.max(bases().flatten().map(|base| base.bytes).sum());
         let is_outdated = |base: &Base| {
@@ -287,7 +292,7 @@ impl Writer {
         let base = Base {
             begun,
             id: xxhash_rust::xxh3::xxh3_64_with_seed(&self.bases_requested.to_be_bytes(), self.agent.id),
-            time: self.agent.now(),
+            time: self.now(),
             entries_from: begun,
             cost_before: self.next.cost,
             ..Base::default()
@@ -334,7 +339,7 @@ impl Writer {
             },
         };
         if let Some(mark) = &mark {
-            let stamp = Stamp::new(self.agent.now(), mark.unix_millis.saturating_mul(1_000), self.stamp);
+            let stamp = Stamp::new(self.agent.now(), mark, self.stamp);
             (self.stamp, self.next.time) = (Some(stamp), self.next.time.max(stamp.time));
         }
         for shard in 0..self.archive.shards() {

@@ -344,8 +344,12 @@ async fn full_disks_defer_only_the_bases_that_replace_others() {
 #[tokio::test(start_paused = true)]
 async fn one_wrong_clock_does_not_misdate_restore_points() {
     const YEAR: i64 = 365 * 24 * 3600;
-    for (right_for, agent_skew, node_skew) in [(0, YEAR, 0), (12, YEAR, 0), (0, 0, YEAR), (12, 0, YEAR), (12, 0, -YEAR)] {
+    let alone = [(0, YEAR, 0), (12, YEAR, 0), (12, -YEAR, 0), (0, 0, YEAR), (12, 0, YEAR), (12, 0, -YEAR)];
+    let witnessed = [(0, YEAR, 0), (0, 60, 0), (0, -60, 0), (0, -YEAR, 0), (0, 0, YEAR), (0, 0, -YEAR)];
+    let cases = alone.map(|case| (case, None)).into_iter().chain(witnessed.map(|case| (case, Some(0))));
+    for ((right_for, agent_skew, node_skew), witness_skew) in cases {
         let mut world = World::new();
+        world.cluster.state().witness_skew = witness_skew;
         world.settings.base_interval = 100 * SECOND;
         let (agent, _) = world.spawn();
         for (seconds, skews) in [(right_for, (0, 0)), (20, (agent_skew, node_skew)), (20, (0, 0))] {

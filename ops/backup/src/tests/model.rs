@@ -41,6 +41,7 @@ pub(super) struct State {
     /// The errors of the clocks, in seconds.
     pub agent_skew: i64,
     pub node_skew: i64,
+    pub witness_skew: Option<i64>,
     /// How many more bases break before their last frame.
     pub broken_bases: u32,
     pub frame_delay: Duration,
@@ -155,7 +156,8 @@ impl Source for Model {
         if state.fails_marks {
             Err(unavailable())
         } else {
-            Ok(MarkResponse { shards, unix_millis: self.started.elapsed().as_millis() as i64 + state.node_skew * 1_000 })
+            let time = |skew: i64| self.started.elapsed().as_millis() as i64 + skew * 1_000;
+            Ok(MarkResponse { shards, unix_millis: time(state.node_skew), witness_unix_millis: state.witness_skew.map(time) })
         }
     }
 }

@@ -9,6 +9,7 @@ mod backup;
 mod backup_damage;
 mod backup_s3;
 mod backup_trust;
+mod clocks;
 mod cut_flush;
 mod deployment;
 mod descriptors;
@@ -18,6 +19,7 @@ mod lost_majority;
 mod monitoring;
 mod one_address;
 mod purge;
+mod restored_offsets;
 mod rotation;
 #[path = "../support/mod.rs"]
 mod support;

@@ -156,7 +156,7 @@ fn pauses_and_restarts_under_load_log_no_errors() {
 }
 
 /// The system clock, plus an offset in seconds.
-struct SkewedClock(AtomicI64);
+pub struct SkewedClock(pub AtomicI64);
 
 impl Clock for SkewedClock {
     fn now(&self) -> Timestamp {

@@ -1,4 +1,4 @@
-//! Probes for monitoring: whether a member responds, and what its wall clock reads.
+//! Periodic probes: whether a member responds, and what its wall clock reads.
 //!
 //! They use a connection of their own, so they neither wait behind replication nor start the backoff of the link that Raft uses.
 
@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::Timestamp;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::clock::ClockReport;
 use super::{Peers, client_over, with_cause};
 use crate::identity::{NodeInfo, Party};
 use crate::proto;
@@ -55,6 +57,7 @@ impl Pinger {
     async fn hello(&self, channel: Channel, member: &NodeInfo) -> Result<Option<Timestamp>, Status> {
         // Names no recipient, because a node's bootstrap depends on how it is addressed.
         let request = self.peers.request(proto::HelloRequest::default(), None);
+        let sent = Instant::now();
         let reply = client_over(channel).hello(request).await.map_err(with_cause)?.into_inner();
         let found = take_node(reply.node)?;
         if found.node_id != member.node_id {
@@ -63,6 +66,7 @@ impl Pinger {
         if Party::from(&found) != Party::from(member) {
             return Err(Status::permission_denied("the address belongs to a node with this id but another data directory"));
         }
+        self.peers.observe_clock(member, ClockReport::take(reply.clock_micros, reply.confirmed_micros), sent);
         Ok(reply.clock_micros.map(Timestamp))
     }
 }

@@ -49,8 +49,9 @@ pub(super) fn warnings(nodes: &[NodeView]) -> Vec<String> {
     for node in nodes {
         let id = node.node_id;
         if let Some(skew) = node.clock_skew_micros.and_then(skew) {
-            warnings
-                .push(format!("the clock of node {id} is {skew}: synchronize it, because events keep their leader's timestamp"));
+            warnings.push(format!(
+                "the clock of node {id} is {skew}: synchronize it, because the cluster tolerates only one wrong clock"
+            ));
         }
         for peer in node.peers.iter().filter(|peer| !peer.reachable && responded(peer.node_id)) {
             warnings.push(format!("node {id} cannot reach node {}: {}", peer.node_id, peer.error));
