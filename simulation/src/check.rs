@@ -6,3 +6,4 @@ pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod invariants;
 pub(crate) mod pipelines;
+pub(crate) mod times;

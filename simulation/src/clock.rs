@@ -1,6 +1,6 @@
 //! Simulated wall clock of one machine.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use cairn_machine::Timestamp;
 use cairn_node::Clock;
@@ -11,12 +11,19 @@ use crate::entropy;
 #[derive(Debug, Default)]
 pub struct SimulatedClock {
     offset_micros: AtomicI64,
+    has_jumped: AtomicBool,
 }
 
 impl SimulatedClock {
     /// Moves the clock by `micros` microseconds, which may be negative.
     pub fn jump(&self, micros: i64) {
         self.offset_micros.fetch_add(micros, Ordering::Relaxed);
+        self.has_jumped.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it has ever been wrong.
+    pub(crate) fn has_jumped(&self) -> bool {
+        self.has_jumped.load(Ordering::Relaxed)
     }
 }
 

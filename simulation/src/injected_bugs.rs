@@ -12,6 +12,7 @@
 
 mod backup;
 mod client;
+mod clocks;
 mod discovery;
 mod engine;
 mod files;
@@ -236,6 +237,8 @@ bugs! {
         "Empty nodes form a cluster although one listed peer is silent.",
     RepairKeepsId "repair-keeps-id" ["D2"]
         "A node with a corrupt log starts afresh under its old id.",
+    PeerClocksIgnored "peer-clocks-ignored" ["T1" "T2"]
+        "A node ignores its peers' clocks, and dates entries and restore points by its own.",
 }
 
 impl Bug {
@@ -301,7 +304,7 @@ impl BugInjector {
         let clock = components.clock.clone();
         let components = reads::wrap(bug, node, components);
         Components {
-            network: read_index::wrap(bug, components.network),
+            network: clocks::wrap(bug, read_index::wrap(bug, components.network)),
             rules: state_machine::wrap(bug, node, clock, components.rules),
             engine: engine::wrap(bug, components.engine, self.undo_log.clone()),
             fs: files::wrap_reading(bug, components.fs),

@@ -5,6 +5,7 @@
 
 pub(crate) mod discovery;
 mod kinds;
+pub(crate) mod wrong_clock;
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 //! it kills nodes, cuts power and links, corrupts disks, and samples every node.
 
 mod backup;
+mod clocks;
 mod corrupt_wal;
 mod discovery;
 mod exit_check;
@@ -46,6 +47,7 @@ use crate::injected_bugs::Bug;
 use crate::machine::{Backend, Machine};
 use crate::panics;
 use crate::plan::Plan;
+use crate::plan::wrong_clock::WrongClock;
 use crate::replicas;
 use crate::rng::SimRng;
 use crate::site::Site;
@@ -99,7 +101,7 @@ pub struct Report {
 pub struct Violation {
     /// The property's name:
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
-    ///   (liveness), B1 to B6 (backups), D1 to D4 (discovery), or H1 (a vacuous run).
+    ///   (liveness), B1 to B6 (backups), D1 to D4 (discovery), T1 and T2 (times), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows` or `freshness`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.
@@ -173,6 +175,7 @@ fn run_here(plan: Plan, detail: Detail, mut user_clients: UserTest, heartbeat: H
         entropy::align_task_ids();
         let has_backup = user_clients.backup;
         let mut world = World::new(plan, hold, user_clients, heartbeat);
+        world.start_wrong_clock();
         if has_backup {
             world.start_backup();
         }
@@ -221,6 +224,8 @@ pub(crate) struct World {
     /// The host of the client that probes a healed quorum while the other nodes are faulty. Faults affect it like any client.
     probe_host: Option<&'static str>,
     backup: Option<Rc<Backup>>,
+    /// The clock that is still to be set wrong.
+    wrong_clock: Option<WrongClock>,
     discovery: Option<Discovery>,
     history: History,
     until: Until,
@@ -289,6 +294,7 @@ impl World {
             rolling: Rolling::default(),
             probe_host: None,
             backup: None,
+            wrong_clock: None,
             discovery,
             operator,
             leader_transfers: Vec::new(),
@@ -370,6 +376,7 @@ impl World {
     fn step(&mut self) -> Result<(), Violation> {
         self.hold.set_elapsed(self.sim.elapsed());
         self.end_faults();
+        self.poll_clocks();
         self.poll_disks();
         self.poll_machines()?;
         self.check_damaged_logs()?;

@@ -13,6 +13,7 @@ use super::{Backup, acknowledgements, audit};
 use crate::check::invariants::Broken;
 use crate::clock::SimulatedClock;
 use crate::injected_bugs;
+use crate::plan::wrong_clock::Whose;
 use crate::rng::SimRng;
 use crate::site::Site;
 
@@ -62,6 +63,9 @@ pub(super) async fn supervise(backup: &Backup) -> Broken {
 
 fn agent(backup: &Backup, store: &FaultyStore, settings: &AgentSettings, rng: &mut SimRng) -> Agent {
     let (cairn, clock) = (Site::World.connect(&backup.plan, rng), SimulatedClock::default());
+    if let Some(wrong) = backup.plan.wrong_clock().filter(|wrong| wrong.whose == Whose::Agent) {
+        clock.jump(wrong.micros);
+    }
     Agent::new(Arc::new(store.clone()), cairn, Arc::new(move || clock.now()), rng.any().max(1), settings.clone())
         .wrap_source(|real| injected_bugs::source_of_agent(backup.plan.bug, acknowledgements::watch(backup, real)))
 }

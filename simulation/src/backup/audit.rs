@@ -15,6 +15,7 @@ use super::{Backup, chain, probe};
 use crate::check::backup::{self as check, Cut};
 use crate::check::final_reads::DEADLINE;
 use crate::check::invariants::Broken;
+use crate::check::times;
 use crate::clock::SimulatedClock;
 use crate::machine::NoProcess;
 use crate::rng::SimRng;
@@ -66,7 +67,11 @@ pub(super) async fn check_archive(backup: &Backup) -> Result<Option<(Archive, Ve
     let Some((archive, _)) = open(backup).await? else { return Ok(None) };
     archive.verify(|_| {}).await.map_err(violates("B1", "the archive fails verification"))?;
     let points = archive.points(usize::MAX).await.map_err(violates("B1", "the restore points cannot be listed"))?;
-    for cut in points.iter().map(cut_of) {
+    for point in &points {
+        let cut = cut_of(point);
+        if backup.checker.checks_times() {
+            times::restore_point(&cut.name, point.time, Duration::ZERO)?;
+        }
         check::has_the_original_hashes(&backup.checker, &cut)?;
         if !backup.cuts.borrow().contains(&cut) {
             backup.cuts.borrow_mut().push(cut);

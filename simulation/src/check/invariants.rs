@@ -52,6 +52,7 @@ use cairn_machine::ShardId;
 use cairn_node::{AppliedEntry, AppliedObserver, EntryId, GroupStatus, InFlight, LimitSettings};
 
 use crate::check::pipelines::LoggedWrites;
+use crate::check::times;
 
 pub(crate) use acknowledgements::{PeerConnection, PeerTap};
 use applied::{Applied, AppliedEntries};
@@ -124,6 +125,8 @@ struct Known {
     last: BTreeMap<(u64, ShardId), (u64, GroupStatus)>,
     /// `None` if each node's id is its machine's number.
     identities: Option<Identities>,
+    /// Whether at most one clock of three or more has been wrong.
+    checks_times: bool,
     /// Coverage counters: how often each situation occurred.
     marks: BTreeMap<&'static str, u64>,
     broken: Option<Broken>,
@@ -252,6 +255,15 @@ impl InvariantChecker {
     /// Ends the run with a violation that a host has found.
     pub(crate) fn report(&self, broken: Broken) {
         self.check(|_| Err(broken));
+    }
+
+    /// Turns the checks of [`times`] on or off.
+    pub(crate) fn check_times(&self, is_on: bool) {
+        self.lock().checks_times = is_on;
+    }
+
+    pub(crate) fn checks_times(&self) -> bool {
+        self.lock().checks_times
     }
 
     /// Counts a situation for coverage.
@@ -419,6 +431,9 @@ impl AppliedObserver for Observer {
             r04_state_machine_safety::applied(&first, &now)?;
             r17_pure_apply::applied(&first, &now)?;
             r14_same_decisions::applied(&first, &now)?;
+            if known.checks_times {
+                times::stored(entry)?;
+            }
             r05_committed_is_durable_on_a_quorum::applied(known, node, entry.shard, entry.entry)
         });
     }

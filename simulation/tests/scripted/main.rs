@@ -287,7 +287,7 @@ fn slow_disks_and_jumping_clocks_lose_nothing() {
         let events = account.journal().replay(..).start().collect_all().await?;
         assert_eq!(events.len(), 20);
         assert!(events.is_sorted_by_key(|stored| stored.timestamp));
-        assert_eq!(events[10].timestamp, events[9].timestamp, "timestamps stay constant while the clock is behind them");
+        assert!(events[10].timestamp > events[9].timestamp, "the cluster's time continues when the leader's clock jumps");
         Ok(())
     });
 }
