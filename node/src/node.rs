@@ -151,9 +151,9 @@ impl Node {
         self.wait_until(|reasons| reasons.is_empty()).await;
     }
 
-    /// Like [`Self::ready`], but also resolves if the node is only read-only for lack of space.
+    /// Like [`Self::ready`], but also resolves if the node is only read-only for lack of space, or has a corrupt store.
     pub(crate) async fn serves(&self) {
-        self.wait_until(|reasons| reasons.iter().all(|reason| *reason == NotReady::ReadOnly)).await;
+        self.wait_until(|reasons| reasons.iter().all(|reason| matches!(reason, NotReady::ReadOnly | NotReady::Corrupt(_)))).await;
     }
 
     async fn wait_until(&self, is_met: impl Fn(&[NotReady]) -> bool) {

@@ -41,7 +41,7 @@ pub(crate) use backup::{BASES_MAX, BackupService};
 pub(crate) use cluster::{ClusterService, member, status as cluster_status};
 pub(crate) use erasure::{ErasureService, purge_here};
 pub(crate) use journal::JournalService;
-pub(crate) use membership::Changes;
+pub(crate) use membership::{Changes, remove_abandoned_learners};
 pub(crate) use snapshots::SnapshotsService;
 pub(crate) use streams::StreamsService;
 

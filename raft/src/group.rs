@@ -14,6 +14,7 @@ mod maintenance;
 mod membership;
 pub(crate) mod pending_proposals;
 mod read_index;
+mod repair;
 mod start;
 mod watchdog;
 
@@ -45,12 +46,13 @@ use crate::replication::sync_stall::SyncStall;
 use crate::runtime::ShardRuntime;
 use crate::settings::GroupSettings;
 use crate::status::{self, GroupStatus, Leadership, Replication};
-use crate::store::log_store::LogMeter;
+use crate::store::log_store::{LogMeter, LogStore};
 use crate::store::state_machine::{Shared, StateMachineAdapter};
 use crate::transport::peers::Peers;
 use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 
 pub use leadership::transfer::TransferBackoff;
+pub use repair::repair_stores;
 pub use start::GroupParts;
 
 pub(crate) use core_state::read_core_state;
@@ -73,6 +75,7 @@ struct Inner {
     settings: GroupSettings,
     raft: RaftGroup,
     log: ShardLog,
+    log_store: LogStore,
     log_reads: Reads,
     store: ShardStore,
     peers: Arc<Peers>,
@@ -87,6 +90,8 @@ struct Inner {
     /// The index after the last entry that the core was asked to purge.
     purge_requested_next: AtomicU64,
     backup_hold: backup::BackupHold,
+    repair_hold: repair::RepairHold,
+    repair_leases: repair::lease::Leases,
     replication: Arc<ReplicationState>,
     heartbeats_heard: AtomicU64,
     sync_stall: SyncStall,

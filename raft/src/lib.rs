@@ -38,7 +38,7 @@ pub use cluster::registry::{Groups, NodeCard};
 pub use cluster::segment_gc::release_log_pins;
 pub use error::{Fatal, MembersError, ProposeError, ReadError, StartError};
 pub use group::pending_proposals::{PendingProposal, PendingProposals};
-pub use group::{Group, GroupParts, TransferBackoff};
+pub use group::{Group, GroupParts, TransferBackoff, repair_stores};
 pub use identity::{Founders, Identity, NodeInfo};
 pub use log_throttle::LogThrottle;
 pub use runtime::time_control::TimeControl;

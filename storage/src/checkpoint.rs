@@ -20,9 +20,10 @@ use bytes::Bytes;
 use cairn_machine::ShardId;
 
 pub use install::{CheckpointError, CheckpointInstall, CompleteCheckpoint};
+pub(crate) use install::{check_free_space, refused};
 
 use crate::blocking::BlockingExt;
-use crate::engine::{Row, Scan, TableView};
+use crate::engine::{EngineError, Row, Scan, TableView};
 use crate::entry::EntryId;
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, chunk};
@@ -42,7 +43,8 @@ pub struct Checkpoint {
     disk_bytes: u64,
     meta: Meta,
     shard: ShardId,
-    /// The source store. Read errors are reported to it, so that the failed read is not retried.
+    generation: u64,
+    /// The source store, to which read errors are reported.
     inner: Arc<Inner>,
 }
 
@@ -84,7 +86,11 @@ impl ShardStore {
     /// [`StoreError`]
     pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         self.flush().await?;
-        let (table, inner) = (self.inner.table(), Arc::clone(&self.inner));
+        let inner = Arc::clone(&self.inner);
+        let (table, generation) = {
+            let state = inner.state();
+            (Arc::clone(&state.table), state.generation)
+        };
         let opened = inner.blocking.run(move || {
             let disk_bytes = table.live_bytes();
             let view: Arc<dyn TableView> = table.view().into();
@@ -92,7 +98,7 @@ impl ShardStore {
             Ok::<_, StoreError>((view, disk_bytes, meta))
         });
         let (view, disk_bytes, meta) = opened.await.map_err(|error| inner.note(error))?;
-        Ok(Checkpoint { view, disk_bytes, meta, shard: self.shard(), inner })
+        Ok(Checkpoint { view, disk_bytes, meta, shard: self.shard(), generation, inner })
     }
 }
 
@@ -122,13 +128,18 @@ impl Checkpoint {
     pub async fn read(&self, cursor: CheckpointCursor) -> Result<(Bytes, Option<CheckpointCursor>), StoreError> {
         let (view, shard) = (Arc::clone(&self.view), self.shard);
         let read = self.inner.blocking.run_in_background(move || next_frame(&*view, shard, cursor));
-        read.await.map_err(|error| self.inner.note(error))
+        read.await.map_err(|error| self.inner.note_in(self.generation, error))
     }
 }
 
 /// Scans up to one frame of rows starting at `from`. Empty at the end.
+///
+/// Corruption does not fail the store. Otherwise one node's repair could stop its peers, over data that no client has requested.
 fn next_rows(view: &dyn TableView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
-    Ok(view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET))?)
+    view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET)).map_err(|error| match error {
+        EngineError::Damaged { place, reason } => StoreError::damaged(format!("{place}: {reason}")),
+        failure => failure.into(),
+    })
 }
 
 fn next_frame(

@@ -19,7 +19,7 @@ pub type Row = (Bytes, Bytes);
 /// One row of a sorted run: a key with its new value, or with `None` for a tombstone.
 pub type RunRow = (Bytes, Option<Bytes>);
 
-/// Why an engine call failed. All variants stop the node, but they need different operator actions.
+/// Why an engine call failed. The variants need different operator actions. All stop the node, unless noted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// The engine cannot be opened: its files are locked by another process, have another format version, or cannot be accessed.
@@ -30,7 +30,7 @@ pub enum EngineError {
         /// The underlying error.
         reason: String,
     },
-    /// The engine cannot be opened because its files are corrupt.
+    /// The engine's files are corrupt. It cannot be opened, or the scan of a [view](Table::view) has failed, which is not fatal.
     #[error("the engine at {place} is corrupt: {reason}")]
     Damaged {
         /// The engine's location.

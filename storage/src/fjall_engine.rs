@@ -421,7 +421,7 @@ impl TableView for FjallTable {
     }
 
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-        collect_rows(&self.shared, range(scan, |from, to| self.keyspace.range(from..to)), scan)
+        collect_rows(range(scan, |from, to| self.keyspace.range(from..to)), scan).map_err(self.shared.failed("scan"))
     }
 
     fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
@@ -545,7 +545,13 @@ impl TableView for FjallView {
     }
 
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-        collect_rows(&self.shared, range(scan, |from, to| self.snapshot.range(&self.keyspace, from..to)), scan)
+        collect_rows(range(scan, |from, to| self.snapshot.range(&self.keyspace, from..to)), scan).map_err(|error| {
+            // Sets no verify marker: the store is repaired online, and a quarantine would take it out of service.
+            match is_corruption(&error, indicates_corruption) {
+                true => EngineError::Damaged { place: self.keyspace.path().display().to_string(), reason: error.to_string() },
+                false => self.shared.failed("scan")(error),
+            }
+        })
     }
 
     fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
@@ -567,12 +573,12 @@ fn detached(value: UserValue) -> Bytes {
     if value.len() < SEPARATION_BYTES as usize { Bytes::copy_from_slice(&value) } else { value.into() }
 }
 
-fn collect_rows(shared: &Shared, found: impl Iterator<Item = Guard>, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
+fn collect_rows(found: impl Iterator<Item = Guard>, scan: Scan<'_>) -> fjall::Result<Vec<Row>> {
     let row = |(key, value): (UserKey, UserValue)| {
         let bytes = key.len() + value.len();
         ((Bytes::from(key), detached(value)), bytes)
     };
-    scan.take(found.map(|guard| guard.into_inner().map(row))).map_err(shared.failed("scan"))
+    scan.take(found.map(|guard| guard.into_inner().map(row)))
 }
 
 fn collect_keys(shared: &Shared, found: impl Iterator<Item = Guard>, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {

@@ -14,6 +14,7 @@
 
 mod apply;
 mod cache;
+mod corruption;
 mod error;
 mod flush;
 mod gc;
@@ -21,6 +22,7 @@ mod generations;
 mod install_lock;
 mod purge;
 mod read;
+mod replacement;
 mod scrubber;
 mod settings;
 mod state;
@@ -41,6 +43,7 @@ use crate::keys::meta::{Membership, Meta};
 use crate::memtable::Seeded;
 use crate::read_progress::Reads;
 use apply::{Loaded, Plan, plan};
+use corruption::CorruptionMark;
 use gc::mass_deletion::MassDeletion;
 use gc::positions::PositionGc;
 pub(crate) use install_lock::InstallLock;
@@ -50,12 +53,14 @@ use subscribers::Subscribers;
 
 pub use apply::Applying;
 pub use apply::observer::{AppliedEntry, AppliedObserver};
+pub use corruption::Corruption;
 pub use error::StoreError;
 pub use generations::Generation;
 pub use read::{
     BeginningsPage, JournalsPage, PositionedEvent, PositionedEvents, PositionsPage, PositionsRead, Replay, ReplayPage,
     SnapshotsPage, Watermarks,
 };
+pub use replacement::{ApplyPause, Replacement};
 pub use subscribers::Subscription;
 
 pub use apply::rules::{CairnStateMachine, StateMachine};
@@ -147,6 +152,7 @@ pub(crate) struct Inner {
     subscribers: Subscribers,
     reclaim: Mutex<gc::events::Queue>,
     mass_deletion: Mutex<MassDeletion>,
+    corruption: CorruptionMark,
     damages: AtomicU64,
     flushes: AtomicU64,
     unplanned_reads: AtomicU64,
@@ -181,48 +187,9 @@ impl ShardStore {
         durable: Option<watch::Receiver<Option<u64>>>,
         settings: StoreSettings,
     ) -> Result<Self, StoreError> {
-        let (opened_bytes, opened) = {
-            let engine = Arc::clone(&engine);
-            blocking
-                .run(move || generations::open_current(&*engine, shard).map(|opened| (opened.table.disk_bytes(), opened)))
-                .await?
-        };
-        let progress = Progress { applied: opened.meta.applied, flushed: opened.meta.applied };
-        let newest = newest_position(&opened.meta.shard);
-        let seed = Seeded(settings.hash_seed);
-        let position_gc = PositionGc::new(settings.hash_seed, newest);
-        let state = State::new(opened.table, opened.generation, opened.meta, &settings);
-        let inner = Arc::new(Inner {
-            shard,
-            opened_bytes: opened_bytes.into(),
-            engine,
-            lookups: Reads::default(),
-            reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
-            blocking,
-            state: RwLock::new(state),
-            apply_lock: Arc::new(Semaphore::new(1)),
-            flush_lock: Arc::new(Semaphore::new(1)),
-            is_installing: watch::Sender::new(false),
-            installs_ended: AtomicU64::new(0),
-            readers: purge::Readers::default(),
-            has_leftover_generation: AtomicBool::new(false),
-            wake_flusher: Arc::new(Notify::new()),
-            progress: watch::Sender::new(progress),
-            failure: watch::Sender::new(None),
-            durable,
-            subscribers: Subscribers::new(newest, settings.subscriptions_max, seed),
-            reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, position_gc)),
-            mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
-            damages: AtomicU64::new(0),
-            flushes: AtomicU64::new(0),
-            unplanned_reads: AtomicU64::new(0),
-            is_compacting: AtomicBool::new(false),
-            is_blob_gc_pending: AtomicBool::new(false),
-            compactions_postponed: AtomicU32::new(0),
-            is_room_short: AtomicBool::new(false),
-            settings,
-        });
-        let store = Self { inner };
+        let opening = Arc::clone(&engine);
+        let opened = blocking.run(move || generations::open_current(&*opening, shard)).await?;
+        let store = Self { inner: Arc::new(Inner::new(engine, shard, blocking, durable, settings, opened)) };
         store.set_room_short(store.inner.settings.is_room_short);
         flush::start(&store.inner);
         Ok(store)
@@ -383,6 +350,52 @@ impl ShardStore {
 }
 
 impl Inner {
+    fn new(
+        engine: Arc<dyn Engine>,
+        shard: ShardId,
+        blocking: Arc<dyn Blocking>,
+        durable: Option<watch::Receiver<Option<u64>>>,
+        settings: StoreSettings,
+        opened: generations::Opened,
+    ) -> Self {
+        let progress = Progress { applied: opened.meta.applied, flushed: opened.meta.applied };
+        let newest = newest_position(&opened.meta.shard);
+        let seed = Seeded(settings.hash_seed);
+        let position_gc = PositionGc::new(settings.hash_seed, newest);
+        let state = State::new(opened.table, opened.generation, opened.meta, &settings);
+        Self {
+            shard,
+            opened_bytes: opened.disk_bytes.into(),
+            engine,
+            lookups: Reads::default(),
+            reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
+            blocking,
+            state: RwLock::new(state),
+            apply_lock: Arc::new(Semaphore::new(1)),
+            flush_lock: Arc::new(Semaphore::new(1)),
+            is_installing: watch::Sender::new(false),
+            installs_ended: AtomicU64::new(0),
+            readers: purge::Readers::default(),
+            has_leftover_generation: AtomicBool::new(false),
+            wake_flusher: Arc::new(Notify::new()),
+            progress: watch::Sender::new(progress),
+            failure: watch::Sender::new(None),
+            durable,
+            subscribers: Subscribers::new(newest, settings.subscriptions_max, seed),
+            reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, position_gc)),
+            mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
+            corruption: CorruptionMark::new(opened.is_corrupt),
+            damages: AtomicU64::new(0),
+            flushes: AtomicU64::new(0),
+            unplanned_reads: AtomicU64::new(0),
+            is_compacting: AtomicBool::new(false),
+            is_blob_gc_pending: AtomicBool::new(false),
+            compactions_postponed: AtomicU32::new(0),
+            is_room_short: AtomicBool::new(false),
+            settings,
+        }
+    }
+
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().expect("the lock is not poisoned")
     }
@@ -441,6 +454,7 @@ impl Inner {
         let mut new = State::new(table, generation, meta, &self.settings);
         new.cached.bytes_max = self.state().cached.bytes_max;
         let old = std::mem::replace(&mut *self.state_mut(), new);
+        self.corruption.reset();
         // A freshly installed generation contains no deleted rows.
         *self.reclaim() = gc::events::Queue::new(removals, 0, PositionGc::new(self.settings.hash_seed, newest));
         // Order matters: a reader that waited for an entry asks for the newest position next.
@@ -449,15 +463,6 @@ impl Inner {
         drop(old);
         self.wake_flusher.notify_one();
         Ok(())
-    }
-
-    /// Records a read error. Corruption is counted, and an engine failure fails the store.
-    pub(crate) fn note(&self, error: StoreError) -> StoreError {
-        if let StoreError::Damaged { what } = &error {
-            self.damages.fetch_add(1, Ordering::Relaxed);
-            tracing::error!(what, "state store is corrupt");
-        }
-        if matches!(error, StoreError::Broken { .. }) { self.fail(error) } else { error }
     }
 
     /// Back-pressure: waits until the active memtable has capacity.

@@ -26,6 +26,10 @@ pub enum NotReady {
     Unreached(ShardId),
     /// The node's replica of this shard is far behind the leader. Holds the lag in entries.
     Lagging(ShardId, u64),
+    /// For several seconds the node has been in step with no shard's leader, so linearizable reads on it fail.
+    Isolated,
+    /// The node's state store of this shard is corrupt. The node keeps serving, and repairs it from a peer.
+    Corrupt(ShardId),
     /// Disk stall: syncs, applies or reads are making no progress.
     DiskHangs,
     /// The node rejects writes because its disk is nearly full, or the disks of too many replicas of a shard that it leads are.
@@ -57,6 +61,8 @@ impl fmt::Display for NotReady {
             Self::ReplicasDiffer(shard) => write!(f, "replicas_differ (shard {shard})"),
             Self::Unreached(shard) => write!(f, "unreached (by the leader of shard {shard})"),
             Self::Lagging(shard, entries) => write!(f, "lagging (shard {shard}, {entries} entries)"),
+            Self::Isolated => f.write_str("isolated"),
+            Self::Corrupt(shard) => write!(f, "corrupt (state store of shard {shard})"),
             Self::DiskHangs => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),
             Self::WrongAddress { set, known } => {

@@ -72,10 +72,15 @@ impl MemberService {
         Ok(core)
     }
 
+    /// The node that responds at an address. A candidate serves no other probe.
+    async fn node_at(&self, address: String) -> Result<NodeInfo, Status> {
+        Ok(Peer::at(&self.connector, &address).discover(DiscoverRequest::default()).await?.node)
+    }
+
     /// A candidate replaces the member with its address, so it must be the one that responds there.
     async fn check_responds(&self, node: &NodeInfo) -> Result<(), Failure> {
-        let found = match Peer::at(&self.connector, &node.peer_address).discover(DiscoverRequest::default()).await {
-            Ok(answer) if answer.node.birth_id == node.birth_id => return Ok(()),
+        let found = match self.node_at(node.peer_address.clone()).await {
+            Ok(found) if found.birth_id == node.birth_id => return Ok(()),
             Ok(_) => "another node responds".to_owned(),
             Err(status) => describe(&status),
         };
@@ -96,7 +101,8 @@ impl Discovery for MemberService {
         // The candidate does not take part in Raft, so this is a quorum without its former self.
         let core = self.core_with_quorum(&request).await?;
         self.check_responds(&node).await?;
-        let node_id = Changes::admit(core, node, Duration::from_millis(request.heartbeat_ms), request.has_old_files).await?;
+        let (heartbeat, ask) = (Duration::from_millis(request.heartbeat_ms), |address| self.node_at(address));
+        let node_id = Changes::admit(core, node, heartbeat, request.has_old_files, ask).await?;
         Ok(Response::new(JoinResponse { node_id: node_id.0 }))
     }
 

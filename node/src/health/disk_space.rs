@@ -281,6 +281,7 @@ pub(crate) mod tests {
             serves: true,
             applies_behind: false,
             unsound_shards: Vec::new(),
+            corrupt_shards: Vec::new(),
             disk_nearly_full: false,
             has_moved: false,
             heartbeat: None,

@@ -35,6 +35,8 @@ const DISK_STALL_GRACE: Duration = Duration::from_secs(10);
 const UNREACHED_MIN: Duration = Duration::from_secs(4);
 /// A replica is `lagging` if it lacks any entry committed this long ago, plus `Group::silent_max`.
 const BEHIND_MIN: Duration = Duration::from_secs(10);
+/// A node is `isolated` after this long out of step in every shard, plus `Group::silent_max`. Elections end sooner.
+const ISOLATED_MIN: Duration = Duration::from_secs(2);
 /// Interval between removal checks while no leader responds.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -80,6 +82,11 @@ struct ProbeResult {
 }
 
 impl ProbeResult {
+    /// Whether a leader with a quorum responds and replicates to this node, as a linearizable read needs.
+    fn is_in_step(self) -> bool {
+        self.missing.is_some() && self.is_reached && self.is_caught_up
+    }
+
     /// The reason, if any, why this shard makes the node not ready.
     fn not_ready(self, status: &GroupStatus, lag_max: u64) -> Option<NotReady> {
         let Some(missing) = self.missing.filter(|_| status.leader.is_some()) else {
@@ -137,7 +144,7 @@ async fn probe(shard: Shard, health: Arc<[ShardHealth]>, index: usize, lag_max: 
         if health.probed.send_replace(probed) != probed {
             probe_changed.notify_one();
         }
-        let is_healthy = missing.is_some_and(|missing| missing <= lag_max) && is_reached && is_caught_up;
+        let is_healthy = probed.is_in_step() && missing <= Some(lag_max);
         tokio::time::sleep(if is_healthy { PROBE_INTERVAL } else { PROBE_INTERVAL_NOT_READY }).await;
     }
 }
@@ -168,6 +175,7 @@ struct LastSample {
     /// Includes the term, so that re-election of the same node counts as a change.
     leader: Option<(NodeId, u64)>,
     stalled_since: Option<Instant>,
+    out_of_step_since: Option<Instant>,
     /// Followers that have a lag gauge.
     followers: BTreeSet<NodeId>,
 }
@@ -216,6 +224,17 @@ impl Monitor {
         }
         let statuses = self.core.statuses();
         reasons.extend(self.not_serving(&statuses));
+        // One shard does not count: it may lack a leader on all nodes, which must keep serving the others.
+        let is_isolated = seen.iter().zip(&self.core.shards).all(|(seen, shard)| {
+            seen.out_of_step_since.is_some_and(|since| since.elapsed() >= ISOLATED_MIN + shard.group.silent_max())
+        });
+        // Only beside the reasons of the shards. A node that waits or was removed has no leader to be in step with.
+        if is_isolated
+            && reasons.iter().any(|it| matches!(it, NotReady::NoLeader(_) | NotReady::Unreached(_) | NotReady::Lagging(..)))
+        {
+            reasons.push(NotReady::Isolated);
+        }
+        reasons.extend(self.core.shards.iter().filter(|shard| shard.group.is_corrupt()).map(|shard| NotReady::Corrupt(shard.id)));
         reasons.extend(wrong_address(&statuses, &self.core.own));
         if seen.iter().any(|seen| seen.stalled_since.is_some_and(|since| since.elapsed() >= DISK_STALL_GRACE)) {
             reasons.push(NotReady::DiskHangs);
@@ -283,6 +302,8 @@ impl Monitor {
             metrics.append_events.inc_by(newest.0.saturating_sub(before.0));
         }
         seen.stalled_since = shard.group.is_disk_hung().then(|| seen.stalled_since.unwrap_or_else(Instant::now));
+        seen.out_of_step_since = (!probed.is_in_step()).then(|| seen.out_of_step_since.unwrap_or_else(Instant::now));
+        metrics.is_corrupt.set(shard.group.is_corrupt().into());
         let leader = status.leader.as_ref().map(|leader| (leader.node_id, status.term));
         if leader.is_some() && leader != seen.leader {
             metrics.leader_changes.inc();

@@ -60,6 +60,8 @@ impl Background<'_> {
             shed_leadership_if_moved(Arc::clone(core)).boxed(),
             find_moved_members(Arc::clone(core)).boxed(),
             peer_hints::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
+            repair_stores(Arc::clone(core)).boxed(),
+            crate::service::remove_abandoned_learners(Arc::clone(core)).boxed(),
             holds::maintain(Arc::clone(core)).boxed(),
             crate::health::peers::monitor(Arc::clone(core)).boxed(),
         ]);
@@ -93,7 +95,10 @@ fn may_be_known(settings: &Settings) -> bool {
 /// restarts often still covers every file, and the nodes of a cluster do not scrub at the same time.
 async fn scrub(core: Arc<Core>, bytes_per_second: NonZeroU64, mut random: StdRng) {
     let interval = Duration::from_millis(core.settings.storage.scrub_interval_ms);
-    tokio::time::sleep(interval.mul_f64(random.random())).await;
+    // A store that is marked as corrupt is verified immediately, because its files may have been restored.
+    if !core.shards.iter().any(|shard| shard.group.is_corrupt()) {
+        tokio::time::sleep(interval.mul_f64(random.random())).await;
+    }
     loop {
         let (next, mut bytes) = (tokio::time::sleep(interval), 0);
         for shard in core.shards.iter().cycle().skip(random.random_range(0..core.shards.len())).take(core.shards.len()) {
@@ -103,6 +108,10 @@ async fn scrub(core: Arc<Core>, bytes_per_second: NonZeroU64, mut random: StdRng
         tracing::info!(bytes, "scrub of the state store completed");
         next.await;
     }
+}
+
+async fn repair_stores(core: Arc<Core>) {
+    match cairn_raft::repair_stores(&core.groups, |shard| core.metrics.shard(shard).repairs.inc()).await {}
 }
 
 /// Transfers leadership away if this node's address changed, even with `raft.spread_leaders` off: clients cannot find such a

@@ -9,6 +9,7 @@
 //!   joining node responds.
 //! - A node coordinates one change at a time. Changes from several nodes are serialized step by step at each leader.
 
+mod abandoned;
 mod address_change;
 mod disk_check;
 mod join_check;
@@ -32,6 +33,8 @@ use crate::shards::{Core, Shard};
 use disk_check::check_free_space;
 use join_check::{check_joining_node, probe_at, unless_gone};
 use steps::Steps;
+
+pub(crate) use abandoned::remove_abandoned_learners;
 
 /// Coordinates membership changes, one at a time.
 pub(crate) struct Changes {

@@ -24,10 +24,9 @@ const SERVICES: [&str; 7] = [
 pub(crate) fn prevents_serving(reason: &NotReady) -> bool {
     use NotReady::*;
     match reason {
-        Recovering(_) | WaitingForCluster | Removed | Leaving(_) | ReplicasDiffer(_) | DiskHangs | Stopping | Failed | Ended => {
-            true
-        }
-        NoLeader(_) | Unreached(_) | Lagging(..) | ReadOnly | WrongAddress { .. } => false,
+        Recovering(_) | WaitingForCluster | Removed | Leaving(_) | ReplicasDiffer(_) | Isolated | DiskHangs | Stopping
+        | Failed | Ended => true,
+        NoLeader(_) | Unreached(_) | Lagging(..) | Corrupt(_) | ReadOnly | WrongAddress { .. } => false,
     }
 }
 

@@ -73,6 +73,8 @@ pub(crate) struct ShardMetrics {
     pub committed: Gauge,
     pub applied: Gauge,
     pub leader_changes: IntCounter,
+    pub is_corrupt: Gauge,
+    pub repairs: IntCounter,
 }
 
 impl Metrics {
@@ -256,6 +258,9 @@ impl ShardMetrics {
             is_leader: shard.gauge("cairn_raft_is_leader", "1 if this node leads the shard and a quorum responds to it."),
             committed: shard.gauge("cairn_raft_committed_index", "The shard's commit index on this node."),
             applied: shard.gauge("cairn_raft_applied_index", "The shard's applied index on this node."),
+            is_corrupt: shard.gauge("cairn_store_corrupt", "1 while the state store is known to be corrupt."),
+            repairs: shard
+                .counter("cairn_store_repairs_total", "Corrupt state stores that the running node replaced from a peer."),
             leader_changes: shard
                 .counter("cairn_raft_leader_changes_total", "Changes of the shard's leader that this node has seen."),
         }

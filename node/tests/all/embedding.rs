@@ -259,7 +259,7 @@ async fn with_a_follower_killed(dir: impl Fn(u64) -> PathBuf) -> (Cluster, u64) 
 }
 
 #[tokio::test]
-async fn scrub_counts_unread_corruption_and_the_documented_repair_works() {
+async fn scrub_counts_unread_corruption_and_the_running_node_repairs_it() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let (mut cluster, victim) = with_a_follower_killed(dir).await;
@@ -276,11 +276,11 @@ async fn scrub_counts_unread_corruption_and_the_documented_repair_works() {
         !metrics.contains("cairn_corruption_detected_total 0\n") && !metrics.contains("cairn_scrubs_total 0\n")
     };
     common::eventually("it is counted", async || is_counted().await.then_some(())).await;
+    let is_repaired =
+        async || http(&cluster, victim, &get("/metrics")).await.contains("cairn_store_repairs_total{shard=\"0\"} 1");
+    common::eventually("it is repaired", async || is_repaired().await.then_some(())).await;
     cluster.all_ready().await;
     assert!(!dir(victim).join("tables.damaged-1").exists());
-    cluster.kill(victim);
-    std::fs::write(dir(victim).join("tables.suspect"), "").expect("is made");
-    cluster.start_all().await;
     assert_complete(&cluster, victim).await;
 }
 

@@ -125,13 +125,14 @@ impl LocalCluster {
         self.ready_except(&[], deadline).await
     }
 
-    /// Like [`Self::ready`], but tolerates removed nodes and read-only nodes. A read-only cluster must stay up so that users can
-    /// delete data.
+    /// Like [`Self::ready`], but tolerates removed, read-only and corrupt nodes. Such a cluster must stay up so that users can
+    /// delete or export data.
     ///
     /// # Errors
     /// See [`Self::ready`].
     pub async fn serving(&mut self, deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
-        self.ready_except(&[NotReady::Removed, NotReady::ReadOnly], deadline).await
+        let corrupt = (0..cairn_machine::limits::SHARDS_MAX).map(|shard| NotReady::Corrupt(cairn_machine::ShardId(shard)));
+        self.ready_except(&Vec::from_iter(corrupt.chain([NotReady::Removed, NotReady::ReadOnly])), deadline).await
     }
 
     async fn ready_except(&mut self, tolerated: &[NotReady], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {

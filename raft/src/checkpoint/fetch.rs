@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_storage::log::{LogError, ShardLog};
-use cairn_storage::{EntryId, ShardStore};
+use cairn_storage::{CompleteCheckpoint, EntryId, ShardStore};
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
@@ -153,7 +153,7 @@ impl Fetch<'_> {
     /// Installs one peer's checkpoint. The inner error is a failed transfer; the outer error is a failure of the local log.
     async fn fetch(&mut self, address: &str, head_max: Duration) -> Result<Result<EntryId, Status>, StartError> {
         self.wait_for_disk().await;
-        let offer = match request_checkpoint(self.settings, self.peers, address, self.purged, head_max).await {
+        let offer = match request_checkpoint(self.settings, self.peers, address, Need::Lost(self.purged), head_max).await {
             Ok(offer) => offer,
             Err(status) => return Ok(Err(status)),
         };
@@ -191,10 +191,17 @@ fn is_no_space(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted
 }
 
+/// Why a checkpoint is needed, and the entry that it must reach.
+#[derive(Clone, Copy)]
+pub(crate) enum Need {
+    Lost(EntryId),
+    Repair(EntryId),
+}
+
 /// A checkpoint that a peer has started to send.
-struct Offer {
+pub(crate) struct Offer {
     head: proto::CheckpointHead,
-    applied: EntryId,
+    pub applied: EntryId,
     /// The peer's vote. It is at least that of the leader that committed the checkpoint, which may be later than the leader of
     /// its last entry.
     ballot: Ballot,
@@ -202,19 +209,21 @@ struct Offer {
     _connection: Arc<TransferConnection>,
 }
 
-async fn request_checkpoint(
+pub(crate) async fn request_checkpoint(
     settings: &GroupSettings,
     peers: &Peers,
     address: &str,
-    purged: EntryId,
+    need: Need,
     head_max: Duration,
 ) -> Result<Offer, Status> {
+    let (Need::Lost(needed) | Need::Repair(needed)) = need;
     let hello = peers.hello(address, &[]).await?;
     let to = Party::from(&hello.node);
     if to.node_id == peers.identity().node_id {
         return Err(Status::invalid_argument("the address belongs to this node"));
     }
-    let message = proto::FetchCheckpointRequest { shard: u32::from(settings.shard.0), index_min: purged.index };
+    let is_repair = matches!(need, Need::Repair(_));
+    let message = proto::FetchCheckpointRequest { shard: u32::from(settings.shard.0), index_min: needed.index, is_repair };
     let request = peers.request(message, Some(to));
     let connection = peers.link(address)?.transfer_connection()?;
     let mut client = connection.client();
@@ -222,22 +231,28 @@ async fn request_checkpoint(
     let mut parts = response.await.map_err(|_| Status::deadline_exceeded("the peer did not respond in time"))??.into_inner();
     let head = take_head(&mut parts, head_max).await?;
     let applied = head.applied.as_ref().map(take_log_id).ok_or_else(|| Status::invalid_argument("applied is missing"))?;
-    if applied.index < purged.index {
+    if applied.index < needed.index {
         return Err(Status::failed_precondition(format!("its checkpoint ends at {}", applied.index)));
     }
     let (applied, ballot) = (entry_id(&applied), take_ballot(head.ballot.as_ref())?);
     // Validate against a locally known term, because the vote is raised permanently before any frame is verified.
-    check_response_ballot(&ballot, &Ballot::new(purged.term, purged.leader))?;
+    check_response_ballot(&ballot, &Ballot::new(needed.term, needed.leader))?;
     Ok(Offer { head, applied, ballot, parts, _connection: connection })
 }
 
 impl Offer {
-    /// Installs the checkpoint as the current state of `store`.
-    async fn take(mut self, store: &ShardStore, shards: u16) -> Result<EntryId, Status> {
+    /// Installs the checkpoint beside the current state of `store`.
+    pub async fn receive(mut self, store: &ShardStore, shards: u16) -> Result<CompleteCheckpoint, Status> {
         let installed = take_frames(store, &self.head, shards, &mut self.parts).await?;
         meta_of(&installed, &self.head)?;
+        Ok(installed)
+    }
+
+    /// Installs the checkpoint as the current state of `store`.
+    async fn take(self, store: &ShardStore, shards: u16) -> Result<EntryId, Status> {
+        let (applied, installed) = (self.applied, self.receive(store, shards).await?);
         store.switch(installed).await.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(self.applied)
+        Ok(applied)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Server side of snapshot transfer: handlers for the peer RPCs that fetch and install a checkpoint.
 
+use cairn_storage::store::Corruption;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -16,9 +17,12 @@ use crate::type_config::{Ballot, Types};
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 type Parts = ReceiverStream<Result<proto::CheckpointPart, Status>>;
 
-/// Streams a checkpoint to a node that lost its state store.
-pub(crate) fn serve(group: &Group, index_min: u64) -> Result<Parts, Status> {
-    let store = group.tables().clone();
+/// Streams a checkpoint to a node that lost its state store, or repairs it.
+pub(crate) fn serve(group: &Group, request: &proto::FetchCheckpointRequest) -> Result<Parts, Status> {
+    let (store, index_min) = (group.tables().clone(), request.index_min);
+    if request.is_repair && store.corruption() == Some(Corruption::Row) {
+        return Err(Status::data_loss("its state store is corrupt too"));
+    }
     if store.applied().is_none_or(|id| id.index < index_min) {
         return Err(Status::failed_precondition(format!("index {index_min} is not applied on this node")));
     }

@@ -314,7 +314,17 @@ impl Peer for PeerService {
         let message = request.into_inner();
         let group = self.group(message.shard)?;
         check_member(&group, from)?;
-        Ok(Response::new(checkpoint_rpc::serve(&group, message.index_min)?))
+        Ok(Response::new(checkpoint_rpc::serve(&group, &message)?))
+    }
+
+    async fn repair_lease(
+        &self,
+        request: Request<proto::RepairLeaseRequest>,
+    ) -> Result<Response<proto::RepairLeaseReply>, Status> {
+        let (from, group) = (self.admit(request.metadata())?, self.group(0)?);
+        check_member(&group, from)?;
+        group.grant_repair_lease(from.node_id, request.get_ref().renews).await?;
+        Ok(Response::new(proto::RepairLeaseReply {}))
     }
 
     async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Result<Response<proto::ReadIndexReply>, Status> {

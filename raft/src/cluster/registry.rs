@@ -137,6 +137,7 @@ impl Groups {
             serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
             applies_behind: all.iter().any(Group::applies_behind),
             unsound_shards: all.iter().filter(|group| group.check_consistent().is_err()).map(Group::shard).collect(),
+            corrupt_shards: all.iter().filter(|group| group.is_corrupt()).map(Group::shard).collect(),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
             has_moved: false,
             heartbeat: all.first().map(|group| group.settings().timing.heartbeat),

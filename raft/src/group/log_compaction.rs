@@ -6,6 +6,7 @@
 //!   checkpoint or catches up after one, as long as the node has the disk space, file descriptors and memory (see
 //!   [`crate::replication::catch_up`]).
 //! - Entries that a [backup](super::backup) has not stored are retained under the same conditions, up to the hold's limit.
+//!   So are those that a [repair](super::repair) has yet to apply.
 //! - Other entries that every member holds are not retained (see [`crate::replication::retention_floor`]).
 //! - Of the rest, recent entries are retained up to entry and byte limits, so that a follower that merely restarted needs no
 //!   checkpoint. Older entries are retained only up to the size of the state store, beyond which a checkpoint is cheaper. This
@@ -20,7 +21,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use tokio::time::Instant;
 
-use super::{Inner, backup};
+use super::{Inner, backup, repair};
 use crate::settings::GroupSettings;
 use crate::type_config::{RaftLogId, Types};
 
@@ -148,10 +149,10 @@ pub(super) fn is_under_pressure(inner: &Inner) -> bool {
         || log.entry_count() > settings.log_entries_max
 }
 
-/// The last index that no member or backup needs.
+/// The last index that no member, backup or repair needs.
 fn purge_to(inner: &Inner, checkpoint: u64, recent_from: u64) -> u64 {
     let retained_from = retained_from(inner, checkpoint, recent_from).max(inner.replication.retention_floor.end());
-    let holds = [inner.replication.receivers.log_from(), backup::held_from(inner)];
+    let holds = [inner.replication.receivers.log_from(), backup::held_from(inner), repair::held_from(inner)];
     let needed_from = holds.into_iter().flatten().fold(retained_from, u64::min);
     needed_from.saturating_sub(1).min(checkpoint)
 }

@@ -112,6 +112,25 @@ impl Group {
         self.change(Change::Remove(node_id)).await
     }
 
+    /// Like [`Self::remove`], but only as the leader, and only while the node is a learner.
+    ///
+    /// # Errors
+    /// See [`MembersError`]; `Refused` if it is not a learner.
+    pub async fn remove_learner(&self, node_id: NodeId) -> Result<(), MembersError> {
+        if !self.is_leader() || self.check_consistent().is_err() {
+            return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
+        }
+        let remove = async {
+            let StableMembers { members, at } = self.stable_members().await?;
+            match members.learners.iter().any(|learner| learner.node_id == node_id) {
+                true => self.change_members(removal(&members, node_id), at).await,
+                false => Err(refused(format!("node {node_id} is not a learner"))),
+            }
+        };
+        let timed_out = |_| MembersError::Unknown { reason: "the change timed out".to_owned() };
+        tokio::time::timeout(MEMBERS_CHANGE_MAX, remove).await.map_err(timed_out)?
+    }
+
     /// Replaces `old`, which may be lost, with `new`. The new node catches up as a learner, and then a single change swaps them.
     /// It becomes a voter if `old` is one.
     ///

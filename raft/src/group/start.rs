@@ -88,7 +88,7 @@ impl Group {
         let shared = state_machine.shared();
         let log_reads = log_store.reads();
         let id = peers.identity().node_id.0;
-        let raft = runtime.scope(Raft::new(id, Arc::new(config), networks, log_store, state_machine)).await;
+        let raft = runtime.scope(Raft::new(id, Arc::new(config), networks, log_store.clone(), state_machine)).await;
         let raft: RaftGroup = raft.map_err(|error| broken(error.to_string()))?;
         replication.cancellation.listen_to(raft.server_metrics());
         // The core responds only after publishing its state. Until then its metrics show no vote and no members.
@@ -103,6 +103,7 @@ impl Group {
             settings,
             raft,
             log,
+            log_store,
             log_reads,
             store,
             peers,
@@ -113,6 +114,8 @@ impl Group {
             is_disk_hung: AtomicBool::new(false),
             purge_requested_next: 0.into(),
             backup_hold: Default::default(),
+            repair_hold: Default::default(),
+            repair_leases: Default::default(),
             replication,
             heartbeats_heard: 0.into(),
             proposal_permits: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use cairn_machine::{Batch, NodeId, ShardId};
 use cairn_storage::keys::meta::Membership;
-use cairn_storage::store::MembershipChange;
+use cairn_storage::store::{MembershipChange, Replacement};
 use cairn_storage::{EntryId, ShardStore};
 use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -24,7 +24,7 @@ use openraft::{EntryPayload, OptionalSend};
 use crate::entry::{MembersRecord, RecordError};
 use crate::store::checkpoint_handle::CheckpointHandle;
 use crate::store::log_store::{LogStore, entry_id, raft_log_id};
-use crate::type_config::{CheckpointMeta, RaftEntry, RaftLogId, Replies, StoredMembers, Types};
+use crate::type_config::{CheckpointMeta, RaftEntry, RaftLogId, RaftPayload, Replies, StoredMembers, Types};
 
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 
@@ -49,23 +49,13 @@ impl StateMachineAdapter {
 
     async fn apply_one(&self, (entry, responder): EntryResponder<Types>) -> io::Result<()> {
         let id = entry_id(&entry.log_id);
-        let replies = match entry.payload {
-            EntryPayload::Blank => self.store.apply(id, None, None).await,
-            EntryPayload::Normal(record) => {
-                let batch = Batch::decode(&record.batch()).map_err(|error| {
-                    io::Error::new(io::ErrorKind::InvalidData, format!("shard {}: entry {id}: {error}", self.shard))
-                })?;
-                self.store.apply(id, Some(&batch), None).await
-            }
-            EntryPayload::Membership(members) => {
-                let record = self.shared.current().1.succeeded_by(members);
-                let change = MembershipChange { membership: record.encode_members(), seen_nodes: record.encode_seen() };
-                // Record the membership before the apply: a checkpoint that covers this entry needs it.
-                self.shared.push(entry.log_id, record);
-                self.store.apply(id, None, Some(change)).await
-            }
-        };
-        let replies = replies.map_err(failed)?;
+        let (batch, record) = decode_entry(self.shard, id, entry.payload, || Ok(self.shared.current().1))?;
+        let change = record.as_ref().map(membership_change);
+        // Record the membership before the apply: a checkpoint that covers this entry needs it.
+        if let Some(record) = record {
+            self.shared.push(entry.log_id, record);
+        }
+        let replies = self.store.apply(id, batch.as_ref(), change).await.map_err(failed)?;
         if let Some(responder) = responder {
             responder.send(Replies(replies));
         }
@@ -75,6 +65,32 @@ impl StateMachineAdapter {
     fn builder(&self, flush: bool) -> CheckpointBuilder {
         CheckpointBuilder { store: self.store.clone(), shared: self.shared.clone(), flush }
     }
+}
+
+/// An entry's batch, or the membership that succeeds `current`.
+fn decode_entry(
+    shard: ShardId,
+    id: EntryId,
+    payload: RaftPayload,
+    current: impl FnOnce() -> io::Result<MembersRecord>,
+) -> io::Result<(Option<Batch>, Option<MembersRecord>)> {
+    let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, format!("shard {shard}: entry {id}: {error}"));
+    Ok(match payload {
+        EntryPayload::Blank => (None, None),
+        EntryPayload::Normal(record) => (Some(Batch::decode(&record.batch()).map_err(invalid)?), None),
+        EntryPayload::Membership(members) => (None, Some(current()?.succeeded_by(members))),
+    })
+}
+
+fn membership_change(record: &MembersRecord) -> MembershipChange {
+    MembershipChange { membership: record.encode_members(), seen_nodes: record.encode_seen() }
+}
+
+/// Applies a committed entry to the copy that will replace a state store.
+pub(crate) async fn apply_to_replacement(replacement: &Replacement, entry: RaftEntry) -> io::Result<()> {
+    let (copy, id) = (replacement.store(), entry_id(&entry.log_id));
+    let (batch, record) = decode_entry(copy.shard(), id, entry.payload, || Ok(members_of(copy).map_err(failed)?.1))?;
+    replacement.apply(id, batch.as_ref(), record.as_ref().map(membership_change)).await.map_err(failed)
 }
 
 /// Reads a committed entry from a stream that starts at or before it.

@@ -90,6 +90,8 @@ pub struct Hello {
     /// The shards in which its replica is inconsistent: it lost acknowledged entries or is ahead of a leader. It does not
     /// participate in them.
     pub unsound_shards: Vec<ShardId>,
+    /// The shards whose state store it knows to be corrupt.
+    pub corrupt_shards: Vec<ShardId>,
     /// Whether its disk is nearly full. Earlier versions first check this when they start serving.
     pub disk_nearly_full: bool,
     /// Whether its client address differs from the one in the membership, to which clients are sent. Set by
@@ -120,7 +122,7 @@ impl Hello {
             Fitness::NotServing
         } else if self.has_moved {
             Fitness::Moved
-        } else if self.applies_behind || self.disk_nearly_full {
+        } else if self.applies_behind || self.disk_nearly_full || !self.corrupt_shards.is_empty() {
             Fitness::Burdened
         } else {
             Fitness::Fit
@@ -141,7 +143,7 @@ pub enum Fitness {
     NotServing,
     /// Its client address has changed. Clients are sent to the old one and may never find it.
     Moved,
-    /// Clients reach it, but must wait for its apply backlog, or cannot write because its disk is nearly full.
+    /// Clients reach it, but it has an apply backlog, a nearly full disk or a corrupt state store.
     Burdened,
     /// It serves clients immediately.
     Fit,
@@ -224,6 +226,7 @@ impl Peers {
             serves: !reply.not_serving,
             applies_behind: reply.applies_behind,
             unsound_shards: reply.unsound_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
+            corrupt_shards: reply.corrupt_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
             disk_nearly_full: reply.disk_nearly_full,
             has_moved: false,
             heartbeat: (reply.heartbeat_ms > 0).then(|| Duration::from_millis(reply.heartbeat_ms)),
@@ -397,6 +400,7 @@ pub(crate) fn put_hello(hello: &Hello, process_id: u64) -> proto::HelloReply {
         not_serving: !hello.serves,
         applies_behind: hello.applies_behind,
         unsound_shards: hello.unsound_shards.iter().map(|shard| shard.0.into()).collect(),
+        corrupt_shards: hello.corrupt_shards.iter().map(|shard| shard.0.into()).collect(),
         disk_nearly_full: hello.disk_nearly_full,
         heartbeat_ms: hello.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
         clock_micros: None,

@@ -71,6 +71,14 @@ impl Peers {
         self.overrides.get(member).unwrap_or_else(|| member.peer_address.clone())
     }
 
+    /// Asks which node of this cluster listens at `address` now. Two addresses are the same if they lead to the same node.
+    ///
+    /// # Errors
+    /// The RPC's status: unreachable, timed out, or rejected.
+    pub async fn node_at(&self, address: &str) -> Result<NodeInfo, Status> {
+        Ok(self.process_at(address).await?.node)
+    }
+
     /// Asks which process listens at `address` now. Uses a connection of its own: a cached one may be backed off, or lead to a
     /// machine that had the address before.
     pub(crate) async fn process_at(&self, address: &str) -> Result<Process, Status> {

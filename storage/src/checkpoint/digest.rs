@@ -50,7 +50,8 @@ impl Checkpoint {
                 }
                 Ok::<_, StoreError>((digest, rows.last().map(|(last, _)| keys::after(last))))
             };
-            (digest, next_key) = self.inner.blocking.run_in_background(step).await.map_err(|error| self.inner.note(error))?;
+            (digest, next_key) =
+                self.inner.blocking.run_in_background(step).await.map_err(|error| self.inner.note_in(self.generation, error))?;
         }
         Ok(digest.hash.digest128())
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, ShardState, StoredWrite};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::frame::{FrameKind, Link};
 use super::record::Record;
@@ -68,7 +69,7 @@ impl From<DecodeError> for CheckpointError {
     }
 }
 
-fn refused(reason: impl Into<String>) -> CheckpointError {
+pub(crate) fn refused(reason: impl Into<String>) -> CheckpointError {
     CheckpointError::Refused { reason: reason.into() }
 }
 
@@ -82,8 +83,8 @@ pub struct CheckpointInstall {
 /// A fully installed, durable checkpoint that is not yet the current generation.
 pub struct CompleteCheckpoint {
     next: NextGeneration,
-    table: Arc<dyn Table>,
-    meta: Meta,
+    pub(crate) table: Arc<dyn Table>,
+    pub(crate) meta: Meta,
 }
 
 /// A generation under construction, with the install lock. It moves with the job that works on it. Once it is dropped, the flush
@@ -94,6 +95,10 @@ struct NextGeneration {
 }
 
 impl CompleteCheckpoint {
+    pub(crate) fn generation(&self) -> Generation {
+        self.next.generation
+    }
+
     /// The last applied entry that it includes.
     #[must_use]
     pub fn applied(&self) -> Option<EntryId> {
@@ -137,27 +142,36 @@ impl ShardStore {
     /// # Errors
     /// [`CheckpointError::Refused`] if it is not newer than the applied state. Any other error stops the node.
     pub async fn switch(&self, complete: CompleteCheckpoint) -> Result<Option<EntryId>, CheckpointError> {
-        let inner = Arc::clone(&self.inner);
-        let (apply_lock, flush_lock) = inner.lock_apply_and_flush().await;
-        let applied = inner.state().meta.applied;
-        if complete.meta.applied.map(|entry| entry.index) <= applied.map(|entry| entry.index) {
+        let locks = self.inner.lock_apply_and_flush().await;
+        let meta = complete.meta.clone();
+        let installed = meta.applied;
+        if installed.map(|entry| entry.index) <= self.applied().map(|entry| entry.index) {
             return Err(refused("it is not newer than the applied state"));
         }
-        let installed = complete.meta.applied;
-        let blocking = Arc::clone(&inner.blocking);
+        self.switch_locked(locks, Arc::new(complete), meta).await?;
+        Ok(installed)
+    }
+
+    /// Switches to the checkpoint's generation, which is flushed up to `meta`. Takes the apply and flush locks from the caller.
+    pub(crate) async fn switch_locked(
+        &self,
+        locks: (OwnedSemaphorePermit, OwnedSemaphorePermit),
+        complete: Arc<CompleteCheckpoint>,
+        meta: Meta,
+    ) -> Result<(), StoreError> {
+        let inner = Arc::clone(&self.inner);
         // A single job, so that the on-disk and in-memory generations cannot diverge if the caller is canceled.
-        let switched = blocking.run(move || {
-            let _locks = (apply_lock, flush_lock);
-            let CompleteCheckpoint { next, table, meta } = complete;
-            let switched = make_current(&*inner.engine, next.generation)
-                .and_then(|()| inner.replace(table, next.generation.number, meta))
-                .and_then(|()| drop_others(&*inner.engine, next.generation));
+        let switched = self.inner.blocking.run(move || {
+            let (_locks, complete) = (locks, complete);
+            let generation = complete.generation();
+            let switched = make_current(&*inner.engine, generation)
+                .and_then(|()| inner.replace(Arc::clone(&complete.table), generation.number, meta))
+                .and_then(|()| drop_others(&*inner.engine, generation));
             // Fail the store before releasing the install lock. The current generation is now unknown, so none may be deleted.
             switched.map_err(|error| inner.fail(error))
         });
         switched.await?;
-        self.refresh_subscriptions().await?;
-        Ok(installed)
+        self.refresh_subscriptions().await
     }
 }
 
@@ -192,7 +206,7 @@ impl CheckpointInstall {
     }
 }
 
-fn check_free_space(inner: &Inner, bytes: u64) -> Result<(), CheckpointError> {
+pub(crate) fn check_free_space(inner: &Inner, bytes: u64) -> Result<(), CheckpointError> {
     let free_bytes = inner.engine.room_bytes().map_err(StoreError::from)?;
     if free_bytes < bytes.saturating_add(inner.settings.install_free_bytes_min) {
         return Err(CheckpointError::NoRoom { bytes, free_bytes });

@@ -141,6 +141,7 @@ async fn work(weak: &Weak<Inner>) -> bool {
         return false;
     }
     inner.drop_leftover_generation().await;
+    inner.store_corruption_mark().await;
     let frozen = inner.state().frozen.front().cloned();
     match frozen {
         Some(frozen) => {
@@ -210,7 +211,7 @@ async fn has_many_runs(inner: &Inner) -> bool {
 
 impl Inner {
     /// Flushes the oldest frozen memtable if it still ends at `index`. Returns false if the store has failed.
-    async fn flush_oldest(self: Arc<Self>, index: Option<u64>) -> bool {
+    pub(super) async fn flush_oldest(self: Arc<Self>, index: Option<u64>) -> bool {
         let _permit = self.flush_lock.acquire().await.expect("the semaphore is never closed");
         let (frozen, table) = {
             let state = self.state();

@@ -17,7 +17,7 @@ use crate::engine::{Engine, Scan, Table, TableView};
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, meta, removal};
 
-/// The keyspace that holds each shard's generation pointer.
+/// The keyspace that holds each shard's generation pointer and corruption mark.
 const POINTERS: &str = "generations";
 /// Row limit of one scan over the removal rows.
 const REMOVAL_ROWS: usize = 4096;
@@ -38,6 +38,10 @@ impl Generation {
         format!("shard-{}-generation-{}", self.shard, self.number)
     }
 
+    fn encode(self) -> Bytes {
+        Bytes::copy_from_slice(&self.number.to_be_bytes())
+    }
+
     fn parse(name: &str) -> Option<Self> {
         let (shard, number) = name.strip_prefix("shard-")?.split_once("-generation-")?;
         Some(Self { shard: ShardId(shard.parse().ok()?), number: number.parse().ok()? })
@@ -52,11 +56,22 @@ pub(crate) struct Opened {
     pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
     /// Deleted rows whose space is not reclaimed yet.
     pub(crate) rows_removed: u64,
+    pub(crate) disk_bytes: u64,
+    /// Whether it has the [corruption mark](super::corruption).
+    pub(crate) is_corrupt: bool,
+}
+
+impl Opened {
+    /// A generation without work for GC.
+    pub(crate) fn new(table: Arc<dyn Table>, generation: u64, meta: Meta) -> Self {
+        Self { table, generation, meta, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, is_corrupt: false }
+    }
 }
 
 /// Opens a shard's current generation and drops all others. Blocks.
 pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened, StoreError> {
-    let pointed = current(engine, shard)?;
+    let pointers = engine.open(POINTERS)?;
+    let pointed = current(&*pointers, shard)?;
     let there: Vec<_> = engine.tables()?.into_iter().filter(|name| is_of(name, shard)).collect();
     if !there.is_empty() && pointed.is_none_or(|pointed| !there.contains(&pointed.table_name())) {
         let what =
@@ -73,7 +88,8 @@ pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened
     let meta = read_meta(&*table)?.unwrap_or_default();
     let removals = read_removals(&*table)?;
     let rows_removed = table.rows_removed_estimate()?;
-    Ok(Opened { table, generation: generation.number, meta, removals, rows_removed })
+    let is_corrupt = pointers.get(&mark_key(shard))? == Some(generation.encode());
+    Ok(Opened { disk_bytes: table.disk_bytes(), table, generation: generation.number, meta, removals, rows_removed, is_corrupt })
 }
 
 /// Reads a keyspace's meta row. An empty keyspace has none. Blocks.
@@ -105,16 +121,26 @@ fn pointer_key(shard: ShardId) -> Bytes {
     Bytes::copy_from_slice(&shard.0.to_be_bytes())
 }
 
-fn current(engine: &dyn Engine, shard: ShardId) -> Result<Option<Generation>, StoreError> {
-    let Some(value) = engine.open(POINTERS)?.get(&pointer_key(shard))? else { return Ok(None) };
+/// Earlier releases read only the pointer keys, so they ignore this row.
+fn mark_key(shard: ShardId) -> Bytes {
+    [&pointer_key(shard)[..], b"corrupt"].concat().into()
+}
+
+/// Durably sets or clears a generation's corruption mark. Blocks.
+pub(super) fn set_corrupt(engine: &dyn Engine, generation: Generation, is_corrupt: bool) -> Result<(), StoreError> {
+    let mut run = std::iter::once((mark_key(generation.shard), is_corrupt.then(|| generation.encode())));
+    Ok(engine.open(POINTERS)?.ingest(&mut run)?)
+}
+
+fn current(pointers: &dyn Table, shard: ShardId) -> Result<Option<Generation>, StoreError> {
+    let Some(value) = pointers.get(&pointer_key(shard))? else { return Ok(None) };
     let number = value.as_ref().try_into().map_err(|_| StoreError::damaged("malformed generation pointer"))?;
     Ok(Some(Generation { shard, number: u64::from_be_bytes(number) }))
 }
 
 /// Durably makes a generation current. Blocks.
 pub(crate) fn make_current(engine: &dyn Engine, generation: Generation) -> Result<(), StoreError> {
-    let number = Bytes::copy_from_slice(&generation.number.to_be_bytes());
-    let mut run = std::iter::once((pointer_key(generation.shard), Some(number)));
+    let mut run = std::iter::once((pointer_key(generation.shard), Some(generation.encode())));
     Ok(engine.open(POINTERS)?.ingest(&mut run)?)
 }
 

@@ -1,34 +1,58 @@
 //! Scrubber: a rate-limited background scan for corruption in data that no read touches. It never stops the store.
 
 use std::num::NonZeroU64;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{ShardStore, StoreError};
+use super::{Corruption, Inner, ShardStore};
 use crate::blocking::BlockingExt;
+use crate::engine::Scrub;
 
 /// The minimum bytes charged per step, because many small files load a disk as much as large reads do.
 const STEP_BYTES_MIN: u64 = 64 * 1024;
 
 impl ShardStore {
     /// Verifies every file against its checksum, starting at the file chosen by the random number `draw`. Returns the bytes read.
-    /// Each mismatch is logged and counted as [corruption](super::TablesStatistics::damages), and the store keeps running.
+    /// A mismatch marks the store as [corrupt](Self::corruption), and it keeps running.
     pub async fn scrub(&self, draw: usize, bytes_per_second: NonZeroU64) -> u64 {
-        let (inner, table, mut bytes_read) = (&self.inner, self.inner.table(), 0);
-        let mut pass = inner.blocking.run_in_background(move || table.scrub(draw)).await;
-        loop {
-            let step;
-            (step, pass) = inner.blocking.run_in_background(move || (pass.next(), pass)).await;
-            let bytes = match step {
-                None => return bytes_read,
-                Some(Ok(bytes)) => bytes,
-                Some(Err(what)) => {
-                    inner.note(StoreError::Damaged { what });
-                    0
-                }
-            };
+        let (inner, mut bytes_read) = (&*self.inner, 0);
+        let (generation, damages) = (inner.state().generation, inner.damages.load(Ordering::Relaxed));
+        let mut pass = Pass::start(inner, draw).await;
+        while let Some(step) = pass.next().await {
+            if inner.state().generation != generation {
+                return bytes_read;
+            }
+            let bytes = step.unwrap_or_else(|what| {
+                inner.mark_corrupt(Corruption::File, &what);
+                0
+            });
             bytes_read += bytes;
             let micros = bytes.max(STEP_BYTES_MIN) * 1_000_000 / bytes_per_second;
             tokio::time::sleep(Duration::from_micros(micros)).await;
         }
+        if inner.damages.load(Ordering::Relaxed) == damages {
+            inner.mark_files_intact();
+        }
+        bytes_read
+    }
+}
+
+/// A [`Scrub`] whose steps run on the background threads.
+pub(super) struct Pass<'a> {
+    inner: &'a Inner,
+    steps: Option<Scrub>,
+}
+
+impl<'a> Pass<'a> {
+    pub(super) async fn start(inner: &'a Inner, draw: usize) -> Self {
+        let table = inner.table();
+        Self { inner, steps: Some(inner.blocking.run_in_background(move || table.scrub(draw)).await) }
+    }
+
+    pub(super) async fn next(&mut self) -> Option<Result<u64, String>> {
+        let mut steps = self.steps.take()?;
+        let (step, steps) = self.inner.blocking.run_in_background(move || (steps.next(), steps)).await;
+        self.steps = Some(steps);
+        step
     }
 }

@@ -12,5 +12,6 @@ mod model;
 mod purge;
 mod read_races;
 mod reading;
+mod repair;
 mod space;
 pub(crate) mod world;

@@ -179,6 +179,12 @@ fn of_readiness(status: &StatusResponse, shards: &[ShardState<'_>]) -> Vec<Alarm
                 (Level::Critical, "rejects writes", "The disks of too many other nodes are nearly full. Free space on them.")
             }
             "too_few_voters" => (Level::Critical, "rejects writes", detail.as_str()),
+            "isolated" => (Level::Critical, "is cut off from the cluster", "Check its network, and that most nodes are running."),
+            "corrupt" => (
+                Level::Critical,
+                "has a corrupt state store",
+                "It keeps serving, and repairs the store from another node. If this lasts, its log says why. Check the disk.",
+            ),
             "wrong_address" => (Level::Critical, "is not at the address that the cluster knows", detail.as_str()),
             "failed" => (Level::Critical, "hit a fatal error", "Its log has the cause."),
             _ => (Level::Warning, "is not ready", reason.as_str()),

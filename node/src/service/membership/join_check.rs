@@ -9,6 +9,7 @@ use std::time::Duration;
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::NodeId;
 use cairn_raft::{Hello, NodeInfo};
+use futures::future::join_all;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -89,17 +90,46 @@ pub(super) async fn check_joining_node(
 ) -> Result<NodeInfo, Failure> {
     refresh_members(core, shards).await?;
     check_waiting(core, peer_address, &hello)?;
-    check_addresses(core, &hello.node, &staying_members(core, replaced))?;
+    let mut staying = staying_members(core, replaced);
+    // It may reuse both addresses of a lost node.
+    let clashing = staying.iter().filter(|member| member.client_address == hello.node.client_address).cloned().collect();
+    let lost = displaced_by(&hello.node, clashing, |address| node_at(core, address)).await;
+    check_reachability(core, &hello.node, &staying).await?;
+    staying.retain(|member| !lost.contains(member));
+    check_client_address(&hello.node, &staying)?;
     let advertised = with_retries(|| core.peers.check_advertised(&hello.node, peer_address)).await;
     advertised.map_err(|status| unsafe_change(format!("the node at {peer_address}: {}", status.message())))?;
     Ok(hello.node)
 }
 
-/// Checks that a joining node and the members that stay can reach each other, and that clients can tell them apart.
-pub(super) fn check_addresses(core: &Core, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
-    check_reaches_members(&core.own, node, staying)?;
-    check_is_reached(node, staying)?;
-    check_client_address(node, staying)
+/// The members whose peer address leads to `node`, which has responded at its own, and those with its instance id.
+///
+/// One socket has many spellings, so each other address is asked who responds there.
+pub(super) async fn displaced_by<Fut>(node: &NodeInfo, members: Vec<NodeInfo>, ask: impl Fn(String) -> Fut) -> Vec<NodeInfo>
+where
+    Fut: Future<Output = Result<NodeInfo, Status>>,
+{
+    let (ask, mut checks) = (&ask, Vec::new());
+    for member in members {
+        checks.push(async move {
+            let is_displaced = member.birth_id == node.birth_id
+                || member.peer_address == node.peer_address
+                || with_retries(|| ask(member.peer_address.clone())).await.is_ok_and(|found| found.birth_id == node.birth_id);
+            is_displaced.then_some(member)
+        });
+    }
+    join_all(checks).await.into_iter().flatten().collect()
+}
+
+/// The node of this cluster that responds at an address.
+pub(super) async fn node_at(core: &Core, address: String) -> Result<NodeInfo, Status> {
+    core.peers.node_at(&address).await
+}
+
+/// Checks that a joining node and the members that stay can reach each other.
+pub(super) async fn check_reachability(core: &Core, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
+    check_reaches_members(core, node, staying).await?;
+    check_is_reached(node, staying)
 }
 
 pub(super) fn check_heartbeat(core: &Core, node: &NodeInfo, heartbeat: Option<Duration>) -> Result<(), Failure> {
@@ -182,11 +212,19 @@ fn staying_members(core: &Core, replaced: Option<NodeId>) -> Vec<NodeInfo> {
 
 /// A single-node cluster may have been bootstrapped with an address that peers cannot use: loopback, or one that it has since
 /// moved from.
-fn check_reaches_members(own: &NodeInfo, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
-    let is_elsewhere = |member: &NodeInfo| {
-        let has_moved = member.node_id == own.node_id && member.peer_address != own.peer_address;
-        has_moved || is_loopback(&member.peer_address) && !is_loopback(&node.peer_address)
-    };
+async fn check_reaches_members(core: &Core, node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
+    let own = &core.own;
+    let mut moved = Vec::new();
+    for member in staying {
+        if member.node_id == own.node_id
+            && member.peer_address != own.peer_address
+            && !core.peers.node_at(&member.peer_address).await.is_ok_and(|found| found == *own)
+        {
+            moved.push(member);
+        }
+    }
+    let is_elsewhere =
+        |member: &NodeInfo| moved.contains(&member) || is_loopback(&member.peer_address) && !is_loopback(&node.peer_address);
     match staying.iter().find(|member| is_elsewhere(member)) {
         Some(member) => Err(unsafe_change(format!(
             "{node} cannot reach {member}: first give that member an address that others can reach, and run `cairn cluster \
@@ -206,11 +244,9 @@ fn check_is_reached(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure
     }
 }
 
-/// Rejects a duplicate client address, because clients would reach only one of the two nodes. Reusing both
-/// addresses of a lost node is allowed.
-fn check_client_address(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
-    let is_there = |member: &&NodeInfo| member.client_address == node.client_address && member.peer_address != node.peer_address;
-    match staying.iter().find(is_there) {
+/// Rejects a duplicate client address, because clients would reach only one of the two nodes.
+pub(super) fn check_client_address(node: &NodeInfo, staying: &[NodeInfo]) -> Result<(), Failure> {
+    match staying.iter().find(|member| member.client_address == node.client_address) {
         Some(member) => {
             Err(unsafe_change(format!("{node} advertises the client address {}, which belongs to {member}", node.client_address)))
         }

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - The first shard's log assigns node ids: a node learns its id only once it is a committed learner there.
-//! - A node replaces only members that had its peer address before it last responded there.
+//! - A node replaces only members whose peer address led to it after they were listed.
 //! - A node that was removed is not added again while it has its files.
 
 use std::collections::BTreeMap;
@@ -13,8 +13,11 @@ use std::time::Duration;
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::NodeId;
 use cairn_raft::NodeInfo;
+use tonic::Status;
 
-use super::join_check::{check_addresses, check_heartbeat, probe_at, unless_gone};
+use super::join_check::{
+    check_client_address, check_heartbeat, check_reachability, displaced_by, node_at, probe_at, unless_gone,
+};
 use super::steps::Steps;
 use super::{Changes, add_learner_everywhere, await_failure_detection, refresh_members, unsafe_change};
 use crate::shards::Core;
@@ -24,18 +27,22 @@ const REJOIN_REMEDY: &str = "to add it again, stop it and empty its data directo
 /// Each call has a coordinator of its own, so that it blocks neither an operator nor another joining node. The leaders serialize
 /// the steps. The caller has refreshed this node's view of the members.
 impl Changes {
-    /// Gives a candidate a node id, the same one if it asks again.
-    pub(crate) async fn admit(
+    /// Gives a candidate a node id, the same one if it asks again. `ask` returns the node or candidate at an address.
+    pub(crate) async fn admit<Fut: Future<Output = Result<NodeInfo, Status>>>(
         core: Arc<Core>,
         node: NodeInfo,
         heartbeat: Duration,
         has_old_files: bool,
+        ask: impl Fn(String) -> Fut,
     ) -> Result<NodeId, Failure> {
+        let there = displaced_by(&node, members(&core), ask).await;
+        // Listed again, because other candidates may have been given ids meanwhile.
         let members = members(&core);
         let is_candidate = |known: &&NodeInfo| **known == NodeInfo { node_id: known.node_id, ..node.clone() };
         let node_id = members.iter().find(is_candidate).map_or_else(|| unused_id(&core, &members), |known| Ok(known.node_id))?;
         let node = NodeInfo { node_id, ..node };
-        let (there, staying): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| is_in_place_of(&node, member));
+        let is_staying = |member: &NodeInfo| member.birth_id != node.birth_id && !there.contains(member);
+        let staying: Vec<_> = members.into_iter().filter(is_staying).collect();
         if has_old_files && there.is_empty() {
             return Err(unsafe_change(format!(
                 "no member has the address {}, so this node was removed or has moved; {REJOIN_REMEDY}",
@@ -43,7 +50,8 @@ impl Changes {
             )));
         }
         check_heartbeat(&core, &node, Some(heartbeat))?;
-        check_addresses(&core, &node, &staying)?;
+        check_reachability(&core, &node, &staying).await?;
+        check_client_address(&node, &staying)?;
         let add_learner = move |core: Arc<Core>, mut steps: Steps| async move {
             let first = &core.shards[0];
             // Also if it is known: the entry may not be committed yet.
@@ -86,15 +94,10 @@ fn unused_id(core: &Core, members: &[NodeInfo]) -> Result<NodeId, Failure> {
     unused.ok_or_else(|| unsafe_change(format!("there is no node id above {highest}: replace that member first")))
 }
 
-/// The same instance has another address if a candidate was restarted with other settings.
-fn is_in_place_of(node: &NodeInfo, member: &NodeInfo) -> bool {
-    member.peer_address == node.peer_address || member.birth_id == node.birth_id
-}
-
-/// The members that `node` replaces.
+/// The members that `node` replaces. One has its instance id if it was restarted with other settings as a candidate.
 async fn former_selves(core: &Core, node: &NodeInfo) -> Result<Vec<NodeId>, Failure> {
-    let mut former = members(core);
-    former.retain(|member| member.node_id != node.node_id && is_in_place_of(node, member));
+    let others = members(core).into_iter().filter(|member| member.node_id != node.node_id).collect();
+    let former = displaced_by(node, others, |address| node_at(core, address)).await;
     // After the listing, so that a late request of a node that was wiped since cannot remove its successor.
     if probe_at(core, &node.peer_address).await?.node.birth_id != node.birth_id {
         return Err(unsafe_change(format!("another node responds in place of {node}")));

@@ -14,11 +14,13 @@ mod cut_flush;
 mod deployment;
 mod descriptors;
 mod haproxy;
+mod health;
 mod import_order;
 mod lost_majority;
 mod monitoring;
 mod one_address;
 mod purge;
+mod rejoining;
 mod restored_offsets;
 mod rotation;
 #[path = "../support/mod.rs"]

@@ -29,17 +29,17 @@ fn metrics(cluster: &Cluster, node: usize) -> String {
     scrape(cluster.layout()["nodes"][node - 1]["http_address"].as_str().expect("an address"))
 }
 
-fn metric(cluster: &Cluster, node: usize, series: &str) -> Option<f64> {
+pub fn metric(cluster: &Cluster, node: usize, series: &str) -> Option<f64> {
     metrics(cluster, node).lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// The lines of a node's log that contain all of `parts`.
-fn lines(cluster: &Cluster, node: usize, parts: &[&str]) -> Vec<String> {
+pub fn lines(cluster: &Cluster, node: usize, parts: &[&str]) -> Vec<String> {
     cluster.log(node).lines().filter(|line| parts.iter().all(|part| line.contains(part))).map(str::to_owned).collect()
 }
 
 #[track_caller]
-fn wait_for_line(cluster: &Cluster, node: usize, parts: &[&str]) {
+pub fn wait_for_line(cluster: &Cluster, node: usize, parts: &[&str]) {
     wait_for(&format!("node {node} logs {parts:?}"), || lines(cluster, node, parts).pop());
 }
 

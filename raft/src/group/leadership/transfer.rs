@@ -6,7 +6,7 @@
 //! | Leader balancing | [`Group::transfer_own_leadership`] | The preferred leader |
 //! | Disk nearly full | [`Group::transfer_own_leadership`] | [`Group::successor_for_full_disk`] |
 //! | Shutdown, disk stall | [`Group::relinquish_leadership`] | [`ranking::best`], with retries |
-//! | Startup, changed address | [`Group::try_relinquish_leadership`] | [`ranking::best`], one attempt |
+//! | Startup, changed address, corrupt store | [`Group::try_relinquish_leadership`] | [`ranking::best`], one attempt |
 //!
 //! Invariants
 //! - A transfer starts only after the successor has caught up, because the shard accepts no writes until it ends.

@@ -34,7 +34,7 @@ const CHECKSUM_KIND: u8 = 0;
 
 /// The reason reported for a file whose contents have changed.
 pub(in crate::fjall_engine) const CHECKSUM_MISMATCH: &str = "checksum mismatch";
-const MISSING: &str = "file is missing";
+pub(super) const MISSING: &str = "file is missing";
 
 const HASH_BUFFER_BYTES: usize = 1024 * 1024;
 

@@ -3,7 +3,7 @@
 //! Invariants
 //! - Files are immutable and their ids are never reused, so a file that still exists must match the checksum from the start of
 //!   the pass.
-//! - A pass holds one open file and no handle to the keyspace. It skips files that a compaction deletes in the meantime.
+//! - A pass holds one open file and no handle to the keyspace. It skips files that a compaction deletes in the meantime, and no others.
 //! - On Linux it reads from the disk, not from the page cache.
 
 use std::fs::File;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use fjall::{AbstractTree, Keyspace};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::open_checks::CHECKSUM_MISMATCH;
+use super::open_checks::{CHECKSUM_MISMATCH, MISSING};
 
 /// Bytes read per step. Steps are short because flushes use the same threads.
 const PIECE_BYTES: u64 = 1024 * 1024;
@@ -22,6 +22,8 @@ const PIECE_BYTES: u64 = 1024 * 1024;
 pub(in crate::fjall_engine) struct Pass {
     /// The remaining files. The last one is processed next.
     files: Vec<(PathBuf, u128)>,
+    /// Files of the manifest that did not exist at the start.
+    missing: Vec<PathBuf>,
     /// The open file and running hash of that file.
     reading: Option<(File, Box<Xxh3Default>)>,
     piece: Vec<u8>,
@@ -33,10 +35,12 @@ impl Pass {
         let version = table.tree.current_version();
         let ssts = version.iter_tables().map(|run| (run.path.to_path_buf(), run.checksum().into_u128()));
         let blobs = version.blob_files.iter().map(|file| (file.path().to_owned(), file.checksum().into_u128()));
-        let mut files: Vec<_> = ssts.chain(blobs).collect();
+        // No compaction deletes a file while `version` is held.
+        let (missing, mut files): (Vec<_>, Vec<_>) =
+            ssts.chain(blobs).partition(|(path, _)| matches!(path.try_exists(), Ok(false)));
         let first = draw.checked_rem(files.len()).unwrap_or(0);
         files.rotate_left(first);
-        Self { files, reading: None, piece: Vec::new() }
+        Self { files, missing: missing.into_iter().map(|(path, _)| path).collect(), reading: None, piece: Vec::new() }
     }
 
     /// Reads the next piece of a file. Returns the file's checksum after the last piece.
@@ -58,6 +62,9 @@ impl Iterator for Pass {
     type Item = Result<u64, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        if let Some(path) = self.missing.pop() {
+            return Some(Err(format!("{}: {MISSING}", path.display())));
+        }
         let (path, checksum) = self.files.pop()?;
         self.piece.clear();
         let problem = match self.read_piece(&path) {
@@ -66,10 +73,11 @@ impl Iterator for Pass {
                 return Some(Ok(PIECE_BYTES));
             }
             Ok(Some(found)) => (found != checksum).then(|| CHECKSUM_MISMATCH.to_owned()),
-            // A compaction deleted it. If it is still in the manifest, the next start reports it.
+            // A compaction deleted it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)) => {
-                tracing::warn!(path = %path.display(), %error, "scrub skipped a file in this pass");
+                tracing::debug!(path = %path.display(), %error, "the scrub retries a file");
+                self.files.push((path.clone(), checksum));
                 None
             }
             Err(error) => Some(format!("file cannot be read: {error}")),
@@ -117,6 +125,15 @@ mod tests {
             let found: Vec<_> = table.scrub(0).filter_map(Result::err).collect();
             assert!(found.len() == damaged && found.concat().contains(&*file.to_string_lossy()), "{found:?}");
         }
+    }
+
+    #[test]
+    fn file_that_is_missing_from_a_live_keyspace_is_corruption() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (_engine, table, [_, blob]) = table_in(dir.path());
+        std::fs::remove_file(&blob).expect("is there");
+        let found: Vec<_> = table.scrub(0).filter_map(Result::err).collect();
+        assert_eq!(found, [format!("{}: file is missing", blob.display())]);
     }
 
     #[test]

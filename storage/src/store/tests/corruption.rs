@@ -133,7 +133,7 @@ async fn flipped_bit_is_detected_or_harmless() {
     assert_eq!(outcomes.len(), 2, "some flips are detected and some are harmless");
 }
 
-fn flip(file: &Path, at: usize) {
+pub(super) fn flip(file: &Path, at: usize) {
     let file = fs::File::options().read(true).write(true).open(file).expect("opens");
     let mut byte = [0];
     file.read_exact_at(&mut byte, at as u64).expect("reads");

@@ -1,0 +1,104 @@
+//! Corruption mark: remembers that the current generation is corrupt until it is replaced, so that the node reports and repairs
+//! it.
+//!
+//! The mark is stored beside the generation pointer and names its generation, so a switch also clears it atomically.
+//!
+//! Invariant: a scrub that finds nothing clears the mark, unless a read has hit corruption since the store was opened. A row can
+//! be missing although every checksum is valid.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::generations::set_corrupt;
+use super::{Generation, Inner, ShardStore, StoreError};
+use crate::blocking::BlockingExt;
+
+/// How a store is known to be corrupt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Corruption {
+    /// A file fails its checksum. No read may ever need the affected bytes, and one that does detects them.
+    File,
+    /// A read found a row missing, malformed or unreadable. A checkpoint may silently lack that row.
+    Row,
+}
+
+/// What is known about the current generation.
+pub(super) struct CorruptionMark {
+    in_file: AtomicBool,
+    in_row: AtomicBool,
+    /// Whether the mark is on disk. Changes only under the flush lock.
+    is_stored: AtomicBool,
+}
+
+impl CorruptionMark {
+    pub(super) fn new(is_stored: bool) -> Self {
+        Self { in_file: is_stored.into(), in_row: false.into(), is_stored: is_stored.into() }
+    }
+
+    /// Resets it for a new generation.
+    pub(super) fn reset(&self) {
+        [&self.in_file, &self.in_row, &self.is_stored].into_iter().for_each(|flag| flag.store(false, Ordering::Release));
+    }
+
+    fn get(&self) -> Option<Corruption> {
+        let in_file = self.in_file.load(Ordering::Acquire).then_some(Corruption::File);
+        self.in_row.load(Ordering::Acquire).then_some(Corruption::Row).or(in_file)
+    }
+}
+
+impl ShardStore {
+    /// The known corruption, if any. The store keeps working, and a [`Replacement`](super::Replacement) repairs it.
+    #[must_use]
+    pub fn corruption(&self) -> Option<Corruption> {
+        self.inner.corruption.get()
+    }
+}
+
+impl Inner {
+    /// Records a read error. Corruption marks the store, and an engine failure fails it.
+    pub(crate) fn note(&self, error: StoreError) -> StoreError {
+        match &error {
+            StoreError::Damaged { what } => self.mark_corrupt(Corruption::Row, what),
+            StoreError::Broken { .. } => return self.fail(error),
+            _ => {}
+        }
+        error
+    }
+
+    /// Like [`Self::note`], for a long read. Corruption in a generation that has since been replaced no longer matters.
+    pub(crate) fn note_in(&self, generation: u64, error: StoreError) -> StoreError {
+        let is_replaced = self.state().generation != generation;
+        if is_replaced && matches!(error, StoreError::Damaged { .. }) { error } else { self.note(error) }
+    }
+
+    pub(super) fn mark_corrupt(&self, corruption: Corruption, what: &str) {
+        self.damages.fetch_add(1, Ordering::Relaxed);
+        tracing::error!(shard = %self.shard, what, "state store is corrupt");
+        let CorruptionMark { in_file, in_row, .. } = &self.corruption;
+        if corruption == Corruption::File { in_file } else { in_row }.store(true, Ordering::Release);
+        self.wake_flusher.notify_one();
+    }
+
+    pub(super) fn mark_files_intact(&self) {
+        if self.corruption.in_file.swap(false, Ordering::AcqRel) {
+            tracing::info!(shard = %self.shard, "every file of the state store passes its checksum again");
+            self.wake_flusher.notify_one();
+        }
+    }
+
+    /// Brings the mark on disk up to date. Best effort, because the store may be the only copy and must stay readable.
+    pub(super) async fn store_corruption_mark(&self) {
+        let mark = &self.corruption;
+        if mark.get().is_some() == mark.is_stored.load(Ordering::Acquire) {
+            return;
+        }
+        let flush_lock = self.flush_lock().await;
+        let (engine, is_corrupt) = (Arc::clone(&self.engine), mark.get().is_some());
+        let generation = Generation { shard: self.shard, number: self.state().generation };
+        match self.blocking.run_in_background(move || set_corrupt(&*engine, generation, is_corrupt)).await {
+            Ok(()) => mark.is_stored.store(is_corrupt, Ordering::Release),
+            Err(error) => tracing::warn!(shard = %self.shard, %error, "cannot store the corruption mark"),
+        }
+        drop(flush_lock);
+    }
+}
