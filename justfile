@@ -24,7 +24,7 @@ console:
     cargo build
     node/tests/browser/check
 
-# Check the public API and a rolling upgrade against release 0.1.0.
+# Check a rolling upgrade from the last release, and that the data of every release opens.
 compat:
     ops/compat
 

@@ -1,6 +1,6 @@
-//! Rolling upgrade and rollback between release 0.1.0 and this build, under load.
+//! Rolling upgrade and rollback between the last release and this build, under load.
 //!
-//! These tests need the released binary in `RELEASED_CAIRN`. `just compat` builds it and runs them.
+//! These tests need the released binaries. `just compat` builds them and runs the tests.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,13 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use cairn_api::v1::{self, journal_client::JournalClient};
 
 use crate::support::{Cluster, Process, RunResult, cairn, wait_for, without_settings};
 use crate::{ClusterDir, Load, serialize_tests};
 
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/sample.jsonl");
 const COUNTER: &str = "written-during-the-upgrade";
+
+/// The binary of each release, oldest first.
+fn releases() -> Vec<String> {
+    let paths = std::env::var("RELEASED_CAIRNS").expect("RELEASED_CAIRNS is set: run `just compat`");
+    paths.split(':').map(str::to_owned).collect()
+}
 
 #[derive(Clone, Copy)]
 enum Build {
@@ -26,16 +31,14 @@ enum Build {
 impl Build {
     fn command(self) -> Command {
         match self {
-            Self::Released => {
-                without_settings(&std::env::var("RELEASED_CAIRN").expect("RELEASED_CAIRN is set: run `just compat`"))
-            }
+            Self::Released => without_settings(releases().last().expect("there is a release")),
             Self::Current => cairn(),
         }
     }
 
     fn version(self) -> &'static str {
         match self {
-            Self::Released => "0.1.0",
+            Self::Released => "0.2.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
         }
     }
@@ -149,31 +152,6 @@ fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
     }
 }
 
-#[test]
-#[ignore = "needs the released binary: run `just compat`"]
-fn thin_client_is_redirected_while_the_leader_cannot_take_forwarded_commands() {
-    let _serial = serialize_tests();
-    let dir = ClusterDir::new();
-    let mut cluster = released_cluster(&dir.cluster());
-    assert_eq!(cluster.stop_node(1), Some(0));
-    cluster.start_node_with(1, Build::Current.command());
-    wait_until_healthy(&cluster);
-    let upgraded = format!("http://{}", cluster.endpoints.split(',').next().expect("three endpoints"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    // One journal in each shard. The balancer does not leave both to one node.
-    let redirect = wait_for("a write meets a released leader", || {
-        ["a", "order-600"].into_iter().find_map(|persistence_id| {
-            let check = v1::WriteRequest { persistence_id: persistence_id.to_owned(), after: Some(0), ..Default::default() };
-            let written =
-                runtime.block_on(async { JournalClient::connect(upgraded.clone()).await.expect("connects").write(check).await });
-            let failure = v1::Failure::from_status(&written.err()?).expect("is a node's failure");
-            assert_eq!(failure.applied(), v1::Applied::No);
-            failure.leader
-        })
-    });
-    assert!(redirect.node_id != 1 && cluster.endpoints.contains(&redirect.client_address), "{redirect:?}");
-}
-
 /// Appends numbered events with the released client until `stop`. Every append must succeed.
 fn append_until(endpoints: &str, acknowledged: &AtomicU64, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
@@ -184,76 +162,59 @@ fn append_until(endpoints: &str, acknowledged: &AtomicU64, stop: &AtomicBool) {
 }
 
 #[test]
-#[ignore = "needs the released binary: run `just compat`"]
-fn purge_names_released_nodes_and_they_read_purged_files() {
+#[ignore = "needs the released binaries: run `just compat`"]
+fn data_directories_of_every_release_open_under_their_cluster_id() {
     let _serial = serialize_tests();
-    let dir = ClusterDir::new();
-    let mut cluster = released_cluster(&dir.cluster());
-    cluster.run(&["journal", "append", "a", "--atomic", "--tag", "red", "deleted", "kept"]).ok();
-    cluster.run(&["journal", "delete-to", "a", "1", "--permanent"]).ok();
-    let read = |cluster: &Cluster| Build::Released.run(&cluster.endpoints, &["-o", "json", "journal", "read", "a"]).ok();
-    let expected = read(&cluster);
-    let refused = cluster.run(&["--deadline", "3s", "cluster", "purge"]);
-    assert!(refused.code == 5 && refused.out.matches("upgrade all nodes").count() >= 3, "{refused:?}");
-    assert_eq!(cluster.stop_node(1), Some(0));
-    cluster.start_node(1);
-    wait_until_healthy(&cluster);
-    let mixed = cluster.run(&["cluster", "purge"]);
-    assert!(mixed.code == 5 && mixed.out.contains("node 1: purged") && mixed.out.matches("too old").count() == 2, "{mixed:?}");
-    roll(&mut cluster, Build::Current, || {});
-    cluster.run(&["cluster", "purge"]).ok();
-    roll(&mut cluster, Build::Released, || {});
-    assert_eq!(read(&cluster), expected);
+    for release in releases() {
+        let dir = ClusterDir::new();
+        let dev = Cluster::dev_with(without_settings(&release), &dir.cluster(), &["--shards", "2"]);
+        let endpoints = dev.endpoints.clone();
+        let released = |arguments: &[&str]| {
+            RunResult::from(
+                without_settings(&release).args(arguments).env("CAIRN_ENDPOINTS", &endpoints).output().expect("it runs"),
+            )
+        };
+        released(&["journal", "import", SAMPLE]).ok();
+        let exported = released(&["journal", "export"]).ok();
+        assert_eq!(dev.stop(), 0);
+
+        let cluster = Cluster::nodes_of(&dir.cluster(), &endpoints, 3);
+        assert_eq!(cluster.ready()["cluster_id"], cluster.layout()["cluster_id"], "{release}");
+        assert!(cluster.run(&["journal", "export"]).ok() == exported, "{release}");
+    }
 }
 
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
-fn commands_read_from_released_nodes_and_new_flags_ask_for_an_upgrade() {
+fn archive_of_the_released_agent_is_continued_and_restored() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    let [archive, restored] = ["archive", "restored"].map(|name| cluster.dir.join(name).display().to_string());
+    Build::Released.run(&cluster.endpoints, &["journal", "append", "a", "before"]).ok();
+    Build::Released.run(&cluster.endpoints, &["backup", "create", "--to", &archive]).ok();
+    roll(&mut cluster, Build::Current, || {});
+    cluster.run(&["journal", "append", "b", "after"]).ok();
+    cluster.run(&["backup", "create", "--to", &archive]).ok();
+    let report = cluster.run(&["-o", "json", "restore", "--from", &archive, "--data-dir", &restored]).json();
+    let journals = report["shards"].as_array().expect("a list").iter().filter_map(|shard| shard["journals"].as_u64());
+    assert_eq!(journals.sum::<u64>(), 2);
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn released_nodes_add_a_node_of_this_build() {
     let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let cluster = released_cluster(&dir.cluster());
-    let run = |line: &str| cluster.run(&Vec::from_iter(line.split(' ')));
-    run("journal append a [1] two").ok();
-    let saved = cluster.run_with_input(&["snapshot", "save", "a", "3", "-"], b"\x81\x03");
-    assert!(saved.code == 0 && saved.err.contains("above the journal's highest"), "{saved:?}");
-    assert!(run("snapshot ls a").ok().contains("[3]"));
-    assert_eq!(run("-o json snapshot show a").json()["decoded"][0], 3);
-
-    let read = ["-o", "json", "journal", "read", "a", "--max", "1"];
-    let mut event = cluster.run(&read).json();
-    let payload = event["payload"].as_object_mut().expect("an object");
-    assert_eq!(["format", "decoded"].map(|added| payload.remove(added)), [Some("json".into()), Some([1].into())]);
-    assert_eq!(event, Build::Released.run(&cluster.endpoints, &read).json());
-    assert_eq!(run("journal export").ok(), Build::Released.run(&cluster.endpoints, &["journal", "export"]).ok());
-    for line in ["read a --last 1", "read a --backward", "tail a --last 1", "query"] {
-        let refused = run(&format!("journal {line}"));
-        assert!(refused.code == 3 && refused.err.contains("upgrade all nodes"), "{line}: {refused:?}");
-    }
-}
-
-#[test]
-#[ignore = "needs the released binary: run `just compat`"]
-fn released_nodes_follow_an_address_change_but_cannot_lead_one() {
-    let _serial = serialize_tests();
-    let dir = ClusterDir::new();
-    let mut cluster = released_cluster(&dir.cluster());
-    let moved = cluster.layout()["nodes"][2]["peer_address"].as_str().expect("an address").replace("127.0.0.1", "127.0.0.2");
-    let (mut upgraded, mut elsewhere) = (Build::Current.command(), Build::Released.command());
-    upgraded.env("CAIRN_RAFT__SPREAD_LEADERS", "false");
-    elsewhere.env("CAIRN_LISTEN__PEER", &moved).env("CAIRN_ADVERTISE__PEER", &moved);
-    for (node, command) in [(1, upgraded), (3, elsewhere)] {
-        wait_until_healthy(&cluster);
-        assert_eq!(cluster.stop_node(node), Some(0));
-        cluster.start_node_with(node, command);
-    }
-    let endpoint = cluster.endpoints.split(',').next().expect("three endpoints");
-    let set_under = |leader: &str| {
-        cluster.run(&["cluster", "transfer-leader", "--to", leader]);
-        Build::Current.run(endpoint, &["cluster", "set-address", "3", &moved])
-    };
-    wait_for("a released leader asks for an upgrade", || set_under("2").err.contains("upgrade it").then_some(()));
-    wait_for("the upgraded leader records the address", || (set_under("1").code == 0).then_some(()));
+    let [client, peer] = [0, 1].map(|_| format!("127.0.0.1:{}", cairn_bench::free_ports(1).expect("a free port")[0]));
+    let id = &cluster.layout()["cluster_id"];
+    let text = format!("node.id = 4\ncluster.id = {id}\nlisten = {{ client = {client:?}, peer = {peer:?}, http = '' }}\n");
+    std::fs::write(cluster.settings_file(4), text).expect("the directory is writable");
+    let mut joining = cairn();
+    joining.args(["node", "--join", "--config"]).arg(cluster.settings_file(4)).arg("--data-dir").arg(cluster.dir.join("node-4"));
+    let _joining = Process(joining.stderr(File::create(cluster.log_file(4)).expect("a log")).spawn().expect("the binary runs"));
+    wait_for("it is added", || (Build::Released.run(&cluster.endpoints, &["cluster", "add", &peer]).code == 0).then_some(()));
     wait_until_healthy(&cluster);
-    assert_eq!(cluster.stop_node(1), Some(0));
-    Build::Released.run(&cluster.endpoints, &["journal", "append", "a", "stored by the two released nodes"]).ok();
+    assert_eq!(cluster.ready()["nodes"][3]["version"], Build::Current.version());
 }
