@@ -2,13 +2,15 @@
 
 pub(crate) mod candidate;
 pub(crate) mod checksummed_file;
+pub(crate) mod cluster_id;
+pub(crate) mod cluster_name;
 pub(crate) mod founders;
 pub(crate) mod identity;
 pub(crate) mod old_files;
+pub(crate) mod owner;
 pub(crate) mod peer_hints;
 pub(crate) mod quarantine;
 pub(crate) mod restore_marker;
-pub(crate) mod wal_owner;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,9 +24,9 @@ pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Creates and locks the data directory of a node that is about to start.
 pub(crate) async fn lock(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn DirLock>, StartError> {
-    let unusable = |error| StartError::Directory { dir: dir.to_owned(), error };
-    make_dir(fs, dir).await.map_err(unusable)?;
-    let lock = fs.lock_dir(dir).await.map_err(unusable)?;
+    let unusable = StartError::of_dir(dir);
+    make_dir(fs, dir).await.map_err(&unusable)?;
+    let lock = fs.lock_dir(dir).await.map_err(&unusable)?;
     if restore_marker::exists(fs, dir).await.map_err(unusable)? {
         return Err(StartError::RestoreIncomplete { dir: dir.to_owned() });
     }

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use cairn_api::v1::Failure;
+use cairn_api::readiness::NotReady;
+use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{Command, Refusal, TooMany};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -179,11 +180,21 @@ impl Core {
         })
     }
 
+    /// A restored cluster starts with one voter. A write there would be on fewer disks than a quorum of the listed peers.
+    pub(crate) fn too_few_voters(&self, shard: &Shard) -> Option<NotReady> {
+        let (voters, needed) = (shard.group.voter_count(), self.settings.discovery.peers.len() / 2 + 1);
+        let is_restored = || cairn_raft::restore::ancestors(shard.store()).is_ok_and(|ancestors| !ancestors.is_empty());
+        (voters < needed && is_restored()).then_some(NotReady::TooFewVoters { voters, needed })
+    }
+
     /// Checks leadership and disk space once for commands that arrived together. Otherwise a node that became leader or writable
     /// between two of them would store the second without the first.
     fn gate<'a>(&'a self, shard: &'a Shard) -> Result<Gate<'a>, Failure> {
         // Leadership first, so that a node that transferred it because of a full disk redirects to the new leader.
         self.may_propose(shard)?;
+        if let Some(reason) = self.too_few_voters(shard) {
+            return Err(Failure::new(Reason::Unavailable, reason.to_string()));
+        }
         let no_space = self.disk.borrow().refusal(&shard.group, self.identity.node_id).map(|failure| {
             let retry_after_millis = self.settings.disk.check_interval_ms;
             self.busy(std::slice::from_ref(shard), Failure { retry_after_millis, ..failure })

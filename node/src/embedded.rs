@@ -16,7 +16,7 @@ use crate::network::Io;
 use crate::node::Node;
 use crate::settings::{FounderSettings, Settings};
 
-/// The cluster id of every embedded node. It need not be unique, because the node is unreachable from outside.
+/// The `cluster.id` of every embedded node. Each draws its own id at bootstrap.
 const EMBEDDED_CLUSTER: Uuid = Uuid::from_u128(0x6361_6972_6e00_4000_8000_656d_6265_6464);
 /// Addresses on the node's private in-process network.
 const CLIENT_ADDRESS: &str = "localhost:1";
@@ -37,7 +37,8 @@ pub enum EmbeddedError {
 }
 
 impl Settings {
-    /// Settings for an embedded single-node cluster. Data is kept in `data_dir`, or in memory if that is `None`.
+    /// Settings for an embedded single-node cluster. Data is kept in `data_dir`, or in memory if that is `None`. They are
+    /// for an in-process network, so they set `insecure` and `auth.allow_anonymous`.
     #[must_use]
     pub fn embedded(data_dir: Option<PathBuf>) -> Self {
         let mut settings = Self { data_dir, ..Self::default() };
@@ -53,6 +54,7 @@ impl Settings {
         settings.listen.http = String::new();
         // The network is inside the process.
         settings.insecure = true;
+        settings.auth.allow_anonymous = true;
         settings
     }
 }

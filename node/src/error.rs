@@ -1,16 +1,17 @@
 //! Startup errors and fatal runtime errors.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cairn_machine::ShardId;
-use cairn_raft::{BirthError, Fatal};
+use cairn_raft::Fatal;
 use cairn_storage::log::LogError;
 use cairn_storage::{EngineError, StoreError};
 use tokio::sync::watch;
 
 use crate::data_dir::identity::IdentityError;
-use crate::data_dir::{restore_marker, wal_owner};
+use crate::data_dir::{owner, restore_marker};
 use crate::settings::Problem;
 
 /// The remedy for a data directory that cannot be used again.
@@ -24,7 +25,7 @@ fn remedy_if(is_damage: bool) -> &'static str {
 
 fn log_remedy(error: &LogError) -> String {
     match error {
-        LogError::Damaged { what, .. } if what == wal_owner::MISSING => format!(
+        LogError::Damaged { what, .. } if what == owner::MISSING => format!(
             ". If `log` has its own disk, check that it is mounted, and restart. Go on only if the WAL is lost for good{REPLACE}"
         ),
         LogError::Damaged { .. } => REPLACE.to_owned(),
@@ -99,9 +100,17 @@ pub enum StartError {
     /// The WAL or an open shard failed while other shards were being opened.
     #[error(transparent)]
     Failed(Failed),
+    /// The directory has an identity from a bootstrap that an earlier release did not finish. The start goes on with a new one.
+    #[doc(hidden)]
+    #[error("the data directory holds an unfinished bootstrap")]
+    UnfinishedBootstrap,
 }
 
 impl StartError {
+    pub(crate) fn of_dir(dir: &Path) -> impl Fn(io::Error) -> Self {
+        move |error| Self::Directory { dir: dir.to_owned(), error }
+    }
+
     /// Whether this is a configuration error, which different settings could fix.
     #[must_use]
     pub fn is_of_settings(&self) -> bool {
@@ -110,7 +119,12 @@ impl StartError {
             Self::Settings { .. }
                 | Self::Directory { .. }
                 | Self::RestoreIncomplete { .. }
-                | Self::Identity(IdentityError::Mismatch { .. } | IdentityError::Nested { .. })
+                | Self::Identity(
+                    IdentityError::Mismatch { .. }
+                        | IdentityError::OtherName { .. }
+                        | IdentityError::Foreign { .. }
+                        | IdentityError::Nested { .. }
+                )
                 | Self::Log(LogError::Unusable { .. })
                 | Self::Listen { .. }
         )
@@ -155,9 +169,9 @@ pub enum Failed {
     /// A shard's Raft core stopped, or its state store failed.
     #[error(transparent)]
     Shard(Fatal),
-    /// Cluster bootstrap failed on this node.
+    /// The node had waited for its cluster, and then failed to start.
     #[error(transparent)]
-    Birth(BirthError),
+    Start(Arc<StartError>),
     /// An essential task panicked. The panic message gives the location.
     #[error("a task of the node panicked")]
     Panicked,
@@ -175,7 +189,10 @@ impl Failed {
     /// Whether stored data is corrupt or lost.
     #[must_use]
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Log(LogError::Damaged { .. }) | Self::Shard(Fatal { is_lasting: true, .. }))
+        match self {
+            Self::Start(error) => error.is_damage(),
+            _ => matches!(self, Self::Log(LogError::Damaged { .. }) | Self::Shard(Fatal { is_lasting: true, .. })),
+        }
     }
 
     /// Publishes this failure. Only the first is kept, because later ones may be consequences of it.

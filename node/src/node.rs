@@ -8,7 +8,7 @@
 //! Shutdown order: report not ready, transfer leadership, end streams, drain commands in flight, flush the state stores, close
 //! the groups, close the WAL. Each step has a timeout.
 
-use std::path::Path;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use cairn_machine::ShardId;
 use cairn_raft::{Fatal, GroupStatus, Identity, Peers};
 use cairn_storage::EntryId;
 use cairn_storage::fs::DirLock;
-use cairn_storage::log::{Log, LogError};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{OnceCell, SetOnce, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -33,9 +33,9 @@ use crate::backup::WrapBackupReplica;
 use crate::backup::holds::Holds;
 use crate::clock::ClusterClock;
 use crate::components::Components;
-use crate::data_dir::{self, candidate, identity, log_dir, quarantine, wal_owner};
+use crate::data_dir::candidate;
 use crate::discovery::joining::{Joining, WaitReason};
-use crate::discovery::{self, DiscoveryRules};
+use crate::discovery::{self, DiscoveryRules, Waiting};
 use crate::error::{DigestError, Failed, StartError};
 use crate::forwarding::{Channels, CoreSlot, ShardRelay, WrapRelay};
 use crate::health::disk_space::{DiskState, LocalDisk};
@@ -65,11 +65,20 @@ pub struct Node {
 }
 
 struct Inner {
-    core: Arc<Core>,
     network: Arc<dyn Network>,
     addresses: Addresses,
-    resources: Arc<Resources>,
+    /// Empty while the node waits for its cluster. The error is `None` if it was shut down meanwhile.
+    member: SetOnce<Result<Member, Option<Failed>>>,
+    waiting: Arc<Waiting>,
+    shutdown_deadline: Duration,
     stopped: OnceCell<()>,
+}
+
+/// A node that has its identity and its shards.
+struct Member {
+    core: Arc<Core>,
+    addresses: Addresses,
+    resources: Arc<Resources>,
 }
 
 /// A hash of a shard's state store on one node.
@@ -82,8 +91,10 @@ pub struct ShardDigest {
 }
 
 impl Node {
-    /// Starts a node. Returns once its shards are open and its ports are served; await [`Node::ready`] for readiness. With
-    /// `discovery.peers`, a node that has no usable identity first waits for its peers, without a time limit.
+    /// Starts a node. Returns once its shards are open and its ports are served; await [`Node::ready`] for readiness.
+    ///
+    /// A node without a usable identity first waits for its cluster, without a time limit. With `discovery.peers` this call waits
+    /// too. Otherwise it returns, so that a program can start the initial members in turn, and the node has no shards until then.
     ///
     /// # Errors
     /// See [`StartError`]. Everything already started is stopped again. If this future is dropped, that happens shortly
@@ -127,10 +138,13 @@ impl Node {
         &self.inner.addresses
     }
 
-    /// The node's cluster id, node id and instance id.
+    /// The node's cluster id, node id and instance id. The cluster id is nil while the node waits for its cluster.
     #[must_use]
     pub fn identity(&self) -> Identity {
-        self.inner.core.identity
+        match (self.core(), self.inner.waiting.node.get()) {
+            (Some(core), _) => core.identity,
+            (None, waiting) => waiting.expect("a node without shards has waited").1,
+        }
     }
 
     /// The key that the web console asks for before it shows journals. `None` if it asks for none.
@@ -157,7 +171,8 @@ impl Node {
     }
 
     async fn wait_until(&self, is_met: impl Fn(&[NotReady]) -> bool) {
-        let mut readiness = self.inner.core.readiness.clone();
+        let Ok(member) = self.inner.member.wait().await else { return std::future::pending().await };
+        let mut readiness = member.core.readiness.clone();
         // A stopped node never becomes ready, whatever its last state was.
         if self.has_ended() || readiness.wait_for(|reasons| is_met(reasons)).await.is_err() {
             std::future::pending::<()>().await;
@@ -166,21 +181,31 @@ impl Node {
 
     /// Whether the monitor task is gone, which ends with the node or its runtime.
     fn has_ended(&self) -> bool {
-        self.inner.core.readiness.has_changed().is_err()
+        self.core().is_some_and(|core| core.readiness.has_changed().is_err())
     }
 
     /// Human-readable reasons why the node is not ready. Empty if it is ready.
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
-        let reasons: Vec<_> = self.inner.core.readiness.borrow().iter().map(ToString::to_string).collect();
+        let reasons = match self.inner.member.get() {
+            Some(Ok(member)) => member.core.readiness.borrow().clone(),
+            Some(Err(Some(_))) => vec![NotReady::Failed],
+            Some(Err(None)) => vec![NotReady::Stopping],
+            None => vec![NotReady::WaitingForCluster],
+        };
+        let reasons: Vec<_> = reasons.iter().map(ToString::to_string).collect();
         if reasons.is_empty() && self.has_ended() { vec![NotReady::Ended.to_string()] } else { reasons }
     }
 
     /// Resolves on a fatal error. The process must then exit with an error and be restarted. An error during
     /// [shutdown](Self::shutdown) is available when that call returns.
     pub async fn failed(&self) -> Failed {
-        let mut failed = self.inner.resources.failed.subscribe();
-        let failure = failed.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
+        let failure = match self.inner.member.wait().await {
+            Ok(member) => {
+                member.resources.failed.subscribe().wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone())
+            }
+            Err(failure) => failure.clone(),
+        };
         match failure {
             Some(failure) => failure,
             // A stopped node can no longer fail.
@@ -188,27 +213,27 @@ impl Node {
         }
     }
 
-    #[cfg(test)]
-    pub(crate) fn core(&self) -> &Arc<Core> {
-        &self.inner.core
+    /// `None` while the node waits for its cluster.
+    pub(crate) fn core(&self) -> Option<&Arc<Core>> {
+        self.inner.member.get()?.as_ref().ok().map(|member| &member.core)
     }
 
     /// The ids of the shards that this node leads.
     #[must_use]
     pub fn leads(&self) -> Vec<ShardId> {
-        self.inner.core.shards.iter().filter(|shard| shard.group.is_leader()).map(|shard| shard.id).collect()
+        self.core().iter().flat_map(|core| &core.shards).filter(|shard| shard.group.is_leader()).map(|shard| shard.id).collect()
     }
 
     /// This node's view of each shard, in id order.
     #[must_use]
     pub fn status(&self) -> Vec<GroupStatus> {
-        self.inner.core.statuses()
+        self.core().map(|core| core.statuses()).unwrap_or_default()
     }
 
     /// The client work currently in progress on this node.
     #[must_use]
     pub fn in_flight(&self) -> InFlight {
-        self.inner.core.in_flight()
+        self.core().map(|core| core.in_flight()).unwrap_or_default()
     }
 
     /// Hashes everything that this node stores for a shard. Replicas at the same applied entry have the same digest. This
@@ -220,7 +245,7 @@ impl Node {
     /// # Errors
     /// See [`DigestError`].
     pub async fn shard_digest(&self, shard: ShardId) -> Result<ShardDigest, DigestError> {
-        let found = self.inner.core.shards.get(usize::from(shard.0)).ok_or(DigestError::NoSuchShard(shard))?;
+        let found = self.core().and_then(|core| core.shards.get(usize::from(shard.0))).ok_or(DigestError::NoSuchShard(shard))?;
         let (applied, hash) = found.store().digest().await?;
         Ok(ShardDigest { applied, hash })
     }
@@ -243,6 +268,17 @@ impl Node {
 }
 
 impl Inner {
+    async fn shutdown(&self) {
+        self.waiting.cancel.cancel();
+        match tokio::time::timeout(self.shutdown_deadline, self.member.wait()).await {
+            Ok(Ok(member)) => member.shutdown().await,
+            Ok(Err(_)) => {}
+            Err(_) => tracing::warn!("timed out waiting for the start to end"),
+        }
+    }
+}
+
+impl Member {
     async fn shutdown(&self) {
         let deadline = Instant::now() + Duration::from_millis(self.core.settings.shutdown_deadline_ms);
         tracing::info!("stopping");
@@ -304,30 +340,58 @@ fn start_boxed(
     }
     settings.apply_advertise_host();
     settings.size_store_memory(None, |_| false);
-    if !settings.discovery.is_enabled() {
-        return Box::pin(start_or_roll_back(settings, components, wrap, None));
-    }
-    let same = components.clone();
-    let start_member: discovery::StartMember =
-        Box::new(move |settings, lock| Box::pin(start_or_roll_back(settings, same.clone(), wrap.clone(), Some(lock))));
-    Box::pin(discovery::start(settings, components, rules, start_member))
+    let (same, network, waiting) = (components.clone(), Arc::clone(&components.network), Arc::<Waiting>::default());
+    let (has_peers, shutdown_deadline) = (settings.discovery.is_enabled(), Duration::from_millis(settings.shutdown_deadline_ms));
+    let start_member: discovery::StartMember<Member> = Box::new(move |settings, identity, lock| {
+        Box::pin(start_or_roll_back(settings, same.clone(), wrap.clone(), identity, lock))
+    });
+    let mut starting = Box::pin(discovery::start(settings, components, rules, Arc::clone(&waiting), start_member));
+    Box::pin(async move {
+        let (addresses, member) = tokio::select! {
+            biased;
+            started = &mut starting => {
+                let member = started?.expect("only a handle can cancel the wait");
+                (member.addresses.clone(), Some(Ok(member)))
+            }
+            (addresses, _) = waiting.node.wait(), if !has_peers => (addresses.clone(), None),
+        };
+        let member = SetOnce::new_with(member);
+        let inner = Arc::new(Inner { network, addresses, member, waiting, shutdown_deadline, stopped: OnceCell::new() });
+        if !inner.member.initialized() {
+            tokio::spawn(finish_start(Arc::clone(&inner), starting));
+        }
+        Ok(Node { inner })
+    })
 }
 
-/// `lock` is that of the data directory, if the caller already holds it.
+/// Continues a start whose caller already has the handle.
+async fn finish_start(inner: Arc<Inner>, starting: impl Future<Output = Result<Option<Member>, StartError>>) {
+    let member = match AssertUnwindSafe(starting).catch_unwind().await {
+        Ok(Ok(member)) => member.ok_or(None),
+        Ok(Err(error)) => Err(Some(Failed::Start(Arc::new(error)))),
+        Err(_) => Err(Some(Failed::Panicked)),
+    };
+    drop(inner.member.set(member));
+    // A shutdown may have timed out while the disk was stalled.
+    if let (true, Some(Ok(member))) = (inner.stopped.initialized(), inner.member.get()) {
+        member.shutdown().await;
+    }
+}
+
+/// `lock` is that of the data directory.
 async fn start_or_roll_back(
     settings: Settings,
     components: Components,
     wrap: (WrapRelay, WrapBackupReplica),
-    lock: Option<Arc<dyn DirLock>>,
-) -> Result<Node, StartError> {
+    identity: Identity,
+    lock: Arc<dyn DirLock>,
+) -> Result<Member, StartError> {
     let resources = Arc::<Resources>::default();
-    if let Some(lock) = lock {
-        resources.lock.get_or_init(|| lock);
-    }
+    resources.lock.get_or_init(|| lock);
     let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
     let unfinished = Arc::clone(&resources);
     let startup_guard = StartupGuard::new(async move { unfinished.end(Instant::now() + deadline).await });
-    let started = start(settings, components, wrap, resources).await;
+    let started = start(settings, components, wrap, identity, resources).await;
     match &started {
         Ok(_) => startup_guard.forget(),
         // Frees the ports and unlocks the directory before returning, unless the disk is stalled.
@@ -340,12 +404,12 @@ async fn start(
     settings: Settings,
     components: Components,
     (wrap, wrap_backup): (WrapRelay, WrapBackupReplica),
+    identity: Identity,
     resources: Arc<Resources>,
-) -> Result<Node, StartError> {
+) -> Result<Member, StartError> {
     let started = Instant::now();
     let dir = components.data_dir(&settings);
-    let mut random = StdRng::from_seed(components.seed);
-    let identity = open_data_dir(&settings, &components, &dir, &mut random, &resources).await?;
+    let random = StdRng::from_seed(components.seed);
     let metrics = Metrics::new(settings.cluster.shards);
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
     let stop = &resources.stop;
@@ -460,42 +524,5 @@ async fn start(
     server::spawn(client, Arc::clone(&core), readiness, &resources);
     groups.set_serves(true);
     tracing::info!(node = %identity.node_id, client = addresses.client, peer = addresses.peer, "started");
-    let inner = Inner { core, network: components.network, addresses, resources, stopped: OnceCell::new() };
-    Ok(Node { inner: Arc::new(inner) })
-}
-
-async fn open_data_dir(
-    settings: &Settings,
-    components: &Components,
-    dir: &Path,
-    random: &mut StdRng,
-    resources: &Resources,
-) -> Result<Identity, StartError> {
-    if resources.lock.get().is_none() {
-        let lock = data_dir::lock(&*components.fs, dir).await?;
-        resources.lock.get_or_init(|| lock);
-    }
-    quarantine::check(&*components.fs, dir).await?;
-    if let Some(identity) = identity::read(&*components.fs, dir, settings).await? {
-        // Only a warning: the volume may be the only space available for a backup.
-        if let Err(identity::IdentityError::Nested { path }) = identity::check_not_nested(&*components.fs, dir).await {
-            tracing::warn!(
-                path,
-                "the data directory contains another one, which is ignored; was a backup restored one level too deep?"
-            );
-        }
-        wal_owner::check(&*components.fs, dir, identity.birth_id).await?;
-        return Ok(identity);
-    }
-    if !settings.cluster.join {
-        identity::check_not_nested(&*components.fs, dir).await?;
-    }
-    // Creates the WAL first: an identity without a WAL means that votes and acknowledged entries were lost.
-    match Log::create(&*components.fs, &log_dir(dir)).await {
-        Err(LogError::Unusable { .. }) => return Err(identity::lost(dir).into()),
-        created => created?,
-    }
-    wal_owner::remove(&*components.fs, dir).await.map_err(|error| StartError::Directory { dir: dir.to_owned(), error })?;
-    let birth_id = uuid::Builder::from_random_bytes(rand::Rng::random(random)).into_uuid();
-    Ok(identity::create(&*components.fs, dir, settings, birth_id).await?)
+    Ok(Member { core, addresses, resources })
 }

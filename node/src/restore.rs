@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_machine::{NodeId, Position, ShardId, WriterId};
-use cairn_raft::NodeInfo;
+use cairn_raft::{Identity, NodeInfo};
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::fs::DirLock;
 use cairn_storage::log::{Log, LogSettings};
@@ -33,7 +33,7 @@ pub use error::RestoreError;
 pub use salvage::{Salvage, SalvageStep, ShardPlan};
 
 use crate::components::{Components, wait_for_predecessor};
-use crate::data_dir::{identity, log_dir, restore_marker, store_dir};
+use crate::data_dir::{cluster_name, identity, log_dir, owner, restore_marker, store_dir};
 use crate::lifecycle::startup::open_engine;
 use crate::settings::{Problem, Settings};
 use shard::ShardRestore;
@@ -89,6 +89,7 @@ pub struct Restore {
     components: Components,
     dir: PathBuf,
     birth_id: Uuid,
+    wal_id: Uuid,
     shards: Vec<ShardRestore>,
     log: Log,
     _lock: Arc<dyn DirLock>,
@@ -103,7 +104,7 @@ impl Restore {
     pub async fn begin(settings: &Settings, components: &Components, source: Source) -> Result<Self, RestoreError> {
         let mut random = StdRng::from_seed(components.seed);
         let mut uuid = || uuid::Builder::from_random_bytes(random.random()).into_uuid();
-        let (birth_id, cluster_id) = (uuid(), uuid());
+        let (birth_id, cluster_id, wal_id) = (uuid(), uuid(), uuid());
         let settings = node_settings(settings, components, Source { cluster_id, ..source })?;
         let dir = components.data_dir(&settings);
         let lock = target::claim(&*components.fs, &dir).await?;
@@ -142,7 +143,7 @@ impl Restore {
             }
             shards.push(ShardRestore::new(store));
         }
-        Ok(Self { source, settings, components: components.clone(), dir, birth_id, shards, log, _lock: lock })
+        Ok(Self { source, settings, components: components.clone(), dir, birth_id, wal_id, shards, log, _lock: lock })
     }
 
     /// Starts a shard's checkpoint, which replaces what the shard holds. `bytes` is its estimated size, or 0 if that is unknown.
@@ -226,7 +227,10 @@ impl Restore {
         self.log.shutdown().await?;
         wait_until_store_is_closed(&self.components, &self.dir).await;
         let fs = &*self.components.fs;
-        identity::create(fs, &self.dir, &self.settings, self.birth_id).await?;
+        let identity = Identity { cluster_id: self.settings.cluster.id, node_id: node.node_id, birth_id: self.birth_id };
+        owner::write(fs, &self.dir, identity, self.wal_id).await.map_err(RestoreError::of_dir(&self.dir))?;
+        cluster_name::write(fs, &self.dir, &self.settings.discovery).await.map_err(RestoreError::of_dir(&self.dir))?;
+        identity::write(fs, &self.dir, &identity::Record { identity, shards: self.source.shards }).await?;
         restore_marker::remove(fs, &self.dir).await.map_err(RestoreError::of_dir(&self.dir))?;
         Ok(Restored { source: self.source, settings: self.settings, shards })
     }

@@ -81,7 +81,8 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterSettings {
-    /// The cluster id: a UUID that you choose once. Nodes with another id are rejected. Default: all zeros, which is invalid.
+    /// The cluster's name: a UUID that you choose once. Nodes with another are rejected. The id that clients see is drawn at
+    /// bootstrap, and is accepted here too. Default: all zeros, which is invalid.
     pub id: Uuid,
     /// The initial members, which bootstrap the cluster. Use the same list on each of them, and do not change it when nodes are
     /// added or removed: an initial member takes its addresses from its own entry. Default: empty.

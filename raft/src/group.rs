@@ -228,6 +228,12 @@ impl Group {
         is_initialized(&self.inner.log)
     }
 
+    /// The number of voters in the newest membership.
+    #[must_use]
+    pub fn voter_count(&self) -> usize {
+        self.inner.leadership.borrow().members.voters.len()
+    }
+
     /// Subscribes to changes of the leader and the membership.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Leadership> {
@@ -458,7 +464,8 @@ fn unless_own(leader: Option<NodeInfo>, own: NodeId) -> Option<NodeInfo> {
 }
 
 /// Whether the shard with this log has been initialized.
-pub(crate) fn is_initialized(log: &ShardLog) -> bool {
+#[must_use]
+pub fn is_initialized(log: &ShardLog) -> bool {
     let state = log.state();
     state.last.is_some() || state.purged.is_some()
 }

@@ -1,6 +1,5 @@
 //! Node identity: node id, instance id and addresses.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use cairn_machine::NodeId;
@@ -73,21 +72,5 @@ impl From<&NodeInfo> for Party {
 impl fmt::Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.node_id, self.birth_id)
-    }
-}
-
-/// The initial members of a cluster: peer addresses by node id. All of them must have the same list in their configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Founders(pub BTreeMap<NodeId, String>);
-
-impl Founders {
-    /// One `id=address` line per member, in id order. Initial members compare these at bootstrap.
-    #[must_use]
-    pub fn lines(&self) -> Vec<String> {
-        self.0.iter().map(|(node_id, address)| format!("{node_id}={address}")).collect()
-    }
-
-    pub(crate) fn lowest(&self) -> Option<NodeId> {
-        self.0.keys().next().copied()
     }
 }

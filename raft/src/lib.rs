@@ -3,7 +3,7 @@
 //!
 //! Start with [`Group`], the handle to one shard's Raft group. `group/start.rs` assembles it from the log store, the state
 //! machine and the network. [`Groups`] is the registry of a node's open shards, [`PeerService`] serves the peer RPCs, and
-//! [`Peers`] sends them. [`form`] bootstraps a cluster.
+//! [`Peers`] sends them.
 //!
 //! Invariants
 //! - An entry is encoded once. The same bytes go to the WAL, its cache, the followers and the state store.
@@ -31,22 +31,22 @@ mod type_config;
 mod tests;
 
 pub use cluster::address_overrides::find_moved_members;
-pub use cluster::bootstrap::{Birth, BirthError, form, write_initial_members};
+pub use cluster::bootstrap::{read_initial_members, write_initial_members};
 pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved, preferred_leader};
 pub use cluster::peer_service::PeerService;
 pub use cluster::registry::{Groups, NodeCard};
 pub use cluster::segment_gc::release_log_pins;
 pub use error::{Fatal, MembersError, ProposeError, ReadError, StartError};
 pub use group::pending_proposals::{PendingProposal, PendingProposals};
-pub use group::{Group, GroupParts, TransferBackoff, repair_stores};
-pub use identity::{Founders, Identity, NodeInfo};
+pub use group::{Group, GroupParts, TransferBackoff, is_initialized, repair_stores};
+pub use identity::{Identity, NodeInfo};
 pub use log_throttle::LogThrottle;
 pub use runtime::time_control::TimeControl;
 pub use settings::{GroupSettings, Timing};
 pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted, is_majority};
 pub use transport::peers::clock::{ClockExchange, ClockReport};
 pub use transport::peers::ping::Pinger;
-pub use transport::peers::{Fitness, Hello, PeerConnector, Peers};
+pub use transport::peers::{Fitness, Hello, PeerCall, PeerConnector, Peers};
 
 // Names from 0.1.0, kept as aliases.
 pub use self::{

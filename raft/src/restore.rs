@@ -42,6 +42,13 @@ pub fn ancestors(store: &ShardStore) -> Result<Vec<Ancestor>, StoreError> {
     Ok(record.ancestors)
 }
 
+/// The instance id that a shard's stored membership has for a node id, if it has one and can be decoded.
+#[must_use]
+pub fn stored_instance(store: &ShardStore, node_id: NodeId) -> Option<Uuid> {
+    let (_, record) = decode_members(store.membership().as_ref(), &store.seen_nodes()).ok()?;
+    record.members.get_node(&node_id.0).map(|node| node.birth_id)
+}
+
 /// Decodes a log record. Returns `None` for a blank entry, and for a membership, which a restore replaces.
 ///
 /// # Errors

@@ -34,6 +34,13 @@ pub enum NotReady {
     DiskHangs,
     /// The node rejects writes because its disk is nearly full, or the disks of too many replicas of a shard that it leads are.
     ReadOnly,
+    /// The cluster was restored, and rejects writes until a majority of the listed peers are voters.
+    TooFewVoters {
+        /// The voters of a shard that has too few.
+        voters: usize,
+        /// A majority of the listed peers.
+        needed: usize,
+    },
     /// The node's address differs from the one in the membership, which the other members use to reach it.
     WrongAddress {
         /// The address that the node is configured with.
@@ -65,6 +72,9 @@ impl fmt::Display for NotReady {
             Self::Corrupt(shard) => write!(f, "corrupt (state store of shard {shard})"),
             Self::DiskHangs => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),
+            Self::TooFewVoters { voters, needed } => {
+                write!(f, "too_few_voters (the restored cluster has {voters}, and writes need {needed}: start the other peers)")
+            }
             Self::WrongAddress { set, known } => {
                 let remedy = "restore that address, or run `cairn cluster set-address`";
                 write!(f, "wrong_address (set to {set}, but the membership records {known}: {remedy})")

@@ -48,18 +48,19 @@ pub(crate) async fn write(fs: &dyn Fs, dir: &Path, candidate: &Candidate) -> io:
     write_file_atomically(fs, &dir.join(FILE), Bytes::from(encode(candidate))).await
 }
 
-/// Ends the candidacy of a directory that has an identity. An initial member has nothing to join.
-pub(crate) async fn end(fs: &dyn Fs, dir: &Path, is_founder: bool) -> io::Result<()> {
+/// Ends the candidacy of a directory that has an identity. `asks_to_join` is false for an initial member, and for a
+/// node that an operator adds.
+pub(crate) async fn end(fs: &dyn Fs, dir: &Path, asks_to_join: bool) -> io::Result<()> {
     let path = dir.join(FILE);
     if !fs.exists(&path).await? {
         return Ok(());
     }
     // A killed process may have left the identity unsynced.
     fs.sync_dir(dir).await?;
-    if is_founder {
-        fs.remove(&path).await?
-    } else {
+    if asks_to_join {
         fs.rename(&path, &dir.join(JOINING_FILE)).await?
+    } else {
+        fs.remove(&path).await?
     }
     fs.sync_dir(dir).await
 }

@@ -1,4 +1,4 @@
-//! The file `founders`: the initial members of a cluster that was formed by discovery, on each of them. Any one of them can hand
+//! The file `founders`: the initial members of a cluster, on each of them. Any one of them can hand
 //! the list to the others, and each writes it to its own logs.
 //!
 //! Invariant: the list counts only for a directory whose node id and instance id are in it.

@@ -15,9 +15,8 @@ use bytes::Bytes;
 use cairn_machine::NodeId;
 use cairn_raft::Identity;
 use cairn_storage::fs::{Fs, read_file, write_file_atomically};
-use uuid::Uuid;
 
-use crate::data_dir::checksummed_file;
+use crate::data_dir::{checksummed_file, cluster_id};
 use crate::settings::Settings;
 
 pub(super) const FILE: &str = "identity";
@@ -58,8 +57,8 @@ pub enum IdentityError {
     },
     /// The directory belongs to another node or cluster.
     #[error(
-        "the data directory belongs to {what} {found}, but the settings specify {expected}; if it was created by a first \
-         start with wrong settings and this node has never been a member, empty it"
+        "the data directory belongs to {what} {found}, but the settings specify {expected}: mount this node's own disk, or \
+         correct the settings; if a first start with wrong settings created it and this node has never been a member, empty it"
     )]
     Mismatch {
         /// The property that differs.
@@ -68,6 +67,32 @@ pub enum IdentityError {
         found: String,
         /// The value in the settings.
         expected: String,
+    },
+    /// The directory was used under another `discovery.cluster_name`.
+    #[error(
+        "the data directory belongs to the cluster {found:?}, but the settings specify {expected:?}: mount this node's own \
+         disk, or correct the name; to rename the cluster, delete {path}"
+    )]
+    OtherName {
+        /// Path of the file that holds the name.
+        path: String,
+        /// The name in the directory.
+        found: String,
+        /// The name in the settings.
+        expected: String,
+    },
+    /// The WAL or the state store belongs to another node.
+    #[error(
+        "{path} belongs to {owner}, but {own}. Nothing was changed: mount this node's own disks, or empty that directory \
+         if its owner has left its cluster"
+    )]
+    Foreign {
+        /// Path of the WAL or the state store.
+        path: String,
+        /// Its owner, in words.
+        owner: String,
+        /// The identity of the data directory, in words.
+        own: String,
     },
 }
 
@@ -82,21 +107,11 @@ pub(crate) struct Record {
 pub(crate) fn lost(dir: &Path) -> IdentityError {
     IdentityError::Damaged {
         path: dir.join(FILE).display().to_string(),
-        reason: "it is missing, but the WAL has been written to",
+        reason: "it is missing, but the directory has been used",
     }
 }
 
-/// Reads and checks the identity. Returns `None` if the directory has none yet.
-///
-/// # Errors
-/// See [`IdentityError`].
-pub(crate) async fn read(fs: &dyn Fs, dir: &Path, settings: &Settings) -> Result<Option<Identity>, IdentityError> {
-    let Some(record) = read_record(fs, dir).await? else { return Ok(None) };
-    check(&record, settings)?;
-    Ok(Some(record.identity))
-}
-
-/// Like [`read`], for a directory of any node.
+/// Reads the identity. Returns `None` if the directory has none yet.
 ///
 /// # Errors
 /// See [`IdentityError`].
@@ -130,13 +145,6 @@ pub(crate) async fn check_not_nested(fs: &dyn Fs, dir: &Path) -> Result<(), Iden
 ///
 /// # Errors
 /// See [`IdentityError`].
-pub(crate) async fn create(fs: &dyn Fs, dir: &Path, settings: &Settings, birth_id: Uuid) -> Result<Identity, IdentityError> {
-    let identity = Identity { cluster_id: settings.cluster.id, node_id: NodeId(settings.node.id), birth_id };
-    write(fs, dir, &Record { identity, shards: settings.cluster.shards }).await?;
-    Ok(identity)
-}
-
-/// Like [`create`], for an identity that does not come from the settings.
 pub(crate) async fn write(fs: &dyn Fs, dir: &Path, record: &Record) -> Result<(), IdentityError> {
     Ok(write_file_atomically(fs, &dir.join(FILE), Bytes::from(encode(record))).await?)
 }
@@ -145,7 +153,9 @@ pub(crate) fn check(record: &Record, settings: &Settings) -> Result<(), Identity
     let same = |what, found: String, expected: String| {
         if found == expected { Ok(()) } else { Err(IdentityError::Mismatch { what, found, expected }) }
     };
-    same("cluster", record.identity.cluster_id.to_string(), settings.cluster.id.to_string())?;
+    if !cluster_id::is_named(record.identity.cluster_id, settings.cluster.id) {
+        same("cluster", record.identity.cluster_id.to_string(), settings.cluster.id.to_string())?;
+    }
     same("node", record.identity.node_id.to_string(), settings.node.id.to_string())?;
     same("a cluster with shard count", record.shards.to_string(), settings.cluster.shards.to_string())
 }
@@ -176,6 +186,7 @@ fn decode(bytes: &[u8], path: &Path) -> Result<Record, IdentityError> {
 #[cfg(test)]
 mod tests {
     use cairn_storage::fs::{MemoryFs, OpenMode};
+    use uuid::Uuid;
 
     use super::*;
 
@@ -196,6 +207,15 @@ mod tests {
         let fs = MemoryFs::default();
         fs.create_dir_all(Path::new("data")).await.expect("is made");
         fs
+    }
+
+    async fn create(fs: &dyn Fs, dir: &Path, settings: &Settings, birth_id: Uuid) -> Result<Identity, IdentityError> {
+        let identity = Identity { cluster_id: settings.cluster.id, node_id: NodeId(settings.node.id), birth_id };
+        write(fs, dir, &Record { identity, shards: settings.cluster.shards }).await.map(|()| identity)
+    }
+
+    async fn read(fs: &dyn Fs, dir: &Path, settings: &Settings) -> Result<Option<Identity>, IdentityError> {
+        read_record(fs, dir).await?.map(|record| check(&record, settings).map(|()| record.identity)).transpose()
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - The identity goes first, so the old node never starts on part of its files.
-//! - Every step can be repeated after a crash.
+//! - Every step can be repeated after a crash. The owner marks stay until the new identity overwrites them.
 //! - Only names that Cairn writes are renamed, deleted, or taken as a sign of use.
 
 use std::io;
@@ -16,7 +16,7 @@ use cairn_storage::fs::Fs;
 use cairn_storage::log::{LAST_NAME, PREPARING_ENDING};
 
 use crate::components::Components;
-use crate::data_dir::{LOST_AND_FOUND, founders, identity, log_dir, quarantine, store_dir, wal_owner};
+use crate::data_dir::{LOST_AND_FOUND, founders, identity, log_dir, owner, quarantine, store_dir};
 use crate::settings::StorageSettings;
 
 const INFIX: &str = ".replaced-by-";
@@ -29,7 +29,7 @@ fn is_of_node(name: &str) -> bool {
 }
 
 fn is_of_log(name: &str) -> bool {
-    is_segment(name) || [LAST_NAME, wal_owner::FILE].contains(&name)
+    is_segment(name) || [LAST_NAME, owner::FILE].contains(&name)
 }
 
 fn is_segment(name: &str) -> bool {
@@ -64,16 +64,21 @@ pub(crate) async fn has_log(fs: &dyn Fs, dir: &Path) -> io::Result<bool> {
 
 /// Whether a directory without an identity has been used by a member. A first start leaves a WAL without segments.
 pub(crate) async fn has_remains(fs: &dyn Fs, dir: &Path) -> io::Result<bool> {
-    Ok(names(fs, &log_dir(dir)).await?.iter().any(|name| is_segment(name))
-        || names(fs, &store_dir(dir)).await?.iter().any(|name| is_of_store(name))
+    Ok(in_use(fs, dir).await? != (false, false)
         || fs.exists(&dir.join(quarantine::FILE)).await?
         || !list(fs, dir).await?.is_empty())
+}
+
+/// Whether the WAL has segments, and whether the state store has files, that are not set aside.
+pub(crate) async fn in_use(fs: &dyn Fs, dir: &Path) -> io::Result<(bool, bool)> {
+    let has_segments = names(fs, &log_dir(dir)).await?.iter().any(|name| is_segment(name));
+    Ok((has_segments, names(fs, &store_dir(dir)).await?.iter().any(|name| is_of_store(name))))
 }
 
 /// Rejects an unused directory whose `tables` belongs to something else.
 pub(crate) async fn check_store_is_empty(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
     let store = store_dir(dir);
-    match names(fs, &store).await?.iter().find(|name| !name.starts_with('.')) {
+    match names(fs, &store).await?.iter().find(|name| !name.starts_with('.') && !owner::is_file(name)) {
         Some(name) => Err(io::Error::other(format!(
             "{} is not a state store, but contains {name:?}: move that elsewhere, or use another data directory",
             store.display()
@@ -104,7 +109,7 @@ pub(crate) async fn set_aside(
     let log = names(fs, &log_dir(dir)).await?;
     // Also if all are renamed: a killed process may have left that unsynced.
     if !log.is_empty() {
-        let own: Vec<_> = log.iter().map(String::as_str).filter(|name| is_of_log(name)).collect();
+        let own: Vec<_> = log.iter().map(String::as_str).filter(|name| is_of_log(name) && !owner::is_file(name)).collect();
         rename_all(fs, &log_dir(dir), &own, &suffix).await?;
     }
     let (engine, store, settings, ending) = (Arc::clone(&components.engine), store_dir(dir), settings.clone(), suffix.clone());

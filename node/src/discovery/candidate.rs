@@ -3,9 +3,9 @@
 //! Invariant: a node that has told a peer that it is empty adopts no list of initial members that it asked for earlier. That peer
 //! may have been wiped since it made the list, and be making another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
@@ -18,40 +18,58 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
-use tonic::{Request, Response, Status};
 use uuid::Uuid;
 
-use super::DiscoveryRules;
-use super::client::{Peer, describe};
+use super::candidate_service::CandidateService;
+use super::client::{Peer, Standing, describe};
 use super::joining::{ANNOUNCE_INTERVAL, WaitReason};
-use super::survey::{Answers, Step, Survey};
-use super::wire::{
-    DiscoverRequest, DiscoverResponse, Discovery, DiscoveryServer, JoinRequest, JoinResponse, MESSAGE_BYTES_MAX, State, put_node,
-};
+use super::survey::{Answers, REPLACE_REMEDY, Step, Survey};
+use super::wire::{DiscoverRequest, DiscoverResponse, DiscoveryServer, JoinRequest, MESSAGE_BYTES_MAX, State, put_node};
+use super::{DiscoveryRules, Waiting};
 use crate::components::Components;
 use crate::data_dir::candidate::{self, Candidate, Past};
 use crate::data_dir::identity::{self, Record};
-use crate::data_dir::wal_owner::{self, Owner};
-use crate::data_dir::{founders, log_dir, old_files};
+use crate::data_dir::owner::{self, Marks};
+use crate::data_dir::{cluster_name, founders, log_dir, old_files};
 use crate::error::StartError;
 use crate::forwarding::CoreSlot;
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::shutdown::{Resources, StartupGuard};
 use crate::server;
-use crate::settings::Settings;
+use crate::settings::{Settings, is_loopback};
 use crate::telemetry::http::Probes;
 use crate::telemetry::metrics::Metrics;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval of a node without `discovery.peers`. It asks for no membership change, so its polls are cheap.
+const QUICK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long it polls that often.
+const QUICK_POLLS_FOR: Duration = Duration::from_secs(2);
 /// How long a candidate listens for members that are not listed before it bootstraps.
 const LISTEN_MIN: Duration = ANNOUNCE_INTERVAL.saturating_mul(3);
-/// How long such a member is remembered after its last call.
-const REMEMBER_MEMBER: Duration = Duration::from_secs(10);
-/// Limit on the callers of each kind that are remembered.
-const CALLERS_MAX: usize = 256;
 
 pub(super) const QUORUM_REMEDY: &str = "start the other nodes, or use `cairn restore` if most of them have lost their data";
+
+/// How the settings say that a node gets its identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// It bootstraps a cluster with `discovery.peers`, or asks their cluster for a node id.
+    Peers,
+    /// It bootstraps a cluster with `cluster.founders`, under its `node.id`.
+    Founders,
+    /// It waits until an operator adds it, under its `node.id`.
+    Join,
+}
+
+/// What the directory holds.
+pub(super) enum Origin {
+    Empty,
+    Damaged(Damage),
+    /// An identity and empty logs, from a bootstrap that stored the identity before the initial members had agreed.
+    Unfinished(Record),
+}
 
 /// Why a directory's identity cannot be used.
 pub(super) struct Damage {
@@ -62,11 +80,13 @@ pub(super) struct Damage {
 
 /// The inputs of a search for an identity.
 pub(super) struct Candidacy<'a> {
-    pub settings: &'a Settings,
+    /// Gets the ports that were chosen for port 0.
+    pub settings: &'a mut Settings,
     pub components: &'a Components,
     pub dir: &'a Path,
     pub rules: &'a dyn DiscoveryRules,
-    pub damage: Option<Damage>,
+    pub waiting: &'a Waiting,
+    pub origin: Origin,
     pub random: StdRng,
 }
 
@@ -77,26 +97,15 @@ struct Outcome {
     founders: Vec<NodeInfo>,
 }
 
-/// The state that the poll loop shares with the server.
-struct Shared {
-    response: DiscoverResponse,
-    /// The runs of other candidates that have asked.
-    askers: BTreeSet<u64>,
-    /// The members that have called, and when.
-    members: BTreeMap<String, Instant>,
-    /// Counts new callers of both kinds. A round of answers is void if it changed meanwhile.
-    news: u64,
-}
-
-#[derive(Clone)]
-struct CandidateService(Arc<Mutex<Shared>>);
-
 /// What does not change between polls.
 struct Poller {
+    mode: Mode,
     own: NodeInfo,
     past: Past,
     is_empty: bool,
     listed: Vec<String>,
+    /// The node ids of `listed`, if the settings give them.
+    node_ids: Vec<NodeId>,
     request: DiscoverRequest,
     service: CandidateService,
     connector: Arc<dyn PeerConnector>,
@@ -104,106 +113,167 @@ struct Poller {
 }
 
 impl Candidacy<'_> {
-    /// Returns once the directory has a new identity and an empty WAL, and the ports are closed again.
-    pub(super) async fn run(mut self) -> Result<(), StartError> {
+    /// Returns true once the directory has an identity, or false if the wait was cancelled. The ports are closed again.
+    pub(super) async fn run(mut self) -> Result<bool, StartError> {
         let resources = Arc::<Resources>::default();
         let unfinished = Arc::clone(&resources);
-        let guard = StartupGuard::new(async move { unfinished.end(Instant::now()).await });
+        let guard = StartupGuard::new(async move {
+            // Nothing is lost with a candidate's connections.
+            unfinished.abort.cancel();
+            unfinished.end(Instant::now()).await;
+        });
         let mut failed = resources.failed.subscribe();
         let failure = async { failed.wait_for(Option::is_some).await.ok()?.clone() };
         let outcome = tokio::select! {
             biased;
             Some(failure) = failure => Err(StartError::Failed(failure)),
-            outcome = self.serve_and_poll(&resources) => outcome,
+            () = self.waiting.cancel.cancelled() => Ok(false),
+            outcome = self.serve_and_poll(&resources) => outcome.map(|()| true),
         };
         guard.run().await;
         outcome
     }
 
     async fn serve_and_poll(&mut self, resources: &Resources) -> Result<(), StartError> {
-        let settings = self.settings;
         let (_readiness_sender, readiness) = watch::channel(vec![NotReady::WaitingForCluster]);
         let reason = WaitReason::new(Some("asking the peers"));
         let probes = Probes { metrics: Metrics::new(0), readiness, wait_reason: reason.subscribe(), core: CoreSlot::default() };
-        let Ports { client, peer, connector, .. } = Ports::open(settings, self.components, probes, resources).await?;
+        let Ports { client, peer, connector, addresses, .. } =
+            Ports::open(self.settings, self.components, probes, resources).await?;
         // It was bound only to report a conflict early. Clients try another node while it is closed.
         drop(client);
+        self.settings.keep_ports(&addresses);
 
+        let poller = self.poller(connector).await?;
+        let serving = Server::builder()
+            .max_concurrent_streams(Some(PEER_STREAMS_MAX))
+            .http2_max_header_list_size(Some(PEER_HEADERS_BYTES_MAX))
+            .layer(InterceptorLayer::new(poller.service.clone()))
+            .add_service(DiscoveryServer::new(poller.service.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
+            .serve_with_incoming_shutdown(peer.into_stream(), resources.stop.clone().cancelled_owned());
+        resources.track(server::keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
+
+        if let Origin::Damaged(Damage { reason, .. }) = &self.origin {
+            tracing::error!(reason, "this node's data is unusable; it replaces itself once every shard has a quorum without it");
+        }
+        let waiting = self.waiting;
+        let identity = Identity { cluster_id: Uuid::nil(), node_id: poller.own.node_id, birth_id: poller.own.birth_id };
+        let report_waiting = || drop(waiting.node.set((addresses.clone(), identity)));
+        if !poller.is_sole_founder() {
+            report_waiting();
+        }
+        let outcome = loop {
+            match (self.poll(&poller).await, &self.origin) {
+                (Ok(outcome), _) => break outcome,
+                (Err(None), _) => {}
+                (Err(Some(why)), Origin::Damaged(damage)) => {
+                    reason.set(format!("{}; its files are kept, because {why}", damage.reason))
+                }
+                (Err(Some(why)), _) => {
+                    reason.set(why);
+                    report_waiting();
+                }
+            }
+            let is_quick = poller.mode != Mode::Peers && poller.started.elapsed() < QUICK_POLLS_FOR;
+            tokio::time::sleep(if is_quick { QUICK_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        };
+        self.write(outcome, poller.past).await
+    }
+
+    async fn poller(&mut self, connector: Arc<dyn PeerConnector>) -> Result<Poller, StartError> {
         let Candidate { birth_id, past } = self.candidate().await?;
-        let (peer_address, client_address) = (settings.peer_address().to_owned(), settings.client_address().to_owned());
-        let own = NodeInfo { node_id: NodeId(0), birth_id, peer_address, client_address };
-        let is_empty = past == Past::Empty && !settings.cluster.join && settings.cluster.id.is_nil();
-        let (listed, cluster_name) = (settings.discovery.peer_addresses(), settings.discovery.cluster_name.clone());
+        let Settings { cluster, discovery, node, .. } = &*self.settings;
+        let mut founders = Vec::from_iter(cluster.founders.iter().map(|it| (NodeId(it.node_id), it.peer_address.clone())));
+        founders.sort();
+        let (node_ids, founders): (Vec<_>, Vec<_>) = founders.into_iter().unzip();
+        let (mode, node_id, listed, cluster_name) = if discovery.is_enabled() {
+            (Mode::Peers, 0, discovery.peer_addresses(), discovery.cluster_name.clone())
+        } else {
+            (if cluster.join { Mode::Join } else { Mode::Founders }, node.id, founders, cluster.id.to_string())
+        };
+        let is_empty = past == Past::Empty && !cluster.join && (mode == Mode::Founders || cluster.id.is_nil());
+        let (peer_address, client_address) = (self.settings.peer_address().to_owned(), self.settings.client_address().to_owned());
+        let own = NodeInfo { node_id: NodeId(node_id), birth_id, peer_address, client_address };
         let response = DiscoverResponse {
             cluster_name: cluster_name.clone(),
             state: if is_empty { State::Empty } else { State::Joining }.into(),
             node: Some(put_node(&own)),
-            shards: settings.cluster.shards.into(),
+            shards: cluster.shards.into(),
             peers: listed.clone(),
             ..DiscoverResponse::default()
         };
-        let shared = Shared { response, askers: BTreeSet::new(), members: BTreeMap::new(), news: 0 };
-        let service = CandidateService(Arc::new(Mutex::new(shared)));
-        let serving = Server::builder()
-            .max_concurrent_streams(Some(PEER_STREAMS_MAX))
-            .http2_max_header_list_size(Some(PEER_HEADERS_BYTES_MAX))
-            .add_service(DiscoveryServer::new(service.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
-            .serve_with_incoming_shutdown(peer.into_stream(), resources.stop.clone().cancelled_owned());
-        resources.track(server::keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
-
-        if let Some(Damage { reason, .. }) = &self.damage {
-            tracing::error!(reason, "this node's data is unusable; it replaces itself once every shard has a quorum without it");
-        }
+        let service = CandidateService::new(response, mode, cluster.id);
         let request = DiscoverRequest { cluster_name, process_id: self.random.random_range(1..=u64::MAX), ..Default::default() };
-        let poller = Poller { own, past, is_empty, listed, request, service, connector, started: Instant::now() };
-        let outcome = loop {
-            match (self.poll(&poller).await, &self.damage) {
-                (Ok(outcome), _) => break outcome,
-                (Err(None), _) => {}
-                (Err(Some(why)), None) => reason.set(why),
-                (Err(Some(why)), Some(damage)) => reason.set(format!("{}; its files are kept, because {why}", damage.reason)),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        };
-        self.write(outcome, past).await
+        Ok(Poller { mode, own, past, is_empty, listed, node_ids, request, service, connector, started: Instant::now() })
     }
 
     /// The stored candidate, or a new one if there is none that fits the directory.
     async fn candidate(&mut self) -> Result<Candidate, StartError> {
-        let fs = &*self.components.fs;
-        let stored = candidate::read(fs, self.dir).await.map_err(|error| self.unusable(error))?;
-        let candidate = stored.filter(|stored| stored.past != Past::Empty || self.damage.is_none()).unwrap_or_else(|| {
-            let past = |damage: &Damage| Past::Member { cluster_id: damage.former.map(|former| former.cluster_id) };
-            Candidate { past: self.damage.as_ref().map_or(Past::Empty, past), birth_id: self.draw_uuid() }
-        });
+        let past = match &self.origin {
+            Origin::Empty => Past::Empty,
+            Origin::Damaged(damage) => Past::Member { cluster_id: damage.former.map(|former| former.cluster_id) },
+            // Another initial member may have recorded this instance id.
+            Origin::Unfinished(record) => return Ok(Candidate { birth_id: record.identity.birth_id, past: Past::Empty }),
+        };
+        let (fs, unusable) = (&*self.components.fs, StartError::of_dir(self.dir));
+        let stored = candidate::read(fs, self.dir).await.map_err(&unusable)?;
+        let stored = stored.filter(|stored| stored.past != Past::Empty || past == Past::Empty);
+        let candidate = stored.unwrap_or_else(|| Candidate { past, birth_id: self.draw_uuid() });
         // Also if it is stored: a killed process may have left it unsynced.
-        candidate::write(fs, self.dir, &candidate).await.map_err(|error| self.unusable(error))?;
+        candidate::write(fs, self.dir, &candidate).await.map_err(unusable)?;
         Ok(candidate)
     }
 
     /// One round. The error says why the node waits, unless it only has to ask again.
     async fn poll(&mut self, poller: &Poller) -> Result<Outcome, Option<String>> {
         let (news, callers) = poller.service.begin_round();
-        let has_listened = poller.started.elapsed() >= LISTEN_MIN;
-        let answers = poller.ask(poller.listed.iter().cloned().chain(callers).collect()).await;
+        let called_by = poller.service.called_by();
+        if poller.mode == Mode::Join {
+            return Ok(self.await_operator(poller, called_by)?);
+        }
+        let has_listened = poller.started.elapsed() >= LISTEN_MIN || poller.mode == Mode::Founders && !self.may_be_known();
+        let answers = match poller.is_sole_founder() {
+            true => Answers::new(),
+            false => poller.ask(poller.listed.iter().cloned().chain(callers).collect()).await,
+        };
+        if let Origin::Unfinished(record) = &self.origin {
+            let own = record.identity.cluster_id;
+            let is_member = |standing: &Standing| matches!(standing, Standing::Member { cluster_id, .. } if *cluster_id == own);
+            if called_by == Some(own) || answers.values().flatten().any(|answer| is_member(&answer.standing)) {
+                return Ok(Outcome { record: record.clone(), founders: Vec::new() });
+            }
+        }
         let former_cluster = if let Past::Member { cluster_id } = poller.past { cluster_id } else { None };
+        let name = self.settings.cluster.id;
         let survey = Survey {
-            cluster_name: &self.settings.discovery.cluster_name,
+            cluster_name: &poller.request.cluster_name,
             listed: &poller.listed,
+            node_ids: &poller.node_ids,
             shards: self.settings.cluster.shards,
             birth_id: poller.own.birth_id,
             is_empty: poller.is_empty,
-            cluster_id: former_cluster.or(Some(self.settings.cluster.id).filter(|id| !id.is_nil())),
+            cluster_id: former_cluster.or(Some(name).filter(|name| !name.is_nil())),
             rules: self.rules,
         };
-        let (cluster_id, shards, founders) = match survey.decide(&answers) {
-            Step::Wait(reason) => return Err(Some(reason)),
-            Step::Join { cluster_id, shards, members } => return Ok(self.join(poller, cluster_id, shards, &members).await?),
-            Step::Adopt { cluster_id, shards, founders } => (cluster_id, shards, founders),
-            Step::Bootstrap(_) if !has_listened => return Err(None),
-            Step::Bootstrap(founders) => {
-                poller.check_advertised(&founders).await?;
-                (self.draw_uuid(), self.settings.cluster.shards, founders)
+        // A cluster of one need not be reachable.
+        let step = if poller.is_sole_founder() { Step::Bootstrap(vec![poller.own.clone()]) } else { survey.decide(&answers) };
+        let (cluster_id, shards, founders) = match (step, called_by) {
+            (Step::Wait(reason), _) => return Err(Some(reason)),
+            (Step::Join { cluster_id, shards, members }, _) => {
+                return Ok(self.join(poller, cluster_id, shards, &members).await?);
+            }
+            (Step::Adopt { cluster_id, shards, founders }, _) => (cluster_id, shards, founders),
+            (Step::Bootstrap(_), Some(cluster_id)) => {
+                let remedy = "If that cluster is gone, restart this node";
+                return Err(Some(format!("cluster {cluster_id} expects a member at this address: {REPLACE_REMEDY}. {remedy}")));
+            }
+            (Step::Bootstrap(_), None) if !has_listened => return Err(None),
+            (Step::Bootstrap(founders), None) => {
+                if !poller.is_sole_founder() {
+                    poller.check_advertised(&founders).await?;
+                }
+                let random = self.draw_uuid();
+                (self.rules.cluster_id(random, name), self.settings.cluster.shards, founders)
             }
         };
         if !poller.service.stop_being_empty(Some(news)) {
@@ -212,6 +282,25 @@ impl Candidacy<'_> {
         let own = founders.iter().find(|node| node.birth_id == poller.own.birth_id).expect("the survey checks that");
         let identity = Identity { cluster_id, node_id: own.node_id, birth_id: own.birth_id };
         Ok(Outcome { record: Record { identity, shards }, founders })
+    }
+
+    /// A node that an operator adds learns the cluster's id from the probe that begins the change.
+    fn await_operator(&self, poller: &Poller, called_by: Option<Uuid>) -> Result<Outcome, String> {
+        let NodeInfo { node_id, birth_id, ref peer_address, .. } = poller.own;
+        let cluster_id = called_by.ok_or_else(|| {
+            format!(
+                "waiting to be added: run `cairn cluster add {peer_address}`, or `cairn cluster replace OLD_ID {peer_address}`"
+            )
+        })?;
+        let record = Record { identity: Identity { cluster_id, node_id, birth_id }, shards: self.settings.cluster.shards };
+        Ok(Outcome { record, founders: Vec::new() })
+    }
+
+    /// Whether an existing cluster might call this node. A trial node need not wait for that: it keeps no data, or is reachable
+    /// only from its own machine and not through a proxy.
+    fn may_be_known(&self) -> bool {
+        let settings = &*self.settings;
+        settings.data_dir.is_some() && !(is_loopback(&settings.listen.peer) && is_loopback(settings.peer_address()))
     }
 
     /// Asks each member in turn for a node id.
@@ -231,7 +320,7 @@ impl Candidacy<'_> {
                 Ok(node_id) => {
                     poller.service.stop_being_empty(None);
                     let admitted = Identity { cluster_id, node_id, birth_id: poller.own.birth_id };
-                    let identity = self.rules.successor(self.damage.as_ref().and_then(|damage| damage.former), admitted);
+                    let identity = self.rules.successor(self.former(), admitted);
                     return Ok(Outcome { record: Record { identity, shards }, founders: Vec::new() });
                 }
                 Err(status) => refusals.push((describe(&status), address)),
@@ -244,18 +333,31 @@ impl Candidacy<'_> {
 
     /// Writes the identity last. Until then a restart resumes as the same candidate, and gets the same node id.
     async fn write(&mut self, Outcome { record, founders }: Outcome, past: Past) -> Result<(), StartError> {
-        let owner = Owner { birth_id: record.identity.birth_id, wal_id: self.draw_uuid() };
-        let (fs, Identity { cluster_id, node_id, .. }) = (&*self.components.fs, record.identity);
-        if past != Past::Empty {
-            let set_aside = old_files::set_aside(self.components, &self.settings.storage, self.dir, node_id);
-            set_aside.await.map_err(|error| self.unusable(error))?;
+        let (wal_id, identity @ Identity { cluster_id, node_id, .. }) = (self.draw_uuid(), record.identity);
+        let (fs, dir, unusable) = (&*self.components.fs, self.dir, StartError::of_dir(self.dir));
+        match &self.origin {
+            // The marks tell the next start that the others have finished the bootstrap.
+            Origin::Unfinished(old) if *old == record => {
+                return Marks::read(fs, dir).await?.complete(identity, wal_id).await.map_err(unusable);
+            }
+            Origin::Unfinished(_) => {}
+            Origin::Empty | Origin::Damaged(_) => {
+                // Again, because a disk may have been mounted during the wait.
+                if !super::is_own(fs, dir, self.rules, self.former()).await? {
+                    return Err(unusable(std::io::Error::other("another disk was mounted while the node waited: restart it")));
+                }
+                if past != Past::Empty {
+                    old_files::set_aside(self.components, &self.settings.storage, dir, node_id).await.map_err(&unusable)?;
+                }
+                Log::create(fs, &log_dir(dir)).await?;
+                owner::write(fs, dir, identity, wal_id).await.map_err(&unusable)?;
+                cluster_name::write(fs, dir, &self.settings.discovery).await.map_err(&unusable)?;
+            }
         }
-        Log::create(fs, &log_dir(self.dir)).await?;
-        wal_owner::write(fs, self.dir, owner).await.map_err(|error| self.unusable(error))?;
         if !founders.is_empty() {
-            founders::write(fs, self.dir, cluster_id, &founders).await.map_err(|error| self.unusable(error))?;
+            founders::write(fs, dir, cluster_id, &founders).await.map_err(unusable)?;
         }
-        identity::write(fs, self.dir, &record).await?;
+        identity::write(fs, dir, &record).await?;
         match founders.len() {
             0 => tracing::info!(cluster = %cluster_id, node = %node_id, "admitted to the cluster under a new node id"),
             voters => tracing::info!(cluster = %cluster_id, node = %node_id, voters, "bootstrapped the cluster"),
@@ -263,16 +365,21 @@ impl Candidacy<'_> {
         Ok(())
     }
 
-    fn draw_uuid(&mut self) -> Uuid {
-        uuid::Builder::from_random_bytes(self.random.random()).into_uuid()
+    /// The identity whose files are damaged.
+    fn former(&self) -> Option<Identity> {
+        if let Origin::Damaged(damage) = &self.origin { damage.former } else { None }
     }
 
-    fn unusable(&self, error: std::io::Error) -> StartError {
-        StartError::Directory { dir: self.dir.to_owned(), error }
+    fn draw_uuid(&mut self) -> Uuid {
+        uuid::Builder::from_random_bytes(self.random.random()).into_uuid()
     }
 }
 
 impl Poller {
+    fn is_sole_founder(&self) -> bool {
+        self.node_ids.len() == 1
+    }
+
     async fn ask(&self, addresses: BTreeSet<String>) -> Answers {
         let answers = addresses.into_iter().map(|address| async move {
             let answer = Peer::at(&self.connector, &address).discover(self.request.clone()).await;
@@ -291,58 +398,8 @@ impl Poller {
                 Err(reason) => reason,
             };
             let address = &node.peer_address;
-            return Err(format!("a listed peer advertises {address}, but is not there ({found}): check its --advertise-host"));
+            return Err(format!("a listed peer advertises {address}, but is not there ({found}): check its advertised address"));
         }
         Ok(())
-    }
-}
-
-impl CandidateService {
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().expect("lock is not poisoned")
-    }
-
-    /// Returns the count of new callers, and the members that have called recently.
-    fn begin_round(&self) -> (u64, Vec<String>) {
-        let mut shared = self.lock();
-        shared.members.retain(|_, called| called.elapsed() < REMEMBER_MEMBER);
-        (shared.news, shared.members.keys().cloned().collect())
-    }
-
-    /// Returns false, and changes nothing, if there has been a new caller since the count `news`.
-    fn stop_being_empty(&self, news: Option<u64>) -> bool {
-        let mut shared = self.lock();
-        let is_current = news.is_none_or(|news| news == shared.news);
-        if is_current {
-            shared.response.set_state(State::Joining);
-        }
-        is_current
-    }
-}
-
-#[tonic::async_trait]
-impl Discovery for CandidateService {
-    async fn discover(&self, request: Request<DiscoverRequest>) -> Result<Response<DiscoverResponse>, Status> {
-        let DiscoverRequest { cluster_name, process_id, member_address } = request.into_inner();
-        let mut shared = self.lock();
-        if cluster_name == shared.response.cluster_name {
-            if shared.askers.len() >= CALLERS_MAX {
-                shared.askers.clear();
-            }
-            let mut is_new = process_id != 0 && shared.askers.insert(process_id);
-            if cairn_api::is_address(&member_address) && shared.members.len() < CALLERS_MAX {
-                is_new |= shared.members.insert(member_address, Instant::now()).is_none();
-            }
-            shared.news += u64::from(is_new);
-        }
-        Ok(Response::new(shared.response.clone()))
-    }
-
-    async fn admit(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        Err(Status::unavailable("it is not a member"))
-    }
-
-    async fn promote(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        Err(Status::unavailable("it is not a member"))
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn describe(status: &Status) -> String {
     match causes.last() {
         Some(cause) => cause.to_string(),
         None if status.code() == Code::Unimplemented => {
-            "it was not started with --peers, or this is not its peer port".to_owned()
+            "this is not its peer port, or it runs an older release without --peers".to_owned()
         }
         None => status.message().to_owned(),
     }

@@ -9,10 +9,15 @@ use uuid::Uuid;
 use super::DiscoveryRules;
 use super::candidate::QUORUM_REMEDY;
 use super::client::{Answer, Standing};
+use crate::data_dir::cluster_id::is_named;
 use crate::settings::is_loopback;
 
 const OTHER_CLUSTER_REMEDY: &str = "if their cluster replaces this node's, as after a restore, stop this node, empty its data \
     directory and remove any cluster.id; otherwise start the other nodes, or correct --peers";
+
+/// For an initial member without data, whose cluster exists.
+pub(super) const REPLACE_REMEDY: &str = "if this node's disk is not mounted, mount it and restart. If its data is lost, start it \
+    with --join, a new node.id and no cluster.founders, and run `cairn cluster replace OLD_ID PEER_ADDRESS`";
 
 /// The answers of one round by address, or why there was none. It covers the listed peers, and members that have called.
 pub(super) type Answers = BTreeMap<String, Result<Answer, String>>;
@@ -21,11 +26,13 @@ pub(super) type Answers = BTreeMap<String, Result<Answer, String>>;
 pub(super) struct Survey<'a> {
     pub cluster_name: &'a str,
     pub listed: &'a [String],
+    /// The node ids of `listed` in a founder list. Empty with `discovery.peers`.
+    pub node_ids: &'a [NodeId],
     pub shards: u16,
     pub birth_id: Uuid,
     /// Whether it may become an initial member.
     pub is_empty: bool,
-    /// The only cluster that it may join.
+    /// The id or the `cluster.id` of the only cluster that it may join.
     pub cluster_id: Option<Uuid>,
     pub rules: &'a dyn DiscoveryRules,
 }
@@ -49,7 +56,8 @@ impl Survey<'_> {
             let Ok(Answer { cluster_name, shards, standing: Standing::Member { cluster_id, founders }, .. }) = answer else {
                 continue;
             };
-            if cluster_name != self.cluster_name || self.cluster_id.is_some_and(|only| only != *cluster_id) {
+            let has_other_name = !self.has_founder_list() && cluster_name != self.cluster_name;
+            if has_other_name || self.cluster_id.is_some_and(|only| !is_named(*cluster_id, only)) {
                 continue;
             }
             if self.is_empty && founders.iter().any(|node| node.birth_id == self.birth_id) {
@@ -65,6 +73,9 @@ impl Survey<'_> {
             ));
         }
         match clusters.pop_first() {
+            Some(((cluster_id, _), members)) if self.has_founder_list() => {
+                Step::Wait(format!("{} already belongs to cluster {cluster_id}: {REPLACE_REMEDY}", members[0]))
+            }
             Some(((cluster_id, shards), members)) => Step::Join { cluster_id, shards, members },
             None if self.is_empty => self.founders(answers).map_or_else(Step::Wait, Step::Bootstrap),
             None => {
@@ -87,10 +98,14 @@ impl Survey<'_> {
         let unlisted = answers.keys().filter(|address| !self.listed.contains(address));
         let (mut founders, mut obstacles) = (Vec::new(), Vec::new());
         for (address, id) in required.iter().chain(unlisted).zip(1..) {
+            let configured = self.listed.iter().zip(self.node_ids).find(|(listed, _)| *listed == address).map(|(_, id)| *id);
             match &answers[address] {
-                Ok(answer) if required.contains(address) && self.agrees_with(answer) => {
-                    founders.push(NodeInfo { node_id: NodeId(id), ..answer.node.clone() });
-                }
+                Ok(answer) if required.contains(address) && self.agrees_with(answer) => match configured {
+                    Some(id) if id != answer.node.node_id => {
+                        obstacles.push(format!("{address} has the node.id {}, but is listed as node {id}", answer.node.node_id));
+                    }
+                    _ => founders.push(NodeInfo { node_id: configured.unwrap_or(NodeId(id)), ..answer.node.clone() }),
+                },
                 other => obstacles.push(format!("{address} {}", self.describe(other))),
             }
         }
@@ -106,19 +121,23 @@ impl Survey<'_> {
                 return Err(format!("{address} leads to the same node as another listed peer: list each node once"));
             }
             if !client_addresses.insert(&node.client_address) {
-                return Err(format!("two peers advertise {}: give each its own --advertise-host", node.client_address));
+                return Err(format!("two peers advertise {}: give each its own advertised address", node.client_address));
             }
         }
         // The first peer reaches itself on loopback, so calling the advertised addresses does not find this.
         let (local, remote): (Vec<_>, Vec<_>) = founders.iter().map(|node| &node.peer_address).partition(|it| is_loopback(it));
         if let (Some(local), Some(remote)) = (local.first(), remote.first()) {
-            return Err(format!("a listed peer advertises {local}, which {remote} cannot reach: check its --advertise-host"));
+            return Err(format!("a listed peer advertises {local}, which {remote} cannot reach: check its advertised address"));
         }
         match (required.first(), founders.first()) {
             (_, Some(first)) if first.birth_id == self.birth_id => Ok(founders),
             (Some(first), _) => Err(format!("{first} is about to bootstrap the cluster; if this lasts, see its log")),
             (None, _) => Err("no peer responds".to_owned()),
         }
+    }
+
+    fn has_founder_list(&self) -> bool {
+        !self.node_ids.is_empty()
     }
 
     fn agrees_with(&self, answer: &Answer) -> bool {
@@ -131,7 +150,18 @@ impl Survey<'_> {
             Ok(answer) => answer,
             Err(reason) => return format!("does not respond ({reason})"),
         };
+        // Without peers, a member has no name, and a candidate has its node id already.
+        let has_peers = match answer.standing {
+            Standing::Member { .. } => !answer.cluster_name.is_empty(),
+            Standing::Empty { .. } | Standing::Joining => answer.node.node_id == NodeId(0),
+        };
         match &answer.standing {
+            Standing::Member { cluster_id, .. } if self.has_founder_list() => format!("belongs to cluster {cluster_id}"),
+            _ if !self.has_founder_list() && !has_peers => "was not started with --peers".to_owned(),
+            _ if self.has_founder_list() && has_peers => "was started with --peers".to_owned(),
+            _ if self.has_founder_list() && answer.cluster_name != self.cluster_name => {
+                format!("has the cluster.id {}", answer.cluster_name)
+            }
             _ if answer.cluster_name != self.cluster_name => format!("has the cluster name {:?}", answer.cluster_name),
             Standing::Member { cluster_id, .. } => format!("belongs to cluster {cluster_id}"),
             Standing::Joining => "has the files of a former member, or is set to only join".to_owned(),
@@ -171,8 +201,16 @@ mod tests {
     fn step(own: u64, is_empty: bool, others: Vec<(u64, Result<Answer, String>)>) -> Step {
         let all = (1..=3).map(|n| (n, Ok(empty(n)))).chain(others);
         let (listed, birth_id) = (&listed(), node(own).birth_id);
-        let survey =
-            Survey { cluster_name: "orders", listed, shards: 2, birth_id, is_empty, cluster_id: None, rules: &CairnRules };
+        let survey = Survey {
+            cluster_name: "orders",
+            listed,
+            node_ids: &[],
+            shards: 2,
+            birth_id,
+            is_empty,
+            cluster_id: None,
+            rules: &CairnRules,
+        };
         survey.decide(&all.map(|(n, answer)| (format!("n{n}:2"), answer)).collect())
     }
 
@@ -226,11 +264,51 @@ mod tests {
     #[test]
     fn damaged_node_of_a_replaced_cluster_is_told_to_empty_its_directory() {
         let (listed, birth_id, cluster_id) = (&listed(), node(3).birth_id, Some(CLUSTER));
-        let survey =
-            Survey { cluster_name: "orders", listed, shards: 2, birth_id, is_empty: false, cluster_id, rules: &CairnRules };
+        let survey = Survey {
+            cluster_name: "orders",
+            listed,
+            node_ids: &[],
+            shards: 2,
+            birth_id,
+            is_empty: false,
+            cluster_id,
+            rules: &CairnRules,
+        };
         for (answer, remedy) in [(member(1, Uuid::max(), &[]), OTHER_CLUSTER_REMEDY), (empty(1), QUORUM_REMEDY)] {
             let step = survey.decide(&[("n1:2".to_owned(), Ok(answer))].into());
             assert!(matches!(&step, Step::Wait(why) if why.ends_with(remedy)), "{step:?}");
+        }
+    }
+
+    #[test]
+    fn founder_keeps_its_node_id_and_never_joins() {
+        let (listed, node_ids) = (&listed(), &[1, 5, 9].map(NodeId));
+        let founder = |n: u64, node_id| Answer { node: NodeInfo { node_id: NodeId(node_id), ..node(n) }, ..empty(n) };
+        let (birth_id, cluster_id) = (node(1).birth_id, Some(CLUSTER));
+        let survey = Survey {
+            cluster_name: "orders",
+            listed,
+            node_ids,
+            shards: 2,
+            birth_id,
+            is_empty: true,
+            cluster_id,
+            rules: &CairnRules,
+        };
+        let step = |third| survey.decide(&listed.iter().cloned().zip([founder(1, 1), founder(2, 5), third].map(Ok)).collect());
+        assert_eq!(step(founder(3, 9)), Step::Bootstrap([(1, 1), (2, 5), (3, 9)].map(|(n, id)| founder(n, id).node).into()));
+        let drawn = crate::data_dir::cluster_id::derive(Uuid::max(), CLUSTER);
+        let nameless = |cluster_id, founders| Answer { cluster_name: String::new(), ..member(3, cluster_id, founders) };
+        assert!(matches!(step(nameless(drawn, &[1, 2, 3])), Step::Adopt { cluster_id, .. } if cluster_id == drawn));
+        for (third, reason) in [
+            (founder(3, 3), "has the node.id 3, but is listed as node 9"),
+            (Answer { cluster_name: "other".to_owned(), ..founder(3, 9) }, "has the cluster.id other"),
+            (empty(3), "has the node.id 0"),
+            (nameless(drawn, &[2, 3]), REPLACE_REMEDY),
+            (nameless(Uuid::max(), &[1, 2, 3]), "n3:2 belongs to cluster"),
+        ] {
+            let step = step(third);
+            assert!(matches!(&step, Step::Wait(why) if why.contains(reason)), "{reason}: {step:?}");
         }
     }
 

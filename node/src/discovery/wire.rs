@@ -27,7 +27,7 @@ pub(crate) struct DiscoverResponse {
     pub cluster_name: String,
     #[prost(enumeration = "State", tag = "2")]
     pub state: i32,
-    /// Its node id is 0 unless it is a member.
+    /// The node id of a candidate with `discovery.peers` is 0.
     #[prost(message, optional, tag = "3")]
     pub node: Option<Member>,
     #[prost(uint32, tag = "4")]

@@ -277,7 +277,6 @@ pub(crate) mod tests {
             node: NodeInfo { node_id, peer_address: String::new(), client_address: String::new(), birth_id },
             born: true,
             shards: 2,
-            founders: Vec::new(),
             serves: true,
             applies_behind: false,
             unsound_shards: Vec::new(),

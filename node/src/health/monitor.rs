@@ -136,6 +136,8 @@ async fn probe(shard: Shard, health: Arc<[ShardHealth]>, index: usize, lag_max: 
             committed.max(applied).unwrap_or(0),
             missing.map(|missing| CommitSample { index: applied.unwrap_or(0) + missing, requested_at }),
         );
+        // A leader's log has every committed entry, even before its own first entry counts as committed.
+        let is_caught_up = is_caught_up || group.is_leader();
         if std::mem::replace(&mut heartbeats, group.heartbeats_heard()) != heartbeats || group.is_leader() {
             reached_at = Some(Instant::now());
         }
@@ -224,6 +226,7 @@ impl Monitor {
         }
         let statuses = self.core.statuses();
         reasons.extend(self.not_serving(&statuses));
+        reasons.extend(self.core.shards.iter().find_map(|shard| self.core.too_few_voters(shard)));
         // One shard does not count: it may lack a leader on all nodes, which must keep serving the others.
         let is_isolated = seen.iter().zip(&self.core.shards).all(|(seen, shard)| {
             seen.out_of_step_since.is_some_and(|since| since.elapsed() >= ISOLATED_MIN + shard.group.silent_max())

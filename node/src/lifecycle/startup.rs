@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::Failure;
-use cairn_machine::{Batch, NodeId, PersistenceId, Reply, ShardId};
+use cairn_machine::{Batch, PersistenceId, Reply, ShardId};
 use cairn_raft::{
-    Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerConnector, PeerService, Peers, Timing,
+    Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerConnector, PeerService, Peers, Timing,
 };
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::log::{Log, LogSettings, ShardLog};
@@ -24,7 +24,8 @@ use tracing::Instrument;
 use crate::backup::{self, WrapBackupReplica};
 use crate::clock::ClusterClock;
 use crate::components::{BLOCKING_THREADS, Components};
-use crate::data_dir::{founders, log_dir, peer_hints, quarantine, store_dir};
+use crate::data_dir::owner::{self, Marks};
+use crate::data_dir::{cluster_name, founders, log_dir, peer_hints, quarantine, store_dir};
 use crate::discovery::service::MemberService;
 use crate::error::{Failed, StartError};
 use crate::forwarding::{self, CoreSlot, Relay};
@@ -126,20 +127,43 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
         never = cairn_raft::make_way(&groups, Duration::from_millis(settings.raft.heartbeat_interval_ms)) => match never {},
         never = opening.disk.poll_loop(&groups) => match never {},
     };
+    mark_directory(&opening, uuid::Builder::from_random_bytes(random.random()).into_uuid()).await?;
     Ok(groups)
 }
 
-/// Starts the empty logs of an initial member of a cluster that discovery formed. Returns the initial members, if it is one.
+/// Starts the empty logs of an initial member. Returns the initial members, if the directory lists them.
 async fn write_founders(opening: &Opening<'_>, logs: &[ShardLog]) -> Result<Vec<NodeInfo>, StartError> {
-    if !opening.settings.discovery.is_enabled() {
-        return Ok(Vec::new());
+    let (fs, dir, own) = (&*opening.components.fs, opening.dir, opening.identity);
+    let listed = founders::read(fs, dir, own).await.map_err(StartError::of_dir(dir))?;
+    let mut members = listed.clone();
+    // In directories without the list, the lowest initial member initialized one shard after another, and may not have finished.
+    let lowest = opening.settings.cluster.founders.iter().map(|founder| founder.node_id).min();
+    if let Some(lowest) = lowest.filter(|_| listed.is_empty() && !logs.iter().all(cairn_raft::is_initialized)) {
+        match logs.iter().find(|log| cairn_raft::is_initialized(log)) {
+            Some(first) if lowest == own.node_id.0 => members = cairn_raft::read_initial_members(first).await?,
+            None if !Marks::read(fs, dir).await?.exist() => return Err(StartError::UnfinishedBootstrap),
+            _ => {}
+        }
     }
-    let founders = founders::read(&*opening.components.fs, opening.dir, opening.identity).await;
-    let founders = founders.map_err(|error| StartError::Directory { dir: opening.dir.to_owned(), error })?;
     for log in logs {
-        cairn_raft::write_initial_members(log, &founders).await?;
+        cairn_raft::write_initial_members(log, &members).await?;
     }
-    Ok(founders)
+    Ok(listed)
+}
+
+/// Marks what names no owner yet: a directory of an earlier release, or a state store that was lost and rebuilt.
+async fn mark_directory(opening: &Opening<'_>, wal_id: uuid::Uuid) -> Result<(), StartError> {
+    let (fs, dir) = (&*opening.components.fs, opening.dir);
+    let marks = Marks::read(fs, dir).await?;
+    let marked = async {
+        marks.complete(opening.identity, wal_id).await?;
+        cluster_name::write(fs, dir, &opening.settings.discovery).await
+    };
+    // The node has to start on a full disk too.
+    if let Err(error) = marked.await {
+        tracing::warn!(%error, "cannot mark the data directory as this node's; the next start tries again");
+    }
+    Ok(())
 }
 
 /// Starts WAL segment GC. It starts first, because open shards accept entries while others are still opening.
@@ -231,6 +255,11 @@ async fn open_shard(
         ..defaults
     };
     let store = ShardStore::open(engine, shard, Arc::clone(&components.blocking), Some(log.durable()), store_settings).await?;
+    // A state store may have no owner mark yet.
+    let own = opening.identity;
+    if let Some(other) = cairn_raft::restore::stored_instance(&store, own.node_id).filter(|found| *found != own.birth_id) {
+        return Err(owner::foreign_store(opening.dir, other, own));
+    }
     if let Some(bytes) = settings.memory.head_cache_bytes {
         store.limit_head_cache(bytes);
     }
@@ -277,7 +306,6 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
 /// The node's description of itself for peers.
 fn card(opening: &Opening<'_>) -> NodeCard {
     let settings = opening.settings;
-    let founders = settings.cluster.founders.iter();
     NodeCard {
         cluster_id: opening.identity.cluster_id,
         node: NodeInfo {
@@ -287,7 +315,6 @@ fn card(opening: &Opening<'_>) -> NodeCard {
             birth_id: opening.identity.birth_id,
         },
         shards: settings.cluster.shards,
-        founders: Founders(founders.map(|founder| (NodeId(founder.node_id), founder.peer_address.clone())).collect()),
     }
 }
 
@@ -301,12 +328,9 @@ fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], open
     let (core, resources) = (opening.core, opening.resources);
     let service = PeerService::new(Arc::clone(groups)).with_clock(opening.clock.clone());
     let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
-    let mut routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
-    let discovery = &opening.settings.discovery;
-    if discovery.is_enabled() {
-        let (connector, core) = (Arc::clone(opening.connector), Arc::clone(core));
-        routes = MemberService::new(&discovery.cluster_name, groups.card(), founders, connector, core).add_to(routes);
-    }
+    let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
+    let (name, connector) = (&opening.settings.discovery.cluster_name, Arc::clone(opening.connector));
+    let routes = MemberService::new(name, groups.card(), founders, connector, Arc::clone(core)).add_to(routes);
     let serving = service.serve_with(routes, port.into_stream(), resources.stop.clone().cancelled_owned());
     resources.track(server::keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
 }

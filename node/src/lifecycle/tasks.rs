@@ -1,4 +1,4 @@
-//! Background tasks: cluster bootstrap, leader balancing, peer hints, scrubbing, log holds, purges, and the disk and health monitors.
+//! Background tasks: leader balancing, peer hints, scrubbing, log holds, purges, and the disk and health monitors.
 
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -21,7 +21,6 @@ use crate::health::disk_space::{DiskState, DiskWatch, LocalDisk};
 use crate::health::monitor::Monitor;
 use crate::lifecycle::shutdown::Resources;
 use crate::purge;
-use crate::settings::{Settings, is_loopback};
 use crate::shards::Core;
 
 /// Inputs of the background tasks.
@@ -56,7 +55,6 @@ impl Background<'_> {
             tasks.push(scrub(Arc::clone(core), bytes_per_second, StdRng::from_seed(components.seed)).boxed());
         }
         tasks.extend([
-            bootstrap(Arc::clone(core), failed.clone()).boxed(),
             shed_leadership_if_moved(Arc::clone(core)).boxed(),
             find_moved_members(Arc::clone(core)).boxed(),
             peer_hints::keep(Arc::clone(fs), dir.to_owned(), own, groups.all()).boxed(),
@@ -68,27 +66,6 @@ impl Background<'_> {
         tasks.extend(Monitor::new(Arc::clone(core), self.readiness, failed.subscribe()).tasks());
         tasks
     }
-}
-
-/// Runs cluster bootstrap, if this node has to.
-async fn bootstrap(core: Arc<Core>, failed: watch::Sender<Option<Failed>>) {
-    if core.settings.cluster.join && !core.settings.discovery.is_enabled() && !core.groups.is_born() {
-        let address = &core.own.peer_address;
-        tracing::info!("waiting to be added: run `cairn cluster add {address}`, or `cairn cluster replace OLD_ID {address}`");
-    }
-    let formed = cairn_raft::form(&core.groups, &core.peers, may_be_known(&core.settings)).await;
-    // Shutdown closes the shards before it cancels this task, which is not a bootstrap failure.
-    if let Err(error) = formed
-        && !core.stopping.is_cancelled()
-    {
-        Failed::Birth(error).report(&failed);
-    }
-}
-
-/// Whether an existing cluster might contact this node. A trial node need not wait for that: it keeps no data, or is reachable
-/// only from its own machine and not through a proxy.
-fn may_be_known(settings: &Settings) -> bool {
-    settings.data_dir.is_some() && !(is_loopback(&settings.listen.peer) && is_loopback(settings.peer_address()))
 }
 
 /// Periodically verifies the file checksums of all shards. The start time and first shard are random, so that a node that
@@ -149,19 +126,5 @@ async fn spread_leaders(groups: Arc<Groups>, mut disk: watch::Receiver<DiskState
             _ = disk.wait_for(DiskState::is_nearly_full_anywhere) => {}
             () = cairn_raft::balance_leaders(Arc::clone(&groups), BalanceSettings::default()) => return,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn initial_member_may_be_known_behind_a_proxy_but_not_on_loopback() {
-        let mut settings = Settings { data_dir: Some("data".into()), ..Settings::default() };
-        settings.listen.peer = "127.0.0.1:7201".to_owned();
-        assert!(!may_be_known(&settings));
-        settings.advertise.peer = Some("cairn-1.example:7201".to_owned());
-        assert!(may_be_known(&settings));
     }
 }

@@ -23,6 +23,7 @@ use super::read_only_fs::ReadOnlyFs;
 use super::{Restore, RestoreError, Source, wait_until_store_is_closed};
 use crate::components::Components;
 use crate::data_dir::identity::{self, IdentityError};
+use crate::data_dir::owner::Marks;
 use crate::data_dir::{log_dir, quarantine, restore_marker, store_dir};
 use crate::error::StartError;
 use crate::lifecycle::startup::open_engine;
@@ -207,6 +208,9 @@ impl Survivor {
             io::ErrorKind::WouldBlock => refused(dir, "it is in use; stop its node first"),
             _ => refused(dir, error),
         })?;
+        let marks = Marks::read(&*fs, dir).await;
+        let own = marks.and_then(|marks| marks.check_not_foreign(&[record.identity.birth_id], Some(record.identity)));
+        own.map_err(|error| refused(dir, error))?;
         let is_quarantined = match quarantine::check(&*fs, dir).await {
             Ok(()) => false,
             Err(StartError::Condemned { .. }) => true,

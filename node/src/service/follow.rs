@@ -312,10 +312,11 @@ mod tests {
     async fn bounded_subscription_fails_if_the_shard_became_shorter() {
         let node = Node::embedded(None).await.expect("starts");
         for beginnings in [false, true] {
-            let (core, shard) = (Arc::clone(node.core()), node.core().shards[0].clone());
+            let (core, shard) =
+                (Arc::clone(node.core().expect("has started")), node.core().expect("has started").shards[0].clone());
             let follow = FollowShard { shard: shard.id, after: Position(0), tag: None, slices: None, current: true, beginnings };
             let permit = core.follow_permit(&shard).expect("is free");
-            let mut responses = produce(node.core(), permit, move |sink| async move {
+            let mut responses = produce(node.core().expect("has started"), permit, move |sink| async move {
                 let (end, followed_to, due) = (Some(Position(1)), follow.after, Due::next(&core));
                 let visible = Visible::all_with("");
                 Cursor { core: &core, shard: &shard, follow: &follow, visible, end, followed_to, due }.run(&sink).await

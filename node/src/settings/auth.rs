@@ -17,6 +17,6 @@ pub struct AuthSettings {
     pub cluster_secret_file: Option<PathBuf>,
     /// Accept tokens on connections without TLS, as behind a proxy that terminates it. Default: false.
     pub allow_plaintext_tokens: bool,
-    /// Lets a node with `discovery.peers` serve clients beyond loopback without `file`. Default: false.
+    /// Lets a node serve clients beyond loopback without `file` or client certificates. Default: false.
     pub allow_anonymous: bool,
 }

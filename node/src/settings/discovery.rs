@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::validate::is_unspecified;
 use super::{ListenSettings, Problem, Settings, is_loopback};
+use crate::network::Addresses;
 
 const NAME_BYTES_MAX: usize = 128;
 
@@ -51,6 +52,23 @@ impl Settings {
         {
             if let Some(port) = port_of(listen) {
                 advertised.get_or_insert_with(|| address(host, port));
+            }
+        }
+    }
+
+    /// Replaces port 0 with the ports that were bound, so that the node gets the same ones when it binds them again.
+    pub(crate) fn keep_ports(&mut self, bound: &Addresses) {
+        let (client, peer) = (self.client_address().to_owned(), self.peer_address().to_owned());
+        for (advertised, set, listen, bound) in [
+            (&mut self.advertise.client, client, &mut self.listen.client, Some(&bound.client)),
+            (&mut self.advertise.peer, peer, &mut self.listen.peer, Some(&bound.peer)),
+            (&mut None, String::new(), &mut self.listen.http, bound.http.as_ref()),
+        ] {
+            if let Some(bound) = bound.filter(|_| port_of(listen) == Some(0)) {
+                if set == *listen {
+                    *advertised = Some(bound.clone());
+                }
+                listen.clone_from(bound);
             }
         }
     }
@@ -105,14 +123,6 @@ impl Settings {
         }
         if !self.cluster.founders.is_empty() {
             report("cluster.founders", "cannot be set with peers: remove it; a member does not need it".to_owned());
-        }
-        if !is_loopback(&self.listen.client) && self.auth.file.is_none() && !self.auth.allow_anonymous {
-            let reason = format!(
-                "{} can be reached from other machines: set auth.file, or let anyone read and delete everything with \
-                 --allow-anonymous",
-                self.listen.client
-            );
-            report("listen.client", reason);
         }
         problems
     }

@@ -8,7 +8,7 @@ use cairn_machine::limits::SHARDS_MAX;
 use cairn_storage::log::{SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX};
 use tokio::sync::Semaphore;
 
-use super::{SECRET_CHARACTERS_MIN, Settings};
+use super::{SECRET_CHARACTERS_MIN, Settings, TlsMode};
 
 /// 1.5 times the space that a compaction leaves free.
 const RESERVE_BYTES_MIN: u64 = 96 * 1024 * 1024;
@@ -216,7 +216,18 @@ impl Settings {
     }
 
     fn validate_access(&self, problems: &mut Problems) {
-        let Some(file) = &self.auth.file else { return };
+        let Some(file) = &self.auth.file else {
+            let requires_certificates = self.tls.mode() == TlsMode::Required && self.tls.client_ca_file.is_some();
+            return problems.require(
+                is_loopback(&self.listen.client) || requires_certificates || self.auth.allow_anonymous,
+                "listen.client",
+                format_args!(
+                    "{} can be reached from other machines: set auth.file, or let anyone read and delete everything with \
+                     --allow-anonymous",
+                    self.listen.client
+                ),
+            );
+        };
         problems.require(!file.as_os_str().is_empty(), "auth.file", "must not be empty");
         problems.require(
             !self.cluster.secret.is_empty() || self.auth.cluster_secret_file.is_some(),
@@ -377,6 +388,7 @@ mod tests {
     fn good() -> Settings {
         let mut settings = Settings::default();
         settings.cluster.id = uuid::Uuid::from_u128(7);
+        settings.auth.allow_anonymous = true;
         settings.cluster.founders =
             vec![FounderSettings { node_id: 1, peer_address: "127.0.0.1:7201".into(), client_address: "127.0.0.1:7101".into() }];
         settings
@@ -497,6 +509,30 @@ mod tests {
         assert!(matches!(&problems[..], [problem] if problem.key == "listen.peer"), "{problems:?}");
         settings.advertise.peer = Some("db-1:7201".into());
         assert_eq!(settings.validate(), vec![]);
+    }
+
+    #[test]
+    fn client_port_beyond_loopback_requires_credentials_or_consent_in_every_mode() {
+        let modes: [fn(&mut Settings); 3] = [
+            |_| {},
+            |s| (s.cluster.founders, s.cluster.join) = (Vec::new(), true),
+            |s| (s.cluster.founders, s.discovery.peers, s.discovery.cluster_name) = (Vec::new(), vec!["a".into()], "a".into()),
+        ];
+        for mode in modes {
+            let mut settings = good();
+            mode(&mut settings);
+            (settings.listen.client, settings.advertise.client) = ("0.0.0.0:7101".into(), Some("db-1:7101".into()));
+            settings.cluster.secret = "known to the nodes alone".into();
+            assert_eq!(settings.validate(), []);
+            settings.auth.allow_anonymous = false;
+            (settings.tls.cert_file, settings.tls.key_file) = (Some("a.crt".into()), Some("a.key".into()));
+            let problems = settings.validate();
+            assert!(matches!(&problems[..], [problem] if problem.reason.contains("--allow-anonymous")), "{problems:?}");
+            settings.tls.client_ca_file = Some("ca.crt".into());
+            assert_eq!(settings.validate(), []);
+            (settings.tls.client_ca_file, settings.auth.file) = (None, Some("auth.toml".into()));
+            assert_eq!(settings.validate(), []);
+        }
     }
 
     #[test]

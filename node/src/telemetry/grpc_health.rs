@@ -26,7 +26,7 @@ pub(crate) fn prevents_serving(reason: &NotReady) -> bool {
     match reason {
         Recovering(_) | WaitingForCluster | Removed | Leaving(_) | ReplicasDiffer(_) | Isolated | DiskHangs | Stopping
         | Failed | Ended => true,
-        NoLeader(_) | Unreached(_) | Lagging(..) | Corrupt(_) | ReadOnly | WrongAddress { .. } => false,
+        NoLeader(_) | Unreached(_) | Lagging(..) | Corrupt(_) | ReadOnly | TooFewVoters { .. } | WrongAddress { .. } => false,
     }
 }
 

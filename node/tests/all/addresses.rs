@@ -111,7 +111,7 @@ async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
     cluster.start(1).await;
     cluster.all_ready().await;
     cluster.enlist(joining_settings(2, 1), Disk::memory());
-    cluster.start(2).await;
+    cluster.start_probed(2).await;
     cluster
 }
 

@@ -1,6 +1,7 @@
 //! Nodes with `discovery.peers`: bootstrap, joining and self-repair.
 
 mod disks;
+mod founders;
 mod machines;
 
 use std::time::Duration;

@@ -31,7 +31,7 @@ async fn member_without_a_leader_is_serving_but_a_node_that_waits_to_join_is_not
     cluster.kill(2);
     cluster.kill(3);
     cluster.enlist(joining_settings(4, 1), Disk::memory());
-    cluster.start(4).await;
+    cluster.start_probed(4).await;
     eventually("node 1 is not ready", async || (health(&cluster, 1, "").await == ServingStatus::NotServing).then_some(())).await;
     assert!(http(&cluster, 1, &get("/serving")).await.starts_with("HTTP/1.1 200"));
     let waiting = eventually("node 4 gives its reason", async || {

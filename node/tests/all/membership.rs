@@ -99,7 +99,7 @@ async fn joining_node_is_added_idempotently_and_serves() {
 async fn joining_node_rejects_changes_without_waiting_for_a_leader() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(joining_settings(2, 1), Disk::memory());
-    cluster.start(2).await;
+    cluster.start_probed(2).await;
     let refused = cluster.admin(2).add(add(2)).await.expect_err("it knows no members");
     assert_eq!(refused.message(), "node 2 is not a member of shard 0 yet");
     assert_eq!(reason::<()>(Err(refused)), Reason::Unavailable);
@@ -110,7 +110,7 @@ async fn joining_node_does_not_report_journals_as_empty_or_absent() {
     let mut cluster = Cluster::of_founders(1, 2).await;
     cluster.write("a", 1, b"one").await;
     cluster.enlist(joining_settings(4, 2), Disk::memory());
-    cluster.start(4).await;
+    cluster.start_probed(4).await;
     for freshness in [local(), common::at_least(0)] {
         let request = common::replay_request("a", freshness);
         let replay = async { cluster.journal(4).replay(request).await?.into_inner().message().await };
@@ -193,7 +193,7 @@ async fn lost_node_is_replaced_at_the_same_addresses() {
 pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     let fs = MemoryFs::new();
     cluster.enlist(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), tables: MemoryDisk::new() });
-    cluster.start(id).await;
+    cluster.start_probed(id).await;
     fs.hold_syncs(true);
     fs
 }
@@ -445,7 +445,7 @@ async fn bootstrap_waits_for_all_initial_members_in_any_start_order() {
 }
 
 #[tokio::test]
-async fn wiped_initial_member_fails_instead_of_bootstrapping_a_second_cluster() {
+async fn wiped_initial_member_waits_instead_of_bootstrapping_a_second_cluster() {
     let mut cluster = Cluster::of_founders(3, 1).await;
     with_events(&cluster).await;
     let expected: Vec<_> = (1..=20u8).map(|number| vec![number]).collect();
@@ -453,9 +453,8 @@ async fn wiped_initial_member_fails_instead_of_bootstrapping_a_second_cluster() 
     cluster.kill(1);
     cluster.enlist(founder_settings(1, 3, 1), Disk::memory());
     cluster.start(1).await;
-    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it reports a fatal error");
-    assert!(failed.to_string().contains("already belongs to cluster"), "{failed}");
-    assert!(cluster.node(1).status().iter().all(|shard| shard.last.is_none()), "nothing reached it");
+    common::wait_for_reason(&cluster, 1, "already belongs to cluster").await;
+    assert_eq!(cluster.node(1).status(), [], "nothing reached it");
     for id in [2, 3] {
         assert_eq!(cluster.payloads(id, "account-1").await, expected);
     }
@@ -470,8 +469,9 @@ async fn wrong_secret_prevents_bootstrap_and_the_peer_is_reported() {
         cluster.enlist(settings, Disk::memory());
         cluster.start(id).await;
     }
-    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(1).failed()).await.expect("it reports a fatal error");
-    assert!(failed.to_string().contains(&peer_address(2)) && failed.to_string().contains("secret"), "{failed}");
+    for part in ["node-2:2 does not respond", "secret"] {
+        common::wait_for_reason(&cluster, 1, part).await;
+    }
 }
 
 /// Authentication is mutual: the contacted node must prove that it knows the secret too.
@@ -524,8 +524,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
     separate.enlist(foreign, Disk::memory());
     separate.start(1).await;
-    let failed = tokio::time::timeout(common::WAIT_MAX, separate.node(1).failed()).await.expect("it says why");
-    assert!(failed.to_string().contains("does not match this node") || failed.to_string().contains("cluster"), "{failed}");
+    common::wait_for_reason(&separate, 4, "node-2:2 belongs to cluster").await;
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
     let (events, _) = cluster.replay(2, "account-1", strong()).await;
     assert_eq!(events.len(), 1);

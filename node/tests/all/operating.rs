@@ -551,7 +551,7 @@ async fn removal_is_rejected_if_too_few_remaining_nodes_have_space() {
 async fn full_node_is_not_added_if_writes_would_need_its_vote() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(common::joining_settings(2, 1), Disk::memory());
-    cluster.start(2).await;
+    cluster.start_probed(2).await;
     fill_disk(&cluster, 2).await;
     let replace = v1::ReplaceRequest { node_id: 1, peer_address: common::peer_address(2) };
     for refused in [cluster.admin(1).add(add(2)).await, cluster.admin(1).replace(replace).await] {
@@ -568,7 +568,7 @@ async fn full_node_is_not_added_if_writes_would_need_its_vote() {
 async fn node_that_fills_up_while_catching_up_is_not_promoted() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(common::joining_settings(2, 1), Disk::memory());
-    cluster.start(2).await;
+    cluster.start_probed(2).await;
     cluster.hold_syncs(&[2]);
     let mut admin = cluster.admin(1);
     let running_full = async {

@@ -317,6 +317,14 @@ async fn moved_leader_does_not_transfer_to_a_full_disk() {
 struct Firewall {
     network: DuplexNetwork,
     closed: Vec<String>,
+    /// If set, it takes effect once this disk has an identity, because a bootstrap needs every link.
+    disk: Option<Arc<dyn cairn_storage::fs::Fs>>,
+}
+
+/// Components of a node that cannot call these addresses after its bootstrap.
+fn firewalled(id: u64, network: &DuplexNetwork, closed: Vec<String>) -> Components {
+    let open = components(id, network.clone());
+    Components { network: Arc::new(Firewall { network: network.clone(), closed, disk: Some(open.fs.clone()) }), ..open }
 }
 
 #[async_trait::async_trait]
@@ -326,7 +334,11 @@ impl Network for Firewall {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
-        if self.closed.iter().any(|closed| closed == address) {
+        let is_up = match &self.disk {
+            Some(disk) => disk.exists("memory/identity".as_ref()).await?,
+            None => true,
+        };
+        if is_up && self.closed.iter().any(|closed| closed == address) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         self.network.connect(address).await
@@ -338,7 +350,7 @@ async fn leader_learns_of_full_disks_without_access_to_client_ports() {
     let network = DuplexNetwork::new();
     let (mut nodes, mut disks) = (Vec::new(), Vec::new());
     for id in 1..=3 {
-        let peers_alone = Firewall { network: network.clone(), closed: (1..=3).map(client_address).collect() };
+        let peers_alone = Firewall { network: network.clone(), closed: (1..=3).map(client_address).collect(), disk: None };
         let (node, disk) = start_on_a_disk(id, peers_alone).await;
         nodes.push(node);
         disks.push(disk);
@@ -373,8 +385,7 @@ async fn full_leader_transfers_only_once_a_majority_has_space() {
 async fn full_leader_backs_off_after_failed_transfers() {
     let network = DuplexNetwork::new();
     let ((one, of_one), (two, of_two)) = (start_on_a_disk(1, network.clone()).await, start_on_a_disk(2, network.clone()).await);
-    let _three =
-        start(3, components(3, Firewall { network: network.clone(), closed: vec![peer_address(1), peer_address(2)] })).await;
+    let _three = start(3, firewalled(3, &network, vec![peer_address(1), peer_address(2)])).await;
     eventually("node 1 leads", async || one.leads().contains(&SHARD).then_some(())).await;
     of_two.limit_growth(Some(100 << 20));
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -403,8 +414,7 @@ async fn moved_leader_backs_off_after_failed_transfers() {
     let network = DuplexNetwork::new();
     let of_one = components(1, network.clone());
     let (one, two) = (start(1, of_one.clone()).await, start(2, components(2, network.clone())).await);
-    let _three =
-        start(3, components(3, Firewall { network: network.clone(), closed: vec![peer_address(1), peer_address(2)] })).await;
+    let _three = start(3, firewalled(3, &network, vec![peer_address(1), peer_address(2)])).await;
     two.ready().await;
     two.shutdown().await;
     drop(two);
@@ -433,7 +443,7 @@ async fn wait_until_read_only(network: &DuplexNetwork) {
 /// Node 1 leads the first shard. Node 2 leads the second and cannot reach node 3.
 async fn with_a_partitioned_follower(network: &DuplexNetwork) -> [Node; 3] {
     let one = start(1, components(1, network.clone())).await;
-    let two = start(2, components(2, Firewall { network: network.clone(), closed: vec![peer_address(3)] })).await;
+    let two = start(2, firewalled(2, &network, vec![peer_address(3)])).await;
     let three = start(3, components(3, network.clone())).await;
     eventually("each leads one", async || (one.leads() == [SHARD] && two.leads() == [ShardId(1)]).then_some(())).await;
     [one, two, three]
@@ -493,13 +503,14 @@ async fn voter_that_lost_a_transfer_is_not_tried_for_the_next_shard() {
     });
     // Makes node 3 campaign before node 1.
     common::calm(&mut slow);
-    let cannot_call = Firewall { network: network.clone(), closed: vec![peer_address(1), peer_address(3)] };
     let one = Node::start(slow, components(1, network.clone())).await.expect("starts");
-    let two = Node::start(second, components(2, cannot_call)).await.expect("starts");
+    let two = Node::start(second, firewalled(2, &network, vec![peer_address(1), peer_address(3)])).await.expect("starts");
     let _three = Node::start(third, components(3, network.clone())).await.expect("starts");
-    eventually("node 1 leads all shards", async || (one.leads().len() == usize::from(SHARDS)).then_some(())).await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
     let mut admin = ClusterClient::new(channel(&network, &client_address(1)));
+    let to_one = v1::TransferLeaderRequest { shard: None, node_id: 1 };
+    eventually("node 1 takes all shards", async || admin.transfer_leader(to_one).await.ok()).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(one.leads().len(), usize::from(SHARDS));
     let asking = tokio::spawn(async move { admin.transfer_leader(v1::TransferLeaderRequest::default()).await });
     let mut campaigned_in = BTreeSet::new();
     eventually("the transfer returns", async || {

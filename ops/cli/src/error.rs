@@ -47,6 +47,9 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     if let Some(error) = cause.downcast_ref::<cairn_backup::Error>() {
         return Some(exit_of_backup(error));
     }
+    if let Some(Failed::Start(error)) = cause.downcast_ref() {
+        return exit_of_cause(&**error);
+    }
     if let Some(error) = cause.downcast_ref::<StartError>() {
         return Some(match error {
             error if error.is_damage() => Exit::Corrupt,

@@ -217,7 +217,7 @@ pub(crate) async fn request_checkpoint(
     head_max: Duration,
 ) -> Result<Offer, Status> {
     let (Need::Lost(needed) | Need::Repair(needed)) = need;
-    let hello = peers.hello(address, &[]).await?;
+    let hello = peers.hello(address).await?;
     let to = Party::from(&hello.node);
     if to.node_id == peers.identity().node_id {
         return Err(Status::invalid_argument("the address belongs to this node"));

@@ -156,11 +156,7 @@ impl PeerService {
             None => return Err(malformed(CLUSTER_KEY)),
         }
         let from = text(metadata, FROM_KEY).and_then(Party::parse).ok_or_else(|| malformed(FROM_KEY))?;
-        let to = text(metadata, TO_KEY).and_then(Party::parse);
-        if let Some(to) = to {
-            self.groups.note_call(from, to);
-        }
-        Ok((from, to))
+        Ok((from, text(metadata, TO_KEY).and_then(Party::parse)))
     }
 
     fn group(&self, shard: u32) -> Result<Group, Status> {

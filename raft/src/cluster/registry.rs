@@ -6,13 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_machine::{NodeId, ShardId};
 use cairn_storage::log::ShardLog;
-use tokio::sync::SetOnce;
 use uuid::Uuid;
 
 use crate::group::{Group, is_initialized};
-use crate::identity::Founders;
-use crate::identity::{Identity, NodeInfo, Party};
-use crate::log_throttle::LogThrottle;
+use crate::identity::{Identity, NodeInfo};
 use crate::transport::peers::Hello;
 use crate::transport::relocation::Process;
 
@@ -25,8 +22,6 @@ pub struct NodeCard {
     pub node: NodeInfo,
     /// The configured number of shards.
     pub shards: u16,
-    /// The configured initial members.
-    pub founders: Founders,
 }
 
 /// The registry of a node's open shards. A shard that is not registered neither votes nor responds.
@@ -37,9 +32,6 @@ pub struct Groups {
     born: AtomicBool,
     serves: AtomicBool,
     disk_nearly_full: AtomicBool,
-    /// The first peer that addressed this node by a previous instance id.
-    previous_instance_known_to: SetOnce<NodeId>,
-    second_cluster: LogThrottle,
     open: RwLock<BTreeMap<ShardId, Group>>,
 }
 
@@ -54,8 +46,6 @@ impl Groups {
             born: AtomicBool::new(born),
             serves: AtomicBool::default(),
             disk_nearly_full: AtomicBool::default(),
-            previous_instance_known_to: SetOnce::new(),
-            second_cluster: LogThrottle::default(),
             open: RwLock::default(),
         }
     }
@@ -133,7 +123,6 @@ impl Groups {
             node: self.card.node.clone(),
             born: self.is_born(),
             shards: self.card.shards,
-            founders: self.card.founders.lines(),
             serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
             applies_behind: all.iter().any(Group::applies_behind),
             unsound_shards: all.iter().filter(|group| group.check_consistent().is_err()).map(Group::shard).collect(),
@@ -142,34 +131,6 @@ impl Groups {
             has_moved: false,
             heartbeat: all.first().map(|group| group.settings().timing.heartbeat),
         }
-    }
-
-    /// Detects that a sole initial member was wiped.
-    ///
-    /// Such a node has no peer to ask whether its cluster already exists. If it does, the other members address the node by its
-    /// previous instance id. Detected in time, this prevents a second bootstrap. Detected later, both clusters may hold
-    /// acknowledged writes, and only an operator can choose between them.
-    pub(crate) fn note_call(&self, caller: Party, called: Party) {
-        let me = self.identity().party();
-        let is_previous_instance = called.node_id == me.node_id && called.birth_id != me.birth_id;
-        if !is_previous_instance || self.card.founders.0.len() != 1 {
-            return;
-        }
-        // Only the first caller is kept.
-        let _ = self.previous_instance_known_to.set(caller.node_id);
-        if self.is_born() && self.second_cluster.is_due() {
-            tracing::error!(
-                this = %me, %caller, %called,
-                "there are two clusters with this id: this node was wiped and bootstrapped a second one, and the caller \
-                 belongs to the first. Both may hold acknowledged writes: shut one down, and export its events before \
-                 wiping it"
-            );
-        }
-    }
-
-    /// Waits until a peer addresses this node by a previous instance id, and returns that peer.
-    pub(crate) async fn previous_instance_known_to(&self) -> NodeId {
-        *self.previous_instance_known_to.wait().await
     }
 
     /// Whether any shard's membership records another instance id for this node id.

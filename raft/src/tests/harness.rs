@@ -27,8 +27,8 @@ use super::store_stall::StoreGate;
 use crate::replication::network::{PeerNetwork, PeerNetworks};
 use crate::replication::state::ReplicationState;
 use crate::{
-    Founders, Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, ProposeError,
-    StartError, TimeControl, Timing, form,
+    Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, ProposeError, StartError,
+    TimeControl, Timing,
 };
 
 /// The only shard of most tests.
@@ -40,9 +40,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Node {
     pub info: NodeInfo,
     pub cluster_id: Uuid,
-    pub founders: Founders,
-    /// Whether peers may know a previous instance of it.
-    pub may_be_known: bool,
+    pub founders: Vec<NodeInfo>,
     fs: MemoryFs,
     pub disk: MemoryDisk,
     /// Stalls the state store's disk work.
@@ -88,8 +86,7 @@ impl Node {
         Self {
             info,
             cluster_id,
-            founders: Founders::default(),
-            may_be_known: false,
+            founders: Vec::new(),
             fs: MemoryFs::new(),
             disk: MemoryDisk::new(),
             store_gate: StoreGate::default(),
@@ -134,7 +131,6 @@ impl Node {
             info: self.info.clone(),
             identity: self.identity(),
             founders: self.founders.clone(),
-            may_be_known: self.may_be_known,
             fs: self.fs.clone(),
             disk: self.disk.clone(),
             store_gate: self.store_gate.clone(),
@@ -263,8 +259,7 @@ impl Drop for Node {
 struct Start {
     info: NodeInfo,
     identity: Identity,
-    founders: Founders,
-    may_be_known: bool,
+    founders: Vec<NodeInfo>,
     fs: MemoryFs,
     disk: MemoryDisk,
     store_gate: StoreGate,
@@ -294,12 +289,7 @@ impl Start {
         let durable = Some(shard_log.durable());
         let store =
             ShardStore::open(engine, SHARD, Arc::new(self.store_gate), durable, store_settings).await.expect("the store opens");
-        let card = NodeCard {
-            cluster_id: self.identity.cluster_id,
-            node: self.info.clone(),
-            shards: 1,
-            founders: self.founders.clone(),
-        };
+        let card = NodeCard { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
         let groups = Arc::new(Groups::new(card, std::slice::from_ref(&shard_log)));
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
         let peers = Peers::new(self.identity, Arc::new(connector));
@@ -309,12 +299,22 @@ impl Start {
         let group = Group::start(self.settings, parts).await?;
         groups.insert(group.clone());
         groups.set_serves(true);
-        if !self.founders.0.is_empty() {
-            let (groups, peers, may_be_known) = (groups.clone(), peers.clone(), self.may_be_known);
-            tokio::spawn(async move { form(&groups, &peers, may_be_known).await });
+        if self.founders.first() == Some(&self.info) && !group.is_initialized() {
+            tokio::spawn(initialize(group.clone(), peers.clone(), self.founders));
         }
         Ok((groups, group, peers, log))
     }
+}
+
+/// Initializes the shard on its first member once the others respond, so that this member is the first leader.
+async fn initialize(group: Group, peers: Arc<Peers>, members: Vec<NodeInfo>) {
+    for member in &members[1..] {
+        while peers.hello(&member.peer_address).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+    // A test may have stopped the node.
+    let _ = group.initialize(members).await;
 }
 
 #[expect(clippy::disallowed_methods, reason = "a runtime must not be dropped inside of another one")]
@@ -380,12 +380,11 @@ impl TestCluster {
 
     /// Makes all nodes initial members.
     pub fn set_founders(&mut self) {
-        let founders = self.nodes.iter().map(|node| (node.info.node_id, node.info.peer_address.clone())).collect();
-        let founders = Founders(founders);
+        let founders: Vec<_> = self.nodes.iter().map(|node| node.info.clone()).collect();
         for node in &mut self.nodes {
             node.founders = founders.clone();
             node.settings.recovery_peers =
-                founders.0.iter().filter(|(id, _)| **id != node.info.node_id).map(|(_, address)| address.clone()).collect();
+                founders.iter().filter(|other| **other != node.info).map(|other| other.peer_address.clone()).collect();
         }
     }
 

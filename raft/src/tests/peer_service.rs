@@ -1,4 +1,4 @@
-//! The peer service rejects foreign and malformed RPCs without side effects. Also tests cluster bootstrap and peer links.
+//! The peer service rejects foreign and malformed RPCs without side effects. Also tests peer links.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,11 +9,10 @@ use uuid::Uuid;
 
 use super::harness::{Node, SHARD, TestCluster, until};
 use super::network::Connector;
-use crate::cluster::bootstrap::await_initialization;
 use crate::identity::{Identity, Party};
 use crate::limits::{BEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
 use crate::transport::peers::{NOT_NOW, PeerConnector, Peers, ReadKind};
-use crate::{Birth, BirthError, Groups, NodeCard, PeerService, Timing, form, proto};
+use crate::{Timing, proto};
 
 /// A peer client with an arbitrary identity.
 pub(super) fn caller(cluster: &TestCluster, identity: Identity) -> Arc<Peers> {
@@ -204,166 +203,6 @@ async fn append_stream_is_declined_and_not_queued_while_the_core_waits_for_disk(
 }
 
 #[tokio::test]
-async fn wiped_initial_member_does_not_bootstrap_a_second_cluster() {
-    let mut cluster = TestCluster::bootstrapped(3).await;
-    cluster.write("a", 1).await;
-    cluster.nodes[0].kill();
-    cluster.nodes[0].wipe(Uuid::from_u128(0xdead));
-    cluster.start(0).await;
-    let refused = form(cluster.nodes[0].groups(), cluster.nodes[0].peers(), false).await;
-    assert!(matches!(refused, Err(BirthError::BornAlready { .. })), "{refused:?}");
-    assert!(!cluster.nodes[0].group().is_initialized());
-    // The others continue without it, and it takes no part under its old node id.
-    cluster.write("a", 2).await;
-    assert_eq!(cluster.nodes[0].events("a").await.len(), 0);
-}
-
-/// A two-node cluster whose sole initial member is stopped and wiped.
-async fn without_its_only_founder() -> TestCluster {
-    let mut cluster = TestCluster::bootstrapped_stable(1).await;
-    let (_, group, second) = super::membership::learner(&mut cluster, 2).await;
-    group.promote([second.node_id]).await.expect("it has caught up");
-    cluster.nodes[0].kill();
-    cluster.nodes[0].wipe(Uuid::from_u128(0xdead));
-    cluster
-}
-
-/// It has no peer to ask.
-#[tokio::test]
-async fn wiped_sole_initial_member_is_called_by_its_cluster_and_does_not_bootstrap() {
-    let mut cluster = without_its_only_founder().await;
-    cluster.nodes[0].may_be_known = true;
-    cluster.start(0).await;
-    let fatal = until("it stops", || cluster.nodes[0].group().failed().borrow().clone()).await;
-    assert!(fatal.is_lasting && fatal.reason.contains("another instance id"), "{fatal}");
-    assert_eq!(form(cluster.nodes[0].groups(), cluster.nodes[0].peers(), false).await, Ok(Birth::NotOurs));
-    assert!(!cluster.nodes[0].group().is_initialized());
-}
-
-/// Its acknowledged writes may exist nowhere else.
-#[tokio::test]
-async fn second_cluster_with_writes_rejects_the_first_and_keeps_running() {
-    let mut cluster = without_its_only_founder().await;
-    cluster.network.isolate(&cluster.nodes[0].info.peer_address);
-    cluster.start(0).await;
-    cluster.write_among(&[0], "a", 1, "a/1".into()).await;
-    cluster.network.heal();
-    let first_instance =
-        cluster.nodes[1].group().status().members.get(NodeId(1)).map(Party::from).expect("the first cluster knows it");
-    let refused = vote(&cluster, cluster.nodes[1].identity(), first_instance, vote_request(9, 2)).await;
-    assert_eq!(refused.expect_err("the RPC is for another instance").code(), Code::PermissionDenied);
-    cluster.nodes[0].group().check_consistent().expect("the replica is still consistent");
-    cluster.write_among(&[0], "a", 2, "a/2".into()).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn new_sole_initial_member_bootstraps_within_two_seconds() {
-    let mut cluster = TestCluster::new(1);
-    cluster.set_founders();
-    cluster.nodes[0].may_be_known = true;
-    let started = tokio::time::Instant::now();
-    let group = cluster.nodes[0].start_here(&cluster.network).await;
-    until("it leads", || group.is_leader().then_some(())).await;
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
-}
-
-#[tokio::test]
-async fn waiting_initial_member_reports_why_it_is_not_initialized() {
-    let interval = Duration::from_millis(20);
-    let mut cluster = TestCluster::bootstrapped(3).await;
-    let (groups, peers) = (cluster.nodes[1].groups().clone(), cluster.nodes[1].peers().clone());
-    assert_eq!(await_initialization(&groups, &peers, interval).await, None);
-
-    cluster.nodes[1].kill();
-    cluster.nodes[1].wipe(Uuid::from_u128(0xdead));
-    cluster.start(1).await;
-    let wiped = await_initialization(cluster.nodes[1].groups(), cluster.nodes[1].peers(), interval).await;
-    assert!(matches!(wiped, Some(BirthError::BornAlready { .. })), "{wiped:?}");
-
-    cluster.nodes[2].kill();
-    cluster.nodes[2].wipe(Uuid::from_u128(0xbeef));
-    cluster.nodes[2].cluster_id = Uuid::from_u128(7);
-    cluster.start(2).await;
-    let foreign = await_initialization(cluster.nodes[2].groups(), cluster.nodes[2].peers(), interval).await;
-    assert!(matches!(foreign, Some(BirthError::Disagreement { .. })), "{foreign:?}");
-}
-
-#[tokio::test]
-async fn different_initial_member_lists_prevent_bootstrap() {
-    let mut cluster = TestCluster::new(2);
-    cluster.set_founders();
-    cluster.nodes[1].founders.0.insert(NodeId(3), "peer-3:1".to_owned());
-    cluster.start_all().await;
-    let refused = form(cluster.nodes[0].groups(), cluster.nodes[0].peers(), false).await;
-    assert!(matches!(refused, Err(BirthError::Disagreement { .. })), "{refused:?}");
-    assert!(cluster.nodes.iter().all(|node| !node.group().is_initialized()));
-}
-
-fn serve(cluster: &TestCluster, groups: &Arc<Groups>, address: &str) {
-    let incoming = cluster.network.listen(address);
-    tokio::spawn(PeerService::new(groups.clone()).serve(incoming, std::future::pending()));
-}
-
-/// Two initial members without shards, one of which advertises an address that differs from the member list.
-fn founders(elsewhere: usize, advertised: &str) -> (TestCluster, [Arc<Groups>; 2]) {
-    founders_with(elsewhere, |card| card.node.peer_address = advertised.to_owned())
-}
-
-fn founders_with(changed: usize, change: impl Fn(&mut NodeCard)) -> (TestCluster, [Arc<Groups>; 2]) {
-    let mut cluster = TestCluster::new(2);
-    cluster.set_founders();
-    let groups = [0, 1].map(|index| {
-        let Node { info, cluster_id, founders, .. } = &cluster.nodes[index];
-        let mut card = NodeCard { cluster_id: *cluster_id, node: info.clone(), shards: 1, founders: founders.clone() };
-        if index == changed {
-            change(&mut card);
-        }
-        let groups = Arc::new(Groups::new(card, &[]));
-        serve(&cluster, &groups, &info.peer_address);
-        groups
-    });
-    (cluster, groups)
-}
-
-/// Every shard's membership would record its address.
-#[tokio::test]
-async fn advertising_another_nodes_address_prevents_bootstrap() {
-    for (mistyped, advertised) in [(0, "peer-2:1"), (1, "peer-1:1")] {
-        let (cluster, groups) = founders(mistyped, advertised);
-        let refused = form(&groups[0], &caller(&cluster, cluster.nodes[0].identity()), false).await;
-        assert!(matches!(&refused, Err(BirthError::Disagreement { reason, .. }) if reason.contains(advertised)), "{refused:?}");
-    }
-}
-
-#[tokio::test]
-async fn duplicate_client_addresses_prevent_bootstrap() {
-    let (cluster, groups) = founders_with(1, |card| card.node.client_address = "client-1:1".to_owned());
-    let refused = form(&groups[0], &caller(&cluster, cluster.nodes[0].identity()), false).await;
-    assert!(matches!(&refused, Err(BirthError::Disagreement { reason, .. }) if reason.contains("client-1:1")), "{refused:?}");
-}
-
-#[tokio::test]
-async fn different_shard_counts_prevent_bootstrap() {
-    let (cluster, groups) = founders_with(1, |card| card.shards = 2);
-    let refused = form(&groups[0], &caller(&cluster, cluster.nodes[0].identity()), false).await;
-    assert!(matches!(&refused, Err(BirthError::Disagreement { reason, .. }) if reason.contains("2 shards")), "{refused:?}");
-}
-
-/// It may be starting late, or restarting.
-#[tokio::test(start_paused = true)]
-async fn bootstrap_waits_for_an_unreachable_advertised_address() {
-    for late in [0, 1] {
-        let (cluster, groups) = founders(late, "late:1");
-        let peers = caller(&cluster, cluster.nodes[0].identity());
-        let mut forming = std::pin::pin!(form(&groups[0], &peers, false));
-        let formed = tokio::time::timeout(Duration::from_secs(60), &mut forming).await;
-        assert!(formed.is_err(), "nothing listens there: {formed:?}");
-        serve(&cluster, &groups[late], "late:1");
-        assert_eq!(forming.await, Ok(Birth::Formed));
-    }
-}
-
-#[tokio::test]
 async fn second_initialization_is_rejected() {
     let cluster = TestCluster::bootstrapped(1).await;
     let refused = cluster.nodes[0].group().initialize(vec![cluster.nodes[0].info.clone()]).await;
@@ -491,7 +330,6 @@ async fn wiped_node_neither_votes_nor_counts_under_its_old_id() {
     cluster.nodes[down].kill();
     cluster.nodes[wiped].kill();
     cluster.nodes[wiped].wipe(Uuid::from_u128(0xdead));
-    cluster.nodes[wiped].founders = crate::Founders::default();
     cluster.start(wiped).await;
     let outcome =
         tokio::time::timeout(Duration::from_secs(2), cluster.nodes[leader].group().propose(super::harness::write("a", 2))).await;
@@ -507,9 +345,9 @@ async fn probing_an_address_caches_no_link() {
     let cluster = TestCluster::bootstrapped(1).await;
     let peers = caller(&cluster, cluster.nodes[0].identity());
     for port in 0..50 {
-        peers.hello(&format!("nobody:{port}"), &[]).await.expect_err("nothing listens there");
+        peers.hello(&format!("nobody:{port}")).await.expect_err("nothing listens there");
     }
-    peers.hello("peer-1:1", &[]).await.expect("it responds");
+    peers.hello("peer-1:1").await.expect("it responds");
     assert_eq!(peers.cached_links(), 0);
 }
 

@@ -81,8 +81,6 @@ pub struct Hello {
     pub born: bool,
     /// Its configured number of shards.
     pub shards: u16,
-    /// Its configured initial members, as in [`crate::Founders::lines`].
-    pub founders: Vec<String>,
     /// Whether it is serving clients. False while it opens shards, has a stalled disk, or shuts down.
     pub serves: bool,
     /// Whether it has a large apply backlog.
@@ -193,8 +191,8 @@ impl Peers {
     ///
     /// # Errors
     /// The RPC's status: unreachable, timed out, or rejected.
-    pub async fn hello(&self, address: &str, founders: &[String]) -> Result<Hello, Status> {
-        self.send_hello(address, founders, None, FIRST_REQUEST_TIMEOUT).await
+    pub async fn hello(&self, address: &str) -> Result<Hello, Status> {
+        self.send_hello(address, None, FIRST_REQUEST_TIMEOUT).await
     }
 
     /// Probes `address` over a new connection and drops the cached link, which may lead to a node that had the address before.
@@ -203,26 +201,19 @@ impl Peers {
     /// As for [`Self::hello`].
     pub async fn hello_anew(&self, address: &str) -> Result<Hello, Status> {
         self.links.lock().expect("lock is not poisoned").remove(address);
-        self.hello(address, &[]).await
+        self.hello(address).await
     }
 
-    async fn send_hello(
-        &self,
-        address: &str,
-        founders: &[String],
-        to: Option<Party>,
-        deadline: Duration,
-    ) -> Result<Hello, Status> {
+    async fn send_hello(&self, address: &str, to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
         // Cache the link only for a known recipient, which is probed repeatedly.
         let link = if to.is_some() { self.link(address) } else { self.temporary_link(address) }?;
-        let request = self.request(proto::HelloRequest { founders: founders.to_vec() }, to);
+        let request = self.request(proto::HelloRequest {}, to);
         let reply = link.unary(deadline, |mut client| async move { client.hello(request).await }).await?;
         Ok(Hello {
             cluster_id: take_uuid(&reply.cluster_id)?,
             node: take_node(reply.node)?,
             born: reply.born,
             shards: u16::try_from(reply.shards).map_err(|_| Status::invalid_argument("shards out of range"))?,
-            founders: reply.founders,
             serves: !reply.not_serving,
             applies_behind: reply.applies_behind,
             unsound_shards: reply.unsound_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
@@ -267,7 +258,7 @@ impl Peers {
         let nodes: BTreeMap<NodeId, NodeInfo> = nodes.into_iter().map(|node| (node.node_id, node)).collect();
         let probed = nodes.into_iter().map(|(id, node)| async move {
             let (recipient, address) = (Party::from(&node), self.address_of(&node));
-            let probe = || self.send_hello(&address, &[], Some(recipient), deadline);
+            let probe = || self.send_hello(&address, Some(recipient), deadline);
             for _ in 1..times {
                 probe().await.ok()?;
             }
@@ -389,6 +380,24 @@ pub(crate) fn request<T>(from: &Identity, message: T, to: Option<Party>) -> Requ
     request
 }
 
+/// What a node without an identity learns from the metadata of a peer RPC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerCall {
+    /// The caller's cluster.
+    pub cluster_id: uuid::Uuid,
+    /// Whether it is for a member that the caller expects at this address. A probe of a joining node names no recipient.
+    pub is_for_member: bool,
+}
+
+impl PeerCall {
+    /// Returns `None` if the caller is not a member of any cluster.
+    #[must_use]
+    pub fn of(metadata: &tonic::metadata::MetadataMap) -> Option<Self> {
+        let cluster_id = metadata.get(CLUSTER_KEY)?.to_str().ok()?.parse().ok()?;
+        Some(Self { cluster_id, is_for_member: metadata.contains_key(TO_KEY) })
+    }
+}
+
 /// Encodes a probe response.
 pub(crate) fn put_hello(hello: &Hello, process_id: u64) -> proto::HelloReply {
     proto::HelloReply {
@@ -396,7 +405,6 @@ pub(crate) fn put_hello(hello: &Hello, process_id: u64) -> proto::HelloReply {
         node: Some(put_node(&hello.node)),
         born: hello.born,
         shards: u32::from(hello.shards),
-        founders: hello.founders.clone(),
         not_serving: !hello.serves,
         applies_behind: hello.applies_behind,
         unsound_shards: hello.unsound_shards.iter().map(|shard| shard.0.into()).collect(),

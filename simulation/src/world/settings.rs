@@ -26,12 +26,12 @@ pub(super) fn with_peers(plan: &Plan, id: u64) -> Settings {
     let mut settings = common(plan, id);
     settings.discovery.cluster_name = "simulation".to_owned();
     settings.discovery.peers = (1..=plan.nodes).map(peer_address).collect();
-    settings.auth.allow_anonymous = true;
     settings
 }
 
 fn common(plan: &Plan, id: u64) -> Settings {
     let mut settings = Settings { insecure: true, ..Settings::default() };
+    settings.auth.allow_anonymous = true;
     settings.cluster.shards = plan.shards;
     settings.listen.client = client_address(id);
     settings.listen.peer = peer_address(id);

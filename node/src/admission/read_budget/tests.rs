@@ -49,7 +49,7 @@ async fn assert_readers_yield(core: Arc<Core>, (events, bytes): (usize, usize)) 
 async fn subscribers_woken_by_one_commit_yield_to_other_tasks() {
     for (write @ (events, bytes), tails_shard) in WRITES.into_iter().flat_map(|write| [(write, false), (write, true)]) {
         let (node, mut writer) = node_with_writer().await;
-        let (core, deadline) = (node.core(), Instant::now() + TIMEOUT);
+        let (core, deadline) = (node.core().expect("has started"), Instant::now() + TIMEOUT);
         for reader in 0..READERS {
             if tails_shard {
                 let (shard, slices) = (core.shards[0].id, (reader % 2 == 0).then_some((0, 1_023)));
@@ -80,8 +80,14 @@ async fn concurrent_replays_yield_to_other_tasks() {
         writer.append_all(vec![Bytes::from(vec![7; bytes]); events]).await.expect("is stored");
         let request =
             v1::ReplayRequest { persistence_id: "a".to_owned(), from: 1, to: i64::MAX, max: i64::MAX, ..Default::default() };
-        let observer = tokio::spawn(assert_readers_yield(Arc::clone(node.core()), write));
-        let open = |_| replay::open(node.core(), request.clone().try_into().expect("is valid"), Instant::now() + TIMEOUT);
+        let observer = tokio::spawn(assert_readers_yield(Arc::clone(node.core().expect("has started")), write));
+        let open = |_| {
+            replay::open(
+                node.core().expect("has started"),
+                request.clone().try_into().expect("is valid"),
+                Instant::now() + TIMEOUT,
+            )
+        };
         let replays = futures::future::try_join_all((0..READERS).map(open)).await.expect("they open");
         let _started: Vec<_> = replays.into_iter().map(ResponseStream::messages).collect();
         observer.await.expect("readers yield");
@@ -92,9 +98,10 @@ async fn concurrent_replays_yield_to_other_tasks() {
 #[tokio::test]
 async fn journal_and_snapshot_listings_wait_for_a_permit() {
     let (node, writer) = node_with_writer().await;
-    let others =
-        futures::future::join_all((0..LISTINGS_MAX).map(|_| node.core().read_budgets.listing_permit(Instant::now() + TIMEOUT)))
-            .await;
+    let others = futures::future::join_all(
+        (0..LISTINGS_MAX).map(|_| node.core().expect("has started").read_budgets.listing_permit(Instant::now() + TIMEOUT)),
+    )
+    .await;
     let journals = tokio::spawn(client_of(&node).await.journals("").into_stream().count());
     let journal = writer.journal().clone();
     let snapshots = tokio::spawn(async move { journal.snapshots(Criteria::LATEST).await });

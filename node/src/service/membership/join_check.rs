@@ -48,7 +48,7 @@ async fn gone(core: &Core, node: &NodeInfo) -> String {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
         // Reuses the connection. Reconnecting would end the node's heartbeat stream.
-        match with_retries(|| core.peers.hello(&node.peer_address, &[])).await {
+        match with_retries(|| core.peers.hello(&node.peer_address)).await {
             Ok(hello) if hello.node.birth_id == node.birth_id => responded_at = Instant::now(),
             Ok(_) => return format!("{node} has lost its data, or a different node responds at its address"),
             Err(status) if responded_at.elapsed() >= UNRESPONSIVE_MAX => {
@@ -64,7 +64,20 @@ pub(super) async fn probe_at(core: &Core, peer_address: &str) -> Result<Hello, F
     if !cairn_api::is_address(peer_address) {
         return Err(Failure::new(Reason::Invalid, format!("peer_address: {peer_address:?} is not host:port")));
     }
-    with_retries(|| core.peers.hello_anew(peer_address)).await.map_err(|status| probe_failure(peer_address, &status))
+    with_retries(|| probe_started(core, peer_address)).await.map_err(|status| probe_failure(peer_address, &status))
+}
+
+/// The first probe gives a joining node the cluster's id. It aborts that probe, and only then opens its shards.
+async fn probe_started(core: &Core, peer_address: &str) -> Result<Hello, Status> {
+    let mut probed = core.peers.hello_anew(peer_address).await;
+    if probed.as_ref().is_err_and(|status| status.code() == tonic::Code::Aborted) {
+        let end = Instant::now() + UNRESPONSIVE_MAX;
+        while !probed.as_ref().is_ok_and(|hello| hello.serves) && Instant::now() < end {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            probed = core.peers.hello_anew(peer_address).await;
+        }
+    }
+    probed
 }
 
 /// Maps a failed probe.
@@ -195,11 +208,6 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
              data_dir and give it a new node.id"
         );
         return Err(unsafe_change(message));
-    }
-    if !hello.founders.is_empty() {
-        return Err(unsafe_change(format!(
-            "{node} is configured to bootstrap a cluster: remove cluster.founders and set cluster.join"
-        )));
     }
     Ok(())
 }

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use cairn_node::StartError;
 use cairn_storage::fs::{Fs, MemoryFs, make_dir, read_file, write_file_atomically};
 
+use super::founders::{founders, remove_marks};
 use super::has_old_files;
 use super::machines::{Machines, settings};
-use crate::common::{Disk, SECRET, founder_settings};
+use crate::common::{Disk, SECRET};
 
 const LOG: &str = "memory/log";
 
@@ -32,7 +33,7 @@ async fn refusal(machines: &mut Machines, n: u64) -> StartError {
 }
 
 /// Machine 2 replaces itself while its WAL's disk is absent, and acknowledges a write that machine 3 lacks.
-async fn old_wal_returns(mut machines: Machines) {
+async fn old_wal_returns(mut machines: Machines, owner: &str) {
     machines.stop(2).await;
     let old = swap_log(machines.machine(2).memory(), Vec::new()).await;
     machines.wipe(2).await;
@@ -43,27 +44,24 @@ async fn old_wal_returns(mut machines: Machines) {
     machines.stop(1).await;
     machines.stop(2).await;
 
-    swap_log(machines.machine(2).memory(), old).await;
-    machines.start(&[2, 3]);
-    machines.expect_waiting(2, "the WAL was not created for this identity").await;
-    machines.start(&[1]);
-    assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 5, 3]);
+    let new = swap_log(machines.machine(2).memory(), old).await;
+    machines.start(&[3]);
+    let error = refusal(&mut machines, 2).await.to_string();
+    assert!(error.contains(&format!("log belongs to {owner}")) && error.contains("this is node 4"), "{error}");
+    swap_log(machines.machine(2).memory(), new).await;
+    machines.start(&[1, 2]);
+    assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 4, 3]);
     machines.expect_all_events(2).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_does_not_vote_on_the_wal_of_its_former_self() {
-    old_wal_returns(Machines::three().await).await;
+    old_wal_returns(Machines::three().await, "node 2").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_does_not_vote_on_an_older_wal_that_names_no_owner() {
-    let mut machines = Machines::new(3);
-    for n in 1..=3 {
-        machines.machine(n).settings = founder_settings(n, 3, 2);
-    }
-    let mut machines = machines.formed().await;
-    assert!(!machines.machine(2).files().await.contains(&"OWNER".to_owned()));
+    let mut machines = founders(3).formed().await;
     for n in 1..=3 {
         machines.stop(n).await;
         machines.machine(n).settings = settings(n, 3);
@@ -71,7 +69,19 @@ async fn node_does_not_vote_on_an_older_wal_that_names_no_owner() {
         machines.start(&[n]);
     }
     machines.expect_voters(&[1, 2, 3]).await;
-    old_wal_returns(machines).await;
+    remove_marks(&mut machines, 2).await;
+    old_wal_returns(machines, "another node").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn corrupt_wal_that_names_no_owner_is_kept() {
+    let mut machines = Machines::three().await;
+    machines.stop(3).await;
+    remove_marks(&mut machines, 3).await;
+    machines.machine(3).corrupt_log().await;
+    let before = machines.machine(3).files().await;
+    assert!(refusal(&mut machines, 3).await.is_damage());
+    assert_eq!(machines.machine(3).files().await, before);
 }
 
 #[tokio::test(start_paused = true)]

@@ -211,6 +211,21 @@ impl Machines {
         }
     }
 
+    /// Exchanges the state stores of machine `n` in two clusters.
+    pub fn swap_stores(&mut self, other: &mut Self, n: u64) {
+        let (Disk::Memory { tables: ours, .. }, Disk::Memory { tables: theirs, .. }) =
+            (&mut self.machine(n).disk, &mut other.machine(n).disk)
+        else {
+            panic!("the disks are not in memory")
+        };
+        std::mem::swap(ours, theirs);
+    }
+
+    pub async fn add(&self, at: u64, n: u64) -> Result<(), tonic::Status> {
+        let mut admin = ClusterClient::new(channel(&self.network, &client_address(at)));
+        admin.add(v1::AddRequest { peer_address: peer_address(n) }).await.map(drop)
+    }
+
     pub async fn remove(&self, at: u64, node_id: u64) {
         let mut admin = ClusterClient::new(channel(&self.network, &client_address(at)));
         admin.remove(v1::RemoveRequest { node_id }).await.expect("is removed");

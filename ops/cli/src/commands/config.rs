@@ -47,7 +47,7 @@ pub struct SettingsArguments {
     /// Name or IP at which others reach this node.
     #[arg(long, value_name = "HOST")]
     advertise_host: Option<String>,
-    /// With --peers: serve anyone, without auth.file.
+    /// Serve anyone, without auth.file.
     #[arg(long)]
     allow_anonymous: bool,
     /// Keep data in memory and lose it on exit (tests).

@@ -15,6 +15,7 @@ mod deployment;
 mod descriptors;
 mod haproxy;
 mod health;
+mod identity;
 mod import_order;
 mod lost_majority;
 mod monitoring;
