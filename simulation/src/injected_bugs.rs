@@ -237,6 +237,10 @@ bugs! {
         "Empty nodes form a cluster although one listed peer is silent.",
     RepairKeepsId "repair-keeps-id" ["D2"]
         "A node with a corrupt log starts afresh under its old id.",
+    KeepsConfiguredId "keeps-configured-id" ["I1"]
+        "A cluster takes `cluster.id` as its id, instead of drawing one at bootstrap.",
+    IgnoresOwners "ignores-owners" ["I2"]
+        "A node does not check whose WAL and state store it has.",
     PeerClocksIgnored "peer-clocks-ignored" ["T1" "T2"]
         "A node ignores its peers' clocks, and dates entries and restore points by its own.",
 }
@@ -257,7 +261,7 @@ impl Bug {
     /// Whether only bootstrap or self-repair shows the bug. A run with such a bug always [has them](crate::run_with_discovery).
     #[must_use]
     pub fn needs_discovery(self) -> bool {
-        ["D1", "D2", "D3", "D4"].into_iter().any(|property| self.is_caught_by(property))
+        self == Self::IgnoresOwners || ["D1", "D2", "D3", "D4"].into_iter().any(|property| self.is_caught_by(property))
     }
 }
 
@@ -352,6 +356,18 @@ mod tests {
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_backup() && *bug != Bug::MarkLeaderUnconfirmed) {
             let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|broken| bug.is_caught_by(broken.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
+        }
+    }
+
+    #[test]
+    fn misplaced_volumes_are_caught_with_a_founder_list() {
+        for bug in [Bug::KeepsConfiguredId, Bug::IgnoresOwners] {
+            let is_caught = |seed| {
+                let plan = Plan { bug: Some(bug), fjall: false, faults_end: Duration::from_secs(14), ..Plan::draw_of(seed, 3) };
+                let report = crate::world::run_with(plan, Detail::Lines, Default::default()).expect("runs are deterministic");
+                report.violation.is_some_and(|broken| bug.is_caught_by(broken.property))
+            };
+            assert!((1..=5).any(is_caught), "{}", bug.name());
         }
     }
 

@@ -21,6 +21,7 @@ mod r18_corrupt_node_stays_down;
 mod settings;
 mod user_clients;
 mod vacuity_check;
+mod volumes;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -101,7 +102,7 @@ pub struct Report {
 pub struct Violation {
     /// The property's name:
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
-    ///   (liveness), B1 to B6 (backups), D1 to D4 (discovery), T1 and T2 (times), or H1 (a vacuous run).
+    ///   (liveness), B1 to B6 (backups), D1 to D4 (discovery), I1 and I2 (identity), T1 and T2 (times), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows` or `freshness`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.
@@ -348,7 +349,8 @@ impl World {
         self.check_history(&fired)?;
         self.check_restore_points()?;
         self.converge()?;
-        self.wipe_majority()
+        self.wipe_majority()?;
+        self.misplace_volumes()
     }
 
     /// The final check after users' closures. They may have written any number of journals, so the time limit applies per

@@ -23,8 +23,27 @@ const SET_ASIDE: &str = ".replaced-by-";
 /// A file and an offset in it.
 pub(crate) type Location = (PathBuf, u64);
 
-/// A point-in-time copy of a machine's files and state store.
-#[derive(Clone)]
+/// A part of a data directory that can be a disk of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Volume {
+    /// The identity and the other files outside `log` and `tables`.
+    Root,
+    Log,
+    Tables,
+}
+
+impl Volume {
+    fn of(path: &Path) -> Self {
+        match path.parent() {
+            Some(dir) if dir.ends_with("log") => Self::Log,
+            Some(dir) if dir.ends_with("tables") => Self::Tables,
+            _ => Self::Root,
+        }
+    }
+}
+
+/// A point-in-time copy of a machine's files and state store. The default is empty.
+#[derive(Clone, Default)]
 pub(crate) struct Copy {
     files: MemoryFs,
     tables: MemoryDisk,
@@ -55,6 +74,23 @@ impl Copy {
         put_files(&self.files, files);
         wipe_tables(tables);
         copy_tables(&self.tables, tables);
+    }
+
+    /// Replaces one volume of the machine with that of this copy.
+    pub(crate) fn mount(&self, volume: Volume, files: &MemoryFs, tables: &MemoryDisk) {
+        let on_volume = |files| list(files).into_iter().filter(|path| Volume::of(path) == volume);
+        on_volume(files).for_each(|path| remove_file(files, &path));
+        without_space_limit(files, || on_volume(&self.files).for_each(|path| put_file(&self.files, files, &path)));
+        if volume == Volume::Tables {
+            wipe_tables(tables);
+            copy_tables(&self.tables, tables);
+        }
+    }
+
+    /// Whether the machine's files are those of this copy.
+    pub(crate) fn has_same_files(&self, files: &MemoryFs) -> bool {
+        let paths = list(files);
+        paths == list(&self.files) && paths.iter().all(|path| read(files, path) == read(&self.files, path))
     }
 
     /// Restores one file that has changed since the copy, and describes the change.
@@ -203,10 +239,12 @@ pub(crate) fn noted_batch(files: &MemoryFs) -> Option<u64> {
 }
 
 fn wipe_files(files: &MemoryFs) {
-    for path in list(files) {
-        run_now(files.remove(&path));
-        sync_name(files, &path);
-    }
+    list(files).iter().for_each(|path| remove_file(files, path));
+}
+
+fn remove_file(files: &MemoryFs, path: &Path) {
+    run_now(files.remove(path));
+    sync_name(files, path);
 }
 
 fn sync_name(files: &MemoryFs, path: &Path) {

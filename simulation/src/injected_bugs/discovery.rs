@@ -2,6 +2,7 @@
 
 use cairn_node::DiscoveryRules;
 use cairn_raft::Identity;
+use uuid::Uuid;
 
 use super::Bug;
 
@@ -25,5 +26,13 @@ impl DiscoveryRules for BrokenRules {
             (Bug::RepairKeepsId, Some(former)) => former,
             _ => RealRules.successor(former, admitted),
         }
+    }
+
+    fn cluster_id(&self, random: Uuid, name: Uuid) -> Uuid {
+        if self.0 == Bug::KeepsConfiguredId { name } else { RealRules.cluster_id(random, name) }
+    }
+
+    fn checks_owners(&self) -> bool {
+        self.0 != Bug::IgnoresOwners
     }
 }
