@@ -5,7 +5,7 @@
 
   <groupId>cairn</groupId>
   <artifactId>cairn-parent</artifactId>
-  <version>0.2.0</version>
+  <version>0.3.0</version>
   <packaging>pom</packaging>
   <description>Cairn's Java client, and its plugins for Apache Pekko and Akka</description>
   <licenses>

@@ -59,7 +59,7 @@ spec:
       containers:
         - name: cairn
           # Build it from ops/deploy/Dockerfile and push it to your registry.
-          image: cairn:0.2.0
+          image: cairn:0.3.0
           args:
             - node
             - --data-dir=/var/lib/cairn
