@@ -232,19 +232,23 @@ impl Console {
         if !has_credential && !is_public {
             return Err(Box::new(self.ask(core, request, &next, None)));
         }
-        let frame = Frame {
-            root: String::new(),
-            section: match page {
-                Page::Cluster => "cluster",
-                Page::Tags => "tags",
-                _ => "journals",
-            },
-            node_id: Some(core.identity.node_id.0),
-            can_sign_in: core.gate.is_some() && principal.is_none(),
-            can_sign_out,
-            principal,
-            may_be_stale: page != Page::Cluster && core.readiness.borrow().iter().any(|reason| *reason != NotReady::ReadOnly),
-        };
+        let frame =
+            Frame {
+                root: String::new(),
+                section: match page {
+                    Page::Cluster => "cluster",
+                    Page::Tags => "tags",
+                    _ => "journals",
+                },
+                node_id: Some(core.identity.node_id.0),
+                can_sign_in: core.gate.is_some() && principal.is_none(),
+                can_sign_out,
+                principal,
+                may_be_stale: page != Page::Cluster
+                    && core.readiness.borrow().iter().any(|reason| {
+                        !matches!(reason, NotReady::ReadOnly | NotReady::TooFewVoters { .. } | NotReady::Corrupt(_))
+                    }),
+            };
         let Abort(abort) = request.extensions.get::<Abort>().expect("every connection has one");
         let (account, deadline) = (core.memory.account(abort.clone()), Instant::now() + core.settings.request_deadline());
         Ok(Visit { browser: Browser { core: Arc::clone(core), caller, account, deadline }, frame, parameters })

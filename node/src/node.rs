@@ -150,7 +150,7 @@ impl Node {
     /// The key that the web console asks for before it shows journals. `None` if it asks for none.
     #[must_use]
     pub fn console_key(&self) -> Option<&str> {
-        self.inner.core.console_key.as_ref().map(crate::console::Key::reveal)
+        self.core()?.console_key.as_ref().map(crate::console::Key::reveal)
     }
 
     /// The node's network. Clients in the same program use [`Node::connector`].
@@ -160,12 +160,13 @@ impl Node {
     }
 
     /// Resolves when the node is ready for reads and writes: it knows a leader for every shard, has caught up, has free disk
-    /// space, and its addresses match the membership.
+    /// space, and its addresses match the membership. A node with a corrupt state store still serves, so this resolves although
+    /// [`Self::not_ready`] reports it.
     pub async fn ready(&self) {
-        self.wait_until(|reasons| reasons.is_empty()).await;
+        self.wait_until(|reasons| reasons.iter().all(|reason| matches!(reason, NotReady::Corrupt(_)))).await;
     }
 
-    /// Like [`Self::ready`], but also resolves if the node is only read-only for lack of space, or has a corrupt store.
+    /// Like [`Self::ready`], but also resolves if the node is only read-only for lack of space.
     pub(crate) async fn serves(&self) {
         self.wait_until(|reasons| reasons.iter().all(|reason| matches!(reason, NotReady::ReadOnly | NotReady::Corrupt(_)))).await;
     }

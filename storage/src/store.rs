@@ -384,7 +384,7 @@ impl Inner {
             subscribers: Subscribers::new(newest, settings.subscriptions_max, seed),
             reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, position_gc)),
             mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
-            corruption: CorruptionMark::new(opened.is_corrupt),
+            corruption: CorruptionMark::new(opened.corruption),
             damages: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
             unplanned_reads: AtomicU64::new(0),

@@ -73,7 +73,8 @@ impl fmt::Display for NotReady {
             Self::DiskHangs => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),
             Self::TooFewVoters { voters, needed } => {
-                write!(f, "too_few_voters (the restored cluster has {voters}, and writes need {needed}: start the other peers)")
+                let remedy = "start the other peers, or take removed ones out of --peers";
+                write!(f, "too_few_voters (the restored cluster has {voters}, and writes need {needed}: {remedy})")
             }
             Self::WrongAddress { set, known } => {
                 let remedy = "restore that address, or run `cairn cluster set-address`";

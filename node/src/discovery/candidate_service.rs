@@ -90,7 +90,8 @@ impl Interceptor for CandidateService {
             }
             (Mode::Peers, _) | (_, true) => Status::unavailable("it has no node id in this cluster yet"),
             (Mode::Founders, false) => Status::permission_denied(
-                "it is configured to bootstrap a cluster; to add it to this one, remove cluster.founders and set cluster.join",
+                "it is empty, and configured to bootstrap a cluster: mount its disk, or, to add it as a new node, remove \
+                 cluster.founders and set cluster.join",
             ),
             (Mode::Join, false) if is_own_cluster => {
                 self.note_cluster(cluster_id);

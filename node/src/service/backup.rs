@@ -99,6 +99,10 @@ async fn send_base(core: &Core, shard: &Shard, agent_id: u64, sink: &Sink<BaseRe
         let reservation = sink.reserve(PAGE_MEMORY_BYTES).await?;
         core.backup_holds.keep(agent_id, shard.id, held_after);
         let (frame, rest) = checkpoint.read(cursor).await.map_err(base_failure)?;
+        // A checkpoint lacks a missing row without any error.
+        if shard.store().corruption() == Some(cairn_storage::store::Corruption::Row) {
+            return Err(Failure::new(Reason::Unavailable, "this node's state store is corrupt").into());
+        }
         next = rest;
         drop(reservation);
         sink.send(BaseResponse { point: None, frame, last: next.is_none() }).await?;

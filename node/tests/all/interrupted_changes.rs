@@ -223,7 +223,7 @@ async fn liveness_probes_of_a_joining_node_reuse_the_connection() {
     one.ready().await;
     let of_two = Components { network: Arc::new(network.clone()), fs: fs.clone(), log_fs: fs.clone(), ..memory() };
     let identity = cairn_raft::Identity { node_id: NodeId(2), birth_id: uuid::Uuid::max(), ..one.identity() };
-    common::write_identity(&*fs, "memory".as_ref(), identity, 1).await;
+    crate::candidates::write_identity(&*fs, "memory".as_ref(), identity, 1).await;
     let _two = Node::start(joining_settings(2, 1), of_two).await.expect("starts");
     fs.hold_syncs(true);
     let mut admin = ClusterClient::new(channel(&network, &client_address(1)));

@@ -10,6 +10,7 @@ mod access;
 mod addresses;
 mod backup;
 mod bad_input;
+mod candidates;
 mod clocks;
 mod console;
 mod costly_writes;

@@ -453,7 +453,7 @@ async fn wiped_initial_member_waits_instead_of_bootstrapping_a_second_cluster() 
     cluster.kill(1);
     cluster.enlist(founder_settings(1, 3, 1), Disk::memory());
     cluster.start(1).await;
-    common::wait_for_reason(&cluster, 1, "already belongs to cluster").await;
+    crate::candidates::wait_for_reason(&cluster, 1, "already belongs to cluster").await;
     assert_eq!(cluster.node(1).status(), [], "nothing reached it");
     for id in [2, 3] {
         assert_eq!(cluster.payloads(id, "account-1").await, expected);
@@ -470,7 +470,7 @@ async fn wrong_secret_prevents_bootstrap_and_the_peer_is_reported() {
         cluster.start(id).await;
     }
     for part in ["node-2:2 does not respond", "secret"] {
-        common::wait_for_reason(&cluster, 1, part).await;
+        crate::candidates::wait_for_reason(&cluster, 1, part).await;
     }
 }
 
@@ -524,7 +524,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
     separate.enlist(foreign, Disk::memory());
     separate.start(1).await;
-    common::wait_for_reason(&separate, 4, "node-2:2 belongs to cluster").await;
+    crate::candidates::wait_for_reason(&separate, 4, "node-2:2 belongs to cluster").await;
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
     let (events, _) = cluster.replay(2, "account-1", strong()).await;
     assert_eq!(events.len(), 1);

@@ -443,7 +443,7 @@ async fn wait_until_read_only(network: &DuplexNetwork) {
 /// Node 1 leads the first shard. Node 2 leads the second and cannot reach node 3.
 async fn with_a_partitioned_follower(network: &DuplexNetwork) -> [Node; 3] {
     let one = start(1, components(1, network.clone())).await;
-    let two = start(2, firewalled(2, &network, vec![peer_address(3)])).await;
+    let two = start(2, firewalled(2, network, vec![peer_address(3)])).await;
     let three = start(3, components(3, network.clone())).await;
     eventually("each leads one", async || (one.leads() == [SHARD] && two.leads() == [ShardId(1)]).then_some(())).await;
     [one, two, three]

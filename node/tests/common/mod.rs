@@ -5,7 +5,7 @@
 mod free_space;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -19,11 +19,9 @@ use cairn_machine::{NodeId, StoredEvent};
 use cairn_node::{
     CairnStateMachine, Components, DuplexNetwork, FounderSettings, Io, Network, Node, Settings, StartError, StateMachine,
 };
-use cairn_raft::Identity;
 use cairn_storage::MemoryDisk;
 use cairn_storage::blocking::{Blocking, Job, ThreadBlocking};
-use cairn_storage::fs::{Fs, MemoryFs, OsFs, write_file_atomically};
-use cairn_storage::log::Log;
+use cairn_storage::fs::{MemoryFs, OsFs};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
@@ -237,17 +235,6 @@ impl Cluster {
         self.try_start(id).await.unwrap_or_else(|error| panic!("node {id} starts: {error}"));
     }
 
-    /// Starts a joining node as if `cairn cluster add` had already probed it, so that it opens its shards and its client port.
-    pub async fn start_probed(&mut self, id: u64) {
-        let cluster_id = self.node(self.running()[0]).identity().cluster_id;
-        let member = &self.members[&id];
-        let fs = member.disk.components(Arc::clone(&member.network), id, &member.free_space).fs;
-        let identity = Identity { cluster_id, node_id: NodeId(id), birth_id: uuid::Uuid::new_v4() };
-        write_identity(&*fs, &member.disk.dir().unwrap_or_else(|| "memory".into()), identity, member.settings.cluster.shards)
-            .await;
-        self.start(id).await;
-    }
-
     pub async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
         let member = self.members.get_mut(&id).expect("is enlisted");
         let mut components = member.disk.components(Arc::clone(&member.network), id, &member.free_space);
@@ -422,19 +409,6 @@ impl Drop for Cluster {
             }
         }
     }
-}
-
-/// Gives an empty data directory a WAL and an identity, without owner marks.
-pub async fn write_identity(fs: &dyn Fs, dir: &Path, Identity { cluster_id, node_id, birth_id }: Identity, shards: u16) {
-    Log::create(fs, &dir.join("log")).await.expect("is created");
-    let body = format!("cairn-identity 1\ncluster {cluster_id}\nnode {node_id}\nbirth {birth_id}\nshards {shards}\n");
-    let text = format!("{body}checksum {:08x}\n", crc32fast::hash(body.as_bytes()));
-    write_file_atomically(fs, &dir.join("identity"), text.into()).await.expect("is written");
-}
-
-/// Waits until a node without an identity gives this reason at `/readyz`.
-pub async fn wait_for_reason(cluster: &Cluster, id: u64, reason: &str) {
-    eventually(reason, async || http(cluster, id, &get("/readyz")).await.contains(reason).then_some(())).await;
 }
 
 /// Shuts a runtime down and joins its threads, so that nothing of the node keeps running.

@@ -3,11 +3,10 @@
 //!
 //! The mark is stored beside the generation pointer and names its generation, so a switch also clears it atomically.
 //!
-//! Invariant: a scrub that finds nothing clears the mark, unless a read has hit corruption since the store was opened. A row can
-//! be missing although every checksum is valid.
+//! Invariant: a scrub that finds nothing clears only what a scrub has found. A row can be missing although every checksum is valid.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::generations::set_corrupt;
 use super::{Generation, Inner, ShardStore, StoreError};
@@ -26,18 +25,29 @@ pub enum Corruption {
 pub(super) struct CorruptionMark {
     in_file: AtomicBool,
     in_row: AtomicBool,
-    /// Whether the mark is on disk. Changes only under the flush lock.
-    is_stored: AtomicBool,
+    /// The mark on disk. Changes only under the flush lock.
+    stored: Mutex<Option<Corruption>>,
 }
 
 impl CorruptionMark {
-    pub(super) fn new(is_stored: bool) -> Self {
-        Self { in_file: is_stored.into(), in_row: false.into(), is_stored: is_stored.into() }
+    pub(super) fn new(stored: Option<Corruption>) -> Self {
+        let is = |kind| AtomicBool::new(stored == Some(kind));
+        Self { in_file: is(Corruption::File), in_row: is(Corruption::Row), stored: Mutex::new(stored) }
     }
 
     /// Resets it for a new generation.
     pub(super) fn reset(&self) {
-        [&self.in_file, &self.in_row, &self.is_stored].into_iter().for_each(|flag| flag.store(false, Ordering::Release));
+        [&self.in_file, &self.in_row].into_iter().for_each(|flag| flag.store(false, Ordering::Release));
+        *self.stored() = None;
+    }
+
+    fn stored(&self) -> MutexGuard<'_, Option<Corruption>> {
+        self.stored.lock().expect("lock is not poisoned")
+    }
+
+    /// The mark for the next start. A bad checksum explains a failed read, and its file may be restored meanwhile.
+    fn to_store(&self) -> Option<Corruption> {
+        self.in_file.load(Ordering::Acquire).then_some(Corruption::File).or(self.get())
     }
 
     fn get(&self) -> Option<Corruption> {
@@ -89,14 +99,14 @@ impl Inner {
     /// Brings the mark on disk up to date. Best effort, because the store may be the only copy and must stay readable.
     pub(super) async fn store_corruption_mark(&self) {
         let mark = &self.corruption;
-        if mark.get().is_some() == mark.is_stored.load(Ordering::Acquire) {
+        if mark.to_store() == *mark.stored() {
             return;
         }
         let flush_lock = self.flush_lock().await;
-        let (engine, is_corrupt) = (Arc::clone(&self.engine), mark.get().is_some());
+        let (engine, corruption) = (Arc::clone(&self.engine), mark.to_store());
         let generation = Generation { shard: self.shard, number: self.state().generation };
-        match self.blocking.run_in_background(move || set_corrupt(&*engine, generation, is_corrupt)).await {
-            Ok(()) => mark.is_stored.store(is_corrupt, Ordering::Release),
+        match self.blocking.run_in_background(move || set_corrupt(&*engine, generation, corruption)).await {
+            Ok(()) => *mark.stored() = corruption,
             Err(error) => tracing::warn!(shard = %self.shard, %error, "cannot store the corruption mark"),
         }
         drop(flush_lock);

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_machine::{JournalId, SequenceNumber, ShardId};
 
+use super::Corruption;
 use super::error::StoreError;
 use crate::engine::{Engine, Scan, Table, TableView};
 use crate::keys::meta::Meta;
@@ -57,14 +58,14 @@ pub(crate) struct Opened {
     /// Deleted rows whose space is not reclaimed yet.
     pub(crate) rows_removed: u64,
     pub(crate) disk_bytes: u64,
-    /// Whether it has the [corruption mark](super::corruption).
-    pub(crate) is_corrupt: bool,
+    /// Its [corruption mark](super::corruption).
+    pub(crate) corruption: Option<Corruption>,
 }
 
 impl Opened {
     /// A generation without work for GC.
     pub(crate) fn new(table: Arc<dyn Table>, generation: u64, meta: Meta) -> Self {
-        Self { table, generation, meta, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, is_corrupt: false }
+        Self { table, generation, meta, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, corruption: None }
     }
 }
 
@@ -88,8 +89,9 @@ pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened
     let meta = read_meta(&*table)?.unwrap_or_default();
     let removals = read_removals(&*table)?;
     let rows_removed = table.rows_removed_estimate()?;
-    let is_corrupt = pointers.get(&mark_key(shard))? == Some(generation.encode());
-    Ok(Opened { disk_bytes: table.disk_bytes(), table, generation: generation.number, meta, removals, rows_removed, is_corrupt })
+    let mark = pointers.get(&mark_key(shard))?;
+    let corruption = [Corruption::File, Corruption::Row].into_iter().find(|kind| mark == Some(mark_value(generation, *kind)));
+    Ok(Opened { disk_bytes: table.disk_bytes(), table, generation: generation.number, meta, removals, rows_removed, corruption })
 }
 
 /// Reads a keyspace's meta row. An empty keyspace has none. Blocks.
@@ -126,9 +128,14 @@ fn mark_key(shard: ShardId) -> Bytes {
     [&pointer_key(shard)[..], b"corrupt"].concat().into()
 }
 
+fn mark_value(generation: Generation, corruption: Corruption) -> Bytes {
+    let kind = if corruption == Corruption::Row { &b"row"[..] } else { b"" };
+    [&generation.encode()[..], kind].concat().into()
+}
+
 /// Durably sets or clears a generation's corruption mark. Blocks.
-pub(super) fn set_corrupt(engine: &dyn Engine, generation: Generation, is_corrupt: bool) -> Result<(), StoreError> {
-    let mut run = std::iter::once((mark_key(generation.shard), is_corrupt.then(|| generation.encode())));
+pub(super) fn set_corrupt(engine: &dyn Engine, generation: Generation, corruption: Option<Corruption>) -> Result<(), StoreError> {
+    let mut run = std::iter::once((mark_key(generation.shard), corruption.map(|kind| mark_value(generation, kind))));
     Ok(engine.open(POINTERS)?.ingest(&mut run)?)
 }
 

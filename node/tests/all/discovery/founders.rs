@@ -11,7 +11,8 @@ use cairn_storage::log::{Log, LogSettings};
 use uuid::Uuid;
 
 use super::machines::{Machines, until};
-use crate::common::{client_address, founder_settings, joining_settings, peer_address, write_identity};
+use crate::candidates::write_identity;
+use crate::common::{client_address, founder_settings, joining_settings, peer_address};
 
 const MARKS: [&str; 3] = ["memory/wal-owner", "memory/log/OWNER", "memory/tables/OWNER"];
 

@@ -1,7 +1,7 @@
 //! Opens or creates the archive, and checks that the cluster continues it.
 //!
-//! A cluster id alone does not prove that: nodes that start on empty volumes bootstrap an empty cluster with the same id. Backing
-//! that up would let pruning delete the real data.
+//! A cluster id alone does not prove that: nodes that start on older copies of their directories keep it. Backing
+//! them up would let pruning delete the real data.
 
 use std::time::Duration;
 

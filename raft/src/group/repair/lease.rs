@@ -100,10 +100,11 @@ async fn request(group: &Group, renews: bool) -> Result<Instant, String> {
         let rpc = |mut client: PeerClient<_>, request| async move { client.repair_lease(request).await };
         group.peers().call_member(&leader, FIRST_REQUEST_TIMEOUT, proto::RepairLeaseRequest { renews }, rpc).await.map(drop)
     };
-    outcome.map(|()| until).map_err(|status| match status.code() {
-        Code::Unimplemented => "the leader of shard 0 runs an earlier release: upgrade it".to_owned(),
-        _ => status.message().to_owned(),
-    })
+    match outcome {
+        // A leader of an earlier release keeps no lease, and a rolling upgrade waits for this repair.
+        Err(status) if status.code() != Code::Unimplemented => Err(status.message().to_owned()),
+        _ => Ok(until),
+    }
 }
 
 #[cfg(test)]

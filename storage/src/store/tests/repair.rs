@@ -124,6 +124,16 @@ async fn mark_survives_restarts_until_a_scrub_finds_nothing() {
 }
 
 #[tokio::test]
+async fn missing_row_stays_marked_after_a_restart_and_a_clean_scrub() {
+    let mut world = populated(Place::memory(), small(4_000)).await;
+    world.flush().await;
+    world.lose_row(Family::Chunk, 0);
+    assert!(world.store().read_events(&id("a"), replay_from(1)).await.is_err());
+    restart(&mut world).await;
+    assert_eq!(scrub(&world).await, Some(Corruption::Row));
+}
+
+#[tokio::test]
 async fn checkpoint_of_a_corrupt_store_fails_without_stopping_or_quarantining_it() {
     let (mut world, file) = with_one_blob_file().await;
     world.restart().await;

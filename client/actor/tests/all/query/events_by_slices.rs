@@ -121,7 +121,7 @@ fn name_in(entity_type: &str, slice: u16) -> String {
         .expect("an id in this slice exists")
 }
 
-async fn with_cluster_id(cairn: &cairn_client::Cairn, positions: &str) -> String {
+async fn with_cluster_id(cairn: &Cairn, positions: &str) -> String {
     format!("positions:4@{},{positions}", cairn.cluster_id().await.expect("the cluster responds"))
 }
 

@@ -60,7 +60,7 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
             "\
 1. Stop the nodes of the old cluster, and start node {node_id}. If its settings have a cluster.id, remove it.
    {start}
-2. One node has no redundancy: losing its disk loses all data. Start the other peers with the same command, each with an empty
+2. Writes are refused until a majority of the peers votes. Start the other peers with the same command, each with an empty
    data directory and its own addresses. They join by themselves.
 3. Wait until all of them are voters:
    cairn cluster status --endpoints {endpoint}"
