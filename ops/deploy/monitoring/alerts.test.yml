@@ -135,7 +135,7 @@ tests:
           - exp_labels: { severity: warning, job: cairn, instance: b }
             exp_annotations:
               summary: The clock of b is 1m 30s away from the others
-              description: Synchronize it. Events keep their leader's timestamp, which never goes backward within a journal.
+              description: Synchronize it, for example with NTP. The cluster tolerates only one wrong clock of three or more.
 
   - name: a follower that is catching up is quiet
     interval: 1m

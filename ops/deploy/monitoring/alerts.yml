@@ -85,6 +85,15 @@ groups:
           summary: "{{ $labels.instance }} found corrupt data or a diverged replica"
           description: Read its log and check the disk (troubleshooting.md, "Corrupt state store" and "Replicas diverge").
 
+      - alert: CairnStoreNotRepaired
+        expr: cairn_store_corrupt == 1
+        for: 1h
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has not repaired the state store of shard {{ $labels.shard }}"
+          description: Its log says why (troubleshooting.md, "Corrupt state store").
+
       # The node ids of the last day that are no longer members. A node that repairs itself gets a new one.
       # The last condition keeps it quiet while at most one node is scraped, whose own id no peer then reports.
       - alert: CairnNodeIdsChanging
@@ -106,7 +115,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} away from the others"
-          description: Synchronize it. Events keep their leader's timestamp, which never goes backward within a journal.
+          description: Synchronize it, for example with NTP. The cluster tolerates only one wrong clock of three or more.
 
       - alert: CairnReadOnly
         expr: cairn_read_only == 1
