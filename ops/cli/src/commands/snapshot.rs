@@ -97,7 +97,7 @@ pub struct SaveArguments {
     sequence_number: u64,
     /// Input file, or `-` for standard input.
     file: PathBuf,
-    /// Unix ms or date [default: the leader's clock].
+    /// Unix ms or date [default: the cluster's time].
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = times::timestamp)]
     timestamp: Option<i64>,
     /// Serializer id.
