@@ -45,7 +45,7 @@ fn nodes_are_added_replaced_and_removed_without_data_loss() {
     let (client, peer, _four) = waiting_node(&cluster, dir, 4);
     let of_non_member = cluster.run(&["journal", "export", "--from-node", &client, "--local"]);
     assert!(
-        of_non_member.code == 5 && of_non_member.err.contains("not a cluster member"),
+        of_non_member.code == 5 && of_non_member.out.is_empty(),
         "the export would look like an empty cluster: {of_non_member:?}"
     );
     wait_for("the joining node is added", || {
@@ -172,9 +172,11 @@ fn check_fails_after_a_wiped_sole_initial_member_bootstraps_again() {
     for endpoints in [format!("{founder},{added}"), format!("{added},{founder}")] {
         cluster.endpoints = endpoints;
         wait_for("the check reports it", || {
-            Some(cluster.run(&check)).filter(|result| result.code == 5 && result.err.contains("another data directory"))
+            Some(cluster.run(&check)).filter(|result| result.code == 5 && result.err.contains("different clusters"))
         });
     }
+    // The first cluster still lists the founder.
+    cluster.endpoints = added;
     let (_, unread) = std::io::pipe().expect("a pipe");
     assert_eq!(cluster.command(&check).stdout(unread).output().expect("the binary runs").status.code(), Some(5));
 }

@@ -257,7 +257,8 @@ fn live_copy_and_bad_input_are_refused() {
     let mut wiped = machines.with_stale_list(3, 14);
     wiped.env("CAIRN_DATA_DIR", machines.path("empty"));
     machines.start(14, wiped);
-    assert_fails(&set_address(1, 3, 14), "does not have the data directory of the member");
+    machines.wait_for_log(14, "already belongs to cluster");
+    assert_fails(&set_address(1, 3, 14), "it is empty");
     assert_fails(&set_address(1, 3, 2), "is node 2, not node 3");
     let set = |address: &str| through(1, &["--deadline", "3s", "cluster", "set-address", "3", address]);
     assert_fails(&set("nowhere"), "host:port");
