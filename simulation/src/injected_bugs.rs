@@ -363,7 +363,7 @@ mod tests {
     fn misplaced_volumes_are_caught_with_a_founder_list() {
         for bug in [Bug::KeepsConfiguredId, Bug::IgnoresOwners] {
             let is_caught = |seed| {
-                let plan = Plan { bug: Some(bug), fjall: false, faults_end: Duration::from_secs(14), ..Plan::draw_of(seed, 3) };
+                let plan = Plan { bug: Some(bug), fjall: false, ..Plan::draw_of(seed, 3) };
                 let report = crate::world::run_with(plan, Detail::Lines, Default::default()).expect("runs are deterministic");
                 report.violation.is_some_and(|broken| bug.is_caught_by(broken.property))
             };

@@ -48,6 +48,7 @@ impl Background<'_> {
         let (settings, groups, own, fs) = (&core.settings, &core.groups, core.identity.node_id, &components.fs);
         let disk_watch = DiskWatch { disk: self.disk, own, groups: Arc::clone(groups), peers: Arc::clone(&core.peers) };
         let mut tasks = vec![disk_watch.run().boxed()];
+        tasks.extend(groups.all().into_iter().map(|group| async move { group.campaign_after_bootstrap().await }.boxed()));
         if settings.raft.spread_leaders {
             tasks.push(spread_leaders(Arc::clone(groups), core.disk.clone()).boxed());
         }

@@ -118,7 +118,11 @@ async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
 /// The joining node would dial the old address.
 #[tokio::test]
 async fn node_cannot_join_a_sole_member_that_moved() {
-    let cluster = moved(|advertise| advertise.peer = Some("elsewhere:1".to_owned())).await;
+    let mut cluster = moved(|advertise| advertise.peer = Some("elsewhere:1".to_owned())).await;
+    cluster.stop(1).await;
+    cluster.members.get_mut(&1).expect("is enlisted").settings.listen.peer = "elsewhere:1".to_owned();
+    cluster.start(1).await;
+    cluster.node(1).ready().await;
     let refused =
         cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await.expect_err("it does not reach node 1");
     assert!(refused.message().contains(&peer_address(1)), "{refused}");

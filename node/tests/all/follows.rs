@@ -453,7 +453,7 @@ async fn sparse_subscription_gets_progress_on_a_busy_shard() {
     for node in &nodes {
         node.ready().await;
     }
-    let leader = eventually("a leader", async || (1..=3).find(|id| !nodes[*id - 1].leads().is_empty())).await;
+    let leader = eventually("the preferred leader", async || (!nodes[0].leads().is_empty()).then_some(1)).await;
     let journal = |id: usize| JournalClient::new(channel(&network, &client_address(id as u64)));
     let writing = async |name: &str| {
         let mut journal = journal(leader);

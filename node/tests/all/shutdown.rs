@@ -399,16 +399,20 @@ fn directory_is_released_when_the_runtime_is_dropped() {
 
 #[tokio::test]
 async fn proposer_panic_is_fatal_to_the_node() {
-    struct Panics;
+    #[derive(Default)]
+    struct Panics(std::sync::OnceLock<()>);
     impl cairn_node::Clock for Panics {
         fn now(&self) -> cairn_machine::Timestamp {
-            panic!("on purpose")
+            assert!(self.0.get().is_none(), "on purpose");
+            cairn_node::SystemClock.now()
         }
     }
-    let components = Components { clock: Arc::new(Panics), ..Components::memory().expect("randomness") };
+    let clock = Arc::<Panics>::default();
+    let components = Components { clock: clock.clone(), ..Components::memory().expect("randomness") };
     let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     let journal = client_of(&node).await.journal("account-1").expect("a name");
+    clock.0.get_or_init(|| ());
     tokio::spawn(async move { journal.claim().await });
     let failed = tokio::time::timeout(common::WAIT_MAX, node.failed()).await.expect("it is noticed");
     assert!(matches!(failed, cairn_node::Failed::Panicked), "{failed}");

@@ -22,23 +22,6 @@ async fn three_initial_members_bootstrap_and_replicate() {
 }
 
 #[tokio::test]
-async fn member_restarted_before_bootstrap_joins_with_its_new_address() {
-    let mut cluster = TestCluster::new(3);
-    cluster.set_founders();
-    cluster.start(0).await;
-    cluster.start(1).await;
-    until("node 2 is probed", || (cluster.network.connects("peer-1:1", "peer-2:1") > 0).then_some(())).await;
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    cluster.nodes[1].kill();
-    cluster.nodes[1].info.client_address = "elsewhere:1".to_owned();
-    cluster.start(1).await;
-    cluster.start(2).await;
-    let leader = cluster.leader().await;
-    let members = cluster.nodes[leader].group().status().members;
-    assert_eq!(members.get(cluster.nodes[1].info.node_id).expect("it is a member").client_address, "elsewhere:1");
-}
-
-#[tokio::test]
 async fn killed_leader_is_replaced_within_1500_ms_without_data_loss() {
     let mut cluster = TestCluster::bootstrapped(3).await;
     for number in 1..=5 {

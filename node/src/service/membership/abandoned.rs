@@ -46,6 +46,10 @@ async fn remove_if_abandoned(core: &Core, shard: &Shard, learner: &NodeInfo) {
 /// The voter of all shards that responds at the learner's address. Another learner there does not count: its own change replaces
 /// this one.
 async fn voter_in_place_of(core: &Core, learner: &NodeInfo) -> Option<NodeId> {
+    // Over the open connection first, which is the answer in nearly every case.
+    if !core.peers.greet(vec![learner.clone()]).await.is_empty() {
+        return None;
+    }
     let found = core.peers.node_at(&core.peers.address_of(learner)).await.ok()?;
     let is_found = |voter: &NodeInfo| (voter.node_id, voter.birth_id) == (found.node_id, found.birth_id);
     core.statuses().iter().all(|status| status.members.voters.iter().any(is_found)).then_some(found.node_id)

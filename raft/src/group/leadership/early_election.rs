@@ -21,6 +21,9 @@ use crate::runtime;
 use crate::settings::GroupSettings;
 use crate::transport::peers::{Peers, ReadKind};
 
+/// How often and how many times the lowest voter of a new shard campaigns. The other initial members open theirs slightly later.
+const FIRST_CAMPAIGNS_PER_HEARTBEAT: u32 = 4;
+const FIRST_CAMPAIGNS_MAX: u32 = 32;
 /// Voters are staggered by the heartbeat interval divided by this.
 const SLOTS_PER_HEARTBEAT: u32 = 16;
 /// The leader has the heartbeat interval divided by this to confirm its leadership. A starting process may listen but not respond
@@ -53,6 +56,26 @@ impl Group {
         let slots = before_me.fold(1, |slots, _| slots + 1);
         let wait = timing.election_max + timing.heartbeat / SLOTS_PER_HEARTBEAT * slots;
         self.inner.election.send_replace(Some(EarlyElection { leader, term: leadership.term, wait }));
+    }
+
+    /// Starts the first election of a new shard on its lowest voter, as soon as a majority responds. Returns once any term has begun,
+    /// or after a few attempts, because every voter also campaigns at its election timeout.
+    pub async fn campaign_after_bootstrap(&self) {
+        let (raft, own, timing) = (&self.inner.raft, self.inner.peers.identity().node_id.0, self.inner.settings.timing);
+        let campaign = async {
+            for _ in 0..FIRST_CAMPAIGNS_MAX {
+                let is_first = read_core_state(raft, move |state| {
+                    state.vote_ref().leader_id.term == 0 && state.membership_state.effective().voter_ids().min() == Some(own)
+                });
+                if !is_first.await.unwrap_or(false) {
+                    return;
+                }
+                // A stopped core is reported elsewhere.
+                let _ = raft.trigger().elect(WITH_PRE_VOTE).await;
+                runtime::sleep(timing.heartbeat / FIRST_CAMPAIGNS_PER_HEARTBEAT).await;
+            }
+        };
+        self.runtime().scope(campaign).await;
     }
 }
 

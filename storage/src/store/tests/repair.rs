@@ -126,9 +126,11 @@ async fn mark_survives_restarts_until_a_scrub_finds_nothing() {
 #[tokio::test]
 async fn missing_row_stays_marked_after_a_restart_and_a_clean_scrub() {
     let mut world = populated(Place::memory(), small(4_000)).await;
+    world.apply(vec![delete("a", 20, true)]).await;
     world.flush().await;
+    world.reclaimed().await;
     world.lose_row(Family::Chunk, 0);
-    assert!(world.store().read_events(&id("a"), replay_from(1)).await.is_err());
+    assert!(world.store().read_events(&id("a"), replay_from(21)).await.is_err());
     restart(&mut world).await;
     assert_eq!(scrub(&world).await, Some(Corruption::Row));
 }
