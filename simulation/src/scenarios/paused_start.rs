@@ -10,14 +10,14 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "paused-start",
-    steps: "a follower is killed 40 times, and paused 10 ms after its restart, 2 ms later each time",
+    steps: "a follower is killed 40 times, and paused 60 ms after its restart, 2 ms later each time",
     shape: |plan| {
         let (who, millis) = (Who::Node(2), Duration::from_millis);
         let round = |round: u64| {
             let at = 3_000 + 500 * round;
             [
                 step_millis(at, 100, Fault::Crash { who, power_cut: false }),
-                step_millis(at + 110 + 2 * round, 100, Fault::Pause { who }),
+                step_millis(at + 160 + 2 * round, 100, Fault::Pause { who }),
             ]
         };
         Plan {
