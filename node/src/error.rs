@@ -100,7 +100,7 @@ pub enum StartError {
     /// The WAL or an open shard failed while other shards were being opened.
     #[error(transparent)]
     Failed(Failed),
-    /// The directory has an identity from a bootstrap that an earlier release did not finish. The start goes on with a new one.
+    /// The directory has an identity from a bootstrap that an earlier release did not finish. The start continues with a new one.
     #[doc(hidden)]
     #[error("the data directory holds an unfinished bootstrap")]
     UnfinishedBootstrap,

@@ -171,7 +171,7 @@ pub struct SnapshotRecord {
     pub journal: JournalId,
     /// The sequence number of the last event that the snapshot covers.
     pub sequence_number: SequenceNumber,
-    /// The caller's timestamp, or the leader's clock in milliseconds if the caller gave none.
+    /// The caller's timestamp, or the cluster's time in milliseconds if the caller gave none.
     pub timestamp: i64,
     /// The id of the save that created the snapshot.
     pub save_id: SaveId,

@@ -60,7 +60,7 @@ pub struct StoredEvent {
     pub event: Event,
     /// The event's position in its shard.
     pub position: Position,
-    /// When the event was stored, by the leader's clock.
+    /// When the event was stored, by the cluster's time.
     pub timestamp: Timestamp,
     /// The event's writer.
     pub writer: WriterId,

@@ -197,7 +197,7 @@ number! {
     NodeId(u64)
 }
 number! {
-    /// Microseconds since the Unix epoch, by the leader's clock. Never decreases within a journal.
+    /// Microseconds since the Unix epoch, by the cluster's time. Never decreases within a journal.
     Timestamp(i64)
 }
 

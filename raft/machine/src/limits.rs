@@ -48,7 +48,7 @@ pub const SNAPSHOT_CHUNKS_MAX: usize = 4_096;
 pub const SNAPSHOTS_MAX: usize = 10_000;
 /// Maximum number of snapshot uploads in progress per shard.
 pub const UPLOADS_MAX: usize = 64;
-/// Idle timeout of an upload, in microseconds of the leader's clock. After that, the next upload, save or deletion in the shard
+/// Idle timeout of an upload, in microseconds of the cluster's time. After that, the next upload, save or deletion in the shard
 /// drops the upload, and its sender must start over.
 pub const UPLOAD_IDLE_MICROS_MAX: i64 = 2 * 60 * 1_000_000;
 /// Number of former writers remembered per journal, for fencing.

@@ -151,7 +151,7 @@ pub struct DeleteReply {
 /// The result of a snapshot save.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SaveReply {
-    /// The snapshot's timestamp: the caller's, or the leader's clock in milliseconds since the Unix epoch.
+    /// The snapshot's timestamp: the caller's, or the cluster's time in milliseconds since the Unix epoch.
     pub timestamp: i64,
     /// The ordinal of this save among all saves of the journal.
     pub save_number: SaveNumber,
