@@ -5,7 +5,7 @@
 //! out of the figures. The WAL writer has its own thread, as in production. `cairn-storage` benchmarks the WAL and the state
 //! store alone. Throughput counts the bytes of the encoded batches.
 
-#[path = "../../raft/machine/benches/sample/mod.rs"]
+#[path = "../../storage/machine/benches/sample/mod.rs"]
 mod sample;
 
 use std::path::PathBuf;

@@ -4,7 +4,7 @@
 //! share the next frame. Three backends separate the costs: `memory` is the writer loop alone, `unsynced` adds the system calls,
 //! and `synced` adds the disk. Throughput counts entry bytes.
 
-#[path = "../../raft/machine/benches/sample/mod.rs"]
+#[path = "../machine/benches/sample/mod.rs"]
 mod sample;
 mod unsynced;
 

@@ -3,7 +3,7 @@
 //! `memory` is the in-memory engine. `fjall` is the production engine on a real disk, with fsync. Throughput counts payload
 //! bytes.
 
-#[path = "../../raft/machine/benches/sample/mod.rs"]
+#[path = "../machine/benches/sample/mod.rs"]
 mod sample;
 
 use std::sync::Arc;

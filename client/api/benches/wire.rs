@@ -4,7 +4,7 @@
 //! so `receive` includes gRPC framing. A message of 10,000 events is large enough to trigger the codec's size estimate before
 //! decoding. Byte throughput refers to the protobuf message.
 
-#[path = "../../../raft/machine/benches/sample/mod.rs"]
+#[path = "../../../storage/machine/benches/sample/mod.rs"]
 mod sample;
 
 use std::hint::black_box;
