@@ -1,0 +1,1 @@
+//! Clusters, waits and sample data for the tests of several crates.
