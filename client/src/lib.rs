@@ -89,6 +89,3 @@ pub use writer::{JournalWriter, Submitted};
 #[doc(hidden)]
 pub use timer::deadline_in;
 pub use timer::shared::answer_by;
-
-// Names from 0.1.0, kept as aliases.
-pub use self::ServerActivity as SignsOfLife;

@@ -17,8 +17,11 @@ use futures::future::BoxFuture;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
+use crate::backup::WrapBackupReplica;
 use crate::clock::{Clock, SystemClock};
 use crate::data_dir::old_files;
+use crate::discovery::{CairnDiscovery, DiscoveryRules};
+use crate::forwarding::WrapRelay;
 use crate::network::{DuplexNetwork, Network, TcpNetwork};
 use crate::settings::{Problem, Settings, StorageSettings};
 use crate::telemetry::process::{OwnProcess, Process};
@@ -53,11 +56,17 @@ pub struct Components {
     /// Reports the process's resource usage for the cluster status.
     pub process: Arc<dyn Process>,
     /// Controls Raft's clock rate and pauses. `None` uses the runtime's clock.
-    pub pace: Option<Arc<dyn TimeControl>>,
+    pub time_control: Option<Arc<dyn TimeControl>>,
     /// The state machine. Nodes with different state machines diverge.
-    pub rules: Arc<dyn StateMachine>,
+    pub state_machine: Arc<dyn StateMachine>,
     /// Notified of every applied entry.
     pub applied: Option<Arc<dyn AppliedObserver>>,
+    /// Wraps each shard's relay to its leader.
+    pub wrap_relay: WrapRelay,
+    /// Wraps each shard's replica as backups see it.
+    pub wrap_backup: WrapBackupReplica,
+    /// The decisions of bootstrap and self-repair.
+    pub discovery: Arc<dyn DiscoveryRules>,
 }
 
 /// Opens a node's storage engine.
@@ -136,9 +145,12 @@ impl Components {
             blocking: Arc::new(InlineBlocking),
             log_runner: Arc::new(OnRuntime),
             process: Arc::new(OwnProcess),
-            pace: None,
-            rules: Arc::new(CairnStateMachine),
+            time_control: None,
+            state_machine: Arc::new(CairnStateMachine),
             applied: None,
+            wrap_relay: Arc::new(|relay| relay),
+            wrap_backup: Arc::new(|group| Arc::new(group)),
+            discovery: Arc::new(CairnDiscovery),
         })
     }
 
@@ -149,18 +161,12 @@ impl Components {
     pub fn files() -> io::Result<Self> {
         let blocking = Arc::new(ThreadBlocking::start("cairn-tables", BLOCKING_THREADS)?);
         Ok(Self {
-            network: Arc::new(DuplexNetwork::new()),
-            clock: Arc::new(SystemClock),
-            seed: seed()?,
             fs: Arc::new(OsFs::through(blocking.clone())),
             log_fs: Arc::new(OsFs::inline()),
             engine: Arc::new(FjallFactory),
             blocking,
             log_runner: Arc::new(OnThread),
-            process: Arc::new(OwnProcess),
-            pace: None,
-            rules: Arc::new(CairnStateMachine),
-            applied: None,
+            ..Self::memory()?
         })
     }
 

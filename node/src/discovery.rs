@@ -65,9 +65,9 @@ pub trait DiscoveryRules: Send + Sync + 'static {
 }
 
 /// The rules of every real node.
-pub(crate) struct CairnRules;
+pub struct CairnDiscovery;
 
-impl DiscoveryRules for CairnRules {}
+impl DiscoveryRules for CairnDiscovery {}
 
 /// Starts a node whose identity the settings and the locked directory agree on.
 pub(crate) type StartMember<T> =
@@ -86,11 +86,10 @@ pub(crate) struct Waiting {
 pub(crate) async fn start<T>(
     mut settings: Settings,
     components: Components,
-    rules: Arc<dyn DiscoveryRules>,
     waiting: Arc<Waiting>,
     start_member: StartMember<T>,
 ) -> Result<Option<T>, StartError> {
-    let (fs, dir, rules) = (&*components.fs, &components.data_dir(&settings), &*rules);
+    let (fs, dir, rules) = (&*components.fs, &components.data_dir(&settings), &*components.discovery);
     let unusable = StartError::of_dir(dir);
     let lock = data_dir::lock(fs, dir).await?;
     // A sequence of its own, apart from those that the node draws.

@@ -62,10 +62,7 @@ pub use telemetry::process::{OwnProcess, Process, Usage};
 #[doc(hidden)]
 pub use {
     backup::{BackupReplica, WrapBackupReplica},
-    discovery::DiscoveryRules,
+    discovery::{CairnDiscovery, DiscoveryRules},
     forwarding::{Relay, Respond, WrapRelay},
     outcome::Outcome,
 };
-
-// Names from 0.1.0, kept as aliases.
-pub use self::{CairnStateMachine as CairnRules, Components as Parts, StateMachine as Rules, TimeControl as Pace};

@@ -29,15 +29,14 @@ use crate::access;
 use crate::admission::read_budget::ReadBudgets;
 use crate::admission::stream_permits::PermitPool;
 use crate::admission::{Admission, InFlight};
-use crate::backup::WrapBackupReplica;
 use crate::backup::holds::Holds;
 use crate::clock::ClusterClock;
 use crate::components::Components;
 use crate::data_dir::candidate;
 use crate::discovery::joining::{Joining, WaitReason};
-use crate::discovery::{self, DiscoveryRules, Waiting};
+use crate::discovery::{self, Waiting};
 use crate::error::{DigestError, Failed, StartError};
-use crate::forwarding::{Channels, CoreSlot, ShardRelay, WrapRelay};
+use crate::forwarding::{Channels, CoreSlot, ShardRelay};
 use crate::health::disk_space::{DiskState, LocalDisk};
 use crate::health::peers::PeerHealth;
 use crate::lifecycle::ports::Ports;
@@ -100,36 +99,7 @@ impl Node {
     /// See [`StartError`]. Everything already started is stopped again. If this future is dropped, that happens shortly
     /// afterwards.
     pub async fn start(settings: Settings, components: Components) -> Result<Self, StartError> {
-        Self::start_with_relay(settings, components, Arc::new(|relay| relay)).await
-    }
-
-    /// Like [`Self::start`], with each shard's relay wrapped.
-    #[doc(hidden)]
-    pub async fn start_with_relay(settings: Settings, components: Components, wrap: WrapRelay) -> Result<Self, StartError> {
-        Self::start_wrapped(settings, components, wrap, Arc::new(|group| Arc::new(group))).await
-    }
-
-    /// Like [`Self::start_with_relay`], also with each shard wrapped for backups.
-    #[doc(hidden)]
-    pub async fn start_wrapped(
-        settings: Settings,
-        components: Components,
-        wrap_relay: WrapRelay,
-        wrap_backup: WrapBackupReplica,
-    ) -> Result<Self, StartError> {
-        Self::start_with_rules(settings, components, wrap_relay, wrap_backup, Arc::new(discovery::CairnRules)).await
-    }
-
-    /// Like [`Self::start_wrapped`], with other rules for discovery.
-    #[doc(hidden)]
-    pub async fn start_with_rules(
-        settings: Settings,
-        components: Components,
-        wrap_relay: WrapRelay,
-        wrap_backup: WrapBackupReplica,
-        rules: Arc<dyn DiscoveryRules>,
-    ) -> Result<Self, StartError> {
-        start_boxed(settings, components, (wrap_relay, wrap_backup), rules).await
+        start_boxed(settings, components).await
     }
 
     /// The addresses that the node listens on.
@@ -314,7 +284,7 @@ impl Member {
 
     async fn flush(&self, deadline: Instant) {
         for group in self.core.groups.all() {
-            match tokio::time::timeout_at(deadline, group.tables().flush()).await {
+            match tokio::time::timeout_at(deadline, group.store().flush()).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {
                     let fatal = Fatal { shard: group.shard(), reason: error.to_string(), is_lasting: false };
@@ -329,12 +299,7 @@ impl Member {
 
 /// A future is compiled in every crate that awaits it. Boxing avoids compiling the whole server into every program and test.
 #[inline(never)]
-fn start_boxed(
-    mut settings: Settings,
-    components: Components,
-    wrap: (WrapRelay, WrapBackupReplica),
-    rules: Arc<dyn DiscoveryRules>,
-) -> BoxFuture<'static, Result<Node, StartError>> {
+fn start_boxed(mut settings: Settings, components: Components) -> BoxFuture<'static, Result<Node, StartError>> {
     let problems: Vec<_> = settings.validate().into_iter().chain(components.problem_with(&settings)).collect();
     if !problems.is_empty() {
         return Box::pin(std::future::ready(Err(StartError::Settings { problems })));
@@ -343,10 +308,9 @@ fn start_boxed(
     settings.size_store_memory(None, |_| false);
     let (same, network, waiting) = (components.clone(), Arc::clone(&components.network), Arc::<Waiting>::default());
     let (has_peers, shutdown_deadline) = (settings.discovery.is_enabled(), Duration::from_millis(settings.shutdown_deadline_ms));
-    let start_member: discovery::StartMember<Member> = Box::new(move |settings, identity, lock| {
-        Box::pin(start_or_roll_back(settings, same.clone(), wrap.clone(), identity, lock))
-    });
-    let mut starting = Box::pin(discovery::start(settings, components, rules, Arc::clone(&waiting), start_member));
+    let start_member: discovery::StartMember<Member> =
+        Box::new(move |settings, identity, lock| Box::pin(start_or_roll_back(settings, same.clone(), identity, lock)));
+    let mut starting = Box::pin(discovery::start(settings, components, Arc::clone(&waiting), start_member));
     Box::pin(async move {
         let (addresses, member) = tokio::select! {
             biased;
@@ -383,7 +347,6 @@ async fn finish_start(inner: Arc<Inner>, starting: impl Future<Output = Result<O
 async fn start_or_roll_back(
     settings: Settings,
     components: Components,
-    wrap: (WrapRelay, WrapBackupReplica),
     identity: Identity,
     lock: Arc<dyn DirLock>,
 ) -> Result<Member, StartError> {
@@ -392,7 +355,7 @@ async fn start_or_roll_back(
     let deadline = Duration::from_millis(settings.shutdown_deadline_ms);
     let unfinished = Arc::clone(&resources);
     let startup_guard = StartupGuard::new(async move { unfinished.end(Instant::now() + deadline).await });
-    let started = start(settings, components, wrap, identity, resources).await;
+    let started = start(settings, components, identity, resources).await;
     match &started {
         Ok(_) => startup_guard.forget(),
         // Frees the ports and unlocks the directory before returning, unless the disk is stalled.
@@ -404,7 +367,6 @@ async fn start_or_roll_back(
 async fn start(
     settings: Settings,
     components: Components,
-    (wrap, wrap_backup): (WrapRelay, WrapBackupReplica),
     identity: Identity,
     resources: Arc<Resources>,
 ) -> Result<Member, StartError> {
@@ -471,10 +433,16 @@ async fn start(
     // A sequence of its own, so that requests do not change what the rest of the node draws.
     let request_random = StdRng::from_seed(components.seed.map(|byte| !byte));
     let forwarding = Channels::new(Arc::clone(&peers), connector.clone());
-    let relay =
-        |group| wrap(Arc::new(ShardRelay::new(group, Arc::clone(&forwarding), settings.request_deadline(), stop.clone())));
+    let relay = |group| {
+        (components.wrap_relay)(Arc::new(ShardRelay::new(
+            group,
+            Arc::clone(&forwarding),
+            settings.request_deadline(),
+            stop.clone(),
+        )))
+    };
     let core = Arc::new(Core {
-        shards: startup::shards(&groups, &settings, &clock, &metrics, &resources, relay, &wrap_backup),
+        shards: startup::shards(&groups, &settings, &clock, &metrics, &resources, relay, &components.wrap_backup),
         backup_holds: Holds::new(groups.all(), &settings.backup),
         bases: PermitPool::new(BASES_MAX),
         forwarding,

@@ -130,7 +130,7 @@ impl Restore {
             memtable_bytes_max: settings.storage.memtable_bytes,
             cached_heads_max: settings.storage.heads_cached_max,
             hash_seed: random.next_u64(),
-            rules: Arc::clone(&components.rules),
+            state_machine: Arc::clone(&components.state_machine),
             ..StoreSettings::default()
         };
         let mut shards = Vec::new();

@@ -130,7 +130,7 @@ pub(crate) struct Core {
 impl Shard {
     /// The shard's state store on this node.
     pub(crate) fn store(&self) -> &ShardStore {
-        self.group.tables()
+        self.group.store()
     }
 
     /// The newest position on this node.

@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use cairn_machine::{Batch, NodeId, ShardId};
-use cairn_raft::{Group, GroupParts, GroupSettings, Identity, NodeInfo, PeerConnector, Peers};
+use cairn_raft::{Group, GroupComponents, GroupSettings, Identity, NodeInfo, PeerConnector, Peers};
 use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::log::{Log, LogSettings, spawn_log_thread};
@@ -57,9 +57,9 @@ impl Shard {
         let store =
             ShardStore::open(engine, SHARD, blocking, durable, StoreSettings::default()).await.expect("open the state store");
         let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), birth_id: Uuid::from_u128(2) };
-        let (pace, seed) = (None, [7; 32]);
+        let (time_control, seed) = (None, [7; 32]);
         let peers = Peers::new(identity, Arc::new(NoPeers));
-        let parts = GroupParts { log: shard_log, tables: store, peers, pace, seed };
+        let parts = GroupComponents { log: shard_log, store, peers, time_control, seed };
         let group = Group::start(GroupSettings::new(SHARD), parts).await.expect("start the group");
         let node = NodeInfo { node_id: identity.node_id, birth_id: identity.birth_id, ..NodeInfo::default() };
         group.initialize(vec![node]).await.expect("bootstrap the group");

@@ -53,7 +53,7 @@ use crate::type_config::{Ballot, RaftLogId, Replies, Types};
 
 pub use leadership::transfer::TransferBackoff;
 pub use repair::repair_stores;
-pub use start::GroupParts;
+pub use start::GroupComponents;
 
 pub(crate) use core_state::read_core_state;
 #[cfg(test)]
@@ -127,7 +127,7 @@ impl Group {
 
     /// The shard's state store on this node, for reads.
     #[must_use]
-    pub fn tables(&self) -> &ShardStore {
+    pub fn store(&self) -> &ShardStore {
         &self.inner.store
     }
 

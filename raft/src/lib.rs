@@ -34,11 +34,11 @@ pub use cluster::address_overrides::find_moved_members;
 pub use cluster::bootstrap::{read_initial_members, write_initial_members};
 pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved, preferred_leader};
 pub use cluster::peer_service::PeerService;
-pub use cluster::registry::{Groups, NodeCard};
+pub use cluster::registry::{Groups, NodeDescriptor};
 pub use cluster::segment_gc::release_log_pins;
 pub use error::{Fatal, MembersError, ProposeError, ReadError, StartError};
 pub use group::pending_proposals::{PendingProposal, PendingProposals};
-pub use group::{Group, GroupParts, TransferBackoff, is_initialized, repair_stores};
+pub use group::{Group, GroupComponents, TransferBackoff, is_initialized, repair_stores};
 pub use identity::{Identity, NodeInfo};
 pub use log_throttle::LogThrottle;
 pub use runtime::time_control::TimeControl;
@@ -47,12 +47,6 @@ pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted
 pub use transport::peers::clock::{ClockExchange, ClockReport};
 pub use transport::peers::ping::Pinger;
 pub use transport::peers::{Fitness, Hello, PeerCall, PeerConnector, Peers};
-
-// Names from 0.1.0, kept as aliases.
-pub use self::{
-    LogThrottle as Seldom, PendingProposal as Intake, PendingProposals as Intakes, TimeControl as Pace,
-    TransferBackoff as FailedHandOvers,
-};
 
 // Public for tools that inspect peer traffic.
 #[doc(hidden)]

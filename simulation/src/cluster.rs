@@ -63,12 +63,6 @@ impl Cluster {
         self.lock_rng().stream(name)
     }
 
-    /// Alias of [`Self::rng`].
-    #[must_use]
-    pub fn dice(&self, name: &str) -> SimRng {
-        self.rng(name)
-    }
-
     /// Simulated time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {

@@ -26,7 +26,7 @@ mod wire;
 
 use std::sync::Arc;
 
-use cairn_node::{Components, DiscoveryRules, LimitSettings, Settings, WrapBackupReplica, WrapRelay};
+use cairn_node::{Components, LimitSettings, Settings};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use backup::{rules_of_restore, source_of_agent};
@@ -285,23 +285,6 @@ impl BugInjector {
         }
     }
 
-    /// Wraps the relays of a node.
-    pub(crate) fn wrap_relay(&self) -> WrapRelay {
-        let bug = self.bug;
-        Arc::new(move |real| relay::wrap(bug, real))
-    }
-
-    /// Wraps the shards of a node for backups.
-    pub(crate) fn wrap_backup(&self) -> WrapBackupReplica {
-        let bug = self.bug;
-        Arc::new(move |real| backup::wrap(bug, real))
-    }
-
-    /// The rules of bootstrap and self-repair.
-    pub(crate) fn discovery_rules(&self) -> Arc<dyn DiscoveryRules> {
-        Arc::new(discovery::BrokenRules(self.bug))
-    }
-
     /// Wraps the component that the bug affects, and leaves the others unchanged.
     pub(crate) fn wrap(&self, node: u64, components: Components) -> Components {
         let bug = self.bug;
@@ -309,11 +292,14 @@ impl BugInjector {
         let components = reads::wrap(bug, node, components);
         Components {
             network: clocks::wrap(bug, read_index::wrap(bug, components.network)),
-            rules: state_machine::wrap(bug, node, clock, components.rules),
+            state_machine: state_machine::wrap(bug, node, clock, components.state_machine),
             engine: engine::wrap(bug, components.engine, self.undo_log.clone()),
             fs: files::wrap_reading(bug, components.fs),
             log_fs: files::wrap(bug, node, components.log_fs),
-            pace: time_control::wrap(bug, node, components.pace),
+            time_control: time_control::wrap(bug, node, components.time_control),
+            wrap_relay: Arc::new(move |real| relay::wrap(bug, real)),
+            wrap_backup: Arc::new(move |real| backup::wrap(bug, real)),
+            discovery: Arc::new(discovery::BrokenRules(bug)),
             ..components
         }
     }

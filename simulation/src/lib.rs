@@ -63,6 +63,3 @@ pub use summary::{Broken, Summary};
 pub use trace::{Chronicled, Detail, Line};
 pub use workload::payload::Stamp;
 pub use world::{Report, Violation, run, run_with_backup, run_with_discovery};
-
-// Names from 0.1.0, kept as aliases.
-pub use self::SimRng as Dice;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_node::{CairnStateMachine, Components, EngineFactory, Node, OnRuntime, Settings};
+use cairn_node::{CairnDiscovery, CairnStateMachine, Components, EngineFactory, Node, OnRuntime, Settings};
 use cairn_storage::MemoryDisk;
 use futures::FutureExt;
 use tokio::sync::oneshot;
@@ -52,7 +52,7 @@ struct Inner {
     /// See [`Machine::is_cured_by_power_cut`].
     is_cured_by_power_cut: bool,
     clock: Arc<SimulatedClock>,
-    pace: Arc<SimulatedTimeControl>,
+    time_control: Arc<SimulatedTimeControl>,
     network: SimulatedNetwork,
     blocking: SimulatedBlocking,
     checker: InvariantChecker,
@@ -102,7 +102,7 @@ impl Machine {
             has_one_disk,
             is_cured_by_power_cut,
             clock: Arc::default(),
-            pace: Arc::default(),
+            time_control: Arc::default(),
             network: SimulatedNetwork::with_tap(checker.peer_tap(id)),
             blocking,
             checker,
@@ -149,8 +149,8 @@ impl Machine {
 
     /// The clock rate and pause control of its Raft groups.
     #[must_use]
-    pub fn pace(&self) -> &SimulatedTimeControl {
-        &self.inner.pace
+    pub fn time_control(&self) -> &SimulatedTimeControl {
+        &self.inner.time_control
     }
 
     /// Its connections.
@@ -201,14 +201,7 @@ impl Machine {
     pub async fn live(self) {
         let (settings, components) = self.begin_incarnation();
         let stop_max = Duration::from_millis(settings.shutdown_deadline_ms) + STOP_OVERDUE_MAX;
-        let started = match &self.inner.injector {
-            None => Node::start(settings, components).await,
-            Some(injector) => {
-                let (relay, backup) = (injector.wrap_relay(), injector.wrap_backup());
-                Node::start_with_rules(settings, components, relay, backup, injector.discovery_rules()).await
-            }
-        };
-        let ended = match started {
+        let ended = match Node::start(settings, components).await {
             Err(error) => ExitReason::NotStarted(error.to_string()),
             Ok(node) => {
                 let (stop, asked_to_stop) = oneshot::channel();
@@ -252,7 +245,7 @@ impl Machine {
         state.ended = None;
         let seed = state.rng.seed();
         drop(state);
-        self.inner.pace.begin_incarnation();
+        self.inner.time_control.begin_incarnation();
         self.inner.disk.begin_incarnation();
         let disk = Arc::new(self.inner.disk.clone());
         let tables = self.inner.tables.clone();
@@ -270,9 +263,12 @@ impl Machine {
             blocking: Arc::new(self.inner.blocking.clone()),
             log_runner: Arc::new(OnRuntime),
             process: Arc::new(NoProcess),
-            pace: Some(self.inner.pace.clone()),
-            rules: Arc::new(CairnStateMachine),
+            time_control: Some(self.inner.time_control.clone()),
+            state_machine: Arc::new(CairnStateMachine),
             applied: Some(self.inner.checker.observer(self.inner.id)),
+            wrap_relay: Arc::new(|relay| relay),
+            wrap_backup: Arc::new(|group| Arc::new(group)),
+            discovery: Arc::new(CairnDiscovery),
         };
         match &self.inner.injector {
             None => (settings, components),

@@ -159,12 +159,6 @@ impl Simulation {
         self
     }
 
-    /// Alias of [`Self::tolerating_ineffective_faults`].
-    #[must_use]
-    pub fn tolerating_faults_in_vain(self) -> Self {
-        self.tolerating_ineffective_faults()
-    }
-
     /// Sets how much is recorded. [`Detail::TracePrinted`] prints every message.
     #[must_use]
     pub fn detail(mut self, detail: Detail) -> Self {

@@ -24,7 +24,3 @@ pub use entry::EntryId;
 pub use fjall_engine::{FjallEngine, FjallSettings};
 pub use memory_engine::{MemoryDisk, MemoryEngine};
 pub use store::{ShardStore, StoreError, StoreSettings};
-
-// Names from 0.1.0, kept as aliases.
-pub use store::{Tables, TablesError, TablesSettings};
-pub use {read_progress as reads, store as tables};

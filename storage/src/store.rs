@@ -63,14 +63,8 @@ pub use read::{
 pub use replacement::{ApplyPause, Replacement};
 pub use subscribers::Subscription;
 
-pub use apply::rules::{CairnStateMachine, StateMachine};
+pub use apply::state_machine::{CairnStateMachine, StateMachine};
 pub use settings::StoreSettings;
-
-// Names from 0.1.0, kept as aliases.
-pub use self::{
-    CairnStateMachine as CairnRules, ShardStore as Tables, StateMachine as Rules, StoreError as TablesError,
-    StoreSettings as TablesSettings,
-};
 
 pub(crate) use flush::sorted_run::chunk_rows;
 pub(crate) use generations::{drop_others, make_current, read_meta};
@@ -545,9 +539,9 @@ impl Inner {
         if let Some(batch) = batch {
             state.active.count(batch);
             let mut applying = Applying::new(state, loaded, plan, self.subscribers.has_subscriptions());
-            let (rules, is_observed) = (&*self.settings.rules, self.settings.applied.is_some());
+            let (state_machine, is_observed) = (&*self.settings.state_machine, self.settings.applied.is_some());
             replies = applying.apply(batch, |view, command| {
-                let decision = rules.decide(view, command, batch.moment)?;
+                let decision = state_machine.decide(view, command, batch.moment)?;
                 if is_observed {
                     decisions.push(decision.clone());
                 }

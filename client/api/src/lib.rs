@@ -47,9 +47,6 @@ pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
 pub use subscribe::{Subscribe, SubscribeCursor};
 pub use wire::inline_response::{SHORT_ANSWER_BYTES_MAX, TooLong};
 
-// Names from 0.1.0, kept as aliases.
-pub use wire::{bounded_codec as codec, event as event_codec, field_numbers as request_fields};
-
 /// The generated wire types and services of package `cairn.v1`.
 #[allow(missing_docs, clippy::all, unused_qualifications, rustdoc::all)]
 pub mod v1 {

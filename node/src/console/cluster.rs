@@ -160,7 +160,7 @@ async fn ask(core: &Core, own: &StatusResponse, node: v1::Node) -> Member {
     }
 }
 
-struct NodeCard {
+struct NodeDescriptor {
     id: u64,
     is_own: bool,
     level: Level,
@@ -171,7 +171,7 @@ struct NodeCard {
     disk: Option<(u64, u64)>,
 }
 
-impl NodeCard {
+impl NodeDescriptor {
     fn of(member: &Member, survey: &Survey, shards: &[ShardState<'_>]) -> Self {
         let id = member.node.node_id;
         let led = shards.iter().filter(|state| state.leader == Some(id));
@@ -258,7 +258,7 @@ struct ClusterPage<'a> {
     health: &'static str,
     summary: String,
     alarms: Vec<Alarm>,
-    nodes: Vec<NodeCard>,
+    nodes: Vec<NodeDescriptor>,
     shards: Vec<ShardRow>,
     may_monitor: bool,
     sample: String,
@@ -289,7 +289,7 @@ pub(super) fn page(visit: &Visit, &TimedSurvey { ref survey, seconds, .. }: &Tim
             "{ready} of {members} nodes ready · {led} of {shards_total} shards available · {written} events written"
         ),
         alarms,
-        nodes: survey.members.iter().map(|member| NodeCard::of(member, survey, &shards)).collect(),
+        nodes: survey.members.iter().map(|member| NodeDescriptor::of(member, survey, &shards)).collect(),
         shards: shards.iter().map(|state| ShardRow::of(state, core.settings.raft.lag_entries_max)).collect(),
         may_monitor,
         sample: serde_json::to_string(&Sample { seconds, events, nodes: timings.collect() }).expect("it has no maps"),

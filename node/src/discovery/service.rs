@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
-use cairn_raft::{NodeCard, NodeInfo, PeerConnector};
+use cairn_raft::{NodeDescriptor, NodeInfo, PeerConnector};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
@@ -32,7 +32,7 @@ pub(crate) struct MemberService {
 impl MemberService {
     pub(crate) fn new(
         name: &str,
-        card: &NodeCard,
+        card: &NodeDescriptor,
         founders: &[NodeInfo],
         connector: Arc<dyn PeerConnector>,
         core: CoreSlot,

@@ -175,7 +175,7 @@ impl Survey<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::discovery::CairnRules;
+    use crate::discovery::CairnDiscovery;
 
     const CLUSTER: Uuid = Uuid::from_u128(77);
 
@@ -209,7 +209,7 @@ mod tests {
             birth_id,
             is_empty,
             cluster_id: None,
-            rules: &CairnRules,
+            rules: &CairnDiscovery,
         };
         survey.decide(&all.map(|(n, answer)| (format!("n{n}:2"), answer)).collect())
     }
@@ -272,7 +272,7 @@ mod tests {
             birth_id,
             is_empty: false,
             cluster_id,
-            rules: &CairnRules,
+            rules: &CairnDiscovery,
         };
         for (answer, remedy) in [(member(1, Uuid::max(), &[]), OTHER_CLUSTER_REMEDY), (empty(1), QUORUM_REMEDY)] {
             let step = survey.decide(&[("n1:2".to_owned(), Ok(answer))].into());
@@ -293,7 +293,7 @@ mod tests {
             birth_id,
             is_empty: true,
             cluster_id,
-            rules: &CairnRules,
+            rules: &CairnDiscovery,
         };
         let step = |third| survey.decide(&listed.iter().cloned().zip([founder(1, 1), founder(2, 5), third].map(Ok)).collect());
         assert_eq!(step(founder(3, 9)), Step::Bootstrap([(1, 1), (2, 5), (3, 9)].map(|(n, id)| founder(n, id).node).into()));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_api::v1::Failure;
 use cairn_machine::{Batch, PersistenceId, Reply, ShardId};
 use cairn_raft::{
-    Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerConnector, PeerService, Peers, Timing,
+    Group, GroupComponents, GroupSettings, Groups, Identity, NodeDescriptor, NodeInfo, PeerConnector, PeerService, Peers, Timing,
 };
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::log::{Log, LogSettings, ShardLog};
@@ -250,7 +250,7 @@ async fn open_shard(
         flush_turns: permits.flush,
         position_turns: permits.position,
         hash_seed: seeds.hash,
-        rules: Arc::clone(&components.rules),
+        state_machine: Arc::clone(&components.state_machine),
         applied: components.applied.clone(),
         ..defaults
     };
@@ -265,8 +265,8 @@ async fn open_shard(
     }
     opening.recovery.begin(&store, &log);
     opening.clock.note_log(&log).await;
-    let (peers, pace) = (Arc::clone(&opening.peers), components.pace.clone());
-    let group_parts = GroupParts { log, tables: store, peers, pace, seed: seeds.raft };
+    let (peers, time_control) = (Arc::clone(&opening.peers), components.time_control.clone());
+    let group_parts = GroupComponents { log, store, peers, time_control, seed: seeds.raft };
     Ok(Group::start(group_settings, group_parts).await?)
 }
 
@@ -304,9 +304,9 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
 }
 
 /// The node's description of itself for peers.
-fn card(opening: &Opening<'_>) -> NodeCard {
+fn card(opening: &Opening<'_>) -> NodeDescriptor {
     let settings = opening.settings;
-    NodeCard {
+    NodeDescriptor {
         cluster_id: opening.identity.cluster_id,
         node: NodeInfo {
             node_id: opening.identity.node_id,
@@ -353,14 +353,8 @@ pub(crate) fn shards(
         .map(|group| {
             let target = Arc::new(GroupTarget(group.clone()));
             let metrics = metrics.shard(group.shard());
-            let (proposer, task) = Proposer::start(
-                target,
-                group.tables().clone(),
-                clock.clone(),
-                metrics,
-                proposer_settings,
-                resources.stop.clone(),
-            );
+            let (proposer, task) =
+                Proposer::start(target, group.store().clone(), clock.clone(), metrics, proposer_settings, resources.stop.clone());
             resources.track(task);
             Shard { id: group.shard(), relay: relay(group.clone()), backup: backup(group.clone()), group, proposer }
         })
@@ -385,7 +379,7 @@ impl Target for GroupTarget {
     }
 
     fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
-        self.0.tables().snapshots_known(persistence_id)
+        self.0.store().snapshots_known(persistence_id)
     }
 }
 

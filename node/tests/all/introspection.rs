@@ -74,7 +74,7 @@ fn settings() -> Settings {
 async fn node_uses_the_injected_state_machine_and_observer() {
     let (counting, network) = (Arc::new(Counting::default()), DuplexNetwork::new());
     let components = Components {
-        rules: counting.clone(),
+        state_machine: counting.clone(),
         applied: Some(counting.clone()),
         network: Arc::new(network.clone()),
         ..Components::memory().expect("components")

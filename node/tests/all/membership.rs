@@ -544,7 +544,7 @@ async fn leader_reports_a_diverged_member_until_it_is_removed() {
     let mut cluster = Cluster::of_calm_founders(3, 1).await;
     let (leader, differs) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.kill(differs);
-    cluster.members.get_mut(&differs).expect("it is one").rules = Arc::new(Late);
+    cluster.members.get_mut(&differs).expect("it is one").state_machine = Arc::new(Late);
     cluster.start(differs).await;
     cluster.write("account-1", 1, b"x").await;
     let names = async |nodes: &[u64]| (cluster.status(leader).await.shard_states[0].differing == nodes).then_some(());

@@ -439,7 +439,8 @@ impl StateMachine for ForgetsFirstClaim {
 
 #[tokio::test]
 async fn recovery_retries_a_claim_with_a_forgotten_epoch() {
-    let components = Components { rules: Arc::new(ForgetsFirstClaim::default()), ..Components::memory().expect("components") };
+    let components =
+        Components { state_machine: Arc::new(ForgetsFirstClaim::default()), ..Components::memory().expect("components") };
     let node = Node::start(Settings::embedded(None), components).await.expect("starts");
     let cairn = common::client_of(&node).await;
     let recovered = cairn.journal("account-1").expect("a name").recover().start().await.expect("is claimed");

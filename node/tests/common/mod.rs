@@ -56,7 +56,7 @@ pub struct Member {
     /// One permit per state store job that may still run. Permits are consumed.
     pub jobs_allowed: Arc<Semaphore>,
     /// The state machine for its next start.
-    pub rules: Arc<dyn StateMachine>,
+    pub state_machine: Arc<dyn StateMachine>,
     running: Option<(Node, Runtime)>,
     /// Held by every running state store job, because those threads outlive the runtime.
     jobs: Arc<()>,
@@ -217,9 +217,11 @@ impl Cluster {
         let free_space = Arc::new(AtomicU64::new(u64::MAX));
         let jobs_allowed = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let network = Arc::new(self.network.clone());
-        let rules = Arc::new(CairnStateMachine);
-        self.members
-            .insert(id, Member { settings, disk, network, free_space, jobs_allowed, rules, running: None, jobs: Arc::default() });
+        let state_machine = Arc::new(CairnStateMachine);
+        self.members.insert(
+            id,
+            Member { settings, disk, network, free_space, jobs_allowed, state_machine, running: None, jobs: Arc::default() },
+        );
     }
 
     /// Starts those that are not running, and waits until all are ready.
@@ -238,7 +240,7 @@ impl Cluster {
     pub async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
         let member = self.members.get_mut(&id).expect("is enlisted");
         let mut components = member.disk.components(Arc::clone(&member.network), id, &member.free_space);
-        components.rules = Arc::clone(&member.rules);
+        components.state_machine = Arc::clone(&member.state_machine);
         components.blocking = Arc::new(Counted {
             threads: components.blocking,
             allowed: Arc::clone(&member.jobs_allowed),

@@ -19,7 +19,7 @@ type Parts = ReceiverStream<Result<proto::CheckpointPart, Status>>;
 
 /// Streams a checkpoint to a node that lost its state store, or repairs it.
 pub(crate) fn serve(group: &Group, request: &proto::FetchCheckpointRequest) -> Result<Parts, Status> {
-    let (store, index_min) = (group.tables().clone(), request.index_min);
+    let (store, index_min) = (group.store().clone(), request.index_min);
     if request.is_repair && store.corruption() == Some(Corruption::Row) {
         return Err(Status::data_loss("its state store is corrupt too"));
     }
@@ -51,7 +51,7 @@ pub(crate) async fn receive(
     head: proto::CheckpointHead,
     parts: &mut Streaming<proto::CheckpointPart>,
 ) -> Result<Ballot, Status> {
-    let installed = take_frames(group.tables(), &head, group.settings().shards, parts).await?;
+    let installed = take_frames(group.store(), &head, group.settings().shards, parts).await?;
     let meta = meta_of(&installed, &head)?;
     // Check after the transfer, which may take long. openraft panics on a snapshot of a later term that ends below the local
     // commit index.

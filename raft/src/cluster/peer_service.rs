@@ -393,7 +393,7 @@ async fn handle_heartbeat(service: &PeerService, from: Party, beat: proto::Beat)
         let group = service.group(message.shard)?;
         let append = admit_append(&group, message, from, beat.applied_beyond_index)?;
         // Sample before the core accepts the vote. If it accepts, that leader must have all of these entries.
-        let applied = applied_state(group.tables());
+        let applied = applied_state(group.store());
         group.count_heartbeat();
         let result = group.runtime().scope(group.raft().append_entries(append)).await.map_err(|error| stopped(&error))?;
         if result.is_ok() {

@@ -15,7 +15,7 @@ use crate::transport::relocation::Process;
 
 /// A node's static description, as reported to its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeCard {
+pub struct NodeDescriptor {
     /// The cluster's id.
     pub cluster_id: Uuid,
     /// The node's ids and addresses.
@@ -26,7 +26,7 @@ pub struct NodeCard {
 
 /// The registry of a node's open shards. A shard that is not registered neither votes nor responds.
 pub struct Groups {
-    card: NodeCard,
+    card: NodeDescriptor,
     process_id: u64,
     /// Whether any shard is initialized, including shards whose group is not open yet.
     born: AtomicBool,
@@ -38,7 +38,7 @@ pub struct Groups {
 impl Groups {
     /// Creates an empty registry. `logs` are the logs of all shards.
     #[must_use]
-    pub fn new(card: NodeCard, logs: &[ShardLog]) -> Self {
+    pub fn new(card: NodeDescriptor, logs: &[ShardLog]) -> Self {
         let born = logs.iter().any(is_initialized);
         Self {
             card,
@@ -62,7 +62,7 @@ impl Groups {
 
     /// The node's static description.
     #[must_use]
-    pub fn card(&self) -> &NodeCard {
+    pub fn card(&self) -> &NodeDescriptor {
         &self.card
     }
 

@@ -44,15 +44,15 @@ const NOTIFICATIONS_MAX: u64 = 1 << 20;
 const RECONNECTS_QUEUED_MAX: usize = 16;
 
 /// The components that a group is built from.
-pub struct GroupParts {
+pub struct GroupComponents {
     /// The shard's log.
     pub log: ShardLog,
     /// The shard's state store.
-    pub tables: ShardStore,
+    pub store: ShardStore,
     /// Connections to the other nodes.
     pub peers: Arc<Peers>,
     /// The node's clock control; `None` uses the runtime's clock unchanged.
-    pub pace: Option<Arc<dyn TimeControl>>,
+    pub time_control: Option<Arc<dyn TimeControl>>,
     /// The RNG seed. It must differ for each shard of each node: nodes with the same election timeouts would always campaign
     /// together.
     pub seed: [u8; 32],
@@ -66,13 +66,13 @@ impl Group {
     /// See [`StartError`].
     // Boxed, so that openraft's core is compiled here, and not in each crate that awaits this.
     #[inline(never)]
-    pub fn start(settings: GroupSettings, parts: GroupParts) -> BoxFuture<'static, Result<Self, StartError>> {
+    pub fn start(settings: GroupSettings, parts: GroupComponents) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(Self::open(settings, parts))
     }
 
-    async fn open(settings: GroupSettings, parts: GroupParts) -> Result<Self, StartError> {
-        let GroupParts { log, tables: store, peers, pace, seed } = parts;
-        let runtime = ShardRuntime::new(pace, seed);
+    async fn open(settings: GroupSettings, parts: GroupComponents) -> Result<Self, StartError> {
+        let GroupComponents { log, store, peers, time_control, seed } = parts;
+        let runtime = ShardRuntime::new(time_control, seed);
         let shard = settings.shard;
         let broken = |reason: String| StartError::Broken { shard, reason };
         let config = config(&settings)?;

@@ -19,7 +19,7 @@ pub(super) async fn send(
 ) -> Result<(), StreamingError<Types>> {
     let from = &cluster.nodes[cluster.leader().await];
     let (leader, mut network) = (from.group(), from.network_to(&to.info).await);
-    let handle = CheckpointHandle::Local(leader.tables().clone());
+    let handle = CheckpointHandle::Local(leader.store().clone());
     let snapshot = openraft::alias::SnapshotOf::<Types, _> { meta: CheckpointMeta::default(), snapshot: handle };
     let ballot = Ballot::new_committed(leader.status().term, from.info.node_id.0);
     network.full_snapshot(ballot, snapshot, cancel, RPCOption::new(Duration::from_secs(1))).await.map(drop)
@@ -49,7 +49,7 @@ async fn follower_installing_another_checkpoint_is_backed_off() {
     cluster.write("a", 1).await;
     let mut busy = Node::new(2, cluster.nodes[0].cluster_id);
     busy.start(&cluster.network).await.expect("it starts");
-    let _other = busy.group().tables().begin_install(0).await.expect("the install starts");
+    let _other = busy.group().store().begin_install(0).await.expect("the install starts");
     let started = Instant::now();
     let sent = send(&cluster, &busy, std::future::pending()).await;
     assert!(matches!(sent, Err(StreamingError::Unreachable(_))), "{sent:?}");

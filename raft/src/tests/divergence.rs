@@ -50,7 +50,7 @@ async fn with_two_older_copies() -> TestCluster {
         cluster.write("a", number).await;
     }
     cluster.converge("a", &Vec::from_iter(1..=20)).await;
-    cluster.nodes[2].group().tables().flush().await.expect("flushes");
+    cluster.nodes[2].group().store().flush().await.expect("flushes");
     cluster.nodes.iter_mut().for_each(Node::kill);
     for (older, copy) in copies.into_iter().enumerate() {
         cluster.nodes[older].restore_log(copy);
@@ -111,8 +111,8 @@ async fn replica_applied_beyond_the_leaders_log_neither_reads_nor_leads() {
     let leader = cluster.leader().await;
     let (ahead, id) = (cluster.nodes[(leader + 1) % 3].group().clone(), cluster.nodes[(leader + 1) % 3].info.node_id);
     ahead.lag(Duration::from_secs(10)).await.expect("it reads");
-    let applied = ahead.tables().applied().expect("something was written");
-    ahead.tables().apply(EntryId { index: applied.index + 1, ..applied }, None, None).await.expect("applies");
+    let applied = ahead.store().applied().expect("something was written");
+    ahead.store().apply(EntryId { index: applied.index + 1, ..applied }, None, None).await.expect("applies");
     for group in [cluster.nodes[leader].group(), &ahead] {
         until("the divergence is detected", || (group.replicas_that_differ() == [id]).then_some(())).await;
     }
@@ -146,7 +146,7 @@ async fn no_checkpoint_is_started_for_an_inconsistent_follower() {
     cluster.write("a", 1).await;
     cluster.converge("a", &[1]).await;
     let leader = cluster.leader().await;
-    let (store, inconsistent) = (cluster.nodes[leader].group().tables(), &cluster.nodes[(leader + 1) % 3]);
+    let (store, inconsistent) = (cluster.nodes[leader].group().store(), &cluster.nodes[(leader + 1) % 3]);
     inconsistent.group().divergence().note_beyond(1);
     let flushed = store.flushed();
     assert_ne!(flushed, store.applied(), "a checkpoint would flush");
@@ -159,11 +159,11 @@ async fn out_of_order_log_id_is_divergence_unless_the_leader_is_deposed() {
     let cluster = TestCluster::bootstrapped_stable(1).await;
     cluster.write("a", 1).await;
     let group = cluster.nodes[0].group();
-    let EntryId { term, leader, index } = group.tables().applied().expect("something was written");
+    let EntryId { term, leader, index } = group.store().applied().expect("something was written");
     group.log().save_vote(encode_ballot(&Ballot::new_committed(term + 2, 3))).await.expect("is saved");
     let differs = |elected_in, sent| {
         let (vote, divergence) =
-            (Ballot::new_committed(elected_in, 2), Divergence::new(group.log().clone(), group.tables().clone()));
+            (Ballot::new_committed(elected_in, 2), Divergence::new(group.log().clone(), group.store().clone()));
         divergence.compare_with_leader(&vote, [sent]);
         divergence.check_not_ahead().is_err()
     };
@@ -180,8 +180,8 @@ async fn index_beyond_the_log_counts_under_the_current_vote_even_after_progress(
     let cluster = TestCluster::bootstrapped_stable(1).await;
     cluster.write("a", 1).await;
     let (group, follower) = (cluster.nodes[0].group(), NodeId(2));
-    let EntryId { term, leader, index } = group.tables().applied().expect("something was written");
-    let divergence = Divergence::new(group.log().clone(), group.tables().clone());
+    let EntryId { term, leader, index } = group.store().applied().expect("something was written");
+    let divergence = Divergence::new(group.log().clone(), group.store().clone());
     let (deposed, leading) = (Ballot::new_committed(term - 1, leader), Ballot::new_committed(term, leader));
     let respond = |ballot, index| divergence.compare(follower, ballot, AppliedState { index, ..AppliedState::default() });
     respond(&deposed, index + 5);

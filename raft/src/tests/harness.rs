@@ -27,8 +27,8 @@ use super::store_stall::StoreGate;
 use crate::replication::network::{PeerNetwork, PeerNetworks};
 use crate::replication::state::ReplicationState;
 use crate::{
-    Group, GroupParts, GroupSettings, Groups, Identity, NodeCard, NodeInfo, PeerService, Peers, ProposeError, StartError,
-    TimeControl, Timing,
+    Group, GroupComponents, GroupSettings, Groups, Identity, NodeDescriptor, NodeInfo, PeerService, Peers, ProposeError,
+    StartError, TimeControl, Timing,
 };
 
 /// The only shard of most tests.
@@ -49,7 +49,7 @@ pub struct Node {
     pub memtable_bytes_max: usize,
     pub state_machine: Arc<dyn StateMachine>,
     pub log_settings: LogSettings,
-    pub pace: Option<Arc<dyn TimeControl>>,
+    pub time_control: Option<Arc<dyn TimeControl>>,
     pub seed: [u8; 32],
     running: Option<Running>,
 }
@@ -94,7 +94,7 @@ impl Node {
             memtable_bytes_max: StoreSettings::default().memtable_bytes_max,
             state_machine: Arc::new(CairnStateMachine),
             log_settings: LogSettings { segment_bytes: 1 << 20, ..LogSettings::default() },
-            pace: None,
+            time_control: None,
             seed: [u8::try_from(id).unwrap(); 32],
             running: None,
         }
@@ -138,7 +138,7 @@ impl Node {
             memtable_bytes_max: self.memtable_bytes_max,
             state_machine: self.state_machine.clone(),
             log_settings: self.log_settings.clone(),
-            pace: self.pace.clone(),
+            time_control: self.time_control.clone(),
             seed: self.seed,
             network: network.clone(),
         }
@@ -225,7 +225,7 @@ impl Node {
             replication: Arc::new(ReplicationState::new(
                 &self.settings,
                 self.group().log().clone(),
-                self.group().tables().clone(),
+                self.group().store().clone(),
                 Arc::default(),
             )),
             reconnected: tokio::sync::mpsc::channel(1).0,
@@ -244,7 +244,7 @@ impl Node {
 
     /// All applied events of a journal on this node.
     pub async fn events(&self, name: &str) -> Vec<StoredEvent> {
-        replay(self.group().tables(), name).await
+        replay(self.group().store(), name).await
     }
 }
 
@@ -267,7 +267,7 @@ struct Start {
     memtable_bytes_max: usize,
     state_machine: Arc<dyn StateMachine>,
     log_settings: LogSettings,
-    pace: Option<Arc<dyn TimeControl>>,
+    time_control: Option<Arc<dyn TimeControl>>,
     seed: [u8; 32],
     network: Network,
 }
@@ -283,19 +283,23 @@ impl Start {
         let (log, writer, _report) = opened.expect("the log opens");
         tokio::spawn(writer.run());
         let shard_log = log.shard(SHARD);
-        let store_settings =
-            StoreSettings { memtable_bytes_max: self.memtable_bytes_max, rules: self.state_machine, ..StoreSettings::default() };
+        let store_settings = StoreSettings {
+            memtable_bytes_max: self.memtable_bytes_max,
+            state_machine: self.state_machine,
+            ..StoreSettings::default()
+        };
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(self.disk));
         let durable = Some(shard_log.durable());
         let store =
             ShardStore::open(engine, SHARD, Arc::new(self.store_gate), durable, store_settings).await.expect("the store opens");
-        let card = NodeCard { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
+        let card = NodeDescriptor { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
         let groups = Arc::new(Groups::new(card, std::slice::from_ref(&shard_log)));
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
         let peers = Peers::new(self.identity, Arc::new(connector));
         let incoming = self.network.listen(&self.info.peer_address);
         tokio::spawn(PeerService::new(groups.clone()).serve(incoming, std::future::pending()));
-        let parts = GroupParts { log: shard_log, tables: store, peers: peers.clone(), pace: self.pace, seed: self.seed };
+        let parts =
+            GroupComponents { log: shard_log, store, peers: peers.clone(), time_control: self.time_control, seed: self.seed };
         let group = Group::start(self.settings, parts).await?;
         groups.insert(group.clone());
         groups.set_serves(true);

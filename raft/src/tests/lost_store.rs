@@ -122,7 +122,7 @@ async fn short_or_conflicting_log_of_a_higher_term_is_aligned_with_the_store() {
     for number in 1..=20 {
         cluster.write("a", number).await;
     }
-    let (node, store) = (&cluster.nodes[0], cluster.nodes[0].group().tables());
+    let (node, store) = (&cluster.nodes[0], cluster.nodes[0].group().store());
     let applied = store.applied().expect("it was written to");
     for (shard, last) in [(1, applied.index - 5), (2, applied.index + 5)] {
         let log = node.log().shard(ShardId(shard));
@@ -191,7 +191,7 @@ async fn absent_or_replaced_follower_causes_no_flushes_on_the_leader() {
             cluster.nodes[gone].wipe(uuid::Uuid::from_u128(77));
             cluster.start(gone).await;
         }
-        let store = cluster.nodes[leader].group().tables().clone();
+        let store = cluster.nodes[leader].group().store().clone();
         let before = store.statistics().await.flushes;
         for number in 601..=640 {
             cluster.write("a", number).await;

@@ -203,7 +203,7 @@ async fn transfer_reaches_its_target_and_writes_continue() {
         cluster.write("a", round).await;
     }
     let leader = cluster.leader().await;
-    assert!(cluster.nodes[leader].group().hand_over(Duration::from_secs(5)).await, "a healthy follower takes over");
+    assert!(cluster.nodes[leader].group().relinquish_leadership(Duration::from_secs(5)).await, "a healthy follower takes over");
     cluster.write("a", 7).await;
     cluster.converge("a", &(1..=7).collect::<Vec<_>>()).await;
 }
@@ -282,7 +282,7 @@ async fn transfer_prefers_a_full_disk_to_a_changed_client_address() {
     cluster.nodes[cluster.leader().await].group().transfer_leader(NodeId(1)).await.expect("it takes over");
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.nodes[1].groups().set_disk_nearly_full(true);
-    assert!(cluster.nodes[0].group().hand_over(TIMEOUT).await, "a follower takes over");
+    assert!(cluster.nodes[0].group().relinquish_leadership(TIMEOUT).await, "a follower takes over");
     assert_eq!(cluster.leader().await, 1, "clients reach node 2");
 }
 

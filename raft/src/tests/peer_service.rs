@@ -242,7 +242,7 @@ async fn uninitialized_node_stays_idle() {
 
 /// A node's checkpoint: its header as a leader would send it, and its frames.
 async fn checkpoint_of(node: &Node, ballot: proto::Ballot) -> (proto::CheckpointHead, Vec<bytes::Bytes>) {
-    let checkpoint = node.group().tables().checkpoint().await.expect("a checkpoint");
+    let checkpoint = node.group().store().checkpoint().await.expect("a checkpoint");
     let applied = checkpoint.applied().expect("something is applied");
     let applied = proto::LogId { term: applied.term, leader: applied.leader, index: applied.index };
     let mut frames = Vec::new();

@@ -85,7 +85,7 @@ async fn single_node_continues_after_a_store_with_later_terms_than_its_log() {
         cluster.start(0).await;
         cluster.write("a", number).await;
     }
-    cluster.nodes[0].group().tables().flush().await.expect("flushes");
+    cluster.nodes[0].group().store().flush().await.expect("flushes");
     cluster.nodes[0].kill();
     cluster.nodes[0].restore_log(copy);
     cluster.start(0).await;
@@ -116,7 +116,7 @@ async fn loss_is_distinguished_from_truncation_by_another_leader() {
     cluster.write("a", 1).await;
     let group = cluster.nodes[0].group();
     let status = group.status();
-    let (log, store) = (cluster.nodes[0].log().shard(SHARD), group.tables());
+    let (log, store) = (cluster.nodes[0].log().shard(SHARD), group.store());
     let (term, last) = (status.term, status.last.expect("something was written"));
     let own = Ballot::new_committed(term, 1);
     let missing = |ballot: &Ballot, index: u64| missing(&log, store, ballot, &log_id(term, 1, index));

@@ -64,7 +64,7 @@ async fn unread_checkpoints_do_not_block_other_rpcs_to_their_peer() {
     let [fetcher, source] = [&cluster.nodes[0], &cluster.nodes[1]];
     let stuck = join_all((3..9).map(|id| with_stalled_store(&cluster, id))).await;
     let fetched =
-        join_all(stuck.iter().map(|node| restore_if_lost(&fetcher.settings, &log, node.group().tables(), fetcher.peers())));
+        join_all(stuck.iter().map(|node| restore_if_lost(&fetcher.settings, &log, node.group().store(), fetcher.peers())));
     let mut fetched = std::pin::pin!(fetched);
     assert!(timeout(SECOND / 2, &mut fetched).await.is_err());
     fetcher.peers().hello(&source.info.peer_address).await.expect("it responds");
@@ -110,7 +110,7 @@ async fn assert_fetch_is_retried(recovery_deadline: Duration, full_for: Duration
         sleep(SECOND / 10).await;
         cluster.network.heal();
     };
-    let ((), fetched) = tokio::join!(biased; faults, restore_if_lost(&settings, &log, slow.group().tables(), fetcher.peers()));
+    let ((), fetched) = tokio::join!(biased; faults, restore_if_lost(&settings, &log, slow.group().store(), fetcher.peers()));
     fetched.expect("the fetch is retried");
     assert_eq!(slow.events("a").await.len(), 24);
 }
@@ -141,7 +141,7 @@ async fn fetch_waits_for_a_peer_whose_flush_exceeds_the_frame_timeout() {
         sleep(2 * CHECKPOINT_FRAME_MAX + 5 * SECOND).await;
         busy.store_gate.hold(false);
     };
-    let (fetched, ()) = tokio::join!(restore_if_lost(&settings, &log, empty.group().tables(), fetcher.peers()), flush);
+    let (fetched, ()) = tokio::join!(restore_if_lost(&settings, &log, empty.group().store(), fetcher.peers()), flush);
     fetched.expect("the fetch waits for the flush");
     assert_eq!(empty.events("a").await.len(), 24);
 }
@@ -149,11 +149,11 @@ async fn fetch_waits_for_a_peer_whose_flush_exceeds_the_frame_timeout() {
 #[tokio::test(start_paused = true)]
 async fn fetch_waits_without_requests_while_an_earlier_install_is_stalled() {
     let (cluster, log) = with_store_to_fetch().await;
-    let (fetcher, source, empty) = (&cluster.nodes[0], cluster.nodes[1].group().tables(), with_stalled_store(&cluster, 3).await);
+    let (fetcher, source, empty) = (&cluster.nodes[0], cluster.nodes[1].group().store(), with_stalled_store(&cluster, 3).await);
     empty.store_gate.hold(false);
-    let earlier = empty.group().tables().begin_install(0).await.expect("begins");
+    let earlier = empty.group().store().begin_install(0).await.expect("begins");
     let settings = GroupSettings { recovery_deadline: 30 * SECOND, ..fetcher.settings.clone() };
-    let mut fetched = std::pin::pin!(restore_if_lost(&settings, &log, empty.group().tables(), fetcher.peers()));
+    let mut fetched = std::pin::pin!(restore_if_lost(&settings, &log, empty.group().store(), fetcher.peers()));
     assert!(timeout(60 * SECOND, &mut fetched).await.is_err(), "the fetch ended early");
     assert_ne!(source.flushed(), source.applied(), "an offer would have flushed");
     empty.disk.fill_up_after(0);
@@ -173,9 +173,9 @@ async fn fetch_raises_the_vote_above_a_deposed_leader() {
         let empty = with_stalled_store(&cluster, id).await;
         empty.store_gate.hold(false);
         log.save_vote(encode_ballot(&before)).await.expect("is saved");
-        restore_if_lost(&fetcher.settings, &log, empty.group().tables(), fetcher.peers()).await.expect("the store is fetched");
+        restore_if_lost(&fetcher.settings, &log, empty.group().store(), fetcher.peers()).await.expect("the store is fetched");
         assert_eq!(log.state().vote, Some(encode_ballot(&after)));
         let cut = log_id(term - 1, 7, 1_000);
-        assert_eq!(missing(&log, empty.group().tables(), &deposed, &cut), None);
+        assert_eq!(missing(&log, empty.group().store(), &deposed, &cut), None);
     }
 }

@@ -44,7 +44,7 @@ async fn leader_with_stalled_store() -> (TestCluster, usize, Duration) {
 
 /// Reads a journal that is not cached, as a claim does first.
 fn read_unknown_journal(group: &Group) {
-    let (store, name) = (group.tables().clone(), PersistenceId::new("b").expect("valid id"));
+    let (store, name) = (group.store().clone(), PersistenceId::new("b").expect("valid id"));
     tokio::spawn(async move { store.head(&name).await });
 }
 
@@ -110,7 +110,7 @@ async fn assert_survives_stalled_read(mut cluster: TestCluster, hold: impl Fn(&N
     cluster.converge("a", &[1]).await;
     let leader = cluster.leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];
-    follower.group().tables().flush().await.expect("flushes");
+    follower.group().store().flush().await.expect("flushes");
     hold(follower, true);
     // This journal is not cached.
     for number in 1..=1_100 {

@@ -81,8 +81,8 @@ impl TimeControl for TestClock {
 async fn with_clocks() -> (TestCluster, Vec<Arc<TestClock>>) {
     let mut cluster = TestCluster::founders(3, 4);
     let clocks: Vec<_> = (0..3).map(|_| Arc::new(TestClock::new())).collect();
-    for (node, pace) in cluster.nodes.iter_mut().zip(&clocks) {
-        node.pace = Some(pace.clone());
+    for (node, time_control) in cluster.nodes.iter_mut().zip(&clocks) {
+        node.time_control = Some(time_control.clone());
     }
     cluster.start_all_here().await;
     cluster.leader().await;

@@ -163,7 +163,7 @@ pub(super) fn components(backup: &Backup, rng: &mut SimRng) -> Components {
         seed: rng.seed(),
         clock: Arc::new(SimulatedClock::default()),
         process: Arc::new(NoProcess),
-        rules: injected_bugs::rules_of_restore(backup.plan.bug, memory.rules.clone()),
+        state_machine: injected_bugs::rules_of_restore(backup.plan.bug, memory.state_machine.clone()),
         ..memory
     }
 }

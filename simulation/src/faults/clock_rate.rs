@@ -123,25 +123,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn fast_clock_wakes_at_its_own_deadline() {
-        let pace = SimulatedTimeControl::default();
-        let begin = pace.now();
-        pace.set_rate(Some(1_200));
+        let time_control = SimulatedTimeControl::default();
+        let begin = time_control.now();
+        time_control.set_rate(Some(1_200));
         let before = Instant::now();
-        tokio::time::sleep_until(pace.arrival(pace.now() + Duration::from_secs(6))).await;
+        tokio::time::sleep_until(time_control.arrival(time_control.now() + Duration::from_secs(6))).await;
         let took = before.elapsed();
         assert!(took >= Duration::from_secs(5) && took < Duration::from_millis(5_010), "{took:?}");
-        assert!(pace.now() >= begin + Duration::from_secs(6));
+        assert!(time_control.now() >= begin + Duration::from_secs(6));
     }
 
     #[tokio::test(start_paused = true)]
     async fn node_time_is_monotonic_across_rate_changes() {
-        let pace = SimulatedTimeControl::default();
-        let mut last = pace.now();
+        let time_control = SimulatedTimeControl::default();
+        let mut last = time_control.now();
         for rate in [Some(1_200), Some(800), None, Some(800), Some(1_200)] {
-            pace.set_rate(rate);
-            assert!(pace.now() >= last);
+            time_control.set_rate(rate);
+            assert!(time_control.now() >= last);
             tokio::time::advance(Duration::from_millis(7)).await;
-            last = pace.now();
+            last = time_control.now();
         }
     }
 }

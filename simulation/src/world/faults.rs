@@ -407,11 +407,11 @@ impl World {
         }
         machine.disk().set_speed(speed);
         machine.disk().set_stuck(self.active.iter().any(|active| active.stops_disk_of(machine.id())));
-        machine.pace().set_rate(rate);
+        machine.time_control().set_rate(rate);
         if self.faults_of(machine).any(|fault| matches!(fault, Fault::Pause { .. })) {
-            machine.pace().pause();
+            machine.time_control().pause();
         } else {
-            machine.pace().resume();
+            machine.time_control().resume();
         }
         machine.network().lose_responses(self.faults_of(machine).any(|fault| matches!(fault, Fault::LostAnswers { .. })));
         machine.network().delay_peer_requests(peer_delay);

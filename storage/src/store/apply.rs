@@ -5,7 +5,7 @@
 //! so the loaded rows stay valid until the batch is applied.
 
 pub(super) mod observer;
-pub(super) mod rules;
+pub(super) mod state_machine;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

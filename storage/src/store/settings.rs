@@ -48,7 +48,7 @@ pub struct StoreSettings {
     /// Seeds the hash maps, so that clients cannot force collisions, and the memtable size jitter.
     pub hash_seed: u64,
     /// The state machine. Replicas with different state machines diverge.
-    pub rules: Arc<dyn StateMachine>,
+    pub state_machine: Arc<dyn StateMachine>,
     /// An observer that is notified of every applied entry.
     pub applied: Option<Arc<dyn AppliedObserver>>,
 }
@@ -70,7 +70,7 @@ impl Default for StoreSettings {
             install_free_bytes_min: 64 * 1024 * 1024,
             is_room_short: false,
             hash_seed: 0,
-            rules: Arc::new(CairnStateMachine),
+            state_machine: Arc::new(CairnStateMachine),
             applied: None,
         }
     }

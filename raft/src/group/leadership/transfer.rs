@@ -52,14 +52,6 @@ impl Group {
         self.change_here(Change::TransferLeader(successor)).await
     }
 
-    /// Alias of [`Self::transfer_own_leadership`].
-    ///
-    /// # Errors
-    /// See [`MembersError`].
-    pub async fn give_way_to(&self, successor: NodeId) -> Result<(), MembersError> {
-        self.transfer_own_leadership(successor).await
-    }
-
     /// Transfers leadership to the best reachable voter, retrying until `timeout`. Returns whether this node is no longer the
     /// leader.
     ///
@@ -82,11 +74,6 @@ impl Group {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         !self.is_leader()
-    }
-
-    /// Alias of [`Self::relinquish_leadership`].
-    pub async fn hand_over(&self, deadline: Duration) -> bool {
-        self.relinquish_leadership(deadline).await
     }
 
     /// Makes one attempt to transfer leadership to the best eligible voter, if that voter has at least `fitness_min`. Returns the

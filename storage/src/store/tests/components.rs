@@ -94,8 +94,8 @@ async fn store_uses_injected_state_machine() {
     let commands = vec![write("a", &[event(1, &[]), event(2, &[])]), delete("a", 1, false)];
     let batch = Batch { moment: Timestamp(1), commands };
     let mut outcomes = Vec::new();
-    for rules in [Arc::new(CairnStateMachine) as Arc<dyn StateMachine>, Arc::new(Forgetful)] {
-        let settings = StoreSettings { rules, ..small(usize::MAX) };
+    for state_machine in [Arc::new(CairnStateMachine) as Arc<dyn StateMachine>, Arc::new(Forgetful)] {
+        let settings = StoreSettings { state_machine, ..small(usize::MAX) };
         let store = open(&Place::memory().engine(), &settings, None).await.expect("opens");
         let replies = store.apply(entry, Some(&batch), None).await.expect("applies");
         let head = store.head(&id("a")).await.expect("reads").expect("it was written");
