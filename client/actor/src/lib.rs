@@ -30,6 +30,8 @@ pub mod delivery;
 pub mod durable_state;
 pub mod effect;
 pub mod format;
+#[doc(hidden)]
+pub mod internals;
 pub mod kind;
 mod mailbox;
 pub mod outbox;

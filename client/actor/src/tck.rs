@@ -31,7 +31,7 @@
 //!   silently.
 //! - A call that fails with an unknown outcome or an unavailable store is retried, up to a limit.
 
-mod cases;
+pub(crate) mod cases;
 mod dropping;
 mod durable_state;
 mod extended;
@@ -48,7 +48,7 @@ mod steps;
 mod subject;
 mod violation;
 
-pub use cases::{Case, case_named, cases, durable_state_cases, journal_cases, performance_cases, query_cases, snapshot_cases};
+pub use cases::{Case, cases, durable_state_cases, journal_cases, performance_cases, query_cases, snapshot_cases};
 pub use read_side::ReadSide;
 pub use report::{CaseReport, Measured, Outcome, Report};
 pub use subject::{Capability, Effort, Hook, Subject};

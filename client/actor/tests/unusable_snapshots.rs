@@ -244,8 +244,8 @@ async fn corrupt_snapshots_fall_back_to_the_newest_readable_one_unless_later_eve
         }
         fixture.delete_to(deleted).await;
         let store = InterceptingStore::new(fixture.cairn.clone());
-        store.damage_snapshots(damaged_numbers);
-        let actor = system(store, 1).spawn(&fixture.kind().supervision(Supervision::STOP), "actor").unwrap();
+        store.corrupt_snapshots(damaged_numbers);
+        let actor = system(store.clone(), 1).spawn(&fixture.kind().supervision(Supervision::STOP), "actor").unwrap();
         match expected {
             Some(expected) => assert_eq!(state(&actor).await.unwrap(), expected),
             None => assert_eq!(actor.recovered().await, Err(StopReason::Failed(damaged().to_string()))),

@@ -111,7 +111,6 @@ fn all() -> Vec<Case> {
 ///
 /// # Panics
 /// If there is no such case.
-#[doc(hidden)]
 #[must_use]
 pub fn case_named(name: &str) -> Case {
     all().into_iter().find(|case| case.name == name).unwrap_or_else(|| panic!("no TCK case is named {name}"))
@@ -151,7 +150,7 @@ macro_rules! store_tests {
         $(#[$attribute])+
         async fn $name() {
             let subject = $subject;
-            $crate::tck::examine(&subject, &$crate::tck::case_named(stringify!($name))).await.assert_passed();
+            $crate::tck::examine(&subject, &$crate::internals::case_named(stringify!($name))).await.assert_passed();
         }
     };
     (@list $mode:tt) => {

@@ -18,6 +18,8 @@
 //! [`FaultyStore::inject`] decides. Under any fault, the wrapped call runs either completely or not at all, as each [`Fault`]
 //! documents.
 
+pub(crate) mod interceptor;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::pin::Pin;
@@ -29,8 +31,10 @@ use cairn_client::{
 };
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use tokio::sync::Notify;
 
 use crate::store::{Answer, Claim, Events, JournalStore, RecoverRequest, Recovered, SnapshotStore};
+use interceptor::{Interceptor, intercepted};
 
 /// A kind of store call.
 ///
@@ -74,8 +78,12 @@ pub enum Fault {
     Fail(Error),
     /// The call runs, but returns [`Error::Unknown`]. A replay or follow yields [`Error::Unavailable`] instead of its events.
     LoseAnswer,
+    /// The call runs, but returns this error. A replay or follow yields it instead of its events.
+    FailAfter(Error),
     /// The call does not run and never returns.
     Silence,
+    /// The call runs once notified.
+    Hold(Arc<Notify>),
     /// The call runs after this delay. A write runs even if its caller has stopped waiting, like one in transit. Other calls do
     /// not.
     Delay(Duration),
@@ -105,18 +113,19 @@ struct Faults {
 pub struct FaultyStore<S> {
     inner: Arc<S>,
     faults: Arc<Mutex<Faults>>,
+    interceptor: Arc<dyn Interceptor>,
 }
 
 impl<S> Clone for FaultyStore<S> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), faults: self.faults.clone() }
+        Self { inner: self.inner.clone(), faults: self.faults.clone(), interceptor: self.interceptor.clone() }
     }
 }
 
 impl<S> FaultyStore<S> {
     /// Wraps a store, initially without faults.
     pub fn new(inner: S) -> Self {
-        Self { inner: Arc::new(inner), faults: Arc::default() }
+        intercepted(inner, Arc::new(()))
     }
 
     /// Queues a fault for the next call of a kind. Several faults apply to successive calls, in order.
@@ -212,7 +221,12 @@ fn faulted<'a, T: Send + 'a>(
                 drop(call().await);
                 Err(Error::Unknown { message: "injected fault: the response was lost".to_owned() })
             }
+            Fault::FailAfter(error) => call().await.and(Err(error)),
             Fault::Silence => std::future::pending().await,
+            Fault::Hold(release) => {
+                release.notified().await;
+                call().await
+            }
             Fault::Delay(time) => {
                 tokio::time::sleep(time).await;
                 call().await
@@ -231,6 +245,7 @@ fn faulted<'a, T: Send + 'a>(
 fn faulted_events(fault: Fault, open: impl FnOnce() -> BoxFuture<'static, Events> + Send + 'static) -> Events {
     let (count, error) = match fault {
         Fault::BreakEvents(count, error) => (count, error),
+        Fault::FailAfter(error) => (0, error),
         Fault::LoseAnswer => (0, Error::Unavailable { message: "injected fault: the events were lost".to_owned() }),
         fault => {
             let opened = faulted(fault, || open().map(Ok).boxed());
@@ -257,7 +272,8 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
         Box::pin(async move {
             let fault = self.fault(Call::Recover, &request.persistence_id);
             let breaking = if let Fault::BreakEvents(count, error) = &fault { Some((*count, error.clone())) } else { None };
-            let recovered = faulted(fault, || self.inner.recover(request)).await?;
+            let name = request.persistence_id.clone();
+            let recovered = self.interceptor.recover(name, faulted(fault, || self.inner.recover(request))).await?;
             match breaking {
                 None => Ok(recovered),
                 Some((count, error)) => Ok(Recovered { events: broken_after(recovered.events, count, error), ..recovered }),
@@ -267,35 +283,38 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
 
     fn admit(&self, events: &[Event]) -> Result<(), String> {
         let rejection = self.lock().rejections.pop_front();
-        rejection.map_or_else(|| self.inner.admit(events), Err)
+        rejection.or_else(|| self.interceptor.reject(events)).map_or_else(|| self.inner.admit(events), Err)
     }
 
     fn write<'a>(&'a self, write: &'a cairn_client::Write) -> Answer<'a, WriteReply> {
         Box::pin(async move {
-            match self.fault(Call::Write, &write.persistence_id) {
-                Fault::Refuse(refusal) => {
+            let call: Answer<'_, _> = match self.fault(Call::Write, &write.persistence_id) {
+                Fault::Refuse(refusal) => Box::pin(async move {
                     let highest = self.inner.highest(&write.persistence_id).await?;
                     let outcomes = write.atomic_writes.iter().map(|_| WriteOutcome::Refused(refusal.clone())).collect();
                     Ok(WriteReply { highest, check: None, outcomes })
-                }
-                delay @ Fault::Delay(_) => {
+                }),
+                delay @ Fault::Delay(_) => Box::pin(async move {
                     let (inner, write) = (self.inner.clone(), write.clone());
                     let late = tokio::spawn(async move { faulted(delay, || inner.write(&write)).await });
                     late.await.unwrap_or_else(|ended| Err(Error::Unknown { message: ended.to_string() }))
-                }
-                fault => faulted(fault, || self.inner.write(write)).await,
-            }
+                }),
+                fault => faulted(fault, || self.inner.write(write)),
+            };
+            self.interceptor.write(write, call).await
         })
     }
 
     fn replay(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>, max: u64) -> Events {
-        let (inner, name) = (self.inner.clone(), persistence_id.clone());
-        faulted_events(self.fault(Call::Replay, persistence_id), move || started(inner.replay(&name, numbers, max)).boxed())
+        let (inner, name, replay) = (self.inner.clone(), persistence_id.clone(), (numbers.clone(), max));
+        let open = move || started(inner.replay(&name, numbers, max)).boxed();
+        self.interceptor.events(Some(replay), faulted_events(self.fault(Call::Replay, persistence_id), open))
     }
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {
         let (inner, name) = (self.inner.clone(), persistence_id.clone());
-        faulted_events(self.fault(Call::Follow, persistence_id), move || std::future::ready(inner.follow(&name, from)).boxed())
+        let open = move || std::future::ready(inner.follow(&name, from)).boxed();
+        self.interceptor.events(None, faulted_events(self.fault(Call::Follow, persistence_id), open))
     }
 
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
@@ -316,7 +335,7 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
 
 impl<S: SnapshotStore> SnapshotStore for FaultyStore<S> {
     fn load(&self, persistence_id: &PersistenceId, criteria: Criteria) -> Answer<'_, Option<Snapshot>> {
-        self.call(Call::Load, persistence_id, move |name| self.inner.load(name, criteria))
+        self.interceptor.load(self.call(Call::Load, persistence_id, move |name| self.inner.load(name, criteria)))
     }
 
     fn numbers_below(&self, persistence_id: &PersistenceId, number: SequenceNumber, max: u64) -> Answer<'_, Vec<SequenceNumber>> {
@@ -324,6 +343,7 @@ impl<S: SnapshotStore> SnapshotStore for FaultyStore<S> {
     }
 
     fn save(&self, persistence_id: &PersistenceId, snapshot: NewSnapshot, claim: Option<&Claim>) -> Answer<'_, i64> {
+        self.interceptor.save(claim);
         let claim = claim.cloned();
         self.call(Call::Save, persistence_id, move |name| self.inner.save(name, snapshot, claim.as_ref()))
     }

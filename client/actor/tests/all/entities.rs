@@ -7,9 +7,10 @@ use cairn_actor::effect::Effect;
 use cairn_actor::kind::Supervision;
 use cairn_actor::registry::Entities;
 use cairn_actor::system::ActorSystem;
+use cairn_actor::testing::faulty::{Call, Fault};
 use cairn_client::memory::MemoryCairn;
 
-use crate::common::intercept::{Action, InterceptingStore, unavailable};
+use crate::common::intercept::{InterceptingStore, unavailable};
 use crate::common::{ASK_TIMEOUT, Notes, Scripted, Starting, Tell, inspect, make, persist, run, scripted, state, system};
 
 struct Fixture {
@@ -208,11 +209,7 @@ async fn entity_stopped_during_an_outage_stops_after_its_last_restart() {
     let supervision = Supervision { restarts_max: 2, ..Supervision::default() };
     let entities = fixture.system.entities(scripted(&fixture.notes).supervision(supervision));
     let entity = entities.get("actor").unwrap();
-    let mut attempts = 0;
-    fixture.store.on_recover(move |_| {
-        attempts += 1;
-        if attempts <= 3 { Action::Fail(unavailable()) } else { Action::Pass }
-    });
+    (0..3).for_each(|_| fixture.store.next(Call::Recover, Fault::Fail(unavailable())));
     make(&entity, |_, _| Effect::none()).await;
     entity.stop();
     assert_eq!(stops(&entities, &entity).await, StopReason::Failed(unavailable().to_string()));
@@ -231,11 +228,7 @@ async fn command_that_arrives_as_the_supervisor_gives_up_gets_a_fresh_restart_co
     let supervision = Supervision { restarts_max: 2, ..Supervision::default() };
     let entities = fixture.system.entities(scripted(&fixture.notes).supervision(supervision));
     let entity = entities.get("actor").unwrap();
-    let mut attempts = 0;
-    fixture.store.on_recover(move |_| {
-        attempts += 1;
-        if attempts <= 3 + 2 { Action::Fail(unavailable()) } else { Action::Pass }
-    });
+    (0..3 + 2).for_each(|_| fixture.store.next(Call::Recover, Fault::Fail(unavailable())));
     let tells = TellsWhenDropped(entity.clone());
     make(&entity, move |_, _| {
         drop(tells);

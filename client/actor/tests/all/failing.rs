@@ -20,7 +20,7 @@ use cairn_client::memory::MemoryCairn;
 use cairn_client::{Criteria, Deletion, Error, NewEvent, PersistenceId, SequenceNumber, Write, WriterEpoch, WriterId};
 use tokio::time::Instant;
 
-use crate::common::intercept::{Action, InterceptingStore, unavailable, unknown};
+use crate::common::intercept::{InterceptingStore, unavailable, unknown};
 use crate::common::{ASK_TIMEOUT, Notes, Scripted, Tell, Text, inspect, make, persist, run, scripted, state, system};
 
 const RETRY: WriteRetry = WriteRetry {
@@ -100,7 +100,7 @@ async fn oversized_event_is_rejected_before_it_gets_a_sequence_number() {
 #[tokio::test(start_paused = true)]
 async fn event_that_its_store_does_not_admit_is_rejected_however_the_store_is_wrapped() {
     let fixture = Fixture::new();
-    fixture.store.refuse("foreign");
+    fixture.store.reject("foreign");
     let wrapped = GuardedStore::new(FaultyStore::new(Arc::new(fixture.store.clone())), 1);
     let actor = system(wrapped, 1).spawn(&fixture.kind(), "actor").unwrap();
     persist(&actor, "a").await.unwrap();
@@ -114,9 +114,8 @@ async fn event_that_its_store_does_not_admit_is_rejected_however_the_store_is_wr
 #[tokio::test(start_paused = true)]
 async fn actor_continues_after_an_injected_rejection() {
     let fixture = Fixture::new();
-    let store = FaultyStore::new(fixture.store.clone());
-    store.reject_next("on purpose");
-    let actor = system(store, 1).spawn(&fixture.kind(), "actor").unwrap();
+    fixture.store.reject_next("on purpose");
+    let actor = system(fixture.store.clone(), 1).spawn(&fixture.kind(), "actor").unwrap();
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     persist(&actor, "b").await.unwrap();
     assert_eq!(fixture.notes.all()[1..], ["rejected a"]);
@@ -126,9 +125,8 @@ async fn actor_continues_after_an_injected_rejection() {
 #[tokio::test(start_paused = true)]
 async fn unresponsive_snapshot_save_does_not_block_a_stop_forever() {
     let fixture = Fixture::new();
-    let silent = FaultyStore::new(fixture.store.clone());
-    silent.next(Call::Save, Fault::Silence);
-    let actor = system(silent, 1).spawn(&fixture.kind(), "actor").unwrap();
+    fixture.store.next(Call::Save, Fault::Silence);
+    let actor = system(fixture.store.clone(), 1).spawn(&fixture.kind(), "actor").unwrap();
     make(&actor, |_, _| Effect::save_snapshot()).await;
     actor.stop();
     let stopped = tokio::time::timeout(Duration::from_secs(3600), actor.stopped()).await;
@@ -139,9 +137,8 @@ async fn unresponsive_snapshot_save_does_not_block_a_stop_forever() {
 #[tokio::test(start_paused = true)]
 async fn stop_waits_no_longer_for_many_unresponsive_saves_than_for_one() {
     let fixture = Fixture::new();
-    let silent = FaultyStore::new(fixture.store.clone());
-    silent.inject(|call, _| if call == Call::Save { Fault::Silence } else { Fault::None });
-    let actor = system(silent, 1).spawn(&fixture.kind(), "actor").unwrap();
+    fixture.store.on(Call::Save, |_| Fault::Silence);
+    let actor = system(fixture.store.clone(), 1).spawn(&fixture.kind(), "actor").unwrap();
     let save = Effect::save_snapshot;
     make(&actor, move |_, _| save().and(save()).and(save())).await;
     actor.stop();
@@ -153,9 +150,8 @@ async fn stop_waits_no_longer_for_many_unresponsive_saves_than_for_one() {
 #[tokio::test(start_paused = true)]
 async fn excess_store_requests_are_refused_immediately() {
     let fixture = Fixture::new();
-    let silent = FaultyStore::new(fixture.store.clone());
-    silent.next(Call::Save, Fault::Silence);
-    let actor = system(silent, 1).spawn(&fixture.kind(), "actor").unwrap();
+    fixture.store.next(Call::Save, Fault::Silence);
+    let actor = system(fixture.store.clone(), 1).spawn(&fixture.kind(), "actor").unwrap();
     let started_at = Instant::now();
     make(&actor, |_, _| (0..300).fold(Effect::none(), |effect, _| effect.and(Effect::save_snapshot()))).await;
     assert_eq!(state(&actor).await.unwrap(), [""; 0]);
@@ -219,7 +215,7 @@ fn not_saved(fixture: &Fixture) -> usize {
 async fn write_with_an_unknown_outcome_is_retried_until_it_is_resolved() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
-    fixture.store.fail_writes([Action::FailAfter(unknown()), Action::Fail(unavailable()), Action::Fail(unknown())]);
+    fixture.store.fail_writes([Fault::FailAfter(unknown()), Fault::Fail(unavailable()), Fault::Fail(unknown())]);
     let started = Instant::now();
     persist(&actor, "a").await.unwrap();
     assert_eq!(started.elapsed().as_secs(), 1 + 2 + 4);
@@ -238,7 +234,7 @@ async fn maximum_durations_never_expire() {
     let actor = system(fixture.store.clone(), 1).entities(kind).get("actor").unwrap();
     persist(&actor, "a").await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    fixture.store.fail_writes([Action::Fail(unavailable())]);
+    fixture.store.fail_writes([Fault::Fail(unavailable())]);
     persist(&actor, "b").await.unwrap();
     assert_eq!(fixture.notes.all(), ["recovered  at 0"], "it is the same incarnation");
 }
@@ -248,7 +244,7 @@ async fn write_fails_if_its_backoff_is_infinite() {
     let fixture = Fixture::new();
     let backoff = Backoff { first: Duration::MAX, longest: Duration::MAX, jitter: 0.2 };
     let actor = fixture.spawn(&fixture.kind().write_retry(WriteRetry { backoff, time: Duration::MAX }));
-    fixture.store.fail_writes([Action::Fail(unavailable())]);
+    fixture.store.fail_writes([Fault::Fail(unavailable())]);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
     assert_eq!(fixture.notes.all()[1..], ["NotStored a at 1..=1"]);
@@ -261,7 +257,7 @@ async fn retry_time_expires_on_a_paused_clock_even_without_backoff() {
     let (actor, attempts) = (fixture.spawn(&fixture.kind().write_retry(retry)), AtomicU32::new(0));
     // Succeed eventually, so that the test cannot hang if the clock does not advance.
     let is_unavailable = move || attempts.fetch_add(1, Ordering::Relaxed) < 10_000;
-    fixture.store.on_write(move |_| if is_unavailable() { Action::Fail(unavailable()) } else { Action::Pass });
+    fixture.store.on(Call::Write, move |_| if is_unavailable() { Fault::Fail(unavailable()) } else { Fault::None });
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
 }
 
@@ -269,7 +265,7 @@ async fn retry_time_expires_on_a_paused_clock_even_without_backoff() {
 async fn outcome_is_unknown_only_after_the_retry_time_and_the_actor_stops() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
-    fixture.store.on_write(|_| Action::FailAfter(unknown()));
+    fixture.store.on(Call::Write, |_| Fault::FailAfter(unknown()));
     let started = Instant::now();
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     assert!(started.elapsed() > RETRY.time - RETRY.backoff.longest && started.elapsed() <= RETRY.time);
@@ -282,7 +278,7 @@ async fn outcome_is_unknown_only_after_the_retry_time_and_the_actor_stops() {
 async fn unresponsive_store_gives_an_unknown_outcome() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
-    fixture.store.on_write(|_| Action::Hang);
+    fixture.store.on(Call::Write, |_| Fault::Silence);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
     assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1"]);
@@ -292,7 +288,7 @@ async fn unresponsive_store_gives_an_unknown_outcome() {
 async fn write_that_never_executed_is_reported_as_not_stored() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
-    fixture.store.on_write(|_| Action::Fail(unavailable()));
+    fixture.store.on(Call::Write, |_| Fault::Fail(unavailable()));
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
     assert_eq!(fixture.notes.all()[1..], ["NotStored a at 1..=1"]);
@@ -304,7 +300,7 @@ async fn later_refusal_does_not_resolve_an_unknown_outcome() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
     let invalid = Error::Invalid { message: "no".to_owned() };
-    fixture.store.fail_writes([Action::FailAfter(unknown()), Action::Fail(invalid)]);
+    fixture.store.fail_writes([Fault::FailAfter(unknown()), Fault::Fail(invalid)]);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
     assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1"]);
@@ -314,7 +310,7 @@ async fn later_refusal_does_not_resolve_an_unknown_outcome() {
 async fn forgotten_outcome_is_reported_as_unknown_immediately() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
-    fixture.store.fail_writes([Action::Fail(Error::Forgotten)]);
+    fixture.store.fail_writes([Fault::Fail(Error::Forgotten)]);
     assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     actor.stopped().await;
     assert_eq!(fixture.notes.all()[1..], ["Unknown a at 1..=1"]);
@@ -325,7 +321,7 @@ async fn forgotten_outcome_is_reported_as_unknown_immediately() {
 async fn no_handler_runs_after_a_failed_write() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
-    fixture.store.on_write(|_| Action::Fail(Error::Forgotten));
+    fixture.store.on(Call::Write, |_| Fault::Fail(Error::Forgotten));
     fixture.store.hold();
     make(&actor, |_, _| Effect::persist_async("a".to_owned())).await;
     make(&actor, |_, _| Effect::persist_async("b".to_owned()).then_run(|_| panic!("it is not stored"))).await;
@@ -340,7 +336,7 @@ async fn no_handler_runs_after_a_failed_write() {
 async fn persist_failure_reports_events_sequence_numbers_and_outcome_of_each_atomic_write() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&fixture.kind());
-    fixture.store.on_write(|_| Action::Fail(Error::Forgotten));
+    fixture.store.on(Call::Write, |_| Fault::Fail(Error::Forgotten));
     fixture.store.hold();
     make(&actor, |_, _| {
         let first = Effect::persist_all_async(["a".to_owned(), "b+c".to_owned()]).and(Effect::persist_all_async([]));
@@ -439,7 +435,7 @@ async fn superseded_actor_that_panics_in_its_hook_does_not_take_the_journal_back
         old.tell(command).await.unwrap();
         let stopped = tokio::time::timeout(Duration::from_secs(600), old.stopped()).await;
         assert_eq!(stopped, Ok(StopReason::Superseded), "{command}");
-        assert_eq!(fixture.store.recovering().order.len(), 1, "no second recovery was attempted");
+        assert_eq!(fixture.store.recoveries().order.len(), 1, "no second recovery was attempted");
         persist(&newer, "d").await.unwrap();
     }
 }
@@ -448,7 +444,7 @@ async fn superseded_actor_that_panics_in_its_hook_does_not_take_the_journal_back
 async fn superseded_recovery_that_panics_in_its_hook_is_not_retried() {
     let fixture = Fixture::new();
     let lost = Error::EpochMoved { epoch: WriterEpoch(3), writer: WriterId::new("newer").unwrap() };
-    fixture.store.on_recover(move |_| Action::FailAfter(lost.clone()));
+    fixture.store.on(Call::Recover, move |_| Fault::FailAfter(lost.clone()));
     let actor = system(fixture.store.clone(), 1).spawn(&ActorKind::new(|_| Fragile, Text), "actor").unwrap();
     assert_eq!(actor.stopped().await, StopReason::Superseded);
 }
@@ -459,7 +455,7 @@ async fn actor_whose_save_is_fenced_still_gets_the_outcomes_of_its_writes() {
     let old = fixture.spawn(&scripted(&fixture.notes).write_retry(RETRY));
     state(&old).await.unwrap();
     // The first write is stored, which the actor learns one second later. The second write waits for it.
-    fixture.store.fail_writes([Action::FailAfter(unknown())]);
+    fixture.store.fail_writes([Fault::FailAfter(unknown())]);
     let (reply_to, answer) = ReplyTo::new();
     make(&old, |_, _| Effect::persist_async("a".to_owned()).then_reply(reply_to, |_| ())).await;
     make(&old, |_, _| Effect::persist_async("b".to_owned()).then_run(|_| panic!("it is not stored"))).await;

@@ -8,11 +8,12 @@ use cairn_actor::actor_ref::{AskError, StopReason};
 use cairn_actor::effect::Effect;
 use cairn_actor::kind::{Supervision, WriteRetry};
 use cairn_actor::recovery::Recovery;
+use cairn_actor::testing::faulty::{Call, Fault};
 use cairn_client::Error;
 use cairn_client::memory::MemoryCairn;
 use tokio::sync::Notify;
 
-use crate::common::intercept::{Action, InterceptingStore, unavailable, unknown};
+use crate::common::intercept::{InterceptingStore, unavailable, unknown};
 use crate::common::{ASK_TIMEOUT, Notes, Starting, make, persist, scripted, state, system};
 
 #[tokio::test(start_paused = true)]
@@ -22,7 +23,7 @@ async fn failed_actor_does_not_take_the_journal_from_a_newer_writer() {
     let retry = WriteRetry { time: Duration::from_secs(5), ..WriteRetry::default() };
     let old = system(store.clone(), 1).spawn(&scripted(&notes).write_retry(retry), "actor").unwrap();
     persist(&old, "a").await.unwrap();
-    store.on_write(|_| Action::Fail(unavailable()));
+    store.on(Call::Write, |_| Fault::Fail(unavailable()));
     let newer = system(cluster.client(), 2).spawn(&scripted(&notes), "actor").unwrap();
     persist(&newer, "b").await.unwrap();
     assert_eq!(persist(&old, "c").await, Err(AskError::NoAnswer));
@@ -64,10 +65,9 @@ async fn actor_killed_during_its_first_recovery_does_not_take_the_journal_from_i
     let (store, notes) = (InterceptingStore::new(MemoryCairn::new().client()), Notes::default());
     let setup = Setup::new(system(store.clone(), 1), scripted(&notes), "actor");
     let release = Arc::new(Notify::new());
-    let mut actions = vec![Action::Held(release.clone())];
-    store.on_recover(move |_| actions.pop().unwrap_or(Action::Pass));
+    store.next(Call::Recover, Fault::Hold(release.clone()));
     let killed = setup.start().unwrap();
-    while store.recovering().now == 0 {
+    while store.recoveries().running == 0 {
         tokio::task::yield_now().await;
     }
     let again = setup.start().unwrap();
@@ -83,11 +83,7 @@ async fn actor_does_not_mistake_its_own_claim_for_anothers_after_a_lost_response
     let (store, notes) = (InterceptingStore::new(MemoryCairn::new().client()), Notes::default());
     let actor = system(store.clone(), 1).spawn(&scripted(&notes), "actor").unwrap();
     persist(&actor, "a").await.unwrap();
-    let mut claims = 0;
-    store.on_recover(move |_| {
-        claims += 1;
-        if claims <= 3 { Action::FailAfter(unknown()) } else { Action::Pass }
-    });
+    (0..3).for_each(|_| store.next(Call::Recover, Fault::FailAfter(unknown())));
     make(&actor, |_, _| Effect::fail("enough")).await;
     persist(&actor, "b").await.unwrap();
     assert_eq!(state(&actor).await.unwrap(), ["a", "b"]);
@@ -147,11 +143,11 @@ async fn full_store_does_not_stop_the_actor_permanently() {
     let store = InterceptingStore::new(MemoryCairn::new().client());
     let short_retry = WriteRetry { time: Duration::from_secs(1), ..WriteRetry::default() };
     let actor = system(store.clone(), 1).spawn(&scripted(&Notes::default()).write_retry(short_retry), "actor").unwrap();
-    store.on_write(|_| Action::Fail(Error::ReadOnly { message: "full".to_owned() }));
+    store.on(Call::Write, |_| Fault::Fail(Error::ReadOnly { message: "full".to_owned() }));
     for _ in 0..2 * Supervision::default().restarts_max {
         assert_eq!(persist(&actor, "a").await, Err(AskError::NoAnswer));
     }
-    store.on_write(|_| Action::Pass);
+    store.heal();
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(persist(&actor, "a").await, Ok(()));
 }

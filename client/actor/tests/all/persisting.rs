@@ -278,9 +278,8 @@ async fn failed_save_cancels_the_following_snapshot_deletions() {
 #[tokio::test(start_paused = true)]
 async fn queued_deletion_of_all_events_spares_events_persisted_after_the_request() {
     let fixture = Fixture::new();
-    let slow = FaultyStore::new(fixture.store.clone());
-    slow.next(Call::Save, Fault::Delay(Duration::from_secs(5)));
-    let actor = system(slow, 1).spawn(&scripted(&fixture.notes), "actor").unwrap();
+    fixture.store.next(Call::Save, Fault::Delay(Duration::from_secs(5)));
+    let actor = system(fixture.store.clone(), 1).spawn(&scripted(&fixture.notes), "actor").unwrap();
     persist(&actor, "a").await.unwrap();
     make(&actor, |_, _| Effect::save_snapshot().and(Effect::delete_events(SequenceNumber::MAX, Deletion::Permanent))).await;
     persist(&actor, "b").await.unwrap();

@@ -15,6 +15,7 @@ use cairn_actor::recovery::{Recovery, RecoveryFailure};
 use cairn_actor::retention::Retention;
 use cairn_actor::store::{JournalStore, SnapshotStore};
 use cairn_actor::system::ActorSystem;
+use cairn_actor::testing::faulty::{Call, Fault};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{
     Criteria, Deletion, Error, NewEvent, NewSnapshot, Payload, PersistenceId, SequenceNumber, WriterEpoch, WriterId,
@@ -22,7 +23,7 @@ use cairn_client::{
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
 
-use crate::common::intercept::{Action, InterceptingStore, unavailable};
+use crate::common::intercept::{InterceptingStore, unavailable};
 use crate::common::{ASK_TIMEOUT, Notes, Scripted, Starting, Tell, Text, inspect, make, persist, scripted, state, system};
 
 struct Fixture {
@@ -315,7 +316,7 @@ async fn recovery_whose_claim_was_superseded_does_not_take_the_journal_back() {
     let (epoch, writer, highest) = (WriterEpoch(3), WriterId::new("newer").unwrap(), SequenceNumber(2));
     for lost in [Error::Fenced { epoch, writer: writer.clone(), highest }, Error::EpochMoved { epoch, writer }] {
         let (fixture, failure_text) = (Fixture::with(&["a", "b"]).await, lost.to_string());
-        fixture.store.on_recover(move |_| Action::FailAfter(lost.clone()));
+        fixture.store.on(Call::Recover, move |_| Fault::FailAfter(lost.clone()));
         recovers_as_superseded(&fixture, &failure_text).await;
     }
 }
@@ -323,14 +324,14 @@ async fn recovery_whose_claim_was_superseded_does_not_take_the_journal_back() {
 #[tokio::test(start_paused = true)]
 async fn recovery_that_replays_an_event_stored_after_its_claim_does_not_take_the_journal_back() {
     let fixture = Fixture::with(&["a", "b"]).await;
-    fixture.store.pretend_highest(1);
+    fixture.store.override_highest(1);
     recovers_as_superseded(&fixture, "unexpected event 2 after 1; the highest at the claim was 1").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn unresponsive_recovery_times_out() {
     let fixture = Fixture::with(&["a"]).await;
-    fixture.store.on_recover(|_| Action::Hang);
+    fixture.store.on(Call::Recover, |_| Fault::Silence);
     let started = Instant::now();
     assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "recovery made no progress for 7s");
     assert!(started.elapsed() < Duration::from_secs(8));
@@ -341,7 +342,7 @@ async fn unresponsive_recovery_times_out() {
 #[tokio::test(start_paused = true)]
 async fn stalled_replay_times_out() {
     let fixture = Fixture::with(&["a", "b", "c"]).await;
-    fixture.store.on_events(|events| events.take(2).chain(stream::pending()).boxed());
+    fixture.store.map_events(|events| events.take(2).chain(stream::pending()).boxed());
     let started = Instant::now();
     assert_eq!(fixture.failure(&fixture.kind().recovery_idle(Duration::from_secs(7))).await, "recovery made no progress for 7s");
     assert!(started.elapsed() < Duration::from_secs(8));
@@ -350,7 +351,7 @@ async fn stalled_replay_times_out() {
 #[tokio::test(start_paused = true)]
 async fn slow_replay_does_not_time_out_while_events_arrive() {
     let fixture = Fixture::with(&["a", "b", "c"]).await;
-    fixture.store.on_events(|events| events.then(pause).boxed());
+    fixture.store.map_events(|events| events.then(pause).boxed());
     let started = Instant::now();
     let actor = fixture.spawn(&fixture.kind().recovery_idle(Duration::from_secs(7)));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b", "c"]);
@@ -380,17 +381,17 @@ async fn concurrent_recoveries_are_limited_and_admitted_in_fifo_order() {
     let fixture = Fixture::with(&[]).await;
     let system = ActorSystem::builder(fixture.store.clone()).seed(1).recoveries_max(3).build();
     // One recovery fails and releases its permit.
-    fixture.store.on_recover(|request| match request.persistence_id.as_str() {
-        "actor-1" => Action::Fail(unavailable()),
-        _ => Action::Pass,
+    fixture.store.on(Call::Recover, |name| match name.as_str() {
+        "actor-1" => Fault::Fail(unavailable()),
+        _ => Fault::None,
     });
     let names: Vec<_> = (0..10).map(|number| format!("actor-{number}")).collect();
     let actors: Vec<_> = names.iter().map(|name| system.spawn(&fixture.kind(), name.as_str()).unwrap()).collect();
     for (number, actor) in actors.iter().enumerate() {
         assert_eq!(state(actor).await.is_ok(), number != 1);
     }
-    assert_eq!(fixture.store.recovering().most, 3);
-    assert_eq!(fixture.store.recovering().order, names);
+    assert_eq!(fixture.store.recoveries().peak, 3);
+    assert_eq!(fixture.store.recoveries().order, names);
 }
 
 #[tokio::test(start_paused = true)]
@@ -401,7 +402,7 @@ async fn default_limit_is_50_concurrent_recoveries() {
     for actor in &actors {
         state(actor).await.unwrap();
     }
-    assert_eq!(fixture.store.recovering().most, 50);
+    assert_eq!(fixture.store.recoveries().peak, 50);
 }
 
 #[tokio::test(start_paused = true)]

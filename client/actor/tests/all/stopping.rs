@@ -7,11 +7,12 @@ use cairn_actor::ActorSystem;
 use cairn_actor::actor_ref::{ActorRef, StopReason};
 use cairn_actor::effect::Effect;
 use cairn_actor::kind::Supervision;
+use cairn_actor::testing::faulty::{Call, Fault};
 use cairn_client::memory::MemoryCairn;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::common::intercept::{Action, InterceptingStore, unavailable};
+use crate::common::intercept::{InterceptingStore, unavailable};
 use crate::common::{ASK_TIMEOUT, Notes, Scripted, Starting, Tell, make, persist, run, scripted, state, system};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -25,11 +26,11 @@ async fn fails_within(time: Duration, actor: &ActorRef<impl Send>) {
 async fn actor_stopped_between_recovery_attempts_does_not_take_the_journal() {
     let (cluster, notes) = (MemoryCairn::new(), Notes::default());
     let store = InterceptingStore::new(cluster.client());
-    store.on_recover(|_| Action::Fail(unavailable()));
+    store.on(Call::Recover, |_| Fault::Fail(unavailable()));
     let old = system(store.clone(), 1).spawn(&scripted(&notes), "actor").unwrap();
     sleep(Duration::from_secs(5)).await;
     old.stop();
-    store.on_recover(|_| Action::Pass);
+    store.heal();
     let new = system(cluster.client(), 2).spawn(&scripted(&notes), "actor").unwrap();
     persist(&new, "a").await.unwrap();
     fails_within(Duration::ZERO, &old).await;
@@ -55,9 +56,9 @@ async fn actor_abandoned_with_a_queued_command_does_not_take_the_journal() {
 
 async fn assert_claim_is_canceled_by(ending: impl AsyncFnOnce(&ActorRef<Tell>)) {
     let (cluster, notes, is_back) = (MemoryCairn::new(), Notes::default(), Arc::new(Notify::new()));
-    let (store, held) = (InterceptingStore::new(cluster.client()), Action::Held(is_back.clone()));
-    store.on_recover(move |_| held.clone());
-    let old = system(store, 1).spawn(&scripted(&notes), "actor").unwrap();
+    let (store, held) = (InterceptingStore::new(cluster.client()), Fault::Hold(is_back.clone()));
+    store.on(Call::Recover, move |_| held.clone());
+    let old = system(store.clone(), 1).spawn(&scripted(&notes), "actor").unwrap();
     sleep(Duration::from_secs(5)).await;
     ending(&old).await;
     let new = system(cluster.client(), 2).spawn(&scripted(&notes), "actor").unwrap();
@@ -70,8 +71,8 @@ async fn assert_claim_is_canceled_by(ending: impl AsyncFnOnce(&ActorRef<Tell>)) 
 #[tokio::test(start_paused = true)]
 async fn actor_stopped_while_waiting_for_a_recovery_permit_does_not_claim() {
     let (store, notes) = (InterceptingStore::new(MemoryCairn::new().client()), Notes::default());
-    store.on_recover(|request| if request.persistence_id.as_str() == "first" { Action::Hang } else { Action::Pass });
-    let system = ActorSystem::builder(store).seed(1).recoveries_max(1).build();
+    store.on(Call::Recover, |name| if name.as_str() == "first" { Fault::Silence } else { Fault::None });
+    let system = ActorSystem::builder(store.clone()).seed(1).recoveries_max(1).build();
     let [_first, second] = ["first", "second"].map(|name| system.spawn(&scripted(&notes), name).unwrap());
     sleep(Duration::from_secs(1)).await;
     second.stop();
@@ -96,8 +97,8 @@ async fn old_failures_do_not_count_against_a_stopping_actor() {
 #[tokio::test(start_paused = true)]
 async fn stop_completes_if_the_store_grants_claims_but_refuses_writes() {
     let store = InterceptingStore::new(MemoryCairn::new().client());
-    store.on_write(|_| Action::Fail(unavailable()));
-    let system = system(store, 1);
+    store.on(Call::Write, |_| Fault::Fail(unavailable()));
+    let system = system(store.clone(), 1);
     let persists_at_its_start = system.spawn(&Starting::kind(|| Effect::persist("a".to_owned())), "one").unwrap();
     let kind = scripted(&Notes::default()).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
     let has_many_commands = system.spawn(&kind, "other").unwrap();

@@ -179,7 +179,7 @@ impl Subject for ThreeNodes {
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
         let effort = tck_support::effort_of_nodes(case, self.folder.is_some());
-        let is_slow = self.folder.is_some() || tck::case_named(case).needs.contains(&Capability::Steps);
+        let is_slow = self.folder.is_some() || cairn_actor::internals::case_named(case).needs.contains(&Capability::Steps);
         let case_time_max = CASE_TIME_MAX + tck_support::time_of_rounds(case, effort);
         self.effort.set(if is_slow { effort } else { Effort { case_time_max, ..effort } });
         Box::pin(std::future::ready(()))

@@ -7,7 +7,7 @@ async fn failed_actor_recovers_all_stored_events() {
     let fixture = Fixture::new();
     let actor = fixture.spawn(&scripted(&fixture.notes).write_retry(RETRY));
     persist(&actor, "a").await.unwrap();
-    fixture.store.fail_writes([Action::FailAfter(Error::Forgotten)]);
+    fixture.store.fail_writes([Fault::FailAfter(Error::Forgotten)]);
     assert_eq!(persist(&actor, "b").await, Err(AskError::NoAnswer));
     assert_eq!(state(&actor).await.unwrap(), ["a", "b"]);
     assert_eq!(fixture.notes.all(), ["recovered  at 0", "Unknown b at 2..=2", "recovered a b at 2"]);
@@ -46,7 +46,7 @@ async fn restarts_back_off_exponentially_and_end_at_the_limit() {
     let fixture = Fixture::new();
     let backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(4), jitter: 0.0 };
     let supervision = Supervision { backoff, restarts_max: 4, stable_after: Duration::from_secs(100) };
-    fixture.store.on_recover(|_| Action::Fail(Error::Protocol { message: "nonsense".to_owned() }));
+    fixture.store.on(Call::Recover, |_| Fault::Fail(Error::Protocol { message: "nonsense".to_owned() }));
     let started = Instant::now();
     let actor = fixture.spawn(&scripted(&fixture.notes).supervision(supervision));
     let asked = state(&actor).await;
@@ -62,7 +62,7 @@ async fn outage_that_exhausts_the_restarts_drops_commands_but_does_not_stop_the_
     let backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(4), jitter: 0.0 };
     let supervision = Supervision { backoff, restarts_max: 4, stable_after: Duration::from_secs(100) };
     let (started, outage) = (Instant::now(), Duration::from_secs(3_600));
-    fixture.store.on_recover(move |_| if started.elapsed() < outage { Action::Fail(unavailable()) } else { Action::Pass });
+    fixture.store.on(Call::Recover, move |_| if started.elapsed() < outage { Fault::Fail(unavailable()) } else { Fault::None });
     let actor = fixture.spawn(&scripted(&fixture.notes).supervision(supervision));
     assert_eq!(state(&actor).await, Err(AskError::NoAnswer), "the caller gets an error");
     assert_eq!(started.elapsed().as_secs(), 1 + 2 + 4 + 4);
@@ -77,7 +77,7 @@ async fn actor_with_unbounded_backoff_recovers_soon_after_a_long_outage() {
     let backoff = Backoff { first: Duration::from_secs(1), longest: Duration::MAX, jitter: 0.0 };
     let supervision = Supervision { backoff, restarts_max: 2, ..Supervision::default() };
     let (started, outage) = (Instant::now(), Duration::from_secs(60));
-    fixture.store.on_recover(move |_| if started.elapsed() < outage { Action::Fail(unavailable()) } else { Action::Pass });
+    fixture.store.on(Call::Recover, move |_| if started.elapsed() < outage { Fault::Fail(unavailable()) } else { Fault::None });
     let actor = fixture.spawn(&scripted(&fixture.notes).supervision(supervision));
     tokio::time::sleep(outage).await;
     assert_eq!(state(&actor).await, Ok(Vec::new()));
@@ -87,7 +87,7 @@ async fn actor_with_unbounded_backoff_recovers_soon_after_a_long_outage() {
 #[tokio::test(start_paused = true)]
 async fn stop_does_not_wait_for_the_end_of_an_outage() {
     let fixture = Fixture::new();
-    fixture.store.on_recover(|_| Action::Fail(unavailable()));
+    fixture.store.on(Call::Recover, |_| Fault::Fail(unavailable()));
     let actor = fixture.spawn(&scripted(&fixture.notes));
     actor.stop();
     let stopped = tokio::time::timeout(Duration::from_secs(3_600), actor.stopped()).await;
@@ -128,7 +128,7 @@ async fn restart_count_resets_after_a_stable_period() {
 async fn slow_failing_recovery_does_not_count_as_a_stable_period() {
     let fixture = Fixture::new();
     let supervision = Supervision { restarts_max: 3, stable_after: Duration::from_secs(10), ..Supervision::default() };
-    fixture.store.on_recover(|_| Action::Hang);
+    fixture.store.on(Call::Recover, |_| Fault::Silence);
     let kind = scripted(&fixture.notes).supervision(supervision).recovery_idle(Duration::from_secs(30));
     let actor = fixture.spawn(&kind);
     // The restarts run out. They never would if the count had been reset.

@@ -14,7 +14,7 @@ async fn overlapping(fixture: &Fixture) {
     for event in &mut events[2..] {
         event.writer = WriterId::new("newer").unwrap();
     }
-    fixture.store.pretend_events(events);
+    fixture.store.override_events(events);
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,7 +52,7 @@ async fn state_is_not_saved_if_the_maximum_may_hide_a_newer_writers_events_from_
     }
     for (max, snapshots) in [(3, vec![]), (4, vec![]), (6, vec![3])] {
         let fixture = Fixture::with(&["a", "b", "c"]).await;
-        fixture.store.pretend_events(events.iter().take(max).cloned().collect());
+        fixture.store.override_events(events.iter().take(max).cloned().collect());
         let kind = fixture.kind().replay_filter(ReplayFilterSettings::default()).retention(Retention::snapshot_every(2, 1));
         state(&fixture.spawn(&kind.recovery(Recovery { max: max as u64, ..Recovery::default() }))).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
