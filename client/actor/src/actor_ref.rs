@@ -20,7 +20,7 @@ use crate::mailbox::{Control, Mailbox};
 #[derive(derive_more::Debug)]
 #[debug("ActorRef({:?})", mailbox.persistence_id())]
 pub struct ActorRef<C> {
-    mailbox: Arc<Mailbox<C>>,
+    pub(crate) mailbox: Arc<Mailbox<C>>,
 }
 
 impl<C> Clone for ActorRef<C> {
@@ -167,18 +167,6 @@ impl<C> ActorRef<C> {
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.mailbox.is_stopping()
-    }
-
-    /// Like [`stop`](Self::stop), for an actor whose work is no longer needed.
-    ///
-    /// If the actor has never claimed its journal, its queued commands are dropped. It then cancels a claim that takes longer
-    /// than 1 s, because a late claim would fence its successor.
-    pub fn abandon(&self) {
-        // Stop first: blocked senders would refill the mailbox as it is cleared.
-        self.stop();
-        if !self.mailbox.has_claimed() {
-            self.mailbox.clear();
-        }
     }
 
     /// Waits until the actor has completed its first recovery, across any restarts that this takes.

@@ -22,8 +22,7 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the delay before a retry, given the number of earlier retries and a uniformly distributed `random` value. The
     /// delay is at least 1 ms.
-    #[must_use]
-    pub fn delay(&self, retries_before: u32, random: u64) -> Duration {
+    pub(crate) fn delay(&self, retries_before: u32, random: u64) -> Duration {
         let doubled = self.first.saturating_mul(2_u32.saturating_pow(retries_before));
         // An `f64` has 53 bits of precision.
         let fraction = (random >> 11) as f64 / (1_u64 << 53) as f64;

@@ -70,9 +70,7 @@ impl<B: Behavior> Entities<B> {
         Ok(self.get_by_id(&parse_persistence_id(persistence_id)?))
     }
 
-    /// Like [`get`](Self::get), for a persistence id that is already validated.
-    #[must_use]
-    pub fn get_by_id(&self, persistence_id: &PersistenceId) -> ActorRef<B::Command> {
+    fn get_by_id(&self, persistence_id: &PersistenceId) -> ActorRef<B::Command> {
         let mut mailboxes = self.mailboxes();
         if let Some(mailbox) = mailboxes.by_id.get(persistence_id).and_then(Weak::upgrade)
             && mailbox.stop_reason().is_none()

@@ -22,9 +22,7 @@ use std::str::FromStr;
 
 use cairn_client::{SequenceNumber, StoredEvent, WriterId};
 
-pub(crate) use stream::Filtering;
-
-pub use stream::FilteredEvents;
+pub(crate) use stream::{FilteredEvents, Filtering};
 
 /// How the filter handles an anomaly.
 ///
@@ -199,12 +197,6 @@ impl ReplayFilter {
     /// replay.
     pub fn finish(self) -> impl Iterator<Item = StoredEvent> {
         self.buffer.into_iter()
-    }
-
-    /// Returns `true` if an anomaly has failed the replay.
-    #[must_use]
-    pub fn has_failed(&self) -> bool {
-        self.failed
     }
 
     fn take(&mut self, event: StoredEvent) -> Vec<Anomaly> {

@@ -187,12 +187,6 @@ impl<S, E> Retention<S, E> {
         self.waits_for_saves
     }
 
-    /// Returns `true` if the policy deletes events. The state is then lost if its snapshots become unreadable.
-    #[must_use]
-    pub fn deletes_events(&self) -> bool {
-        self.deletes_events
-    }
-
     /// Returns whether a snapshot is due after one event. For an atomic write, the greatest result applies once, after all of its
     /// events.
     #[must_use]
@@ -204,15 +198,14 @@ impl<S, E> Retention<S, E> {
     }
 
     /// Returns whether a snapshot is due after a recovery that replayed this many events, to shorten the next recovery.
-    #[must_use]
-    pub fn due_after_recovery(&self, replayed: u64) -> SnapshotDue {
+    pub(crate) fn due_after_recovery(&self, replayed: u64) -> SnapshotDue {
         if self.every.is_some_and(|every| replayed >= every) { SnapshotDue::Alone } else { SnapshotDue::No }
     }
 }
 
 /// The next action of a retention cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RetentionStep {
+pub(crate) enum RetentionStep {
     /// Delete events.
     DeleteEvents {
         /// The last sequence number to delete, inclusive.
@@ -251,14 +244,12 @@ impl Default for RetentionCycle {
 
 impl RetentionCycle {
     /// Creates the state for an actor whose latest snapshot is at `newest`. 0 means that it has none and needs all of its events.
-    #[must_use]
-    pub fn after(newest: SequenceNumber) -> Self {
+    pub(crate) fn after(newest: SequenceNumber) -> Self {
         Self::after_all([newest])
     }
 
     /// Like [`after`](Self::after), given all known snapshots in ascending order.
-    #[must_use]
-    pub fn after_all(snapshots: impl IntoIterator<Item = SequenceNumber>) -> Self {
+    pub(crate) fn after_all(snapshots: impl IntoIterator<Item = SequenceNumber>) -> Self {
         Self {
             is_running: false,
             kept: snapshots.into_iter().collect(),
@@ -279,7 +270,7 @@ impl RetentionCycle {
     }
 
     /// Returns `true` if a due snapshot should be saved, and starts a cycle if the snapshot belongs to one.
-    pub fn begin(&mut self, due: SnapshotDue) -> bool {
+    pub(crate) fn begin(&mut self, due: SnapshotDue) -> bool {
         match due {
             SnapshotDue::No => false,
             SnapshotDue::Alone => true,
@@ -288,14 +279,14 @@ impl RetentionCycle {
     }
 
     /// Reports that the cycle's snapshot was saved. Use [`count`](Self::count) for snapshots outside a cycle.
-    pub fn snapshot_saved<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber) -> RetentionStep {
+    pub(crate) fn snapshot_saved<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber) -> RetentionStep {
         let (Some(every), Keep::Regular(keep)) = (retention.every, retention.keep) else { return self.end() };
         let oldest = self.keep(number, keep);
         self.delete_before(retention, oldest, SequenceNumber(number.0.saturating_sub(keep.saturating_mul(every))))
     }
 
     /// Reports that a snapshot outside a cycle was saved.
-    pub fn count<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber, timestamp: i64) {
+    pub(crate) fn count<S, E>(&mut self, retention: &Retention<S, E>, number: SequenceNumber, timestamp: i64) {
         self.newest_timestamp = Some(timestamp);
         // A snapshot at the same number replaces the previous one.
         if let Keep::Newest(keep) = retention.keep
@@ -308,7 +299,7 @@ impl RetentionCycle {
 
     /// Reports that the actor itself has requested a snapshot deletion. [`catch_up`](Self::catch_up) starts no cycle until
     /// [`discount`](Self::discount) reports its end.
-    pub fn await_discount(&mut self) {
+    pub(crate) fn await_discount(&mut self) {
         self.discounts_awaited += 1;
     }
 
@@ -316,7 +307,7 @@ impl RetentionCycle {
     ///
     /// Timestamp bounds that spare the latest snapshot, which is the only one that a deletion relies on, are assumed to spare
     /// all. Otherwise an actor that deletes by age after each save would never reach the count.
-    pub fn discount<S, E>(&mut self, retention: &Retention<S, E>, criteria: Criteria) {
+    pub(crate) fn discount<S, E>(&mut self, retention: &Retention<S, E>, criteria: Criteria) {
         self.discounts_awaited = self.discounts_awaited.saturating_sub(1);
         if let Keep::Newest(_) = retention.keep {
             self.kept.retain(|number| !criteria.matches(*number, self.newest_timestamp.unwrap_or(i64::MAX)));
@@ -324,7 +315,7 @@ impl RetentionCycle {
     }
 
     /// Starts a cycle that deletes what the [counted](Self::count) snapshots have made obsolete, unless one is running.
-    pub fn catch_up<S, E>(&mut self, retention: &Retention<S, E>) -> RetentionStep {
+    pub(crate) fn catch_up<S, E>(&mut self, retention: &Retention<S, E>) -> RetentionStep {
         let has_all = retention.keep == Keep::Newest(self.kept.len() as u64);
         if self.is_running || self.discounts_awaited > 0 || !has_all || !std::mem::take(&mut self.is_behind) {
             return RetentionStep::Done;
@@ -350,7 +341,7 @@ impl RetentionCycle {
     }
 
     /// Reports that the events up to `to` were deleted.
-    pub fn events_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
+    pub(crate) fn events_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
         // A snapshot at exactly that number is still usable, because the events after it remain.
         match to.0.checked_sub(1).filter(|to| *to > 0) {
             Some(to) => self.delete_snapshots_to(SequenceNumber(to)),
@@ -367,21 +358,15 @@ impl RetentionCycle {
     }
 
     /// Reports that the snapshots up to `to` were deleted.
-    pub fn snapshots_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
+    pub(crate) fn snapshots_deleted(&mut self, to: SequenceNumber) -> RetentionStep {
         self.deleted_below = SequenceNumber(to.0.saturating_add(1));
         self.end()
     }
 
     /// Ends the cycle, for example after a failed step. Nothing is retried before the next cycle.
-    pub fn end(&mut self) -> RetentionStep {
+    pub(crate) fn end(&mut self) -> RetentionStep {
         self.is_running = false;
         RetentionStep::Done
-    }
-
-    /// Returns `true` if a cycle is running.
-    #[must_use]
-    pub fn is_running(&self) -> bool {
-        self.is_running
     }
 }
 

@@ -37,6 +37,7 @@
 use std::ops::ControlFlow;
 
 pub use cairn_actor::Setup;
+use cairn_actor::internals::abandon;
 use cairn_actor::{ActorRef, AskError, Behavior, ReplyTo, StopReason, TellError};
 use kameo::Actor;
 use kameo::actor::{ActorId, WeakActorRef};
@@ -208,7 +209,7 @@ impl<B: Behavior> Actor for Persistent<B> {
     /// Also runs for a killed actor. Turns a normal stop into an error if the behavior failed on a command sent before the stop.
     async fn on_stop(&mut self, _: WeakActorRef<Self>, known: ActorStopReason) -> Result<(), PersistentError> {
         if matches!(known, ActorStopReason::Killed) {
-            self.actor.abandon();
+            abandon(&self.actor);
         }
         match self.end().await {
             failed @ StopReason::Failed(_) if matches!(known, ActorStopReason::Normal | ActorStopReason::SupervisorRestart) => {
@@ -230,7 +231,7 @@ impl<B: Behavior> Persistent<B> {
 impl<B: Behavior> Drop for Persistent<B> {
     /// `on_stop` does not run if the actor's task is aborted.
     fn drop(&mut self) {
-        self.actor.abandon();
+        abandon(&self.actor);
     }
 }
 

@@ -46,23 +46,20 @@ impl Filtering {
 ///
 /// In [`Fail`](ReplayFilterMode::Fail) mode, an anomaly is logged as an error and ends the stream with [`Error::Damaged`]. In
 /// other modes it is logged as a warning.
-#[derive(derive_more::Debug)]
-#[debug("FilteredEvents {{ persistence_id: {persistence_id:?}, mode: {mode:?}, anomalies: {anomalies:?}, .. }}")]
-pub struct FilteredEvents {
+pub(crate) struct FilteredEvents {
     persistence_id: PersistenceId,
     mode: ReplayFilterMode,
     source: Events,
     /// `None` once the source has ended.
     filter: Option<ReplayFilter>,
     ready: VecDeque<Result<StoredEvent, Error>>,
-    anomalies: u64,
+    pub(super) anomalies: u64,
     watch: Option<Watch>,
 }
 
 impl FilteredEvents {
     /// Filters the events of a replay.
-    #[must_use]
-    pub fn new(persistence_id: PersistenceId, events: Events, settings: ReplayFilterSettings) -> Self {
+    pub(crate) fn new(persistence_id: PersistenceId, events: Events, settings: ReplayFilterSettings) -> Self {
         Self {
             persistence_id,
             mode: settings.mode,
@@ -72,12 +69,6 @@ impl FilteredEvents {
             anomalies: 0,
             watch: None,
         }
-    }
-
-    /// Returns the number of anomalies so far.
-    #[must_use]
-    pub fn anomalies(&self) -> u64 {
-        self.anomalies
     }
 
     fn take(&mut self, step: Step) {

@@ -55,7 +55,7 @@ fn run(settings: ReplayFilterSettings, events: Vec<StoredEvent>) -> (Vec<StoredE
         delivered.extend(step.released);
         found.extend(step.anomalies.iter().map(|anomaly| anomaly.kind));
     }
-    let failed = filter.has_failed();
+    let failed = filter.failed;
     delivered.extend(filter.finish());
     (delivered, found, failed)
 }
@@ -199,7 +199,7 @@ fn filtered(mode: ReplayFilterMode, items: Vec<Result<StoredEvent, Error>>) -> (
             Err(error) => assert!(ended.replace(error).is_none(), "a stream ends after its first error"),
         }
     }
-    (print(&delivered), ended, filtered.anomalies())
+    (print(&delivered), ended, filtered.anomalies)
 }
 
 #[test]

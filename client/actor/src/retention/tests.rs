@@ -70,7 +70,7 @@ fn snapshots_older_than_retained_ones_are_deleted() {
         assert!(cycle.begin(SnapshotDue::WithRetention));
         assert_eq!(cycle.snapshot_saved(&policy, SequenceNumber(saved)), step, "saved at {saved}");
         cycle.end();
-        assert!(!cycle.is_running());
+        assert!(!cycle.is_running);
     }
 }
 
@@ -81,9 +81,9 @@ fn events_are_deleted_first_and_boundary_snapshot_is_kept() {
     assert!(cycle.begin(SnapshotDue::WithRetention));
     assert_eq!(cycle.snapshot_saved(&policy, SequenceNumber(9)), RetentionStep::DeleteEvents { to: SequenceNumber(3) });
     assert_eq!(cycle.events_deleted(SequenceNumber(3)), RetentionStep::DeleteSnapshots(to(2)));
-    assert!(cycle.is_running());
+    assert!(cycle.is_running);
     assert_eq!(cycle.end(), RetentionStep::Done);
-    assert!(!cycle.is_running());
+    assert!(!cycle.is_running);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn no_snapshot_deletion_when_none_can_precede() {
     assert!(cycle.begin(SnapshotDue::WithRetention));
     assert_eq!(cycle.snapshot_saved(&policy, SequenceNumber(4)), RetentionStep::DeleteEvents { to: SequenceNumber(1) });
     assert_eq!(cycle.events_deleted(SequenceNumber(1)), RetentionStep::Done);
-    assert!(!cycle.is_running());
+    assert!(!cycle.is_running);
 }
 
 #[test]
@@ -190,7 +190,7 @@ proptest! {
             }
             prop_assert!(snapshots.contains(&highest), "the newest is kept");
         }
-        prop_assert!(!cycle.is_running());
+        prop_assert!(!cycle.is_running);
     }
 }
 

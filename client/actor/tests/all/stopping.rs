@@ -49,7 +49,7 @@ async fn actor_abandoned_with_a_queued_command_does_not_take_the_journal() {
         make(old, |_, _| Effect::none()).await;
         old.stop();
         sleep(Duration::from_secs(5)).await;
-        old.abandon();
+        cairn_actor::internals::abandon(old);
     })
     .await;
 }
