@@ -12,6 +12,7 @@
 
 pub(crate) mod encoding;
 mod pending;
+mod recovery;
 mod redelivery;
 mod retention;
 mod signals;
@@ -30,7 +31,7 @@ use crate::context::Context;
 use crate::effect::{Defer, Effect, Few, Handler, Persist, Step};
 use crate::kind::{ActorKind, StashOverflow};
 use crate::mailbox::{Control, Mailbox, Taken};
-use crate::recovery::{Recovery, RecoveryFailure, Restored, claim_abandoned, recover};
+use crate::recovery::{Recovery, RecoveryFailure};
 use crate::restart_policy::{Failure, panic_message};
 use crate::retention::{RetentionCycle, SnapshotDue};
 use crate::signal::Signal;
@@ -42,6 +43,7 @@ use crate::write_retry::{WriteFailure, Writing, is_transient};
 
 use encoding::{Encoded, encode};
 use pending::{Entry, Front, Pending, Persisted, Storing, Work};
+use recovery::{Restored, claim_abandoned, recover};
 use redelivery::Redelivering;
 use retention::Save;
 

@@ -9,6 +9,11 @@ use std::sync::Arc;
 
 use cairn_client::{NewEvent, Payload, StoredEvent};
 
+/// The default type name in event manifests. Part of the stored format.
+pub(crate) const EVENT_NAME: &str = "event";
+/// The default type name in state manifests. Part of the stored format.
+pub(crate) const STATE_NAME: &str = "state";
+
 /// Error returned when a value cannot be encoded or a payload cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (serializer {serializer_id}, manifest {manifest:?})")]

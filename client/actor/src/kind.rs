@@ -11,7 +11,7 @@ use crate::adapter::Format;
 use crate::backoff::Backoff;
 use crate::behavior::Behavior;
 use crate::codec::Cbor;
-use crate::format::{Codec, EventFormat, FormatError};
+use crate::format::{Codec, EventFormat, FormatError, STATE_NAME};
 use crate::mailbox::MailboxBound;
 use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
@@ -23,11 +23,6 @@ pub(crate) const CAPACITY_DEFAULT: usize = 4096;
 pub(crate) const IDLE_DEFAULT: Duration = Duration::from_secs(30);
 /// The default total time for which a write is retried.
 const WRITE_TIME_DEFAULT: Duration = Duration::from_secs(120);
-
-/// The default type name in event manifests. Part of the stored format.
-pub(crate) const EVENT_NAME: &str = "event";
-/// The default type name in state manifests. Part of the stored format.
-pub(crate) const STATE_NAME: &str = "state";
 
 /// The behavior factory and settings for actors of one type. Cheap to clone.
 ///
@@ -303,7 +298,7 @@ impl<B: Behavior> ActorKind<B> {
     /// `mailbox-push-timeout-time`, `defaultInternalStashOverflowStrategy`
     #[must_use]
     pub fn mailbox_overflow(self, overflow: MailboxOverflow) -> Self {
-        self.with(|shared| shared.mailbox.overflow = overflow)
+        self.with(|shared| shared.mailbox.refuses_when_full = overflow == MailboxOverflow::Refuse)
     }
 
     /// Sets the stash capacity, and what happens when it is exceeded. By default the capacity is 4096 and further commands are

@@ -23,7 +23,6 @@ use cairn_machine::prefetch;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::actor_ref::{StopReason, TellError};
-use crate::kind::MailboxOverflow;
 
 /// A queue with more capacity than this is freed when it becomes empty.
 const QUEUE_KEPT: usize = 16;
@@ -47,7 +46,7 @@ pub(crate) struct Mailbox<C> {
     persistence_id: PersistenceId,
     state: Mutex<State<C>>,
     capacity: Semaphore,
-    overflow: MailboxOverflow,
+    refuses_when_full: bool,
     /// Whether the last incarnation had unconfirmed deliveries, or a write in flight that may contain some.
     has_unconfirmed: AtomicBool,
     /// Notified when the actor recovers or stops permanently.
@@ -103,13 +102,13 @@ enum Lifecycle {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MailboxBound {
     pub(crate) capacity: usize,
-    pub(crate) overflow: MailboxOverflow,
+    pub(crate) refuses_when_full: bool,
 }
 
 impl MailboxBound {
     /// A bound that makes senders wait when the mailbox is full.
     pub(crate) const fn waiting(capacity: usize) -> Self {
-        Self { capacity, overflow: MailboxOverflow::Wait }
+        Self { capacity, refuses_when_full: false }
     }
 }
 
@@ -180,7 +179,7 @@ impl<C> Mailbox<C> {
             persistence_id,
             state: Mutex::new(state),
             capacity: Semaphore::new(bound.capacity.clamp(1, Semaphore::MAX_PERMITS)),
-            overflow: bound.overflow,
+            refuses_when_full: bound.refuses_when_full,
             has_unconfirmed: AtomicBool::new(false),
             changed: Notify::new(),
             starter,
@@ -193,7 +192,7 @@ impl<C> Mailbox<C> {
 
     /// Enqueues a command. If the mailbox is full, waits or fails according to the overflow policy.
     pub(crate) async fn push(self: &Arc<Self>, command: C) -> Result<(), TellError<C>> {
-        if self.overflow == MailboxOverflow::Refuse { self.try_push(command) } else { self.push_waiting(command, None).await }
+        if self.refuses_when_full { self.try_push(command) } else { self.push_waiting(command, None).await }
     }
 
     /// Enqueues a command, waiting for capacity regardless of the overflow policy. A command for a given generation is refused

@@ -6,8 +6,7 @@ use serde::de::DeserializeOwned;
 
 use super::EventAdapters;
 use crate::codec::{Cbor, Versioned};
-use crate::format::{Codec, EventFormat, FormatError};
-use crate::kind::EVENT_NAME;
+use crate::format::{Codec, EVENT_NAME, EventFormat, FormatError};
 
 /// Assigns the tags by which queries find an event. Implemented for functions from an event to its tags.
 ///

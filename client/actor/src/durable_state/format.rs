@@ -11,8 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::Change;
 use crate::codec::Cbor;
-use crate::format::{Codec, EventFormat, FormatError};
-use crate::kind::STATE_NAME;
+use crate::format::{Codec, EventFormat, FormatError, STATE_NAME};
 use crate::query::{Envelope, QueryError, typed};
 
 /// The adapter manifest of an update. Part of the stored format.
