@@ -263,7 +263,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     }
 
     /// Whether the next incarnation would have messages to send, including abandoned ones that no event has confirmed.
-    pub(crate) fn owes(&self) -> bool {
+    pub(crate) fn has_outstanding(&self) -> bool {
         !self.waiting.is_empty() || !self.given_up.is_empty()
     }
 
@@ -292,8 +292,8 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     ///
     /// An [outbox](crate::outbox) does this in two steps, because confirmations may be queued in its actor's mailbox.
     pub fn tick(&mut self, now: Instant) -> Tick<D, M> {
-        let given_up = if self.is_due(now) { self.give_up(now) } else { Vec::new() };
-        Tick { given_up, ..self.send_again(now) }
+        let given_up = if self.is_due(now) { self.abandon_exhausted(now) } else { Vec::new() };
+        Tick { given_up, ..self.resend(now) }
     }
 
     /// Whether any message has had its last attempt and the interval after it has elapsed.
@@ -302,7 +302,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     }
 
     /// Abandons the messages that were [exhausted](Self::has_exhausted) at `moment` and are still unconfirmed.
-    pub(crate) fn give_up(&mut self, moment: Instant) -> Vec<UnconfirmedDelivery<D, M>> {
+    pub(crate) fn abandon_exhausted(&mut self, moment: Instant) -> Vec<UnconfirmedDelivery<D, M>> {
         let given_up: Vec<_> = self.exhausted(moment).map(|(id, waiting)| waiting.delivery(*id)).collect();
         for delivery in &given_up {
             self.given_up.extend(self.waiting.remove_entry(&delivery.id));
@@ -312,7 +312,7 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
     }
 
     /// A [tick](Self::tick) that abandons nothing. Exhausted messages are not sent, but can still be confirmed.
-    pub(crate) fn send_again(&mut self, now: Instant) -> Tick<D, M> {
+    pub(crate) fn resend(&mut self, now: Instant) -> Tick<D, M> {
         if !self.is_due(now) {
             return Tick::default();
         }
@@ -404,12 +404,12 @@ impl<D: Clone, M: Clone> Delivery<D, M> {
 
     /// Selects the messages of one pass. Input and output are in id order.
     fn select_burst(&self, mut overdue: Vec<(Option<Instant>, DeliveryId)>) -> Vec<DeliveryId> {
-        let most = self.settings.redelivery_burst_max;
-        if self.settings.burst_order == BurstOrder::LongestWait && overdue.len() > most {
-            overdue.select_nth_unstable(most);
-            overdue[..most].sort_unstable_by_key(|(_, id)| *id);
+        let limit = self.settings.redelivery_burst_max;
+        if self.settings.burst_order == BurstOrder::LongestWait && overdue.len() > limit {
+            overdue.select_nth_unstable(limit);
+            overdue[..limit].sort_unstable_by_key(|(_, id)| *id);
         }
-        overdue.into_iter().take(most).map(|(_, id)| id).collect()
+        overdue.into_iter().take(limit).map(|(_, id)| id).collect()
     }
 
     /// Ticks are half an interval apart, so a message is resent after 1 to 1.5 intervals.

@@ -32,27 +32,27 @@ pub trait Redelivery<C> {
     /// Called when recovery has completed. Sends the unconfirmed messages, and returns commands for the actor to handle.
     fn recovered(&mut self, now: Instant) -> Vec<C>;
 
-    /// Returns when to call [`send_again`](Self::send_again), or `None` if no message is unconfirmed.
+    /// Returns when to call [`resend`](Self::resend), or `None` if no message is unconfirmed.
     fn next_tick(&self) -> Option<Instant>;
 
     /// Resends overdue messages, and returns commands for the actor to handle.
-    fn send_again(&mut self, now: Instant) -> Vec<C>;
+    fn resend(&mut self, now: Instant) -> Vec<C>;
 
     /// Returns `true` if a message has had its last attempt and the interval after it has elapsed. It can still be confirmed
-    /// until it is [abandoned](Self::give_up).
+    /// until it is [abandoned](Self::abandon_exhausted).
     fn has_exhausted(&self, now: Instant) -> bool;
 
     /// Abandons the messages that were exhausted at `moment` and are still unconfirmed. Returns commands for the actor to handle.
-    fn give_up(&mut self, moment: Instant) -> Vec<C>;
+    fn abandon_exhausted(&mut self, moment: Instant) -> Vec<C>;
 
     /// Returns `true` if the next incarnation would have messages to send, including abandoned ones that no event has confirmed.
-    fn owes(&self) -> bool;
+    fn has_outstanding(&self) -> bool;
 
     /// Returns `true` if a delivery id was ever assigned. From then on, the actor's snapshots must include the delivery state.
     fn has_delivered(&self) -> bool;
 
     /// Returns `true` if the delivery state was snapshotted or restored since the last call, and clears that flag.
-    fn take_met_snapshot(&mut self) -> bool;
+    fn take_snapshot_flag(&mut self) -> bool;
 }
 
 /// At-least-once delivery of messages `M` to destinations `D`, for an actor with commands `C`.
@@ -243,8 +243,8 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
         self.delivery.next_tick()
     }
 
-    fn send_again(&mut self, now: Instant) -> Vec<C> {
-        let tick = self.delivery.send_again(now);
+    fn resend(&mut self, now: Instant) -> Vec<C> {
+        let tick = self.delivery.resend(now);
         self.execute(tick)
     }
 
@@ -252,20 +252,20 @@ impl<C, D: Clone, M: Clone> Redelivery<C> for Outbox<C, D, M> {
         self.delivery.has_exhausted(now)
     }
 
-    fn give_up(&mut self, moment: Instant) -> Vec<C> {
-        let given_up = self.delivery.give_up(moment);
+    fn abandon_exhausted(&mut self, moment: Instant) -> Vec<C> {
+        let given_up = self.delivery.abandon_exhausted(moment);
         self.execute(Tick { given_up, ..Tick::default() })
     }
 
-    fn owes(&self) -> bool {
-        self.delivery.owes()
+    fn has_outstanding(&self) -> bool {
+        self.delivery.has_outstanding()
     }
 
     fn has_delivered(&self) -> bool {
         self.delivery.has_delivered()
     }
 
-    fn take_met_snapshot(&mut self) -> bool {
+    fn take_snapshot_flag(&mut self) -> bool {
         self.snapshot_flag.take()
     }
 }
@@ -288,7 +288,7 @@ mod tests {
         for (mut outbox, kept) in [(new(), 0), (new().on_given_up(drop), 1)] {
             outbox.recovered(Instant::now());
             outbox.deliver("payee", |id| id).unwrap();
-            let commands = outbox.give_up(Instant::now() + settings.redeliver_interval);
+            let commands = outbox.abandon_exhausted(Instant::now() + settings.redeliver_interval);
             assert_eq!((commands.len(), outbox.snapshot().unconfirmed.len()), (kept, kept));
         }
     }
@@ -299,6 +299,6 @@ mod tests {
         let mut outbox = Outbox::new(PersistenceId::new("payer").unwrap(), settings, drop).on_given_up(|all| all.len());
         outbox.recovered(Instant::now());
         (0..2_500).for_each(|_| outbox.deliver("payee", |id| id).unwrap());
-        assert_eq!(outbox.give_up(Instant::now() + settings.redeliver_interval), [1_000, 1_000, 500]);
+        assert_eq!(outbox.abandon_exhausted(Instant::now() + settings.redeliver_interval), [1_000, 1_000, 500]);
     }
 }

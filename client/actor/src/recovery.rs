@@ -57,7 +57,7 @@ impl From<Unusable> for RecoveryFailure {
     fn from(unusable: Unusable) -> Self {
         match unusable {
             Unusable::Refused { number: snapshot, reason } => Self::SnapshotNeeded { snapshot, reason },
-            Unusable::Damaged { error, .. } => Self::Store(error),
+            Unusable::Corrupt { error, .. } => Self::Store(error),
         }
     }
 }
@@ -85,7 +85,7 @@ impl Recovery {
     }
 
     /// Whether the bounds may have excluded events of a journal with this highest number.
-    pub(crate) fn is_short_of(&self, highest: SequenceNumber) -> bool {
+    pub(crate) fn may_exclude_events(&self, highest: SequenceNumber) -> bool {
         self.to < highest || self.max < highest.0
     }
 

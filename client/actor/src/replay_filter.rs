@@ -214,7 +214,7 @@ impl ReplayFilter {
         if self.old_writers.contains(&event.writer) {
             return self.refuse(event, AnomalyKind::OldWriter);
         }
-        self.succeed(event.writer.clone(), number);
+        self.switch_writer(event.writer.clone(), number);
         let overwritten = self.buffer.iter().filter(|older| older.event.sequence_number >= number);
         let anomalies = overwritten.map(|older| self.anomaly(older, AnomalyKind::Overwritten)).collect();
         if self.settings.mode == ReplayFilterMode::RepairByDiscardOld {
@@ -234,7 +234,7 @@ impl ReplayFilter {
     }
 
     /// Makes a previously unseen writer the newest.
-    fn succeed(&mut self, writer: WriterId, number: SequenceNumber) {
+    fn switch_writer(&mut self, writer: WriterId, number: SequenceNumber) {
         let previous = std::mem::replace(&mut self.newest, writer);
         self.newest_number = number;
         if previous == WriterId::default() {

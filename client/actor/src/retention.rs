@@ -230,7 +230,7 @@ pub struct RetentionCycle {
     /// The timestamp of the last counted snapshot.
     newest_timestamp: Option<i64>,
     /// The actor's own snapshot deletions in flight. They may remove the snapshot that a cycle would rely on.
-    discounts_awaited: usize,
+    manual_deletions: usize,
     /// Earlier cycles have deleted the snapshots below this. Later deletions exclude that range, because a store may scan its
     /// tombstones.
     deleted_below: SequenceNumber,
@@ -255,15 +255,15 @@ impl RetentionCycle {
             kept: snapshots.into_iter().collect(),
             is_behind: false,
             newest_timestamp: None,
-            discounts_awaited: 0,
+            manual_deletions: 0,
             deleted_below: SequenceNumber(0),
         }
     }
 
-    /// Adds a snapshot, trims the list to `most`, and returns the oldest one left.
-    fn keep(&mut self, number: SequenceNumber, most: u64) -> SequenceNumber {
+    /// Adds a snapshot, trims the list to `limit`, and returns the oldest one left.
+    fn keep(&mut self, number: SequenceNumber, limit: u64) -> SequenceNumber {
         self.kept.push_back(number);
-        while self.kept.len() as u64 > most {
+        while self.kept.len() as u64 > limit {
             self.kept.pop_front();
         }
         self.kept.front().copied().unwrap_or(number)
@@ -298,17 +298,17 @@ impl RetentionCycle {
     }
 
     /// Reports that the actor itself has requested a snapshot deletion. [`catch_up`](Self::catch_up) starts no cycle until
-    /// [`discount`](Self::discount) reports its end.
-    pub(crate) fn await_discount(&mut self) {
-        self.discounts_awaited += 1;
+    /// [`end_manual_deletion`](Self::end_manual_deletion) reports its end.
+    pub(crate) fn begin_manual_deletion(&mut self) {
+        self.manual_deletions += 1;
     }
 
     /// Reports that the actor itself has deleted snapshots, or may have, so they no longer count.
     ///
     /// Timestamp bounds that spare the latest snapshot, which is the only one that a deletion relies on, are assumed to spare
     /// all. Otherwise an actor that deletes by age after each save would never reach the count.
-    pub(crate) fn discount<S, E>(&mut self, retention: &Retention<S, E>, criteria: Criteria) {
-        self.discounts_awaited = self.discounts_awaited.saturating_sub(1);
+    pub(crate) fn end_manual_deletion<S, E>(&mut self, retention: &Retention<S, E>, criteria: Criteria) {
+        self.manual_deletions = self.manual_deletions.saturating_sub(1);
         if let Keep::Newest(_) = retention.keep {
             self.kept.retain(|number| !criteria.matches(*number, self.newest_timestamp.unwrap_or(i64::MAX)));
         }
@@ -317,7 +317,7 @@ impl RetentionCycle {
     /// Starts a cycle that deletes what the [counted](Self::count) snapshots have made obsolete, unless one is running.
     pub(crate) fn catch_up<S, E>(&mut self, retention: &Retention<S, E>) -> RetentionStep {
         let has_all = retention.keep == Keep::Newest(self.kept.len() as u64);
-        if self.is_running || self.discounts_awaited > 0 || !has_all || !std::mem::take(&mut self.is_behind) {
+        if self.is_running || self.manual_deletions > 0 || !has_all || !std::mem::take(&mut self.is_behind) {
             return RetentionStep::Done;
         }
         self.is_running = true;

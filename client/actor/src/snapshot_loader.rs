@@ -18,7 +18,7 @@ use crate::format::Codec;
 use crate::store::Store;
 
 /// The number of snapshots tried, newest first, before falling back to a full replay. Akka's local snapshot store does the same.
-const TRIED_MAX: u32 = 3;
+const CANDIDATES_MAX: u32 = 3;
 
 /// The result of a snapshot search.
 pub(crate) struct Found<S> {
@@ -40,7 +40,7 @@ pub(crate) enum Unusable {
     /// It does not decode or was not accepted. It covers the events up to `number`, which is 0 if it belongs to another journal.
     Refused { number: SequenceNumber, reason: String },
     /// The store reports it as corrupt. Its number is known only if older snapshots were searched.
-    Damaged { error: Error, number: Option<SequenceNumber> },
+    Corrupt { error: Error, number: Option<SequenceNumber> },
 }
 
 /// Unusable snapshots, newest first. The events that they cover must still exist.
@@ -56,7 +56,7 @@ impl UnusableSnapshots {
     pub(crate) fn may_be_above(&self, last: SequenceNumber) -> bool {
         self.0.iter().any(|unusable| match *unusable {
             Unusable::Refused { number, .. } => number > last,
-            Unusable::Damaged { number, .. } => number.is_none_or(|number| number > last),
+            Unusable::Corrupt { number, .. } => number.is_none_or(|number| number > last),
         })
     }
 
@@ -67,7 +67,7 @@ impl UnusableSnapshots {
         let is_needed = |unusable: &&Unusable| match unusable {
             // A snapshot at 0 covers no events.
             Unusable::Refused { number, .. } => number.0 > 0 && (is_before_first || missing.contains(&number.0)),
-            Unusable::Damaged { number, .. } => is_before_first || number.is_some_and(|number| missing.contains(&number.0)),
+            Unusable::Corrupt { number, .. } => is_before_first || number.is_some_and(|number| missing.contains(&number.0)),
         };
         self.0.iter().find(is_needed).cloned()
     }
@@ -77,7 +77,7 @@ impl UnusableSnapshots {
 pub(crate) enum Newest {
     None,
     Loaded(Snapshot),
-    Damaged(Error),
+    Corrupt(Error),
 }
 
 impl From<Option<Snapshot>> for Newest {
@@ -151,7 +151,7 @@ impl<S: 'static> Search<'_, S> {
         let loading = self.store.load(self.snapshots, criteria);
         match self.time_limit.run(loading).await.map_err(SearchFailure::TimedOut)? {
             Ok(snapshot) => Ok(snapshot.into()),
-            Err(error @ Error::Damaged { .. }) => Ok(Newest::Damaged(error)),
+            Err(error @ Error::Damaged { .. }) => Ok(Newest::Corrupt(error)),
             Err(error) => Err(SearchFailure::Store(error)),
         }
     }
@@ -168,10 +168,10 @@ impl<S: 'static> Search<'_, S> {
         for tried in 1.. {
             let snapshot = match next {
                 Newest::Loaded(snapshot) => snapshot,
-                Newest::Damaged(error) => {
+                Newest::Corrupt(error) => {
                     tracing::warn!(?persistence_id, ?snapshots, %error, "a snapshot is corrupt; replaying more events instead");
                     let number = if self.has_first_event().await? { None } else { Some(self.corrupt_snapshot_number().await?) };
-                    unusable.0.push(Unusable::Damaged { error, number });
+                    unusable.0.push(Unusable::Corrupt { error, number });
                     let Some(number) = number else { break };
                     next = self.load_below(number).await?;
                     continue;
@@ -186,7 +186,7 @@ impl<S: 'static> Search<'_, S> {
             };
             tracing::warn!(?persistence_id, ?snapshots, %number, reason, "a snapshot cannot be used; replaying more events instead");
             unusable.0.push(Unusable::Refused { number: covers_to, reason });
-            if tried == TRIED_MAX && self.has_first_event().await? {
+            if tried == CANDIDATES_MAX && self.has_first_event().await? {
                 break;
             }
             next = self.load_below(number).await?;
@@ -207,17 +207,17 @@ impl<S: 'static> Search<'_, S> {
     /// report it for a corrupt snapshot. The result is capped at the journal's highest number plus one.
     async fn corrupt_snapshot_number(&self) -> Result<SequenceNumber, SearchFailure> {
         let highest = self.time_limit.run(self.store.highest(self.journal)).await.map_err(SearchFailure::TimedOut)?;
-        let mut most = self.criteria.sequence_number_max.0.min(highest.map_err(SearchFailure::Store)?.0 + 1);
-        let mut least = self.criteria.sequence_number_min.0;
-        while least < most {
-            let middle = most - (most - least) / 2;
+        let mut high = self.criteria.sequence_number_max.0.min(highest.map_err(SearchFailure::Store)?.0 + 1);
+        let mut low = self.criteria.sequence_number_min.0;
+        while low < high {
+            let middle = high - (high - low) / 2;
             match self.load(Criteria { sequence_number_min: SequenceNumber(middle), ..self.criteria }).await? {
-                Newest::None => most = middle - 1,
-                Newest::Damaged(_) => least = middle,
+                Newest::None => high = middle - 1,
+                Newest::Corrupt(_) => low = middle,
                 Newest::Loaded(snapshot) => return Ok(snapshot.info.sequence_number),
             }
         }
-        Ok(SequenceNumber(least))
+        Ok(SequenceNumber(low))
     }
 
     /// Whether the journal still has its first event.

@@ -21,7 +21,7 @@ struct Arrival(u64);
 struct FrontEntry<C> {
     arrival: Arrival,
     command: C,
-    is_of_outbox: bool,
+    is_from_outbox: bool,
 }
 
 /// Commands that have left the mailbox but are still to be handled.
@@ -61,7 +61,7 @@ impl<C> Stashed<C> {
             let passed = self.front.iter().take(ahead).take_while(|other| other.arrival <= arrival).count();
             self.front.rotate_left(passed);
             ahead -= passed;
-            self.front.push_back(FrontEntry { arrival, command, is_of_outbox: false });
+            self.front.push_back(FrontEntry { arrival, command, is_from_outbox: false });
         }
         self.front.rotate_left(ahead);
         if self.deferred.is_empty() {
@@ -73,7 +73,7 @@ impl<C> Stashed<C> {
     pub(crate) fn push_notifications(&mut self, commands: Vec<C>) {
         for command in commands {
             let arrival = self.arrive();
-            self.front.push_back(FrontEntry { arrival, command, is_of_outbox: true });
+            self.front.push_back(FrontEntry { arrival, command, is_from_outbox: true });
         }
     }
 
@@ -176,8 +176,8 @@ impl<C> Stash<C> {
 
     /// Like `poll_take`, but also polls timers. Their commands follow unstashed ones, and count as piped.
     pub(crate) fn poll_take_with_timers(&mut self, timers: &mut Timers<C>, cx: &mut Context<'_>) -> Poll<Taken<C>> {
-        if let Some(FrontEntry { command, is_of_outbox, .. }) = self.stashed.take_front() {
-            self.note_handling(is_of_outbox);
+        if let Some(FrontEntry { command, is_from_outbox, .. }) = self.stashed.take_front() {
+            self.note_handling(is_from_outbox);
             return Poll::Ready(Taken::Command(command));
         }
         let taken = match timers.poll(|| self.mailbox.waiting_count(), cx) {
@@ -206,7 +206,7 @@ impl<C> Stash<C> {
 
 impl<C> Drop for Stash<C> {
     fn drop(&mut self) {
-        self.stashed.front.retain(|entry| !entry.is_of_outbox);
+        self.stashed.front.retain(|entry| !entry.is_from_outbox);
         if !self.is_empty() {
             self.stashed.unstash(usize::MAX);
             self.mailbox.requeue(std::iter::from_fn(|| self.stashed.take()));
@@ -227,7 +227,7 @@ mod tests {
             stashed.front.extend(chosen(0).map(|command| FrontEntry {
                 arrival: Arrival(command.0),
                 command,
-                is_of_outbox: false,
+                is_from_outbox: false,
             }));
             stashed.deferred.extend(chosen(1).map(|command| (Arrival(command.0), command)));
             stashed.unstash(count);

@@ -167,7 +167,7 @@ pub(crate) fn parse_persistence_id(text: impl Into<String>) -> Result<Persistenc
 }
 
 /// Mixed into the seed, because a client with the same seed would otherwise generate the same writer ids.
-const SEED_OF_ACTORS: u64 = u64::from_be_bytes(*b"actors\0\0");
+const ACTOR_SEED: u64 = u64::from_be_bytes(*b"actors\0\0");
 
 impl Builder {
     /// Seeds the generator of writer ids and jitter, for reproducible tests and simulations. Two processes that share a journal
@@ -193,7 +193,7 @@ impl Builder {
     #[must_use]
     pub fn build(self) -> ActorSystem {
         // OS randomness is the production default. Callers that need reproducibility supply a seed.
-        let random = self.seed.map_or_else(StdRng::from_os_rng, |seed| StdRng::seed_from_u64(seed ^ SEED_OF_ACTORS));
+        let random = self.seed.map_or_else(StdRng::from_os_rng, |seed| StdRng::seed_from_u64(seed ^ ACTOR_SEED));
         let recoveries_max = self.recoveries_max.clamp(1, Semaphore::MAX_PERMITS);
         let shared = Shared {
             store: self.store,

@@ -235,7 +235,7 @@ impl From<Unusable> for UpdateFailure {
     fn from(unusable: Unusable) -> Self {
         match unusable {
             Unusable::Refused { number: snapshot, reason } => Self::SnapshotNeeded { snapshot, reason },
-            Unusable::Damaged { error, .. } => Self::Store(error),
+            Unusable::Corrupt { error, .. } => Self::Store(error),
         }
     }
 }

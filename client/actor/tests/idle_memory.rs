@@ -25,7 +25,7 @@ const ACTORS: usize = 100_000;
 /// Actors started before the measurement, to exclude one-time allocations.
 const ACTORS_BEFORE: usize = 1_000;
 /// An actor frees the resources of its last write once that write can no longer be in flight.
-const SETTLED_AFTER: Duration = Duration::from_secs(121);
+const IDLE_AFTER: Duration = Duration::from_secs(121);
 /// The documented limit per actor, in bytes.
 const BYTES_MAX: usize = 2_560;
 /// The system allocator's per-block overhead and size granularity.
@@ -147,7 +147,7 @@ async fn idle_actor_stays_within_its_memory_budget() {
     futures::stream::iter(0..ACTORS_BEFORE).for_each_concurrent(16, start).await;
     let before = BYTES.load(Ordering::Relaxed);
     futures::stream::iter(ACTORS_BEFORE..ACTORS_BEFORE + ACTORS).for_each_concurrent(16, start).await;
-    tokio::time::sleep(SETTLED_AFTER).await;
+    tokio::time::sleep(IDLE_AFTER).await;
     let each = (BYTES.load(Ordering::Relaxed) - before) / ACTORS;
     println!("{each} bytes per actor");
     assert!(each < BYTES_MAX, "{each} bytes per actor");

@@ -23,7 +23,7 @@ use cairn_node::Node;
 use metered::Metered;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
-use valves::{ANSWERED, APPLIED, CLIENT, SENT, Valves};
+use valves::{ACKNOWLEDGED, APPLIED, CLIENT, SENT, Valves};
 
 /// A node, with two clients of it.
 struct Embedded {
@@ -92,11 +92,11 @@ impl Subject for Embedded {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(tck_support::too_large())
+        Some(tck_support::oversized_payload())
     }
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
-        Box::pin(async { self.effort.set(tck_support::effort_of_nodes(case, self.folder.is_some())) })
+        Box::pin(async { self.effort.set(tck_support::effort_for_nodes(case, self.folder.is_some())) })
     }
 
     fn effort(&self) -> Effort {
@@ -112,7 +112,7 @@ impl Subject for Embedded {
     }
 
     fn steps(&self) -> &[&'static str] {
-        &[SENT, APPLIED, ANSWERED]
+        &[SENT, APPLIED, ACKNOWLEDGED]
     }
 
     fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {

@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, oneshot};
 const NODES: u16 = 3;
 const NOT_EXECUTED: &str = "with the leader";
 const EXECUTED: &str = "carried out";
-const ANSWERED: &str = "answered";
+const ACKNOWLEDGED: &str = "answered";
 
 /// A three-node in-memory cluster. During each case, the leader changes and all connections break.
 struct InMemory {
@@ -85,7 +85,7 @@ impl Subject for InMemory {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(tck_support::too_large())
+        Some(tck_support::oversized_payload())
     }
 
     fn sent_bytes(&self) -> Option<u64> {
@@ -105,11 +105,11 @@ impl Subject for InMemory {
     }
 
     fn steps(&self) -> &[&'static str] {
-        &[NOT_EXECUTED, EXECUTED, ANSWERED]
+        &[NOT_EXECUTED, EXECUTED, ACKNOWLEDGED]
     }
 
     fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
-        if step == ANSWERED {
+        if step == ACKNOWLEDGED {
             return write;
         }
         let reached = self.inject_into_next_command(if step == EXECUTED { Fault::LoseAnswer } else { Fault::Silence });

@@ -237,14 +237,14 @@ async fn corrupt_snapshot_with_deleted_events_fails_recovery_until_it_is_readabl
 
 #[tokio::test(start_paused = true)]
 async fn corrupt_snapshots_fall_back_to_the_newest_readable_one_unless_later_events_are_deleted() {
-    let check = async |damaged_numbers: &[u64], deleted, expected: Option<&[&str]>| {
+    let check = async |corrupt_numbers: &[u64], deleted, expected: Option<&[&str]>| {
         let fixture = Fixture::new().await;
-        for number in (1..=damaged_numbers[0]).filter(|number| *number < 4 || damaged_numbers.contains(number)) {
+        for number in (1..=corrupt_numbers[0]).filter(|number| *number < 4 || corrupt_numbers.contains(number)) {
             fixture.save(number, "text").await;
         }
         fixture.delete_to(deleted).await;
         let store = InterceptingStore::new(fixture.cairn.clone());
-        store.corrupt_snapshots(damaged_numbers);
+        store.corrupt_snapshots(corrupt_numbers);
         let actor = system(store.clone(), 1).spawn(&fixture.kind().supervision(Supervision::STOP), "actor").unwrap();
         match expected {
             Some(expected) => assert_eq!(state(&actor).await.unwrap(), expected),

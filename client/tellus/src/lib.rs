@@ -176,13 +176,13 @@ impl SnapshotStore for CairnStore {
 
     async fn load(&self, id: &TellusId) -> Result<Option<StoredSnapshot>, StoreError> {
         let loaded = self.journal(id)?.load_snapshot(Criteria::LATEST).await;
-        unless_damaged(id, loaded)?.map(read_snapshot).transpose()
+        unless_corrupt(id, loaded)?.map(read_snapshot).transpose()
     }
 }
 
 /// Treats a corrupt snapshot as missing. tellus fails recovery on any error, so it would never save a replacement. Without a
 /// snapshot it replays all events, and that fails if any have been deleted.
-fn unless_damaged<T>(id: &impl Display, loaded: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
+fn unless_corrupt<T>(id: &impl Display, loaded: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     match loaded {
         Err(error @ Error::Damaged { .. }) => {
             tracing::error!(id = id.to_string(), %error, "snapshot is corrupt; replaying all events");
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn corrupt_snapshot_is_treated_as_missing_but_an_unavailable_one_is_an_error() {
-        let loaded = |error| unless_damaged::<()>(&"counter/1", Err(error));
+        let loaded = |error| unless_corrupt::<()>(&"counter/1", Err(error));
         assert_eq!(loaded(Error::Damaged { message: "a checksum".to_owned() }), Ok(None));
         assert!(loaded(Error::Unavailable { message: "no leader".to_owned() }).is_err());
     }

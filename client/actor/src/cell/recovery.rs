@@ -101,11 +101,11 @@ pub(super) async fn recover<B: Behavior>(
         // A behavior is `Send` but not `Sync`, so the closure must hold a unique borrow.
         let borrowed = &mut *behavior;
         let is_replayed_from_first = corruption.is_some();
-        let newest = corruption.map_or_else(|| snapshot.into(), Newest::Damaged);
+        let newest = corruption.map_or_else(|| snapshot.into(), Newest::Corrupt);
         let Found { taken, unusable } = search.run(newest, move |state, number| borrowed.accepts_snapshot(state, number)).await?;
         if let Some((number, mut usable)) = taken {
             behavior.after_snapshot(&mut usable);
-            if behavior.outbox().is_some_and(|outbox| !outbox.take_met_snapshot()) {
+            if behavior.outbox().is_some_and(|outbox| !outbox.take_snapshot_flag()) {
                 tracing::warn!(?persistence_id, %number, "`after_snapshot` restored no deliveries: any that were unconfirmed are lost");
             }
             state = Some(usable);
@@ -135,7 +135,7 @@ pub(super) async fn recover<B: Behavior>(
     // number.
     let may_lack_newer =
         recovery.replays() && replay.count_unfiltered.is_some_and(|count| count.load(Ordering::Relaxed) >= recovery.max);
-    let is_partial = may_lack_snapshot || may_lack_newer || replay.last < highest && recovery.is_short_of(highest);
+    let is_partial = may_lack_snapshot || may_lack_newer || replay.last < highest && recovery.may_exclude_events(highest);
     let retention = find_kept(system.store(), kind, &persistence_id, context.last_snapshot_number).await;
     Ok(Restored { state, claim, highest, replayed: replay.count, is_partial, retention })
 }

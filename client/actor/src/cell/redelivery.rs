@@ -100,7 +100,7 @@ impl<B: Behavior> Cell<B> {
     pub(super) fn redeliver(&mut self) {
         let Some(outbox) = self.behavior.outbox() else { return };
         let started = Instant::now();
-        self.stash.push_notifications(outbox.send_again(started));
+        self.stash.push_notifications(outbox.resend(started));
         let has_exhausted = outbox.has_exhausted(started);
         self.record_unconfirmed();
         let Some(waiting) = &mut self.redelivering.0 else { return };
@@ -138,7 +138,7 @@ impl<B: Behavior> Cell<B> {
     /// Notifies the actor of the messages that had expired at `expired_at`, ahead of any other command.
     pub(super) fn abandon_expired(&mut self, expired_at: Instant) {
         let Some(outbox) = self.behavior.outbox() else { return };
-        self.stash.push_notifications(outbox.give_up(expired_at));
+        self.stash.push_notifications(outbox.abandon_exhausted(expired_at));
         self.record_unconfirmed();
     }
 
@@ -146,7 +146,7 @@ impl<B: Behavior> Cell<B> {
     /// stored events held up by a snapshot wait, may contain one.
     pub(super) fn record_unconfirmed(&mut self) {
         if let Some(outbox) = self.behavior.outbox() {
-            self.context.set_has_unconfirmed(self.write.is_some() || self.pending.keeps_outcomes() || outbox.owes());
+            self.context.set_has_unconfirmed(self.write.is_some() || self.pending.keeps_outcomes() || outbox.has_outstanding());
         }
     }
 }

@@ -43,7 +43,7 @@ impl<B: Behavior> Cell<B> {
     pub(super) fn maintain(&mut self, maintain: Maintain) {
         let cycle = self.cycle();
         if matches!(maintain, Maintain::DeleteSnapshot(_) | Maintain::DeleteSnapshots(_)) {
-            cycle.await_discount();
+            cycle.begin_manual_deletion();
         }
         let (origin, stores) = (Origin::Actor, self.stores.clone());
         match maintain {
@@ -69,9 +69,9 @@ impl<B: Behavior> Cell<B> {
             return Err(SnapshotError::Partial);
         }
         // Clear the flag: only a delivery snapshot taken in `before_snapshot` counts, not one taken by a handler.
-        self.behavior.outbox().map(Redelivery::take_met_snapshot);
+        self.behavior.outbox().map(Redelivery::take_snapshot_flag);
         self.behavior.before_snapshot(&mut self.state);
-        if self.behavior.outbox().is_some_and(|outbox| !outbox.take_met_snapshot() && outbox.has_delivered()) {
+        if self.behavior.outbox().is_some_and(|outbox| !outbox.take_snapshot_flag() && outbox.has_delivered()) {
             return Err(SnapshotError::LacksDeliveries);
         }
         let codec = self.kind.shared().snapshots.as_ref().ok_or(SnapshotError::NoFormat)?;
@@ -118,13 +118,13 @@ impl<B: Behavior> Cell<B> {
         match *signal {
             Signal::SnapshotSaved { number, timestamp } => cycle.count(retention, number, timestamp),
             Signal::SnapshotDeleted { number } | Signal::SnapshotNotDeleted { number, .. } => {
-                cycle.discount(
+                cycle.end_manual_deletion(
                     retention,
                     Criteria { sequence_number_min: number, sequence_number_max: number, ..Criteria::LATEST },
                 );
             }
             Signal::SnapshotsDeleted { criteria } | Signal::SnapshotsNotDeleted { criteria, .. } => {
-                cycle.discount(retention, criteria);
+                cycle.end_manual_deletion(retention, criteria);
             }
             _ => {}
         }

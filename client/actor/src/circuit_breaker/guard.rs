@@ -133,7 +133,7 @@ impl Guard {
             .map_err(|open| Error::Unavailable { message: format!("{}: {open}", self.name) })
     }
 
-    fn settle(&self, permit: Permit, started_at: Instant, mut outcome: CallOutcome, cause: Option<&dyn Display>) {
+    fn record(&self, permit: Permit, started_at: Instant, mut outcome: CallOutcome, cause: Option<&dyn Display>) {
         self.change(|Inner { breaker, random, first_cause, reached_at }, now| {
             // A queued burst can time out back to back between two responses of a healthy store.
             let middle = Some(started_at + (now - started_at) / 2);
@@ -190,7 +190,7 @@ struct InFlightCall<'a> {
 impl InFlightCall<'_> {
     fn end(&mut self, outcome: CallOutcome, cause: Option<&dyn Display>) {
         if let Some(permit) = self.permit.take() {
-            self.guard.settle(permit, self.at, outcome, cause);
+            self.guard.record(permit, self.at, outcome, cause);
         }
     }
 }
@@ -229,7 +229,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failed_burst_opens_breaker_unless_store_responded_recently() {
         let settings = CircuitBreakerSettings::journal();
-        for (answered_at_tenths, expected) in [(1, CircuitState::Open), (4, CircuitState::Open), (6, CircuitState::Closed)] {
+        for (response_at_tenths, expected) in [(1, CircuitState::Open), (4, CircuitState::Open), (6, CircuitState::Closed)] {
             let guard = Guard::new("test", settings, 1);
             let call = |tenths| {
                 guard.call(Access::Write, async move {
@@ -237,8 +237,8 @@ mod tests {
                     Ok(())
                 })
             };
-            futures::future::join_all((0..settings.failures_max).map(|_| 20).chain([answered_at_tenths]).map(call)).await;
-            assert_eq!(guard.state(), expected, "with a response after {answered_at_tenths} tenths of the call timeout");
+            futures::future::join_all((0..settings.failures_max).map(|_| 20).chain([response_at_tenths]).map(call)).await;
+            assert_eq!(guard.state(), expected, "with a response after {response_at_tenths} tenths of the call timeout");
         }
     }
 
@@ -250,7 +250,7 @@ mod tests {
         let (states, permit) = (guard.watch(), guard.begin().expect("the breaker is closed"));
         let (failing, asking, (open, is_open)) = (Arc::clone(&guard), Arc::clone(&guard), mpsc::channel());
         let borrowed = states.borrow();
-        tokio::task::spawn_blocking(move || failing.settle(permit, Instant::now(), CallOutcome::NotReached, None));
+        tokio::task::spawn_blocking(move || failing.record(permit, Instant::now(), CallOutcome::NotReached, None));
         tokio::task::spawn_blocking(move || {
             while asking.state() == CircuitState::Closed {}
             open.send(())

@@ -354,7 +354,7 @@ async fn fenced_read_only_and_corruption_errors_are_not_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_outcome_counts_and_stays_unknown() {
+async fn unknown_outcome_counts_and_stays_unknown() {
     let memory = MemoryCairn::new();
     let store = guarded(&memory);
     memory.inject(|_| Fault::Silence);

@@ -298,9 +298,9 @@ fn error_message_is_bounded_and_has_no_control_characters() {
 fn value_that_custom_encoding_cannot_decode_is_rejected() {
     /// Writes any `u16`, but reads only values that fit in a `u8`.
     #[derive(Clone)]
-    struct Lopsided;
+    struct Asymmetric;
 
-    impl Encoding<u16> for Lopsided {
+    impl Encoding<u16> for Asymmetric {
         fn serializer_id(&self) -> i32 {
             5_000
         }
@@ -314,6 +314,6 @@ fn value_that_custom_encoding_cannot_decode_is_rejected() {
         }
     }
 
-    let codec = Versioned::new("number", Lopsided);
+    let codec = Versioned::new("number", Asymmetric);
     assert_eq!([255, 256].map(|number| codec.encode(&number).is_ok()), [true, false]);
 }

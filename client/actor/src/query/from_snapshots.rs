@@ -166,7 +166,7 @@ impl ReadJournal {
         let listed = selection.journals(&self.cairn).try_filter(|journal| ready(journal.snapshots > 0));
         let deletions = listed.map_ok(|journal| (journal.persistence_id, journal.known.deleted_to));
         let reader = Reader::new(self.cairn.clone(), starts.boxed(), events, deletions.boxed(), u64::MAX);
-        Ok(Reader { looks_ahead: until == Until::Now, ..reader }.into_stream())
+        Ok(Reader { has_lookahead: until == Until::Now, ..reader }.into_stream())
     }
 }
 
@@ -237,7 +237,7 @@ struct Reader {
     starts: Starts,
     events: Peekable<Envelopes>,
     /// Whether an event waits for the covered events after it and takes their offset, because it may be the last item.
-    looks_ahead: bool,
+    has_lookahead: bool,
     deletions: Deletions,
     /// No snapshot above this number is emitted.
     to: u64,
@@ -250,7 +250,7 @@ struct Reader {
 impl Reader {
     fn new(cairn: Cairn, starts: Starts, events: Envelopes, deletions: Deletions, to: u64) -> Self {
         let (starts, events) = (starts.fuse().boxed(), events.peekable());
-        Self { cairn, starts, events, looks_ahead: false, deletions, to, last: BTreeMap::new(), held: None }
+        Self { cairn, starts, events, has_lookahead: false, deletions, to, last: BTreeMap::new(), held: None }
     }
 
     fn into_stream(self) -> SnapshotsAndEvents {
@@ -305,7 +305,7 @@ impl Reader {
     }
 
     async fn next_if_covered(&mut self) -> Option<Envelope<StoredEvent>> {
-        if !self.looks_ahead {
+        if !self.has_lookahead {
             return None;
         }
         let next = Pin::new(&mut self.events).peek().await?.as_ref().ok()?;

@@ -221,7 +221,7 @@ fn stream_in_fail_mode_ends_with_damaged_error() {
 }
 
 #[test]
-fn a_filtered_stream_can_be_collected() {
+fn filtered_stream_can_be_collected() {
     let filtered = FilteredEvents::new(
         PersistenceId::new("id").unwrap(),
         events(parse("1A 2A").into_iter().map(Ok).collect()),

@@ -24,7 +24,7 @@ fn by_default_no_snapshot_is_taken() {
 }
 
 #[test]
-fn a_snapshot_is_due_at_every_multiple() {
+fn snapshot_is_due_at_every_multiple() {
     let policy = Policy::snapshot_every(3, 1);
     assert_eq!(due(&policy, 1..=2), SnapshotDue::No);
     assert_eq!(due(&policy, 3..=3), SnapshotDue::WithRetention);
@@ -126,7 +126,7 @@ fn overlapping_cycle_is_skipped_with_its_snapshot() {
 }
 
 #[test]
-fn the_largest_numbers_do_not_overflow() {
+fn largest_numbers_do_not_overflow() {
     let policy = Policy::snapshot_every(u64::MAX, u64::MAX);
     let mut cycle = RetentionCycle::default();
     assert!(cycle.begin(SnapshotDue::WithRetention));

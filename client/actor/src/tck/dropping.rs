@@ -41,7 +41,7 @@ impl Behavior for Numbered {
     }
 }
 
-pub(super) async fn the_count_of_a_recovery_counts_stored_events_whatever_becomes_of_them(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_limit_counts_stored_events_even_if_dropped(cx: &CaseContext<'_>) -> Verdict {
     let (sample, reads) = (cx.five_events().await?, Arc::new(AtomicU64::new(0)));
     let kind = ActorKind::new(|_| Numbered, DropsAll(reads.clone())).recovery(Recovery { max: 3, ..Recovery::default() });
     let actor = cx.actors()?.spawn(&kind.supervision(Supervision::STOP), sample.persistence_id.as_str())?;

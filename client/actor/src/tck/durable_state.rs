@@ -64,28 +64,28 @@ fn conflict_with_first(offered: u64) -> Result<(), StateError> {
     Err(StateError::Conflict { offered: Revision(offered), present: Revision(1) })
 }
 
-pub(super) async fn a_state_that_was_never_stored_has_no_value_and_the_revision_0(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn unknown_state_has_no_value_and_revision_0(cx: &CaseContext<'_>) -> Verdict {
     cx.between().await;
     State::new(cx, "1").is(None, 0).await
 }
 
-pub(super) async fn a_state_comes_back_with_its_revision(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn state_round_trips_with_its_revision(cx: &CaseContext<'_>) -> Verdict {
     State::with_first(cx).await?.is(Some("first"), 1).await
 }
 
-pub(super) async fn the_next_revision_replaces_a_state(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn next_revision_replaces_a_state(cx: &CaseContext<'_>) -> Verdict {
     let state = State::with_first(cx).await?;
     state.upsert(2, "second").await?;
     state.is(Some("second"), 2).await
 }
 
-pub(super) async fn a_deleted_state_has_no_value(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deleted_state_has_no_value(cx: &CaseContext<'_>) -> Verdict {
     let state = State::with_first(cx).await?;
     state.delete(2).await?;
     state.is(None, 2).await
 }
 
-pub(super) async fn states_do_not_touch_each_other(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn states_are_independent(cx: &CaseContext<'_>) -> Verdict {
     let state = State::with_first(cx).await?;
     let other = State::new(cx, "2");
     other.upsert(1, "other").await?;
@@ -93,26 +93,26 @@ pub(super) async fn states_do_not_touch_each_other(cx: &CaseContext<'_>) -> Verd
     state.is(Some("first"), 1).await
 }
 
-pub(super) async fn a_deleted_state_goes_on_with_the_revision_after_its_deletion(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn revisions_continue_after_a_deletion(cx: &CaseContext<'_>) -> Verdict {
     let state = State::with_first(cx).await?;
     state.delete(2).await?;
     state.upsert(3, "third").await?;
     state.is(Some("third"), 3).await
 }
 
-pub(super) async fn the_deletion_of_a_state_with_another_revision_than_the_next_is_refused(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn state_deletion_with_the_wrong_revision_is_refused(cx: &CaseContext<'_>) -> Verdict {
     let state = State::with_first(cx).await?;
     same("the deletion", &state.delete(99).await, &conflict_with_first(99))?;
     state.is(Some("first"), 1).await
 }
 
-pub(super) async fn a_revision_of_a_state_that_is_taken_is_refused(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn used_revision_is_refused(cx: &CaseContext<'_>) -> Verdict {
     let state = State::with_first(cx).await?;
     same("the change", &state.upsert(1, "again").await, &conflict_with_first(1))?;
     state.is(Some("first"), 1).await
 }
 
-pub(super) async fn serializer_and_manifest_of_a_state_come_back_as_they_were_stored(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn state_serializer_and_manifest_round_trip(cx: &CaseContext<'_>) -> Verdict {
     let State { states, id } = State::new(cx, "1");
     let value = Payload { serializer_id: 666, manifest: "own".to_owned(), ..text_payload("first") };
     states.upsert(&id, Revision(1), &value).await?;
@@ -120,7 +120,7 @@ pub(super) async fn serializer_and_manifest_of_a_state_come_back_as_they_were_st
     same("the state", &states.get(&id).await?, &Revised { value: Some(value), revision: Revision(1) })
 }
 
-pub(super) async fn a_state_is_deleted_regardless_of_its_revision(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn state_is_deleted_regardless_of_its_revision(cx: &CaseContext<'_>) -> Verdict {
     let state = State::with_first(cx).await?;
     state.states.delete_regardless(&state.id).await?;
     state.is(None, 2).await

@@ -34,7 +34,7 @@ const READER_PAUSE: Duration = Duration::from_millis(500);
 /// The delay between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-pub(super) async fn the_deletion_of_all_events_takes_none_that_is_written_later(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deleting_all_events_spares_later_writes(cx: &CaseContext<'_>) -> Verdict {
     let samples = DELETIONS.map(|deletion| cx.journal(&format!("{deletion:?}")));
     for (sample, deletion) in samples.iter().zip(DELETIONS) {
         sample.store_five().await?;
@@ -48,7 +48,7 @@ pub(super) async fn the_deletion_of_all_events_takes_none_that_is_written_later(
     Ok(())
 }
 
-pub(super) async fn a_deletion_beyond_the_highest_number_does_not_raise_it(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deletion_beyond_the_highest_number_does_not_raise_it(cx: &CaseContext<'_>) -> Verdict {
     let samples = DELETIONS.map(|deletion| cx.journal(&format!("{deletion:?}")));
     for sample in &samples {
         sample.store_five().await?;
@@ -63,7 +63,7 @@ pub(super) async fn a_deletion_beyond_the_highest_number_does_not_raise_it(cx: &
     Ok(())
 }
 
-pub(super) async fn what_was_stored_and_what_was_deleted_outlive_a_restart(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn writes_and_deletions_survive_a_restart(cx: &CaseContext<'_>) -> Verdict {
     let (kept, emptied) = (cx.five_events().await?, cx.journal("emptied"));
     emptied.store_five().await?;
     emptied.delete_to(NO_BOUND, Deletion::Permanent).await?;
@@ -77,7 +77,7 @@ pub(super) async fn what_was_stored_and_what_was_deleted_outlive_a_restart(cx: &
     emptied.replays_events(1, NO_BOUND, NO_BOUND, &[event(6, "b-6")], 6).await
 }
 
-pub(super) async fn a_gap_that_a_rejected_event_left_is_legal(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn gap_left_by_a_rejected_event_is_allowed(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     sample.store_all(vec![vec![event(6, "b-6")], vec![event(8, "b-8")]]).await?;
     sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(8, "b-8")], 8).await?;
@@ -86,9 +86,7 @@ pub(super) async fn a_gap_that_a_rejected_event_left_is_legal(cx: &CaseContext<'
     sample.replays_events(7, NO_BOUND, 2, &[event(8, "b-8"), event(9, "b-9")], 9).await
 }
 
-pub(super) async fn the_number_of_a_last_event_that_was_rejected_is_used_again_after_a_restart_of_the_actor(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn number_of_a_rejected_last_event_is_reused_after_an_actor_restart(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     if let Some(payload) = cx.subject.unstorable() {
         let refused = sample.write(&sample.request(vec![vec![Event { payload, ..event(6, "") }]])).await;
@@ -103,7 +101,7 @@ pub(super) async fn the_number_of_a_last_event_that_was_rejected_is_used_again_a
     next.are("the events from 6", &replayed, &[event(6, "b-6")])
 }
 
-pub(super) async fn what_cannot_be_stored_is_known_before_an_actor_numbers_it(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn unstorable_event_is_rejected_before_it_is_numbered(cx: &CaseContext<'_>) -> Verdict {
     let store = cx.store();
     let is_admitted = |events: &[Event]| check_atomic_write(events).is_ok() && store.admit(events).is_ok();
     holds(is_admitted(&[event(1, "a-1")]), || "an ordinary event is not admitted".to_owned())?;
@@ -113,7 +111,7 @@ pub(super) async fn what_cannot_be_stored_is_known_before_an_actor_numbers_it(cx
     })
 }
 
-pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn another_writer_cannot_overwrite_a_used_number(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
     for taken in [event(5, "other"), first_event(3)] {
@@ -123,7 +121,7 @@ pub(super) async fn a_taken_number_is_refused_to_another_writer_and_what_is_stor
     Ok(())
 }
 
-pub(super) async fn the_number_of_an_event_that_was_removed_is_not_given_again(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn number_of_a_deleted_event_is_not_reused(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     sample.delete_to(3, Deletion::Permanent).await?;
     let other = sample.by(sample.store, "writer-2");
@@ -131,7 +129,7 @@ pub(super) async fn the_number_of_an_event_that_was_removed_is_not_given_again(c
     sample.replays(1, 3, NO_BOUND, &[]).await
 }
 
-pub(super) async fn a_write_that_expects_another_highest_number_is_refused(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn write_that_expects_another_highest_number_is_refused(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     for after in [4, 6] {
         is_refused(&sample, Write { after: Some(SequenceNumber(after)), ..sample.request(vec![vec![event(7, "b-7")]]) }).await?;
@@ -145,20 +143,20 @@ async fn is_refused(sample: &Sample<'_>, request: Write) -> Verdict {
     holds(matches!(reply.outcomes[..], [WriteOutcome::Refused(_)]), || format!("the write was not refused: {reply:?}"))
 }
 
-pub(super) async fn an_atomic_write_with_a_taken_number_stores_none_of_its_events(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn atomic_write_with_a_used_number_stores_nothing(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
     is_refused(&other, other.request(vec![vec![event(5, "other"), event(6, "other")]])).await?;
     sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
-pub(super) async fn a_taken_number_is_refused_to_its_own_writer_if_the_event_is_another(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn writer_cannot_overwrite_its_own_event(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     is_refused(&sample, sample.request(vec![vec![event(3, "another")]])).await?;
     sample.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
-pub(super) async fn the_same_write_again_is_stored_once_and_gets_the_first_answer(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn retried_write_is_stored_once_and_gets_the_original_response(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let request = sample.request(sample.together(vec![event(6, "b-6"), event(7, "b-7")]));
     let first = sample.write(&request).await?;
@@ -204,7 +202,7 @@ fn is_fenced(outcome: &Result<cairn_client::WriteReply, Error>) -> bool {
     }
 }
 
-pub(super) async fn a_superseded_writer_is_fenced_whatever_its_number_is(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn superseded_writer_is_fenced_at_any_number(cx: &CaseContext<'_>) -> Verdict {
     let first = cx.five_events().await?;
     let second = first.by(cx.subject.second_store(), "writer-2");
     let first_claim = first.claim().await?;
@@ -218,9 +216,7 @@ pub(super) async fn a_superseded_writer_is_fenced_whatever_its_number_is(cx: &Ca
     same("the highest number", &second.highest().await?, &7)
 }
 
-pub(super) async fn the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn retry_by_a_superseded_writer_gets_the_original_response(cx: &CaseContext<'_>) -> Verdict {
     let first = cx.five_events().await?;
     let request = claimed(&first, &first.claim().await?, vec![event(6, "b-6")]);
     let response = first.write(&request).await?;
@@ -230,7 +226,7 @@ pub(super) async fn the_same_write_again_gets_the_first_answer_though_its_writer
     same("the highest number", &second.highest().await?, &7)
 }
 
-pub(super) async fn a_claim_in_an_empty_journal_fences_too(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn claim_of_an_empty_journal_fences(cx: &CaseContext<'_>) -> Verdict {
     let first = cx.journal("empty");
     let second = first.by(cx.subject.second_store(), "writer-2");
     let first_claim = first.claim().await?;
@@ -242,7 +238,7 @@ pub(super) async fn a_claim_in_an_empty_journal_fences_too(cx: &CaseContext<'_>)
     second.replays_events(1, NO_BOUND, NO_BOUND, &[event(1, "a-1")], 1).await
 }
 
-pub(super) async fn a_claim_that_is_to_follow_another_fences_nobody_who_came_between(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn conditional_claim_does_not_fence_a_newer_writer(cx: &CaseContext<'_>) -> Verdict {
     let first = cx.five_events().await?;
     let first_claim = first.claim().await?;
     let next = first.by(cx.subject.second_store(), "writer-2");
@@ -268,7 +264,7 @@ pub(super) async fn deletions_and_saves_of_a_superseded_writer_are_fenced(cx: &C
     same("the snapshot", &first.load(Criteria::LATEST).await?, &before)
 }
 
-pub(super) async fn deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deletions_and_saves_under_the_latest_claim_succeed(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let claim = sample.claim().await?;
     sample.save(snapshot_at(3)).await?;
@@ -305,7 +301,7 @@ async fn maintain(sample: &Sample<'_>, claim: &Claim) -> [(&'static str, Result<
     ]
 }
 
-pub(super) async fn reads_fence_nobody(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn reads_do_not_fence(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let claim = sample.claim().await?;
     let reader = sample.by(cx.subject.second_store(), "reader");
@@ -317,9 +313,7 @@ pub(super) async fn reads_fence_nobody(cx: &CaseContext<'_>) -> Verdict {
     Ok(())
 }
 
-pub(super) async fn a_write_that_nobody_waits_for_any_more_is_there_after_the_next_claim_or_never(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn canceled_write_is_stored_before_the_next_claim_or_never(cx: &CaseContext<'_>) -> Verdict {
     let first = cx.five_events().await?;
     let mut highest = 5;
     for round in 0..CANCELED_WRITES {
@@ -342,7 +336,7 @@ pub(super) async fn a_write_that_nobody_waits_for_any_more_is_there_after_the_ne
     Ok(())
 }
 
-pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn writes_become_visible_in_order(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let write = async {
         for number in 0..40 {
@@ -383,7 +377,7 @@ pub(super) async fn no_reader_sees_a_write_without_the_one_before_it(cx: &CaseCo
     same("the highest number", &sample.highest().await?, &85)
 }
 
-pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn atomic_write_stays_atomic_under_faults(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let mut highest = 5;
     for round in 0..cx.effort().disturbances {
@@ -416,7 +410,7 @@ pub(super) async fn an_atomic_write_is_whole_whatever_is_broken_meanwhile(cx: &C
     Ok(())
 }
 
-pub(super) async fn an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_not_there(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn canceled_atomic_write_stays_atomic(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let mut highest = 5;
     for round in 0..CANCELED_WRITES {
@@ -438,7 +432,7 @@ pub(super) async fn an_atomic_write_that_nobody_waits_for_any_more_is_whole_or_n
     Ok(())
 }
 
-pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn subscription_returns_events_once_and_in_order_under_faults(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let total = 5 + 100 * u64::from(cx.effort().disturbances);
     let write = async {
@@ -470,7 +464,7 @@ pub(super) async fn events_that_come_are_shown_once_and_in_order_whatever_is_bro
     written.and(followed)
 }
 
-pub(super) async fn a_replay_that_is_dropped_early_leaves_the_others_whole(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn dropped_replay_does_not_affect_others(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.journal("long");
     let events: Vec<_> = (1..=2000).map(|number| event(number, vec![7; 1024])).collect();
     for chunk in events.chunks(500) {
@@ -485,9 +479,7 @@ pub(super) async fn a_replay_that_is_dropped_early_leaves_the_others_whole(cx: &
     sample.replays_events(1, NO_BOUND, NO_BOUND, &events, 2000).await
 }
 
-pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn replay_has_back_pressure_and_ends_when_dropped(cx: &CaseContext<'_>) -> Verdict {
     let sent = || cx.subject.sent_bytes().ok_or_else(|| Violation::new("the subject does not count the bytes that it sends"));
     let sample = cx.journal("long");
     let events: Vec<_> = (1..=LONG_EVENTS).map(|number| event(number, vec![7; LONG_EVENT_BYTES])).collect();
@@ -517,7 +509,7 @@ pub(super) async fn a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends
     holds(whole >= least, || format!("only {whole} bytes of a journal of {least} were counted"))
 }
 
-pub(super) async fn the_count_of_a_replay_counts_events_and_not_numbers(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_limit_counts_events_not_numbers(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.journal("sparse");
     let events: Vec<_> = [10, 1_000, 100_000, 10_000_000, 1_000_000_000].map(|number| event(number, "sparse")).to_vec();
     sample.store_each(events.clone()).await?;
@@ -526,7 +518,7 @@ pub(super) async fn the_count_of_a_replay_counts_events_and_not_numbers(cx: &Cas
     sample.replays_events(11, NO_BOUND, 3, &events[1..4], 1_000_000_000).await
 }
 
-pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn failed_save_keeps_the_previous_snapshot(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let payload = cx.unstorable()?;
     sample.save(snapshot_at(5)).await?;
@@ -538,9 +530,7 @@ pub(super) async fn a_failed_save_leaves_the_snapshot_that_was_there(cx: &CaseCo
     same("the snapshot", &sample.load(Criteria::LATEST).await?, &before)
 }
 
-pub(super) async fn a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn canceled_large_save_leaves_the_old_or_the_new_snapshot(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let (good, large) = (Bytes::from("good"), Bytes::from(vec![7; cx.effort().snapshot_bytes_max]));
     let save = |bytes: &Bytes| {

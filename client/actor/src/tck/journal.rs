@@ -6,47 +6,47 @@ use cairn_client::{Deletion, Event, Payload, SequenceNumber, WriteOutcome};
 use super::sample::{CaseContext, DELETIONS, NO_BOUND, Sample, event, first_event, retrying, text_payload};
 use super::violation::{Verdict, Violation, holds, same};
 
-pub(super) async fn a_replay_without_bounds_gives_every_event(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn unbounded_replay_returns_every_event(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(1, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await
 }
 
-pub(super) async fn a_replay_begins_at_its_lower_bound(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_starts_at_its_lower_bound(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(3, NO_BOUND, NO_BOUND, &[3, 4, 5]).await
 }
 
-pub(super) async fn a_replay_ends_at_its_upper_bound(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_ends_at_its_upper_bound(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(1, 3, NO_BOUND, &[1, 2, 3]).await
 }
 
-pub(super) async fn a_replay_ends_after_as_many_events_as_were_asked_for(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_ends_at_its_limit(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(1, NO_BOUND, 3, &[1, 2, 3]).await
 }
 
-pub(super) async fn a_replay_keeps_both_bounds(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_respects_both_bounds(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(2, 3, NO_BOUND, &[2, 3]).await
 }
 
-pub(super) async fn a_replay_keeps_both_bounds_and_a_count(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_respects_both_bounds_and_its_limit(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(2, 5, 2, &[2, 3]).await
 }
 
-pub(super) async fn a_replay_between_equal_bounds_gives_one_event(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_with_equal_bounds_returns_one_event(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(2, 2, NO_BOUND, &[2]).await
 }
 
-pub(super) async fn a_replay_of_at_most_one_gives_one_event(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_with_limit_1_returns_one_event(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(2, 4, 1, &[2]).await
 }
 
-pub(super) async fn a_replay_of_at_most_none_gives_no_event(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_with_limit_0_is_empty(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(2, 4, 0, &[]).await
 }
 
-pub(super) async fn a_replay_whose_lower_bound_is_above_the_upper_one_gives_no_event(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_with_inverted_bounds_is_empty(cx: &CaseContext<'_>) -> Verdict {
     cx.five_events().await?.replays(3, 2, NO_BOUND, &[]).await
 }
 
-pub(super) async fn a_journal_that_was_never_written_has_no_events_and_the_highest_number_0(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn unknown_journal_is_empty_with_highest_number_0(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.journal("never-written");
     cx.between().await;
     sample.replays_events(0, NO_BOUND, NO_BOUND, &[], 0).await
@@ -65,7 +65,7 @@ async fn for_each_deletion(cx: &CaseContext<'_>, case: impl AsyncFn(&Sample<'_>,
     Ok(())
 }
 
-pub(super) async fn a_deletion_takes_the_events_up_to_its_number_and_can_be_repeated(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deletion_is_inclusive_and_idempotent(cx: &CaseContext<'_>) -> Verdict {
     for_each_deletion(cx, async |sample, deletion| {
         sample.delete_to(3, deletion).await?;
         sample.replays(1, NO_BOUND, NO_BOUND, &[4, 5]).await?;
@@ -76,7 +76,7 @@ pub(super) async fn a_deletion_takes_the_events_up_to_its_number_and_can_be_repe
     .await
 }
 
-pub(super) async fn the_highest_number_outlives_the_deletion_of_some_events(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn highest_number_survives_deleting_some_events(cx: &CaseContext<'_>) -> Verdict {
     for_each_deletion(cx, async |sample, deletion| {
         sample.replays(0, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
         sample.delete_to(3, deletion).await?;
@@ -85,7 +85,7 @@ pub(super) async fn the_highest_number_outlives_the_deletion_of_some_events(cx: 
     .await
 }
 
-pub(super) async fn the_highest_number_outlives_the_deletion_of_all_events(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn highest_number_survives_deleting_all_events(cx: &CaseContext<'_>) -> Verdict {
     for_each_deletion(cx, async |sample, deletion| {
         sample.replays(0, NO_BOUND, NO_BOUND, &[1, 2, 3, 4, 5]).await?;
         sample.delete_to(NO_BOUND, deletion).await?;
@@ -94,7 +94,7 @@ pub(super) async fn the_highest_number_outlives_the_deletion_of_all_events(cx: &
     .await
 }
 
-pub(super) async fn a_deletion_in_a_journal_that_was_never_written_succeeds(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deletion_in_an_unknown_journal_succeeds(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.journal("never-written");
     cx.between().await;
     sample.delete_to(7, Deletion::Permanent).await?;
@@ -111,27 +111,27 @@ async fn replays_after_deletion(cx: &CaseContext<'_>, from: u64, to: u64, expect
     .await
 }
 
-pub(super) async fn a_replay_from_the_last_deleted_event_gives_what_is_left(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_from_the_last_deleted_event_returns_the_rest(cx: &CaseContext<'_>) -> Verdict {
     replays_after_deletion(cx, 3, NO_BOUND, &[4, 5]).await
 }
 
-pub(super) async fn a_replay_that_ends_among_deleted_events_gives_none(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_within_a_deleted_prefix_is_empty(cx: &CaseContext<'_>) -> Verdict {
     replays_after_deletion(cx, 1, 2, &[]).await
 }
 
-pub(super) async fn a_replay_that_ends_at_the_last_deleted_event_gives_none(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_up_to_the_last_deleted_event_is_empty(cx: &CaseContext<'_>) -> Verdict {
     replays_after_deletion(cx, 1, 3, &[]).await
 }
 
-pub(super) async fn a_replay_from_the_first_event_that_is_left_gives_what_is_left(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_from_the_first_remaining_event_returns_the_rest(cx: &CaseContext<'_>) -> Verdict {
     replays_after_deletion(cx, 4, NO_BOUND, &[4, 5]).await
 }
 
-pub(super) async fn a_replay_over_a_deleted_prefix_gives_what_is_left_of_its_range(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_across_a_deleted_prefix_returns_the_rest_of_its_range(cx: &CaseContext<'_>) -> Verdict {
     replays_after_deletion(cx, 1, 4, &[4]).await
 }
 
-pub(super) async fn a_deleted_prefix_takes_nothing_from_the_count_of_a_replay(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deleted_events_do_not_count_toward_the_replay_limit(cx: &CaseContext<'_>) -> Verdict {
     for_each_deletion(cx, async |sample, deletion| {
         sample.delete_to(3, deletion).await?;
         sample.replays(1, NO_BOUND, 1, &[4]).await?;
@@ -140,9 +140,7 @@ pub(super) async fn a_deleted_prefix_takes_nothing_from_the_count_of_a_replay(cx
     .await
 }
 
-pub(super) async fn what_cannot_be_stored_is_refused_for_ever_and_what_comes_beside_it_is_stored(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn unstorable_event_is_refused_permanently_and_its_neighbors_are_stored(cx: &CaseContext<'_>) -> Verdict {
     use WriteOutcome::{Refused, Stored};
 
     let sample = cx.five_events().await?;
@@ -155,7 +153,7 @@ pub(super) async fn what_cannot_be_stored_is_refused_for_ever_and_what_comes_bes
     sample.replays_events(6, NO_BOUND, NO_BOUND, &[event(6, "b-6"), event(8, "b-8")], 8).await
 }
 
-pub(super) async fn an_atomic_write_that_is_refused_takes_none_of_the_same_call_with_it(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn refused_atomic_write_does_not_fail_the_rest_of_its_batch(cx: &CaseContext<'_>) -> Verdict {
     use WriteOutcome::{Refused, Stored};
 
     let sample = cx.five_events().await?;
@@ -169,7 +167,7 @@ pub(super) async fn an_atomic_write_that_is_refused_takes_none_of_the_same_call_
     sample.replays_events(3, NO_BOUND, NO_BOUND, &expected, 8).await
 }
 
-pub(super) async fn serializer_manifest_and_bytes_come_back_as_they_were_written(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn event_payload_round_trips(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let payload = |serializer_id, manifest: &str, bytes: &'static [u8]| Payload {
         serializer_id,
@@ -186,7 +184,7 @@ pub(super) async fn serializer_manifest_and_bytes_come_back_as_they_were_written
     sample.replays_events(6, NO_BOUND, NO_BOUND, &events, 9).await
 }
 
-pub(super) async fn the_manifest_of_an_event_adapter_is_kept_beside_that_of_the_serializer(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn adapter_manifest_is_stored_apart_from_the_serializer_manifest(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let payload = Payload { serializer_id: 9, manifest: "serializer's".to_owned(), bytes: Bytes::from_static(b"item1") };
     let event = Event { payload, adapter_manifest: "First-Manifest".to_owned(), ..event(6, "") };
@@ -194,7 +192,7 @@ pub(super) async fn the_manifest_of_an_event_adapter_is_kept_beside_that_of_the_
     sample.replays_events(6, 6, 1, &[event], 6).await
 }
 
-pub(super) async fn tags_are_kept_apart_from_the_payload(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn tags_are_stored_apart_from_the_payload(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let tags = vec!["apple".to_owned(), "green".to_owned()];
     let event = Event { tags, ..event(6, "a green apple") };
@@ -202,7 +200,7 @@ pub(super) async fn tags_are_kept_apart_from_the_payload(cx: &CaseContext<'_>) -
     sample.replays_events(6, 6, 1, &[event], 6).await
 }
 
-pub(super) async fn metadata_of_an_event_comes_back_as_it_was_written(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn event_metadata_round_trips(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let metadata = Payload { serializer_id: 17, manifest: "meta".to_owned(), bytes: Bytes::from_static(b"meta-data") };
     let events = [
@@ -215,7 +213,7 @@ pub(super) async fn metadata_of_an_event_comes_back_as_it_was_written(cx: &CaseC
     sample.replays_events(6, NO_BOUND, NO_BOUND, &events, 8).await
 }
 
-pub(super) async fn the_events_of_an_atomic_write_are_stored_together(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn atomic_write_stores_its_events_together(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let events: Vec<_> = (6..=55).map(|number| event(number, format!("b-{number}"))).collect();
     let highest = sample.store_all(vec![events.clone()]).await?;
@@ -224,7 +222,7 @@ pub(super) async fn the_events_of_an_atomic_write_are_stored_together(cx: &CaseC
     sample.are("an atomic write of fifty", &replayed, &events)
 }
 
-pub(super) async fn a_write_is_seen_by_whoever_reads_after_its_answer(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn acknowledged_write_is_visible_to_every_reader(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let elsewhere = sample.by(cx.subject.second_store(), "writer-1");
     for number in 6..=25 {
@@ -236,7 +234,7 @@ pub(super) async fn a_write_is_seen_by_whoever_reads_after_its_answer(cx: &CaseC
     Ok(())
 }
 
-pub(super) async fn a_replay_that_is_followed_shows_what_is_there_and_then_what_comes(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn subscription_returns_existing_then_new_events(cx: &CaseContext<'_>) -> Verdict {
     use futures::StreamExt;
 
     let sample = cx.five_events().await?;
@@ -255,7 +253,7 @@ pub(super) async fn a_replay_that_is_followed_shows_what_is_there_and_then_what_
     Ok(())
 }
 
-pub(super) async fn names_and_payloads_of_every_kind_are_taken(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn unusual_ids_and_payloads_are_accepted(cx: &CaseContext<'_>) -> Verdict {
     let prefix = cx.subject.prefix();
     let long = "long-".repeat(60);
     let odd = ["with blanks ", "a|b|c", "100%25", "Zürich|ñ", &long, "-", "привет", "emoji-😀", "日本", "a/b\\c'\"\n"];
@@ -278,7 +276,7 @@ pub(super) async fn names_and_payloads_of_every_kind_are_taken(cx: &CaseContext<
     large.replays_events(1, NO_BOUND, NO_BOUND, &events, 2).await
 }
 
-pub(super) async fn a_recovery_tells_the_highest_number_whatever_its_bounds_are(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_returns_the_highest_number_regardless_of_its_bounds(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     for (to, max) in [(0, 0), (1, 1), (1000, 0), (NO_BOUND, NO_BOUND)] {
         let highest = retrying(|| cx.store().highest(&sample.persistence_id)).await?;

@@ -39,7 +39,7 @@ async fn stored_vector(cx: &CaseContext<'_>, ordinal: usize, vector: &'static st
     Ok(stored)
 }
 
-pub(super) async fn the_replay_filter_tells_writers_apart_by_what_is_replayed(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn replay_filter_distinguishes_replayed_writers(cx: &CaseContext<'_>) -> Verdict {
     use ReplayFilterMode::{Fail, Off, RepairByDiscardOld, Warn};
     let name = cx.five_events().await?.persistence_id;
     for (ordinal, (window, all, repaired)) in FILTER_VECTORS.into_iter().enumerate() {
@@ -69,9 +69,7 @@ async fn write_during_outage(sample: &Sample<'_>) -> Result<CallOutcome, Violati
     Ok(outcome)
 }
 
-pub(super) async fn a_breaker_opens_for_an_outage_alone_and_each_time_for_longer_below_its_maximum(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn breaker_opens_only_for_an_outage_with_bounded_backoff(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     let other = sample.by(sample.store, "writer-2");
     // Whether or not the taken number is refused, the store was reached.
@@ -98,9 +96,7 @@ pub(super) async fn a_breaker_opens_for_an_outage_alone_and_each_time_for_longer
     same("the breaker after a response", &call(reached, now), &Ok(CircuitState::Closed))
 }
 
-pub(super) async fn deliveries_that_are_replayed_go_out_at_once_and_all_again_within_one_and_a_half_intervals(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn replayed_deliveries_are_sent_immediately_and_resent_on_time(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.journal("1");
     sample
         .store_each((1..).zip(["send", "send", "confirm the second", "send"]).map(|(number, text)| event(number, text)))

@@ -128,7 +128,7 @@ impl<'a> Actors<'a> {
             let numbers = next..=next + events - 1;
             next += events;
             if actor.tell(Count::Persist { numbers, waits, reply_to: None }).await.is_err() {
-                return Err(why_stopped(actor).await);
+                return Err(stop_violation(actor).await);
             }
         }
         let command = |reply_to| Count::Persist { numbers: next..=last, waits, reply_to: Some(reply_to) };
@@ -139,13 +139,13 @@ impl<'a> Actors<'a> {
     async fn ask(&self, actor: &ActorRef<Count>, command: impl FnOnce(ReplyTo<u64>) -> Count, last: u64) -> Verdict {
         match actor.ask(self.cx.effort().case_time_max, command).await {
             Ok(reply) => same("the last number", &reply, &last),
-            Err(AskError::NoAnswer | AskError::Stopped) => Err(why_stopped(actor).await),
+            Err(AskError::NoAnswer | AskError::Stopped) => Err(stop_violation(actor).await),
             Err(error) => Err(Violation::new(error.to_string())),
         }
     }
 }
 
-async fn why_stopped(actor: &ActorRef<Count>) -> Violation {
+async fn stop_violation(actor: &ActorRef<Count>) -> Violation {
     Violation::new(format!("an actor has stopped: {:?}", actor.stopped().await))
 }
 
@@ -186,39 +186,39 @@ async fn persisted(cx: &CaseContext<'_>, count: u64, events: u64, waits: Waits) 
     .await
 }
 
-pub(super) async fn events_persisted_one_after_the_other_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_fifty_at_once_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_all_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, ATOMIC_WRITE_EVENTS, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_without_waiting_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_async_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, 1, Waits::No).await
 }
 
-pub(super) async fn events_persisted_fifty_at_once_without_waiting_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_all_async_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, ATOMIC_WRITE_EVENTS, Waits::No).await
 }
 
-pub(super) async fn events_persisted_by_10_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_10_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 10, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_25_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_25_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 25, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_50_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_50_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 50, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_100_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_100_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 100, 1, Waits::Yes).await
 }
 
-pub(super) async fn events_persisted_by_200_actors_together_come_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_200_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 200, 1, Waits::Yes).await
 }
 
@@ -236,15 +236,15 @@ async fn recovered(cx: &CaseContext<'_>, count: u64) -> Verdict {
     .await
 }
 
-pub(super) async fn an_actor_recovers_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     recovered(cx, 1).await
 }
 
-pub(super) async fn two_actors_recover_together_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_of_2_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     recovered(cx, 2).await
 }
 
-pub(super) async fn four_actors_recover_together_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_of_4_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
     recovered(cx, 4).await
 }
 
@@ -266,19 +266,19 @@ async fn store_range(sample: &Sample<'_>, first: u64, last: u64) -> Verdict {
 
 /// Returns the fastest of several replays of a range, checking the result of each.
 async fn replay_time(sample: &Sample<'_>, from: u64, to: u64, expected: RangeInclusive<u64>) -> Result<Duration, Violation> {
-    let mut least = Duration::MAX;
+    let mut fastest = Duration::MAX;
     for attempt in 0..REPLAY_ATTEMPTS {
         let start = Instant::now();
         // Vary the request, so that the store cannot cache the response.
         let replayed = sample.replay(from, to, NO_BOUND - u64::from(attempt)).await?;
-        least = least.min(start.elapsed());
+        fastest = fastest.min(start.elapsed());
         let numbers: Vec<_> = replayed.iter().map(|stored| stored.event.sequence_number.0).collect();
         same(&format!("the replay of {from}..={to}"), &numbers, &expected.clone().collect())?;
     }
-    Ok(least)
+    Ok(fastest)
 }
 
-pub(super) async fn a_deleted_prefix_does_not_slow_a_replay_down(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deleted_prefix_does_not_slow_a_replay(cx: &CaseContext<'_>) -> Verdict {
     let events = cx.effort().prefix_events;
     let (plain, prefixed) = (cx.journal("plain"), cx.journal("prefixed"));
     store_range(&plain, 1, LEFT_EVENTS).await?;

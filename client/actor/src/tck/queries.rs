@@ -120,7 +120,7 @@ impl<'a> Tagged<'a> {
     }
 }
 
-pub(super) async fn a_journal_lies_in_the_slice_that_it_has_on_the_jvm(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn slices_match_the_jvm(cx: &CaseContext<'_>) -> Verdict {
     let (own, read) = (Tagged::new(cx), cx.read_side()?);
     for (name, _) in SLICE_VECTORS {
         own.journal(name).store_each([own.event(1)]).await?;
@@ -134,13 +134,11 @@ pub(super) async fn a_journal_lies_in_the_slice_that_it_has_on_the_jvm(cx: &Case
     Ok(())
 }
 
-pub(super) async fn the_events_of_a_tag_come_once_and_in_order_and_each_offset_gives_the_rest(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn tag_query_is_ordered_and_resumes_from_every_offset(cx: &CaseContext<'_>) -> Verdict {
     follow_and_resume(cx, 0).await
 }
 
-pub(super) async fn the_events_of_a_tag_and_their_offsets_are_the_same_whatever_is_broken_meanwhile(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn tag_query_keeps_its_events_and_offsets_under_faults(cx: &CaseContext<'_>) -> Verdict {
     follow_and_resume(cx, cx.effort().disturbances.into()).await
 }
 
@@ -180,7 +178,7 @@ async fn resume_from_each(own: &Tagged<'_>, read: &dyn ReadSide, seen: &[Envelop
     Ok(())
 }
 
-pub(super) async fn current_queries_end_at_the_state_of_their_start(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn current_queries_omit_events_stored_after_their_start(cx: &CaseContext<'_>) -> Verdict {
     let (own, read) = (Tagged::new(cx), cx.read_side()?);
     let (early, late) = (own.journal("early"), own.journal("late"));
     for events in Vec::from_iter((1..=CURRENT_EVENTS).map(|number| own.event(number))).chunks(500) {

@@ -80,7 +80,7 @@ impl<'a> CaseContext<'a> {
     pub(super) fn journal_named(&self, name: impl Into<String>) -> Sample<'a> {
         let persistence_id = PersistenceId::new(name.into()).expect("case names form valid persistence ids");
         let writer = WriterId::new("writer-1").expect("a valid writer id");
-        Sample { store: self.store(), persistence_id, writer, takes_several: self.subject.can(Capability::AtomicWrites) }
+        Sample { store: self.store(), persistence_id, writer, has_atomic_writes: self.subject.can(Capability::AtomicWrites) }
     }
 
     /// A journal with events 1 to 5, "a-1" to "a-5". The last two are one atomic write if the store supports that.
@@ -103,7 +103,7 @@ pub(super) struct Sample<'a> {
     pub(super) persistence_id: PersistenceId,
     pub(super) writer: WriterId,
     /// Whether the store supports several events in one atomic write.
-    takes_several: bool,
+    has_atomic_writes: bool,
 }
 
 /// An event with a text payload.
@@ -138,7 +138,7 @@ impl<'a> Sample<'a> {
     /// The same journal through another connection or with another writer.
     pub(super) fn by(&self, store: &'a dyn Store, writer: &str) -> Self {
         let writer = WriterId::new(writer).expect("a valid writer id");
-        Self { store, persistence_id: self.persistence_id.clone(), writer, takes_several: self.takes_several }
+        Self { store, persistence_id: self.persistence_id.clone(), writer, has_atomic_writes: self.has_atomic_writes }
     }
 
     /// Builds a write by this journal's writer.
@@ -150,7 +150,7 @@ impl<'a> Sample<'a> {
     /// Groups events into one atomic write if the store supports that, and one each otherwise. For cases that do not test
     /// atomicity.
     pub(super) fn together(&self, events: Vec<Event>) -> Vec<Vec<Event>> {
-        if self.takes_several { vec![events] } else { events.into_iter().map(|event| vec![event]).collect() }
+        if self.has_atomic_writes { vec![events] } else { events.into_iter().map(|event| vec![event]).collect() }
     }
 
     /// Retries a write until its outcome is known.
@@ -181,12 +181,12 @@ impl<'a> Sample<'a> {
         recovered.claim.ok_or_else(|| Violation::new("a claiming recovery returned no claim"))
     }
 
-    /// Claims the journal only if `former` is still the last claim.
-    pub(super) async fn claim_after(&self, former: &Claim) -> Result<Option<Claim>, Error> {
+    /// Claims the journal only if `previous` is still the last claim.
+    pub(super) async fn claim_after(&self, previous: &Claim) -> Result<Option<Claim>, Error> {
         let request = RecoverRequest {
             persistence_id: self.persistence_id.clone(),
             writer: Some(self.writer.clone()),
-            former_epoch: Some(former.epoch),
+            former_epoch: Some(previous.epoch),
             criteria: None,
             to: SequenceNumber::MAX,
             max: NO_BOUND,

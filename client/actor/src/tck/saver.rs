@@ -67,15 +67,11 @@ impl Behavior for Saver {
     }
 }
 
-pub(super) async fn an_actor_without_events_that_saves_back_to_back_comes_back_from_its_last_snapshot(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn actor_without_events_recovers_the_last_of_consecutive_saves(cx: &CaseContext<'_>) -> Verdict {
     saves_after(cx, 0).await
 }
 
-pub(super) async fn an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn actor_with_events_recovers_the_last_of_consecutive_saves(cx: &CaseContext<'_>) -> Verdict {
     saves_after(cx, 2).await
 }
 

@@ -56,12 +56,12 @@ async fn loads(sample: &Sample<'_>, criteria: Criteria, expected: Option<&Saved>
     same(&format!("the newest snapshot within {criteria:?}"), &found, &expected)
 }
 
-pub(super) async fn a_name_without_snapshots_gives_none(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn load_without_snapshots_returns_none(cx: &CaseContext<'_>) -> Verdict {
     five_snapshots(cx).await?;
     loads(&cx.journal("another"), Criteria::LATEST, None).await
 }
 
-pub(super) async fn a_load_that_fails_is_an_error_and_not_no_snapshot(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn failed_load_is_an_error_not_a_missing_snapshot(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     cx.subject.cut_off().await;
     // No timeout here: what matters is the result once the store stops retrying.
@@ -74,32 +74,32 @@ pub(super) async fn a_load_that_fails_is_an_error_and_not_no_snapshot(cx: &CaseC
     }
 }
 
-pub(super) async fn no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn load_returns_none_if_all_snapshots_exceed_the_timestamp_bound(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     loads(&sample, Criteria { timestamp_max: 100, ..Criteria::LATEST }, None).await
 }
 
-pub(super) async fn no_snapshot_is_given_when_all_are_above_the_bound(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn load_returns_none_if_all_snapshots_exceed_the_number_bound(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     loads(&sample, up_to(7), None).await
 }
 
-pub(super) async fn the_newest_snapshot_is_given(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn load_returns_the_newest_snapshot(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     loads(&sample, Criteria::LATEST, saved.last()).await
 }
 
-pub(super) async fn the_newest_snapshot_up_to_a_number_is_given(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn load_respects_the_number_bound(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     loads(&sample, up_to(13), Some(&saved[2])).await
 }
 
-pub(super) async fn the_newest_snapshot_up_to_a_number_and_a_time_is_given(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn load_respects_the_number_and_timestamp_bounds(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     loads(&sample, up_to_time(13, saved[2].timestamp), Some(&saved[2])).await
 }
 
-pub(super) async fn the_numbers_of_the_snapshots_below_one_are_told_from_the_newest_on(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn snapshot_numbers_are_listed_newest_first(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     for (number, max, expected) in
         [(15, 2, &[14, 13][..]), (13, 9, &[12, 11]), (99, 1, &[15]), (11, 9, &[]), (0, 9, &[]), (15, 0, &[])]
@@ -110,7 +110,7 @@ pub(super) async fn the_numbers_of_the_snapshots_below_one_are_told_from_the_new
     Ok(())
 }
 
-pub(super) async fn no_snapshot_is_given_below_a_lower_bound(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn load_respects_the_lower_bounds(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     let from = |number| Criteria { sequence_number_min: SequenceNumber(number), ..Criteria::LATEST };
     loads(&sample, from(16), None).await?;
@@ -126,20 +126,20 @@ async fn delete_matching(sample: &Sample<'_>, criteria: Criteria) -> Verdict {
     Ok(retrying(|| sample.store.delete_matching(&sample.persistence_id, criteria, None)).await?)
 }
 
-pub(super) async fn one_snapshot_is_deleted_by_its_number_whatever_its_time_is(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn snapshot_is_deleted_by_number(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     delete(&sample, 13, None).await?;
     loads(&sample, up_to(13), Some(&saved[1])).await?;
     delete(&sample, 13, None).await
 }
 
-pub(super) async fn one_snapshot_is_deleted_by_its_number_and_its_exact_time(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn snapshot_is_deleted_by_number_and_timestamp(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     delete(&sample, 13, Some(saved[2].timestamp)).await?;
     loads(&sample, up_to(13), Some(&saved[1])).await
 }
 
-pub(super) async fn a_deletion_at_another_time_succeeds_and_deletes_nothing(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn snapshot_deletion_with_another_timestamp_is_a_no_op(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     delete(&sample, 13, Some(saved[2].timestamp - 2000)).await?;
     loads(&sample, up_to(13), Some(&saved[2])).await
@@ -154,7 +154,7 @@ pub(super) async fn all_snapshots_within_the_bounds_are_deleted(cx: &CaseContext
     delete_matching(&sample, criteria).await
 }
 
-pub(super) async fn a_deletion_up_to_a_number_alone_keeps_the_snapshots_above_it(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn deletion_up_to_a_number_keeps_later_snapshots(cx: &CaseContext<'_>) -> Verdict {
     let (sample, saved) = five_snapshots(cx).await?;
     delete_matching(&sample, up_to(13)).await?;
     loads(&sample, up_to(13), None).await?;
@@ -167,7 +167,7 @@ pub(super) async fn snapshots_outside_the_bounds_are_kept(cx: &CaseContext<'_>) 
     loads(&sample, up_to_time(14, saved[3].timestamp), Some(&saved[3])).await
 }
 
-pub(super) async fn a_save_replaces_the_one_at_the_same_number(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn save_replaces_the_snapshot_at_the_same_number(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     let snapshot = snapshot(15, "s-5-modified");
     let timestamp = sample.save(snapshot.clone()).await?;
@@ -178,7 +178,7 @@ pub(super) async fn a_save_replaces_the_one_at_the_same_number(cx: &CaseContext<
     })
 }
 
-pub(super) async fn a_large_snapshot_is_saved_whole(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn large_snapshot_round_trips(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     for bytes in [10_000, cx.effort().snapshot_bytes_max] {
         let content: Vec<_> = (0..bytes).map(|index| (index % 251) as u8).collect();
@@ -189,7 +189,7 @@ pub(super) async fn a_large_snapshot_is_saved_whole(cx: &CaseContext<'_>) -> Ver
     Ok(())
 }
 
-pub(super) async fn serializer_and_manifest_of_a_snapshot_come_back_as_they_were_saved(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn snapshot_serializer_and_manifest_round_trip(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     for (number, serializer_id, manifest) in [(100, 666, "A"), (101, -7, ""), (102, i32::MAX, "Schlüssel|ключ")] {
         let payload = Payload { serializer_id, manifest: manifest.to_owned(), bytes: Bytes::from_static(b"a test payload") };
@@ -200,7 +200,7 @@ pub(super) async fn serializer_and_manifest_of_a_snapshot_come_back_as_they_were
     Ok(())
 }
 
-pub(super) async fn deliveries_in_a_snapshot_come_back_whether_some_are_unconfirmed_or_none(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn delivery_snapshot_round_trips(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     for (current_delivery_id, count) in [(17, 3), (13, 0)] {
         let delivery = |id| UnconfirmedDelivery { id: DeliveryId(id), destination: "receiver".to_owned(), message: 40 + id };
@@ -213,7 +213,7 @@ pub(super) async fn deliveries_in_a_snapshot_come_back_whether_some_are_unconfir
     Ok(())
 }
 
-pub(super) async fn metadata_of_a_snapshot_comes_back_as_it_was_saved(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn snapshot_metadata_round_trips(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     let metadata = Payload { serializer_id: 17, manifest: "meta".to_owned(), bytes: Bytes::from_static(b"fictional metadata") };
     for (number, metadata) in [(100, Some(metadata)), (101, None)] {
@@ -225,7 +225,7 @@ pub(super) async fn metadata_of_a_snapshot_comes_back_as_it_was_saved(cx: &CaseC
     Ok(())
 }
 
-pub(super) async fn a_given_timestamp_is_kept_as_it_is(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn explicit_snapshot_timestamp_is_kept(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     for (number, given) in [(3, 1), (3, 1_234_567), (4, i64::MAX - 1), (5, 0), (6, -62_135_596_800_000)] {
         let snapshot = NewSnapshot { timestamp: Some(given), ..snapshot(number, format!("at {given}")) };
@@ -236,7 +236,7 @@ pub(super) async fn a_given_timestamp_is_kept_as_it_is(cx: &CaseContext<'_>) -> 
     Ok(())
 }
 
-pub(super) async fn the_last_of_several_saves_at_one_number_wins(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn last_save_at_a_number_wins(cx: &CaseContext<'_>) -> Verdict {
     let (without_events, with_events) = (cx.journal("without-events"), cx.journal("with-events"));
     with_events.store_each([event(1, "a-1"), event(2, "a-2")]).await?;
     cx.between().await;
@@ -253,16 +253,16 @@ pub(super) async fn the_last_of_several_saves_at_one_number_wins(cx: &CaseContex
 }
 
 /// Runs four concurrent saves at one sequence number.
-async fn save_four_together(sample: &Sample<'_>, number: u64, round: u32) -> Verdict {
+async fn save_four_concurrently(sample: &Sample<'_>, number: u64, round: u32) -> Verdict {
     let save = |index: u32| sample.save(snapshot(number, format!("{round}-{index}")));
     futures::try_join!(save(0), save(1), save(2), save(3))?;
     Ok(())
 }
 
-pub(super) async fn saves_that_are_under_way_together_leave_one_of_them_whole(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn concurrent_saves_leave_one_intact_snapshot(cx: &CaseContext<'_>) -> Verdict {
     let (sample, _) = five_snapshots(cx).await?;
     for round in 0..20 {
-        save_four_together(&sample, 20, round).await?;
+        save_four_concurrently(&sample, 20, round).await?;
         let loaded = sample.load(Criteria::LATEST).await?.map(|loaded| loaded.bytes);
         let possible: Vec<_> = (0..4).map(|index| Bytes::from(format!("{round}-{index}"))).collect();
         holds(loaded.as_ref().is_some_and(|loaded| possible.contains(loaded)), || format!("round {round}: {loaded:?}"))?;
@@ -271,20 +271,18 @@ pub(super) async fn saves_that_are_under_way_together_leave_one_of_them_whole(cx
     Ok(())
 }
 
-pub(super) async fn saves_that_are_under_way_together_are_applied_in_the_order_in_which_they_began(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn concurrent_saves_are_applied_in_start_order(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.journal("1");
     cx.between().await;
     for round in 0..200 {
-        save_four_together(&sample, 0, round).await?;
+        save_four_concurrently(&sample, 0, round).await?;
         let loaded = sample.load(Criteria::LATEST).await?.map(|loaded| loaded.bytes);
         same("the newest snapshot", &loaded, &Some(format!("{round}-3").into()))?;
     }
     Ok(())
 }
 
-pub(super) async fn snapshots_and_events_do_not_touch_each_other(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn snapshots_and_events_are_independent(cx: &CaseContext<'_>) -> Verdict {
     let sample = cx.five_events().await?;
     sample.save(snapshot(100, "beyond the events")).await?;
     same("the highest number after a save", &sample.highest().await?, &5)?;
@@ -296,7 +294,7 @@ pub(super) async fn snapshots_and_events_do_not_touch_each_other(cx: &CaseContex
     same("the highest number after the deletions", &sample.highest().await?, &5)
 }
 
-pub(super) async fn a_recovery_offers_the_newest_snapshot_and_the_events_after_it(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_returns_the_newest_snapshot_and_later_events(cx: &CaseContext<'_>) -> Verdict {
     use futures::StreamExt;
 
     let sample = cx.five_events().await?;

@@ -19,9 +19,9 @@ const READ_AHEAD_TIME: Duration = Duration::from_millis(100);
 /// The fault to inject when a write reaches its step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    CallerGivesUp,
-    LeaderDiesAndCallerGivesUp,
-    LeaderDiesAndCallerTriesAgain,
+    CallerCancels,
+    LeaderDiesAndCallerCancels,
+    LeaderDiesAndCallerRetries,
 }
 
 /// A journal and its expected contents.
@@ -51,23 +51,23 @@ impl<'a> Expected<'a> {
         let write = writer.request(vec![events.clone()]);
         let mut writing = Box::pin(maybe_done(writer.write(&write)));
         subject.stop_at(step, Box::pin(writing.as_mut())).await;
-        if fault != Fault::CallerGivesUp {
+        if fault != Fault::CallerCancels {
             subject.kill_leader().await;
             subject.resume().await;
         }
-        if fault == Fault::LeaderDiesAndCallerTriesAgain {
+        if fault == Fault::LeaderDiesAndCallerRetries {
             writing.as_mut().await;
         }
         let acknowledged = writing.as_mut().take_output().map(|result| stored(result?)).transpose()?;
         drop(writing);
         let resume = async {
-            if fault == Fault::CallerGivesUp {
+            if fault == Fault::CallerCancels {
                 tokio::time::sleep(READ_AHEAD_TIME).await;
                 subject.resume().await;
             }
         };
         // Only while all nodes run.
-        let at_each_node = (fault == Fault::CallerGivesUp).then(|| subject.highest_at_each_node(&self.reader.persistence_id));
+        let at_each_node = (fault == Fault::CallerCancels).then(|| subject.highest_at_each_node(&self.reader.persistence_id));
         let (highest, node_highests, ()) =
             join3(self.reader.highest(), try_join_all(at_each_node.unwrap_or_default()), resume).await;
         let highest = highest?;
@@ -102,23 +102,19 @@ fn at(step: &str) -> impl Fn(Violation) -> Violation {
     move |violation| Violation::new(format!("{step}: {violation}"))
 }
 
-pub(super) async fn an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn atomic_write_stays_atomic_if_its_leader_is_killed_at_any_step(cx: &CaseContext<'_>) -> Verdict {
     let mut journal = Expected::new(cx).await?;
     for step in cx.subject.steps() {
-        journal.write_through(step, Fault::LeaderDiesAndCallerGivesUp).await.map_err(at(step))?;
-        journal.write_through(step, Fault::LeaderDiesAndCallerTriesAgain).await.map_err(at(step))?;
+        journal.write_through(step, Fault::LeaderDiesAndCallerCancels).await.map_err(at(step))?;
+        journal.write_through(step, Fault::LeaderDiesAndCallerRetries).await.map_err(at(step))?;
     }
     Ok(())
 }
 
-pub(super) async fn an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there(
-    cx: &CaseContext<'_>,
-) -> Verdict {
+pub(super) async fn atomic_write_canceled_at_any_step_is_counted_or_never_stored(cx: &CaseContext<'_>) -> Verdict {
     let mut journal = Expected::new(cx).await?;
     for step in cx.subject.steps() {
-        journal.write_through(step, Fault::CallerGivesUp).await.map_err(at(step))?;
+        journal.write_through(step, Fault::CallerCancels).await.map_err(at(step))?;
         journal.write_after(step).await.map_err(at(step))?;
     }
     Ok(())

@@ -367,7 +367,7 @@ impl<V: View> Cell<V> {
     /// Ends the incarnation if an unusable snapshot covers these missing numbers, because the state would be incomplete.
     fn is_snapshot_needed(&mut self, missing: impl RangeBounds<u64>) -> bool {
         let Some(needed) = self.unusable.needed_for(missing, !self.has_applied) else { return false };
-        self.end_for(needed.into());
+        self.fail_with(needed.into());
         true
     }
 
@@ -375,13 +375,13 @@ impl<V: View> Cell<V> {
         // Nothing else would take the view to its recovery bounds, and no caller can await the first update to learn of its
         // failure.
         if self.context.is_recovering && self.kind.auto_update == AutoUpdate::Off {
-            self.end_for(failure);
+            self.fail_with(failure);
         } else {
             self.fail_update(failure);
         }
     }
 
-    fn end_for(&mut self, failure: UpdateFailure) {
+    fn fail_with(&mut self, failure: UpdateFailure) {
         let ending = Ending::from(&failure);
         // The restart policy logs the outage, once across incarnations.
         self.has_logged_outage = true;

@@ -401,7 +401,7 @@ fn every_akka_member_is_covered() {
     let found = found();
     let absent = absent();
     // A term may have a type prefix or an argument list. A type also matches if one of its members does.
-    let is_there = |wanted: &str| {
+    let is_covered = |wanted: &str| {
         let parts =
             |term: &str| term == wanted || term.ends_with(&format!(".{wanted}")) || term.starts_with(&format!("{wanted}."));
         found.keys().any(|term| parts(term) || parts(term.split('(').next().unwrap_or(term)))
@@ -413,7 +413,7 @@ fn every_akka_member_is_covered() {
         let path = list.expect("the entry is readable").path();
         let text = std::fs::read_to_string(&path).expect("the list is readable");
         listed += members(&text).count();
-        let of_list: Vec<_> = members(&text).filter(|wanted| !is_there(wanted) && !absent.contains_key(wanted)).collect();
+        let of_list: Vec<_> = members(&text).filter(|wanted| !is_covered(wanted) && !absent.contains_key(wanted)).collect();
         if !of_list.is_empty() {
             missing.insert(path.file_name().expect("a file").to_string_lossy().into_owned(), format!("{of_list:?}"));
         }

@@ -330,7 +330,7 @@ async fn logically_deleted_journal_is_not_a_deleted_state_and_keeps_its_events()
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_actor_that_deletes_all_events_keeps_its_state() {
+async fn actor_that_deletes_all_events_keeps_its_state() {
     struct Tidy;
     impl DurableBehavior for Tidy {
         type State = String;

@@ -217,7 +217,7 @@ async fn entity_stopped_during_an_outage_stops_after_its_last_restart() {
 
 /// Simulates a sender on another thread that was waiting for mailbox capacity.
 #[tokio::test(start_paused = true)]
-async fn command_that_arrives_as_the_supervisor_gives_up_gets_a_fresh_restart_count() {
+async fn command_that_arrives_as_restarts_run_out_gets_a_fresh_restart_count() {
     struct TellsWhenDropped(ActorRef<Tell>);
     impl Drop for TellsWhenDropped {
         fn drop(&mut self) {
@@ -356,11 +356,11 @@ async fn set_timer(actor: &ActorRef<Tell>) {
 #[tokio::test(start_paused = true)]
 async fn timer_of_a_superseded_entity_does_not_take_the_journal_back() {
     let fixture = Fixture::new();
-    let former = fixture.entities(None).get("actor").unwrap();
-    set_timer(&former).await;
+    let previous = fixture.entities(None).get("actor").unwrap();
+    set_timer(&previous).await;
     let newer = system(fixture.store.clone(), 2).spawn(&scripted(&fixture.notes), "actor").unwrap();
     persist(&newer, "a").await.unwrap();
-    assert_eq!(persist(&former, "stale").await, Err(AskError::NoAnswer));
+    assert_eq!(persist(&previous, "stale").await, Err(AskError::NoAnswer));
     seconds(100).await;
     persist(&newer, "b").await.unwrap();
     assert_eq!(fixture.recoveries(), 2);
@@ -383,13 +383,13 @@ async fn timer_ends_with_an_entity_that_stops_itself_and_outlives_passivation_an
 #[tokio::test(start_paused = true)]
 async fn timer_of_a_passivated_entity_does_not_take_the_journal_back_but_a_command_does() {
     let fixture = Fixture::new();
-    let former = fixture.entities(Some(Duration::from_secs(10))).get("actor").unwrap();
-    set_timer(&former).await;
+    let previous = fixture.entities(Some(Duration::from_secs(10))).get("actor").unwrap();
+    set_timer(&previous).await;
     let newer = system(fixture.store.clone(), 2).spawn(&scripted(&fixture.notes), "actor").unwrap();
     persist(&newer, "a").await.unwrap();
     seconds(100).await;
     persist(&newer, "b").await.unwrap();
-    assert_eq!(state(&former).await.unwrap(), ["a", "b"]);
+    assert_eq!(state(&previous).await.unwrap(), ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -428,12 +428,12 @@ async fn stop_all_drains_the_mailboxes_and_prevents_new_starts() {
 async fn stop_all_reports_entities_that_dropped_commands() {
     let fixture = Fixture::new();
     let entities = fixture.entities(None);
-    let former = entities.get("actor").unwrap();
-    persist(&former, "a").await.unwrap();
+    let previous = entities.get("actor").unwrap();
+    persist(&previous, "a").await.unwrap();
     persist(&system(fixture.store.clone(), 2).spawn(&scripted(&fixture.notes), "actor").unwrap(), "b").await.unwrap();
-    former.tell(run(|_, _| Effect::persist("stale".to_owned()))).await.unwrap();
-    let given_up = [(former.persistence_id().clone(), StopReason::Superseded)];
-    drop(former);
+    previous.tell(run(|_, _| Effect::persist("stale".to_owned()))).await.unwrap();
+    let given_up = [(previous.persistence_id().clone(), StopReason::Superseded)];
+    drop(previous);
     assert_eq!(entities.stop_all().await, given_up);
     seconds(1).await;
     assert_eq!(entities.stop_all().await, given_up, "a second call, as after a timeout, reports the same");

@@ -161,11 +161,11 @@ async fn excess_store_requests_are_refused_immediately() {
 }
 
 /// Requests more snapshots than can be queued and retries each refused one, up to a limit. Replies with the number of refusals.
-struct Insisting(u32);
+struct RetryingSaver(u32);
 
 const REFUSALS_MAX: u32 = 10_000;
 
-impl Behavior for Insisting {
+impl Behavior for RetryingSaver {
     type State = Vec<String>;
     type Command = ReplyTo<u32>;
     type Event = String;
@@ -193,11 +193,11 @@ impl Behavior for Insisting {
 #[tokio::test(start_paused = true)]
 async fn commands_and_signals_alternate_even_if_every_refused_save_is_retried() {
     // Without a snapshot codec, every save fails immediately.
-    let without_format = ActorKind::new(|_| Insisting(0), Text);
+    let without_format = ActorKind::new(|_| RetryingSaver(0), Text);
     for kind in [without_format.clone().snapshots(Text), without_format] {
-        let silent = FaultyStore::new(MemoryCairn::new().client());
-        silent.next(Call::Save, Fault::Silence);
-        let actor = system(silent, 1).spawn(&kind, "actor").unwrap();
+        let hanging = FaultyStore::new(MemoryCairn::new().client());
+        hanging.next(Call::Save, Fault::Silence);
+        let actor = system(hanging, 1).spawn(&kind, "actor").unwrap();
         let ask = || actor.ask(ASK_TIMEOUT, |reply_to| reply_to);
         let (first, second) = tokio::join!(ask(), ask());
         let (first, second) = (first.unwrap(), second.unwrap());

@@ -36,7 +36,7 @@ async fn highest(store: &impl JournalStore) -> u64 {
 }
 
 #[tokio::test]
-async fn a_write_that_fails_is_not_stored() {
+async fn failed_write_is_not_stored() {
     let store = store();
     store.next(Call::Write, Fault::Fail(unavailable()));
     assert_eq!(store.write(&write(1)).await, Err(unavailable()));
@@ -95,7 +95,7 @@ async fn refused_write_returns_an_outcome_per_atomic_write_and_stores_nothing() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn delays_last_as_configured_and_silence_never_responds() {
+async fn delays_last_as_configured_and_a_hung_call_never_responds() {
     let store = store();
     for fault in [Fault::Delay(Duration::from_secs(7)), Fault::DelayAnswer(Duration::from_secs(7))] {
         store.next(Call::Highest, fault);

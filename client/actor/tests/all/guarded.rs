@@ -28,7 +28,7 @@ async fn highest(memory: &MemoryCairn) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_delays_events_and_each_is_stored_once() {
+async fn outage_delays_events_and_each_is_stored_once() {
     let memory = MemoryCairn::new();
     let store = guarded(&memory);
     let notes = Notes::default();

@@ -49,7 +49,7 @@ impl Fixture {
 }
 
 /// Lets all ready tasks run.
-async fn settle() {
+async fn run_ready_tasks() {
     tokio::time::sleep(Duration::from_millis(100)).await;
 }
 
@@ -116,10 +116,10 @@ async fn no_command_is_handled_between_persist_and_its_handler() {
     let (persisted, next) = (note(&fixture.notes, "handler"), note(&fixture.notes, "next command"));
     make(&actor, |_, _| Effect::persist(event("a")).then(persisted)).await;
     make(&actor, next).await;
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(fixture.noted(), [""; 0]);
     fixture.store.release(1);
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(fixture.noted(), ["handler on [a]", "next command on [a]"]);
 }
 
@@ -133,10 +133,10 @@ async fn commands_flow_while_events_are_persisted_async() {
     make(&actor, |_, _| Effect::persist_async(event("a")).then(persisted)).await;
     make(&actor, |_, _| Effect::defer_async(deferred)).await;
     make(&actor, next).await;
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(fixture.noted(), ["next command on []"]);
     fixture.store.release(1);
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(fixture.noted()[1..], ["handler on [a]", "deferred on [a]"]);
 }
 
@@ -148,10 +148,10 @@ async fn defer_blocks_commands_until_it_has_run() {
     let (deferred, next) = (note(&fixture.notes, "deferred"), note(&fixture.notes, "next command"));
     make(&actor, |_, _| Effect::persist_async(event("a")).and(Effect::defer(deferred))).await;
     make(&actor, next).await;
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(fixture.noted(), [""; 0]);
     fixture.store.release(1);
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(fixture.noted(), ["deferred on [a]", "next command on [a]"]);
 }
 
@@ -163,7 +163,7 @@ async fn events_queued_during_a_write_are_batched_into_the_next() {
     make(&actor, |_, _| Effect::persist_async(event("1"))).await;
     make(&actor, |_, _| Effect::persist_all_async([event("2"), event("3")])).await;
     make(&actor, |_, _| Effect::persist_async(event("4")).and(Effect::persist(event("5")))).await;
-    settle().await;
+    run_ready_tasks().await;
     fixture.store.release(2);
     assert_eq!(state(&actor).await.unwrap(), ["1", "2", "3", "4", "5"]);
     assert_eq!(fixture.store.writes(), [vec![vec![1]], vec![vec![2, 3], vec![4], vec![5]]]);
@@ -180,7 +180,7 @@ async fn batch_size_respects_the_journal_limit() {
     for number in 0..1_500 {
         make(&actor, move |_, _| Effect::persist_async(number.to_string())).await;
     }
-    settle().await;
+    run_ready_tasks().await;
     fixture.store.release(3);
     assert_eq!(state(&actor).await.unwrap().len(), 1_500);
     let counts: Vec<_> = fixture.store.writes().iter().map(Vec::len).collect();
@@ -343,7 +343,7 @@ async fn unstashed_commands_run_in_order_ahead_of_the_mailbox() {
     fixture.store.hold();
     make(&actor, |_, _| Effect::persist(event("a")).then(last).then(|_, _| Effect::unstash_all())).await;
     make(&actor, waits).await;
-    settle().await;
+    run_ready_tasks().await;
     fixture.store.release(1);
     state(&actor).await.unwrap();
     assert_eq!(fixture.noted(), ["s1 on []", "persisted on [a]", "s2 on [a]", "s3 on [a]", "waits on [a]"]);
@@ -401,14 +401,14 @@ async fn full_mailbox_makes_senders_wait() {
     let actor = system(fixture.store.clone(), 1).spawn(&scripted(&fixture.notes).mailbox_room(2), "actor").unwrap();
     fixture.store.hold();
     make(&actor, |_, _| Effect::persist(event("a"))).await;
-    settle().await;
+    run_ready_tasks().await;
     for text in ["1", "2"] {
         assert!(actor.try_tell(run(note(&fixture.notes, text))).is_ok());
     }
     assert!(matches!(actor.try_tell(run(note(&fixture.notes, "too many"))), Err(TellError::Full(_))));
     let (waiting, third) = (actor.clone(), note(&fixture.notes, "3"));
     let sender = tokio::spawn(async move { waiting.tell(run(third)).await.is_ok() });
-    settle().await;
+    run_ready_tasks().await;
     assert!(!sender.is_finished());
     fixture.store.release(1);
     assert!(sender.await.unwrap());
@@ -421,15 +421,15 @@ async fn full_mailbox_refuses_commands_if_configured() {
     let fixture = Fixture::new();
     let kind = scripted(&fixture.notes).mailbox_room(1).mailbox_overflow(MailboxOverflow::Refuse);
     let actor = system(fixture.store.clone(), 1).spawn(&kind, "actor").unwrap();
-    settle().await;
+    run_ready_tasks().await;
     fixture.store.hold();
     make(&actor, |_, _| Effect::persist(event("a"))).await;
-    settle().await;
+    run_ready_tasks().await;
     make(&actor, |_, _| Effect::none()).await;
     assert!(matches!(actor.tell(run(|_, _| Effect::none())).await, Err(TellError::Full(_))));
     assert_eq!(state(&actor).await, Err(AskError::Full));
     fixture.store.release(1);
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(state(&actor).await.unwrap(), ["a"]);
 }
 
@@ -442,20 +442,20 @@ async fn piped_result_waits_for_mailbox_capacity_even_if_other_commands_are_refu
     let piped = run(note(&fixture.notes, "piped"));
     make(&actor, move |_, context| {
         context.pipe_to_self(async {
-            settle().await;
-            settle().await;
+            run_ready_tasks().await;
+            run_ready_tasks().await;
             piped
         });
         Effect::persist(event("a"))
     })
     .await;
-    settle().await;
+    run_ready_tasks().await;
     make(&actor, note(&fixture.notes, "waits")).await;
     assert!(matches!(actor.tell(run(|_, _| Effect::none())).await, Err(TellError::Full(_))));
-    settle().await;
-    settle().await;
+    run_ready_tasks().await;
+    run_ready_tasks().await;
     fixture.store.release(1);
-    settle().await;
+    run_ready_tasks().await;
     assert_eq!(fixture.noted(), ["waits on [a]", "piped on [a]"]);
 }
 

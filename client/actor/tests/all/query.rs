@@ -12,8 +12,8 @@ use futures::{Stream, StreamExt, TryStreamExt};
 
 use crate::nodes::{WAIT_MAX, client_of};
 
-/// How long a stream must stay idle in `assert_silent`.
-const SILENCE: Duration = Duration::from_millis(500);
+/// How long a stream must stay idle in `assert_quiet`.
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// An unlimited upper bound for sequence numbers.
 const NO_BOUND: u64 = SequenceNumber::MAX.0;
 /// An event is tagged with each of these words that it contains.
@@ -102,8 +102,8 @@ async fn take_texts(envelopes: &mut Envelopes, count: usize) -> Vec<String> {
     take(envelopes, count).await.iter().map(text).collect()
 }
 
-async fn assert_silent<T: std::fmt::Debug>(stream: &mut (impl Stream<Item = T> + Unpin)) {
-    if let Ok(item) = tokio::time::timeout(SILENCE, stream.next()).await {
+async fn assert_quiet<T: std::fmt::Debug>(stream: &mut (impl Stream<Item = T> + Unpin)) {
+    if let Ok(item) = tokio::time::timeout(QUIET_PERIOD, stream.next()).await {
         panic!("unexpected item: {item:?}");
     }
 }
@@ -117,19 +117,19 @@ mod events_by_persistence_id {
             fixture.persist_numbered("c", 1..=3).await;
             let mut events = fixture.read.events_by_persistence_id(&id("c"), 0..=NO_BOUND);
             assert_eq!(take_texts(&mut events, 3).await, ["c-1", "c-2", "c-3"]);
-            assert_silent(&mut events).await;
+            assert_quiet(&mut events).await;
             fixture.persist_numbered("c", 4..=4).await;
             assert_eq!(take_texts(&mut events, 1).await, ["c-4"]);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_stream_ends_when_the_last_number_is_reached() {
+    async fn stream_ends_at_its_last_number() {
         for fixture in fixtures().await {
             fixture.persist_numbered("d", 1..=3).await;
             let mut events = fixture.read.events_by_persistence_id(&id("d"), 0..=4);
             assert_eq!(take_texts(&mut events, 3).await, ["d-1", "d-2", "d-3"]);
-            assert_silent(&mut events).await;
+            assert_quiet(&mut events).await;
             fixture.persist_numbered("d", 4..=5).await;
             assert_eq!(texts(events).await, ["d-4"]);
         }
@@ -145,14 +145,14 @@ mod events_by_persistence_id {
                 assert_eq!(texts_to_the_end(events).await, [""; 0], "up to {last}");
             }
             let mut events = fixture.read.events_by_persistence_id(&id("g"), 0..=4);
-            assert_silent(&mut events).await;
+            assert_quiet(&mut events).await;
             fixture.persist_numbered("g", 4..=4).await;
             assert_eq!(texts_to_the_end(events).await, ["g-4"]);
         }
     }
 
     #[tokio::test]
-    async fn the_stream_ends_when_the_rest_is_deleted_while_it_is_read() {
+    async fn stream_ends_if_its_remaining_events_are_deleted() {
         // Far more data than the server sends ahead of the reader.
         const EVENTS: usize = 128;
         const EVENT_BYTES: usize = 64 * 1024;
@@ -175,7 +175,7 @@ mod events_by_persistence_id {
             assert_eq!(take_texts(&mut events, 2).await, ["e-1", "e-2"]);
             fixture.persist_numbered("e", 4..=4).await;
             assert_eq!(take_texts(&mut events, 2).await, ["e-3", "e-4"]);
-            assert_silent(&mut events).await;
+            assert_quiet(&mut events).await;
         }
     }
 
@@ -270,10 +270,10 @@ mod events_by_tag {
             fixture.persist("b", ["a black car"]).await;
             let mut black = fixture.read.events_by_tag("black", &Offset::START).await.expect("the query starts");
             assert_eq!(take_texts(&mut black, 1).await, ["a black car"]);
-            assert_silent(&mut black).await;
+            assert_quiet(&mut black).await;
             fixture.persist("d", ["a black dog", "a white cat", "a black night"]).await;
             assert_eq!(take_texts(&mut black, 2).await, ["a black dog", "a black night"]);
-            assert_silent(&mut black).await;
+            assert_quiet(&mut black).await;
         }
     }
 
@@ -288,7 +288,7 @@ mod events_by_tag {
             assert_eq!(text(&second), "a green banana");
             let mut rest = fixture.read.events_by_tag("green", &second.offset).await.expect("the query starts");
             assert_eq!(take_texts(&mut rest, 2).await, ["a green leaf", "a green frog"]);
-            assert_silent(&mut rest).await;
+            assert_quiet(&mut rest).await;
         }
     }
 }
@@ -386,7 +386,7 @@ mod all_events {
             fixture.persist(&names[2], ["c"]).await;
             let mut rest = fixture.read.all_events(&fourth.offset).await.expect("the query starts");
             assert_eq!(take_texts(&mut rest, 1).await, ["c"]);
-            assert_silent(&mut rest).await;
+            assert_quiet(&mut rest).await;
         }
     }
 

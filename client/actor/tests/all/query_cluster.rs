@@ -109,15 +109,15 @@ impl View for Numbers {
 
 #[tokio::test]
 async fn views_and_live_queries_survive_killed_leaders_and_resume() {
-    live_streams_outlive_kills_and_resume(3).await;
+    assert_live_streams_survive_kills_and_resume(3).await;
 }
 
 #[tokio::test]
 async fn views_and_live_queries_survive_the_restart_of_a_single_node() {
-    live_streams_outlive_kills_and_resume(1).await;
+    assert_live_streams_survive_kills_and_resume(1).await;
 }
 
-async fn live_streams_outlive_kills_and_resume(nodes: u64) {
+async fn assert_live_streams_survive_kills_and_resume(nodes: u64) {
     let mut cluster = Cluster::of_founders(nodes, SHARDS).await;
     let cairn = client_of_cluster(&cluster);
     let read = ReadJournal::new(cairn.clone());

@@ -17,7 +17,7 @@ const JOURNAL_BYTES: u64 = EVENTS * EVENT_BYTES as u64;
 /// Allowed read-ahead: the stream's flow control windows, plus one page on each side.
 const AHEAD_BYTES_MAX: u64 = JOURNAL_BYTES / 4;
 /// How long to wait for read-ahead to stop.
-const SILENCE: Duration = Duration::from_millis(300);
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 struct Fixture {
     cairn: Cairn,
@@ -50,7 +50,7 @@ impl Fixture {
             }
         };
         take(&mut events, &mut numbers, 2).await;
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         let ahead = self.meter.bytes() - before;
         assert!(ahead <= AHEAD_BYTES_MAX, "{query}: received {ahead} bytes for two events");
         take(&mut events, &mut numbers, EVENTS - 2).await;
@@ -129,7 +129,7 @@ async fn paged_ids_are_sent_one_page_at_a_time() {
     while found.len() < JOURNALS {
         let page = fixture.read.persistence_ids_page(found.last(), PAGE).await.expect("is read");
         found.extend(page);
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         sent.push((fixture.meter.bytes() - before) / page_bytes);
     }
     assert_eq!(sent, [1, 2, 2], "full pages sent after the first, second and last request");
@@ -146,7 +146,7 @@ async fn read_ahead_of_persistence_ids_is_bounded() {
         let names = if is_live { fixture.read.persistence_ids().await } else { fixture.read.current_persistence_ids().await };
         let mut names = names.expect("the query starts");
         names.try_next().await.expect("is read").expect("an item exists");
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         let ahead = fixture.meter.bytes() - before;
         assert!(ahead <= AHEAD_BYTES_MAX, "live: {is_live}; received {ahead} bytes for one id");
         assert_eq!(names.take(count - 1).try_collect::<Vec<_>>().await.expect("is read").len(), count - 1);
@@ -189,7 +189,7 @@ async fn live_id_query_is_not_sent_events_of_existing_journals() {
     writer.append("first").await.expect("is stored");
     let mut names = fixture.read.persistence_ids().await.expect("the query starts");
     assert_eq!(names.try_next().await.expect("is read"), Some(id("old")));
-    tokio::time::sleep(SILENCE).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
     let before = fixture.meter.bytes();
     for _ in 0..EVENTS {
         writer.append(vec![7; 16]).await.expect("is stored");

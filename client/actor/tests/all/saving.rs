@@ -140,9 +140,9 @@ async fn commands_wait_for_the_snapshot_after_a_long_recovery() {
 }
 
 /// Has an empty outbox and fails when recovery completes.
-struct Doomed(Outbox<(), (), ()>);
+struct FailsAfterRecovery(Outbox<(), (), ()>);
 
-impl Behavior for Doomed {
+impl Behavior for FailsAfterRecovery {
     type State = Vec<String>;
     type Command = ();
     type Event = String;
@@ -170,7 +170,8 @@ impl Behavior for Doomed {
 async fn entity_with_an_empty_outbox_that_fails_during_its_recovery_snapshot_is_passivated() {
     let fixture = Fixture::new();
     fixture.cairn.journal("actor").unwrap().claim().await.unwrap().append("a").await.unwrap();
-    let kind = ActorKind::new(|id| Doomed(Outbox::new(id.clone(), DeliverySettings::default(), drop)), Text).snapshots(Text);
+    let kind =
+        ActorKind::new(|id| FailsAfterRecovery(Outbox::new(id.clone(), DeliverySettings::default(), drop)), Text).snapshots(Text);
     let kind =
         kind.retention(Retention::snapshot_every(1, 9)).supervision(Supervision { restarts_max: 2, ..Supervision::default() });
     system(fixture.store.clone(), 1).entities(kind).get("actor").unwrap().tell(()).await.unwrap();

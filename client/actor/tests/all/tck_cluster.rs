@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use crate::metered::Metered;
 use crate::nodes::{Cluster, Disk, calm, client_address, eventually, founder_settings, peer_address};
 use crate::tck_support;
-use crate::valves::{ANSWERED, APPLIED, CLIENT, Direction, SENT, Valves};
+use crate::valves::{ACKNOWLEDGED, APPLIED, CLIENT, Direction, SENT, Valves};
 
 /// The time limit of a case, excluding its timed rounds, regardless of how many leaders are killed. It does not apply to cases on
 /// disk or with long election timeouts.
@@ -34,7 +34,7 @@ const UNSYNCED: &str = "in every log, and synced in none";
 const ON_ONE_DISK: &str = "synced by one follower and not by the leader, and on its way to the other";
 const IN_TWO_LOGS: &str = "in one follower's log too, whose answer is on its way";
 const IN_ALL_LOGS: &str = "in every log, the followers' answers on their way";
-const STEPS: [&str; 9] = [SENT, QUEUED, IN_ONE_LOG, UNSYNCED, ON_ONE_DISK, IN_TWO_LOGS, IN_ALL_LOGS, APPLIED, ANSWERED];
+const STEPS: [&str; 9] = [SENT, QUEUED, IN_ONE_LOG, UNSYNCED, ON_ONE_DISK, IN_TWO_LOGS, IN_ALL_LOGS, APPLIED, ACKNOWLEDGED];
 
 /// The network as seen by one caller.
 #[derive(Clone)]
@@ -133,16 +133,16 @@ impl ThreeNodes {
         closed.into_iter().for_each(|(follower, way)| self.valves.close(leader, peer_address(follower), way));
         cluster.hold_syncs(&unsynced);
         let status = |id| cluster.node(id).status().remove(0);
-        let is_there =
+        let is_reached =
             || (1..=3).all(|id| (status(id).last > before) == holders.contains(&id)) && status(leader).committed <= before;
         let is_known =
             || unsynced != [leader] || status(leader).replication.get(&NodeId(one)).is_some_and(|of| of.matched > before);
         let (leader, release) = (cluster.node(leader), || cluster.hold_syncs(&[]));
         if step != QUEUED {
-            return self.valves.run_until(leader, || is_there() && is_known(), write, release).await;
+            return self.valves.run_until(leader, || is_reached() && is_known(), write, release).await;
         }
         let ahead = Box::pin(async { drop(self.second.journal("ahead").expect("a valid id").claim().await) });
-        self.valves.run_until(leader, || is_there() && is_known(), ahead, release).await
+        self.valves.run_until(leader, || is_reached() && is_known(), ahead, release).await
             && self.valves.run_until(leader, || leader.in_flight().commands > 1, write, release).await
     }
 }
@@ -174,13 +174,13 @@ impl Subject for ThreeNodes {
     }
 
     fn unstorable(&self) -> Option<Payload> {
-        Some(tck_support::too_large())
+        Some(tck_support::oversized_payload())
     }
 
     fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
-        let effort = tck_support::effort_of_nodes(case, self.folder.is_some());
+        let effort = tck_support::effort_for_nodes(case, self.folder.is_some());
         let is_slow = self.folder.is_some() || cairn_actor::internals::case_named(case).needs.contains(&Capability::Steps);
-        let case_time_max = CASE_TIME_MAX + tck_support::time_of_rounds(case, effort);
+        let case_time_max = CASE_TIME_MAX + tck_support::rounds_time_limit(case, effort);
         self.effort.set(if is_slow { effort } else { Effort { case_time_max, ..effort } });
         Box::pin(std::future::ready(()))
     }
@@ -289,7 +289,7 @@ async fn three_nodes_pass_the_tck_with_the_leader_killed_in_every_case() {
     let spared: Vec<_> =
         cases(false).iter().map(|case| case.name).filter(|name| !some.contains(*name) && !others.contains(*name)).collect();
     // This case sends no request to a node.
-    assert_eq!(spared, ["what_cannot_be_stored_is_known_before_an_actor_numbers_it"]);
+    assert_eq!(spared, ["unstorable_event_is_rejected_before_it_is_numbered"]);
     println!("{report}");
 }
 

@@ -29,7 +29,7 @@ enum Bug {
     /// A replay silently omits its last event.
     EndsEarly,
     /// A recovery silently omits its last event.
-    RecoversLess,
+    RecoveryOmitsLastEvent,
     /// A claim has no effect.
     ClaimsNothing,
     /// A conditional claim succeeds regardless of the current owner.
@@ -41,7 +41,7 @@ enum Bug {
     /// A sequence number conflict is reported as stored.
     HidesConflicts,
     /// One refused atomic write fails all others in the same call.
-    RefusesTheWholeCall,
+    RefusesWholeBatch,
     /// Replays are read to the end without back-pressure.
     ReadsAhead,
     /// Serializer manifests are lost.
@@ -57,11 +57,11 @@ enum Bug {
     /// An unreachable store reports the write as invalid.
     RejectsInAnOutage,
     /// A subscription omits its first event.
-    FollowsLate,
+    SubscriptionOmitsFirstEvent,
     /// A subscription skips one event after a disruption.
     SkipsWhenDisturbed,
     /// A deletion removes one event too few.
-    DeletesLess,
+    DeletionOmitsLastEvent,
     /// A deletion beyond the highest sequence number is an error.
     RefusesLargeDeletions,
     /// A save does not replace an existing snapshot.
@@ -79,7 +79,7 @@ enum Bug {
     /// A load that fails for 3 s reports that there is no snapshot.
     HidesFailedLoads,
     /// The second of two writes becomes visible before the first.
-    Overtakes,
+    ReordersWrites,
     /// A snapshot deletion ignores its criteria.
     DeletesAllSnapshots,
     /// An atomic write in flight during a disruption loses its last event.
@@ -87,11 +87,11 @@ enum Bug {
     /// A canceled write is stored when the next write arrives.
     StoresCanceledWrite,
     /// A replay fetches logically deleted events and filters them out.
-    ReadsWhatIsDeleted,
+    ScansDeletedEvents,
     /// A write's expected sequence number is ignored.
     IgnoresAfter,
     /// A write to a permanently deleted sequence number is reported as stored.
-    GivesRemovedNumbers,
+    ReusesDeletedNumbers,
     /// Snapshot deletions are not fenced.
     DeletesSnapshotsUnfenced,
     /// Event deletions are fenced even for the current claim.
@@ -210,7 +210,7 @@ fn read_whole(events: Events, lost: usize) -> Events {
 impl JournalStore for Buggy {
     fn recover(&self, request: RecoverRequest) -> Answer<'_, Recovered> {
         let request = RecoverRequest { persistence_id: self.name(&request.persistence_id), ..request };
-        if self.bug == Bug::RecoversLess {
+        if self.bug == Bug::RecoveryOmitsLastEvent {
             let recovering = self.inner.recover(request);
             return Box::pin(async move {
                 let recovered = recovering.await?;
@@ -259,12 +259,12 @@ impl JournalStore for Buggy {
         if self.bug == Bug::ClaimsNothing {
             write.epoch = None;
         }
-        if matches!(self.bug, Bug::Overtakes | Bug::IgnoresAfter) {
+        if matches!(self.bug, Bug::ReordersWrites | Bug::IgnoresAfter) {
             write.after = None;
         }
         write.persistence_id = self.name(&write.persistence_id);
         Box::pin(async move {
-            if self.bug == Bug::Overtakes && is_first_of_two {
+            if self.bug == Bug::ReordersWrites && is_first_of_two {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             if self.bug == Bug::TearsWhenDisturbed {
@@ -290,11 +290,11 @@ impl JournalStore for Buggy {
             }
             let mut reply = JournalStore::write(&self.inner, &write).await?;
             let refused = reply.outcomes.iter().find(|outcome| matches!(outcome, WriteOutcome::Refused(_)));
-            if let (Bug::RefusesTheWholeCall, Some(refused)) = (self.bug, refused.cloned()) {
+            if let (Bug::RefusesWholeBatch, Some(refused)) = (self.bug, refused.cloned()) {
                 reply.outcomes.fill(refused);
             }
             let is_removed = reply.outcomes == [WriteOutcome::Refused(Refusal::Forgotten)];
-            if self.bug == Bug::HidesConflicts || (self.bug == Bug::GivesRemovedNumbers && is_removed) {
+            if self.bug == Bug::HidesConflicts || (self.bug == Bug::ReusesDeletedNumbers && is_removed) {
                 let (previous, position, timestamp) = (reply.highest, Position(1), Timestamp(1));
                 reply.outcomes.fill(WriteOutcome::Stored { previous, position, timestamp });
             }
@@ -309,7 +309,7 @@ impl JournalStore for Buggy {
             Bug::ExclusiveBound if to < SequenceNumber::MAX.0 => to.saturating_sub(1),
             _ => to,
         };
-        if self.bug == Bug::ReadsWhatIsDeleted {
+        if self.bug == Bug::ScansDeletedEvents {
             let all = self.inner.journal_of(persistence_id.clone()).replay(from..=to).include_deleted().start();
             return all.try_filter(|stored| std::future::ready(!stored.deleted)).boxed();
         }
@@ -323,7 +323,7 @@ impl JournalStore for Buggy {
     }
 
     fn follow(&self, persistence_id: &PersistenceId, from: SequenceNumber) -> Events {
-        let late = u64::from(self.bug == Bug::FollowsLate);
+        let late = u64::from(self.bug == Bug::SubscriptionOmitsFirstEvent);
         let (this, mut is_open) = (self.clone(), false);
         let is_shown = move |_: &_| {
             let is_broken = this.bug == Bug::SkipsWhenDisturbed && this.is_disturbed.swap(false, Ordering::Relaxed);
@@ -355,7 +355,7 @@ impl JournalStore for Buggy {
                 let stale = claim.map(|claim| Claim { epoch: WriterEpoch(claim.epoch.0 - 1), ..claim.clone() });
                 self.inner.delete_to(name, to, deletion, stale.as_ref())
             }
-            Bug::DeletesLess => self.inner.delete_to(name, SequenceNumber(to.0 - 1), deletion, claim),
+            Bug::DeletionOmitsLastEvent => self.inner.delete_to(name, SequenceNumber(to.0 - 1), deletion, claim),
             _ => self.inner.delete_to(name, to, deletion, claim),
         }
     }
@@ -437,53 +437,53 @@ impl SnapshotStore for Buggy {
 #[tokio::test]
 async fn each_bug_fails_its_case() {
     let bugs = [
-        (Bug::HighestOfRemainingEvents, "the_highest_number_outlives_the_deletion_of_all_events"),
-        (Bug::CountsNumbers, "a_deleted_prefix_takes_nothing_from_the_count_of_a_replay"),
-        (Bug::ExclusiveBound, "a_replay_ends_at_its_upper_bound"),
-        (Bug::EndsEarly, "a_replay_without_bounds_gives_every_event"),
-        (Bug::RecoversLess, "an_actor_recovers_in_time"),
-        (Bug::ClaimsNothing, "a_superseded_writer_is_fenced_whatever_its_number_is"),
-        (Bug::IgnoresFormerEpoch, "a_claim_that_is_to_follow_another_fences_nobody_who_came_between"),
-        (Bug::FencesFirst, "the_same_write_again_gets_the_first_answer_though_its_writer_is_superseded_by_now"),
-        (Bug::AdmitsAll, "what_cannot_be_stored_is_known_before_an_actor_numbers_it"),
-        (Bug::HidesConflicts, "a_taken_number_is_refused_to_another_writer_and_what_is_stored_stays"),
-        (Bug::RefusesTheWholeCall, "an_atomic_write_that_is_refused_takes_none_of_the_same_call_with_it"),
-        (Bug::RefusesTheWholeCall, "what_cannot_be_stored_is_refused_for_ever_and_what_comes_beside_it_is_stored"),
-        (Bug::ReadsAhead, "a_replay_whose_reader_waits_is_not_sent_ahead_of_it_and_ends_when_it_is_dropped"),
-        (Bug::LosesManifests, "serializer_manifest_and_bytes_come_back_as_they_were_written"),
-        (Bug::LosesAdapterManifests, "the_manifest_of_an_event_adapter_is_kept_beside_that_of_the_serializer"),
-        (Bug::LosesManifests, "serializer_and_manifest_of_a_state_come_back_as_they_were_stored"),
-        (Bug::LosesAdapterManifests, "a_state_comes_back_with_its_revision"),
-        (Bug::LosesMetadata, "metadata_of_an_event_comes_back_as_it_was_written"),
-        (Bug::LosesTags, "tags_are_kept_apart_from_the_payload"),
-        (Bug::LosesWriters, "the_replay_filter_tells_writers_apart_by_what_is_replayed"),
-        (Bug::RejectsInAnOutage, "a_breaker_opens_for_an_outage_alone_and_each_time_for_longer_below_its_maximum"),
-        (Bug::RecoversLess, "deliveries_that_are_replayed_go_out_at_once_and_all_again_within_one_and_a_half_intervals"),
-        (Bug::FollowsLate, "a_replay_that_is_followed_shows_what_is_there_and_then_what_comes"),
-        (Bug::SkipsWhenDisturbed, "events_that_come_are_shown_once_and_in_order_whatever_is_broken_meanwhile"),
-        (Bug::DeletesLess, "a_deletion_takes_the_events_up_to_its_number_and_can_be_repeated"),
-        (Bug::RefusesLargeDeletions, "a_deletion_beyond_the_highest_number_does_not_raise_it"),
-        (Bug::KeepsTheFirstSave, "a_save_replaces_the_one_at_the_same_number"),
-        (Bug::SavesOutOfOrder, "saves_that_are_under_way_together_are_applied_in_the_order_in_which_they_began"),
-        (Bug::ReplacesTimestamps, "a_given_timestamp_is_kept_as_it_is"),
-        (Bug::DeletesAtAnyTime, "a_deletion_at_another_time_succeeds_and_deletes_nothing"),
-        (Bug::IgnoresTime, "no_snapshot_is_given_when_all_are_newer_than_the_bound_in_time"),
-        (Bug::HidesFailedLoads, "a_load_that_fails_is_an_error_and_not_no_snapshot"),
-        (Bug::Overtakes, "no_reader_sees_a_write_without_the_one_before_it"),
-        (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_whatever_is_broken_meanwhile"),
-        (Bug::TearsWhenDisturbed, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
-        (Bug::StoresCanceledWrite, "an_atomic_write_is_whole_or_never_there_at_whichever_step_its_leader_is_killed"),
-        (Bug::StoresCanceledWrite, "an_atomic_write_that_is_given_up_at_any_step_is_in_the_next_highest_number_or_never_there"),
-        (Bug::DeletesBeforeItSaves, "a_large_save_that_is_given_up_leaves_itself_or_the_snapshot_that_it_was_to_replace"),
-        (Bug::ReadsWhatIsDeleted, "a_deleted_prefix_does_not_slow_a_replay_down"),
-        (Bug::KeepsTheFirstSave, "an_actor_with_events_that_saves_back_to_back_comes_back_from_its_last_snapshot"),
+        (Bug::HighestOfRemainingEvents, "highest_number_survives_deleting_all_events"),
+        (Bug::CountsNumbers, "deleted_events_do_not_count_toward_the_replay_limit"),
+        (Bug::ExclusiveBound, "replay_ends_at_its_upper_bound"),
+        (Bug::EndsEarly, "unbounded_replay_returns_every_event"),
+        (Bug::RecoveryOmitsLastEvent, "recovery_meets_the_time_limit"),
+        (Bug::ClaimsNothing, "superseded_writer_is_fenced_at_any_number"),
+        (Bug::IgnoresFormerEpoch, "conditional_claim_does_not_fence_a_newer_writer"),
+        (Bug::FencesFirst, "retry_by_a_superseded_writer_gets_the_original_response"),
+        (Bug::AdmitsAll, "unstorable_event_is_rejected_before_it_is_numbered"),
+        (Bug::HidesConflicts, "another_writer_cannot_overwrite_a_used_number"),
+        (Bug::RefusesWholeBatch, "refused_atomic_write_does_not_fail_the_rest_of_its_batch"),
+        (Bug::RefusesWholeBatch, "unstorable_event_is_refused_permanently_and_its_neighbors_are_stored"),
+        (Bug::ReadsAhead, "replay_has_back_pressure_and_ends_when_dropped"),
+        (Bug::LosesManifests, "event_payload_round_trips"),
+        (Bug::LosesAdapterManifests, "adapter_manifest_is_stored_apart_from_the_serializer_manifest"),
+        (Bug::LosesManifests, "state_serializer_and_manifest_round_trip"),
+        (Bug::LosesAdapterManifests, "state_round_trips_with_its_revision"),
+        (Bug::LosesMetadata, "event_metadata_round_trips"),
+        (Bug::LosesTags, "tags_are_stored_apart_from_the_payload"),
+        (Bug::LosesWriters, "replay_filter_distinguishes_replayed_writers"),
+        (Bug::RejectsInAnOutage, "breaker_opens_only_for_an_outage_with_bounded_backoff"),
+        (Bug::RecoveryOmitsLastEvent, "replayed_deliveries_are_sent_immediately_and_resent_on_time"),
+        (Bug::SubscriptionOmitsFirstEvent, "subscription_returns_existing_then_new_events"),
+        (Bug::SkipsWhenDisturbed, "subscription_returns_events_once_and_in_order_under_faults"),
+        (Bug::DeletionOmitsLastEvent, "deletion_is_inclusive_and_idempotent"),
+        (Bug::RefusesLargeDeletions, "deletion_beyond_the_highest_number_does_not_raise_it"),
+        (Bug::KeepsTheFirstSave, "save_replaces_the_snapshot_at_the_same_number"),
+        (Bug::SavesOutOfOrder, "concurrent_saves_are_applied_in_start_order"),
+        (Bug::ReplacesTimestamps, "explicit_snapshot_timestamp_is_kept"),
+        (Bug::DeletesAtAnyTime, "snapshot_deletion_with_another_timestamp_is_a_no_op"),
+        (Bug::IgnoresTime, "load_returns_none_if_all_snapshots_exceed_the_timestamp_bound"),
+        (Bug::HidesFailedLoads, "failed_load_is_an_error_not_a_missing_snapshot"),
+        (Bug::ReordersWrites, "writes_become_visible_in_order"),
+        (Bug::TearsWhenDisturbed, "atomic_write_stays_atomic_under_faults"),
+        (Bug::TearsWhenDisturbed, "atomic_write_stays_atomic_if_its_leader_is_killed_at_any_step"),
+        (Bug::StoresCanceledWrite, "atomic_write_stays_atomic_if_its_leader_is_killed_at_any_step"),
+        (Bug::StoresCanceledWrite, "atomic_write_canceled_at_any_step_is_counted_or_never_stored"),
+        (Bug::DeletesBeforeItSaves, "canceled_large_save_leaves_the_old_or_the_new_snapshot"),
+        (Bug::ScansDeletedEvents, "deleted_prefix_does_not_slow_a_replay"),
+        (Bug::KeepsTheFirstSave, "actor_with_events_recovers_the_last_of_consecutive_saves"),
         (Bug::DeletesAllSnapshots, "all_snapshots_within_the_bounds_are_deleted"),
-        (Bug::IgnoresAfter, "a_write_that_expects_another_highest_number_is_refused"),
-        (Bug::GivesRemovedNumbers, "the_number_of_an_event_that_was_removed_is_not_given_again"),
+        (Bug::IgnoresAfter, "write_that_expects_another_highest_number_is_refused"),
+        (Bug::ReusesDeletedNumbers, "number_of_a_deleted_event_is_not_reused"),
         (Bug::DeletesSnapshotsUnfenced, "deletions_and_saves_of_a_superseded_writer_are_fenced"),
-        (Bug::FencesEveryDeletion, "deletions_and_saves_in_the_name_of_the_last_claim_are_carried_out"),
-        (Bug::DeletesAtAnyNumber, "a_deletion_up_to_a_number_alone_keeps_the_snapshots_above_it"),
-        (Bug::TrimsNames, "names_and_payloads_of_every_kind_are_taken"),
+        (Bug::FencesEveryDeletion, "deletions_and_saves_under_the_latest_claim_succeed"),
+        (Bug::DeletesAtAnyNumber, "deletion_up_to_a_number_keeps_later_snapshots"),
+        (Bug::TrimsNames, "unusual_ids_and_payloads_are_accepted"),
     ];
     for (bug, claim) in bugs {
         let store = Buggy::new(bug);
@@ -496,7 +496,7 @@ async fn each_bug_fails_its_case() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_store_exceeds_the_round_time_limit() {
-    let case = tck::performance_cases().into_iter().find(|case| case.name == "events_persisted_one_after_the_other_come_in_time");
+    let case = tck::performance_cases().into_iter().find(|case| case.name == "persist_meets_the_time_limit");
     let report = tck::examine(&Buggy::new(Bug::WritesSlowly), &case.expect("a case")).await;
     assert!(matches!(report.outcome, Outcome::Failed(_)) && report.to_string().contains("round 0 took"), "{report}");
 }

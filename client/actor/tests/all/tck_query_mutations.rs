@@ -26,7 +26,7 @@ enum Bug {
     /// The first event after a disruption is delivered this many times.
     RepeatsAfterDisruption(usize),
     /// The named current query does not start until it is first polled.
-    BeginsLate(&'static str),
+    StartsLate(&'static str),
 }
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl Buggy {
         query: &'static str,
         begin: impl Future<Output = Result<Items<T>, Error>> + Send + 'static,
     ) -> Answer<'_, Items<T>> {
-        if self.bug == Bug::BeginsLate(query) { async { Ok(begin.try_flatten_stream().boxed()) }.boxed() } else { begin.boxed() }
+        if self.bug == Bug::StartsLate(query) { async { Ok(begin.try_flatten_stream().boxed()) }.boxed() } else { begin.boxed() }
     }
 }
 
@@ -118,13 +118,13 @@ fn slice_of_bytes(name: &PersistenceId) -> u16 {
 
 #[tokio::test(start_paused = true)]
 async fn each_read_side_bug_fails_exactly_its_cases() {
-    let calm = "the_events_of_a_tag_come_once_and_in_order_and_each_offset_gives_the_rest";
-    let disturbed = "the_events_of_a_tag_and_their_offsets_are_the_same_whatever_is_broken_meanwhile";
+    let calm = "tag_query_is_ordered_and_resumes_from_every_offset";
+    let disturbed = "tag_query_keeps_its_events_and_offsets_under_faults";
     let late = ["tag", "slices", "journal", "names"]
-        .map(|query| (Bug::BeginsLate(query), vec!["current_queries_end_at_the_state_of_their_start"]));
+        .map(|query| (Bug::StartsLate(query), vec!["current_queries_omit_events_stored_after_their_start"]));
     let others = [
         (Bug::None, vec![]),
-        (Bug::HashesBytes, vec!["a_journal_lies_in_the_slice_that_it_has_on_the_jvm"]),
+        (Bug::HashesBytes, vec!["slices_match_the_jvm"]),
         (Bug::InclusiveOffsets, vec![calm, disturbed]),
         (Bug::LiveIgnoresOffsets, vec![calm, disturbed]),
         (Bug::ResumedEnds, vec![calm, disturbed]),

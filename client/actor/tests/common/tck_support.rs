@@ -7,7 +7,7 @@ use cairn_actor::tck::{self, Effort, Report};
 use cairn_client::Payload;
 
 /// A payload that exceeds the size limits for both atomic writes and metadata.
-pub fn too_large() -> Payload {
+pub fn oversized_payload() -> Payload {
     Payload { bytes: vec![0; 5 * 1024 * 1024].into(), ..Payload::default() }
 }
 
@@ -18,7 +18,7 @@ pub fn too_large() -> Payload {
 /// report shows their mean next to the limit. In a debug build with other tests running, three nodes took 10 ms per event for
 /// sequential persists, and 1 ms in the slowest other case.
 #[allow(dead_code, reason = "not every test binary uses real nodes")]
-pub fn effort_of_nodes(case: &str, keep_files: bool) -> Effort {
+pub fn effort_for_nodes(case: &str, keep_files: bool) -> Effort {
     let defaults = Effort::default();
     let effort = if cfg!(debug_assertions) {
         Effort { rounds: 2, round_time_max: 3 * defaults.round_time_max, ..defaults }
@@ -28,17 +28,17 @@ pub fn effort_of_nodes(case: &str, keep_files: bool) -> Effort {
     let (sequential, others) = if cfg!(debug_assertions) { (12, 2) } else { (2, 1) };
     let factor = match case {
         _ if !keep_files => 1,
-        "events_persisted_one_after_the_other_come_in_time" => sequential,
-        _ if case.starts_with("events_persisted") && !case.contains("without_waiting") => others,
+        "persist_meets_the_time_limit" => sequential,
+        _ if case.starts_with("persist_") && !case.contains("async") => others,
         _ => 1,
     };
     let effort = Effort { round_time_max: effort.round_time_max * factor, ..effort };
-    Effort { case_time_max: effort.case_time_max + time_of_rounds(case, effort), ..effort }
+    Effort { case_time_max: effort.case_time_max + rounds_time_limit(case, effort), ..effort }
 }
 
 /// The total time limit of a case's rounds, or zero if it has none. The case timeout must allow for it.
 #[allow(dead_code, reason = "not every test binary uses real nodes")]
-pub fn time_of_rounds(case: &str, effort: Effort) -> Duration {
+pub fn rounds_time_limit(case: &str, effort: Effort) -> Duration {
     let has_rounds = tck::performance_cases().iter().any(|timed| timed.name == case);
     if has_rounds { effort.round_time_max * effort.rounds } else { Duration::ZERO }
 }

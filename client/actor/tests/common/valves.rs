@@ -19,7 +19,7 @@ pub const CLIENT: u64 = 0;
 /// The steps of a write that can be distinguished on the client's connection.
 pub const SENT: &str = "on its way to the leader";
 pub const APPLIED: &str = "applied by the leader, its answer on the way";
-pub const ANSWERED: &str = "answered";
+pub const ACKNOWLEDGED: &str = "answered";
 
 /// A direction of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +47,7 @@ impl Valves {
         self.state().closed.insert((caller, address, direction));
     }
 
-    /// Drives a write up to [`SENT`], [`APPLIED`] or [`ANSWERED`]. Returns false if it gets further.
+    /// Drives a write up to [`SENT`], [`APPLIED`] or [`ACKNOWLEDGED`]. Returns false if it gets further.
     pub async fn stop_at(&self, step: &str, leader: &Node, write: Hook<'_>) -> bool {
         let (address, applied) = (leader.addresses().client.clone(), || leader.status()[0].applied);
         let before = applied();
@@ -67,12 +67,12 @@ impl Valves {
         }
     }
 
-    /// Drives `call` until `is_there` is true. Returns false if the call completes first. If the node loses leadership before
+    /// Drives `call` until `is_reached` is true. Returns false if the call completes first. If the node loses leadership before
     /// that, opens all valves and calls `release` to unblock the call.
-    pub async fn run_until(&self, leader: &Node, is_there: impl Fn() -> bool, call: Hook<'_>, release: impl FnOnce()) -> bool {
+    pub async fn run_until(&self, leader: &Node, is_reached: impl Fn() -> bool, call: Hook<'_>, release: impl FnOnce()) -> bool {
         let there = async {
             loop {
-                let reached = is_there();
+                let reached = is_reached();
                 if leader.leads().is_empty() {
                     break;
                 } else if reached {

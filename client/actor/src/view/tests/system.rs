@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn view_fails_when_its_runtime_shuts_down() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-    let (_world, view) = runtime().block_on(async {
+    let (_fixture, view) = runtime().block_on(async {
         let fixture = Fixture::new(&["a"]).await;
         let view = fixture.view(None);
         (fixture, view)

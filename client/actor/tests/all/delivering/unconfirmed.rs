@@ -96,7 +96,7 @@ async fn entity_whose_message_was_not_stored_is_passivated_after_its_last_restar
 
 #[tokio::test(start_paused = true)]
 async fn entity_with_unconfirmed_messages_can_be_stopped_during_an_outage() {
-    let (_world, store, actor) = with_unconfirmed_message(DeliverySettings::default()).await;
+    let (_fixture, store, actor) = with_unconfirmed_message(DeliverySettings::default()).await;
     start_outage(&store, Fault::None);
     actor.tell(Command::Crash).await.unwrap_or_else(|_| panic!("the actor has stopped"));
     seconds(600.0).await;
@@ -107,9 +107,9 @@ async fn entity_with_unconfirmed_messages_can_be_stopped_during_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn entity_whose_send_panics_on_every_start_sends_once_the_panics_stop() {
-    let (fixture, _, former) = with_unconfirmed_message(DeliverySettings::default()).await;
-    former.stop();
-    former.stopped().await;
+    let (fixture, _, previous) = with_unconfirmed_message(DeliverySettings::default()).await;
+    previous.stop();
+    previous.stopped().await;
     fixture.is_broken.store(true, Ordering::Relaxed);
     let actor = fixture.spawn(2, DeliverySettings::default());
     assert_eq!(actor.ask(ASK_TIMEOUT, Command::Unconfirmed).await, Err(AskError::NoAnswer));
@@ -122,7 +122,7 @@ async fn entity_whose_send_panics_on_every_start_sends_once_the_panics_stop() {
 
 #[tokio::test(start_paused = true)]
 async fn unhandled_warning_does_not_restart_an_entity_that_stopped_itself() {
-    let (_world, store, actor) = with_unconfirmed_message(DeliverySettings::default()).await;
+    let (_fixture, store, actor) = with_unconfirmed_message(DeliverySettings::default()).await;
     store.next(Call::Write, Fault::Delay(Duration::from_secs(60)));
     assert!(actor.try_tell(Command::Do(|| Effect::persist(Event::Confirmed(7)).then_stop())).is_ok());
     seconds(300.0).await;
@@ -131,7 +131,7 @@ async fn unhandled_warning_does_not_restart_an_entity_that_stopped_itself() {
 
 #[tokio::test(start_paused = true)]
 async fn stashed_command_does_not_endlessly_restart_an_entity_that_stops_on_warnings() {
-    let (_world, store, actor) = with_unconfirmed_message(DeliverySettings::default()).await;
+    let (_fixture, store, actor) = with_unconfirmed_message(DeliverySettings::default()).await;
     assert!(actor.try_tell(Command::Wait).is_ok());
     seconds(600.0).await;
     assert_eq!(store.calls(Call::Recover), 1 + 2, "restarts end after two incarnations that complete no command");

@@ -67,14 +67,14 @@ async fn live_query_returns_existing_then_new_events_of_its_slices_and_entity_ty
         }
         let mut events = fixture.read.events_by_slices(Some("Account"), 0..=511, &Offset::START).await.expect("the query starts");
         let mut seen: Vec<_> = take(&mut events, 12).await.iter().map(key).collect();
-        assert_silent(&mut events).await;
+        assert_quiet(&mut events).await;
         for name in upper.iter().chain(&lower) {
             fixture.persist_numbered(name, 3..=3).await;
         }
         let other = ids_on_one_shard(1).remove(0);
         fixture.persist_numbered(&other, 1..=3).await;
         seen.extend(take(&mut events, 6).await.iter().map(key));
-        assert_silent(&mut events).await;
+        assert_quiet(&mut events).await;
         for name in &lower {
             let numbers: Vec<_> = seen.iter().filter(|(of, _)| of.as_str() == name).map(|(_, number)| number.0).collect();
             assert_eq!(numbers, [1, 2, 3], "{name} in order, each once");
@@ -108,7 +108,7 @@ async fn current_and_live_queries_resume_after_an_offset() {
                 fixture.read.events_by_slices(Some("Account"), 0..=1023, &envelope.offset).await.expect("the query starts");
             let seen: BTreeSet<_> = take(&mut live, expected.len()).await.iter().map(key).collect();
             assert_eq!(seen, expected, "live after {}", envelope.offset);
-            assert_silent(&mut live).await;
+            assert_quiet(&mut live).await;
         }
     }
 }
@@ -146,7 +146,7 @@ async fn live_offset_advances_in_a_shard_without_matching_events() {
     for fixture in fixtures().await {
         fixture.persist_numbered(&name_in("Account", 257), 1..=20).await;
         let mut events = fixture.read.events_by_slices(None, 0..=256, &Offset::START).await.expect("the query starts");
-        assert_silent(&mut events).await;
+        assert_quiet(&mut events).await;
         fixture.persist_numbered(&name_in("Account", 0), 1..=1).await;
         assert_eq!(take(&mut events, 1).await[0].offset.to_string(), with_cluster_id(&fixture.cairn, "0=1,1=20").await);
     }

@@ -78,7 +78,7 @@ async fn reader_overtaken_by_retention_gets_the_newer_snapshot_then_later_events
             fixture.delete("a", deleted_to).await;
             for stream in &mut streams {
                 assert_eq!(next(stream, 2).await, ["a..5", "a-6"]);
-                assert_silent(stream).await;
+                assert_quiet(stream).await;
             }
             fixture.persist_numbered("a", 7..=7).await;
             fixture.save_snapshot("a", 7).await;
@@ -158,7 +158,7 @@ async fn reader_that_resumes_at_any_point_reaches_the_end_of_every_journal_witho
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_whose_last_events_are_deleted_before_it_reads_them_ends_with_their_snapshot() {
+async fn stream_whose_unread_last_events_are_deleted_ends_with_their_snapshot() {
     for fixture in fixtures().await {
         fixture.retained("a", 6, 2, 0).await;
         let current = fixture.read.current_events_by_persistence_id_from_snapshot(&id("a"), 0..=NO_BOUND).await;
@@ -192,7 +192,7 @@ async fn read_canceled_during_a_snapshot_load_gets_the_snapshot_when_resumed() {
     fixture.retained("a", 2, 2, 0).await;
     let mut stream = fixture.read.events_by_slices_from_snapshots(None, ALL, &Offset::START).await.expect("the query starts");
     cluster.break_streams_after(Some(0));
-    assert!(tokio::time::timeout(SILENCE, stream.next()).await.is_err());
+    assert!(tokio::time::timeout(QUIET_PERIOD, stream.next()).await.is_err());
     cluster.break_streams_after(None);
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(next(&mut stream, 1).await, ["a..2"]);
@@ -206,7 +206,7 @@ async fn read_canceled_during_the_deletion_check_reaches_the_end_when_resumed() 
     let mut stream = fixture.read.events_by_persistence_id_from_snapshot(&id("a"), 0..=2).await.expect("the query starts");
     assert_eq!(next(&mut stream, 1).await, ["a..2"]);
     cluster.depose();
-    assert_silent(&mut stream).await;
+    assert_quiet(&mut stream).await;
     cluster.lead(0);
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(next(&mut stream, 1).await, [""; 0]);

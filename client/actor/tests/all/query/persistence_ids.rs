@@ -16,11 +16,11 @@ async fn live_query_returns_existing_then_new_ids_once_each() {
         fixture.persist_numbered("f", 1..=1).await;
         let mut ids = fixture.read.persistence_ids().await.expect("the query starts");
         assert_eq!(names(2, &mut ids).await, ["e", "f"]);
-        assert_silent(&mut ids).await;
+        assert_quiet(&mut ids).await;
         fixture.persist_numbered("g", 1..=10).await;
         fixture.persist_numbered("e", 11..=12).await;
         assert_eq!(names(1, &mut ids).await, ["g"]);
-        assert_silent(&mut ids).await;
+        assert_quiet(&mut ids).await;
         for name in ["h", "i", "j"] {
             fixture.persist_numbered(name, 1..=1).await;
         }
@@ -42,7 +42,7 @@ async fn journals_with_events_and_snapshots_are_listed_once() {
         assert_eq!(names(6, &mut live).await, expected);
         fixture.persist_numbered("a", 3..=3).await;
         fixture.save_snapshot("a", 3).await;
-        assert_silent(&mut live).await;
+        assert_quiet(&mut live).await;
     }
 }
 
@@ -66,7 +66,7 @@ async fn live_and_current_queries_resume_after_every_offset() {
         // Append to an existing journal.
         fixture.persist_numbered("d", 3..=3).await;
         seen.extend(take_named(&mut all, 2).await);
-        assert_silent(&mut all).await;
+        assert_quiet(&mut all).await;
         for (index, (name, offset)) in seen.iter().enumerate() {
             let stored: Offset = offset.to_string().parse().expect("an offset");
             let mut rest = fixture.read.persistence_ids_after(&stored).await.expect("the query starts");
@@ -74,7 +74,7 @@ async fn live_and_current_queries_resume_after_every_offset() {
             assert_eq!(expected.len(), seen.len() - index - 1, "each once");
             let found: BTreeSet<_> = take_named(&mut rest, expected.len()).await.into_iter().map(|(name, _)| name).collect();
             assert_eq!(found, expected, "after {name}, at {offset}");
-            assert_silent(&mut rest).await;
+            assert_quiet(&mut rest).await;
             let current = fixture.read.current_persistence_ids_after(&stored).await.expect("the query starts");
             let mut found: Vec<_> = current.map_ok(|(name, _)| name).try_collect().await.expect("is read");
             found.sort();
@@ -94,7 +94,7 @@ async fn journal_created_after_the_offset_is_listed_even_if_its_first_events_are
         fixture.delete("late", 2).await;
         let mut rest = fixture.read.persistence_ids_after(&offset).await.expect("the query starts");
         assert_eq!(take_named(&mut rest, 1).await[0].0, id("late"));
-        assert_silent(&mut rest).await;
+        assert_quiet(&mut rest).await;
     }
 }
 
