@@ -399,7 +399,7 @@ async fn start(
         tracing::warn!(address, "anyone who can reach the client port {risk}");
     }
     let clock = Arc::new(ClusterClock::new(Arc::clone(&components.clock)));
-    let peers = Peers::with_clock(identity, connector.clone(), clock.clone());
+    let peers = Peers::new(identity, connector.clone(), Some(clock.clone()));
     let recovery = Recovery::default();
     let (state, disk) = watch::channel(DiskState::default());
     let local_disk = LocalDisk {

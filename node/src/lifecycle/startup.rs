@@ -92,7 +92,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     let founders = write_founders(&opening, &logs).await?;
     // From a sequence of its own, so that it does not change what the rest of the node draws.
     let process_id = StdRng::from_seed(components.seed.map(u8::reverse_bits)).next_u64();
-    let groups = Groups::new(card(&opening), &logs).with_process_id(process_id);
+    let groups = Groups::new(card(&opening), process_id, &logs);
     let groups = Arc::clone(resources.groups.get_or_init(|| Arc::new(groups)));
     opening.disk.poll(&groups).await;
     serve_peers(peer_port, &groups, &founders, &opening);
@@ -326,7 +326,7 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
 
 fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], opening: &Opening<'_>) {
     let (core, resources) = (opening.core, opening.resources);
-    let service = PeerService::new(Arc::clone(groups)).with_clock(opening.clock.clone());
+    let service = PeerService::new(Arc::clone(groups), Some(opening.clock.clone()));
     let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
     let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
     let (name, connector) = (&opening.settings.discovery.cluster_name, Arc::clone(opening.connector));

@@ -59,16 +59,10 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Serves the shards that are open in `groups`.
+    /// Serves the shards that are open in `groups`, and reports `clock` to [probes](crate::Pinger) and candidates.
     #[must_use]
-    pub fn new(groups: Arc<Groups>) -> Self {
-        Self { groups, clock: None }
-    }
-
-    /// Reports `clock` to [probes](crate::Pinger) and candidates.
-    #[must_use]
-    pub fn with_clock(self, clock: Arc<dyn ClockExchange>) -> Self {
-        Self { clock: Some(clock), ..self }
+    pub fn new(groups: Arc<Groups>, clock: Option<Arc<dyn ClockExchange>>) -> Self {
+        Self { groups, clock }
     }
 
     /// Serves peers on the `incoming` connections, with all limits applied, until `stop` completes.

@@ -36,24 +36,19 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Creates an empty registry. `logs` are the logs of all shards.
+    /// Creates an empty registry. `logs` are the logs of all shards. `process_id` is random for each start, so that peers can
+    /// tell this node from a copy of its data directory.
     #[must_use]
-    pub fn new(card: NodeDescriptor, logs: &[ShardLog]) -> Self {
+    pub fn new(card: NodeDescriptor, process_id: u64, logs: &[ShardLog]) -> Self {
         let born = logs.iter().any(is_initialized);
         Self {
             card,
-            process_id: 0,
+            process_id,
             born: AtomicBool::new(born),
             serves: AtomicBool::default(),
             disk_nearly_full: AtomicBool::default(),
             open: RwLock::default(),
         }
-    }
-
-    /// Sets a number that is random for each start, by which peers tell this node from a copy of its data directory.
-    #[must_use]
-    pub fn with_process_id(self, process_id: u64) -> Self {
-        Self { process_id, ..self }
     }
 
     pub(crate) fn process(&self) -> Process {

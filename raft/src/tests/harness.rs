@@ -293,11 +293,11 @@ impl Start {
         let store =
             ShardStore::open(engine, SHARD, Arc::new(self.store_gate), durable, store_settings).await.expect("the store opens");
         let card = NodeDescriptor { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
-        let groups = Arc::new(Groups::new(card, std::slice::from_ref(&shard_log)));
+        let groups = Arc::new(Groups::new(card, 0, std::slice::from_ref(&shard_log)));
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
-        let peers = Peers::new(self.identity, Arc::new(connector));
+        let peers = Peers::new(self.identity, Arc::new(connector), None);
         let incoming = self.network.listen(&self.info.peer_address);
-        tokio::spawn(PeerService::new(groups.clone()).serve(incoming, std::future::pending()));
+        tokio::spawn(PeerService::new(groups.clone(), None).serve(incoming, std::future::pending()));
         let parts =
             GroupComponents { log: shard_log, store, peers: peers.clone(), time_control: self.time_control, seed: self.seed };
         let group = Group::start(self.settings, parts).await?;

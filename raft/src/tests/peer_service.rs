@@ -17,7 +17,7 @@ use crate::{Timing, proto};
 /// A peer client with an arbitrary identity.
 pub(super) fn caller(cluster: &TestCluster, identity: Identity) -> Arc<Peers> {
     let connector = Connector { network: cluster.network.clone(), from: "outsider".to_owned() };
-    Peers::new(identity, Arc::new(connector))
+    Peers::new(identity, Arc::new(connector), None)
 }
 
 fn vote_request(term: u64, node_id: u64) -> proto::VoteRequest {
@@ -91,8 +91,11 @@ async fn name_that_resolved_to_another_node_is_resolved_again() {
     let leader = cluster.leader().await;
     let [intended, other, client_node] = [0, 1, 2].map(|step| &cluster.nodes[(leader + step) % 3]);
     let connector = Connector { network: cluster.network.clone(), from: client_node.info.peer_address.clone() };
-    let peers =
-        Peers::new(client_node.identity(), Arc::new(Misrouted(connector, Mutex::new(Some(other.info.peer_address.clone())))));
+    let peers = Peers::new(
+        client_node.identity(),
+        Arc::new(Misrouted(connector, Mutex::new(Some(other.info.peer_address.clone())))),
+        None,
+    );
     let ask = async || {
         peers.read_index(&intended.info, SHARD, ReadKind::Acknowledged, STREAM_STALL_MAX).await.map_err(|status| status.code())
     };
@@ -111,7 +114,7 @@ async fn fresh_probe_bypasses_a_cached_link() {
     let misrouted = Arc::new(Misrouted(connector, Mutex::default()));
     let with_a_cached_link = || {
         *misrouted.1.lock().unwrap() = Some(before.info.peer_address.clone());
-        let peers = Peers::new(client_node.identity(), misrouted.clone());
+        let peers = Peers::new(client_node.identity(), misrouted.clone(), None);
         peers.link(&now.info.peer_address).expect("valid address");
         peers
     };

@@ -165,14 +165,9 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Creates an empty pool. Connections are opened on demand.
-    pub fn new(identity: Identity, connector: Arc<dyn PeerConnector>) -> Arc<Self> {
-        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default(), clock: None })
-    }
-
-    /// Like [`Self::new`], and passes the clocks that members report to `clock`.
-    pub fn with_clock(identity: Identity, connector: Arc<dyn PeerConnector>, clock: Arc<dyn ClockExchange>) -> Arc<Self> {
-        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default(), clock: Some(clock) })
+    /// Creates an empty pool. Connections are opened on demand. The clocks that members report are passed to `clock`.
+    pub fn new(identity: Identity, connector: Arc<dyn PeerConnector>, clock: Option<Arc<dyn ClockExchange>>) -> Arc<Self> {
+        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default(), clock })
     }
 
     /// Takes the clock in the response to a request that was `sent` to `member`.
