@@ -4,7 +4,7 @@
 //! depend on each other across shards, and [`probe`] calls the service directly. After the faults, [`audit`] restores the archive,
 //! and [`power_cuts`] interrupts further restores. The properties are in [`crate::check::backup`].
 //!
-//! Invariant: only [`crate::run_with_backup`] and the bugs that need it start any of this, so other runs are unaffected.
+//! Invariant: only [`Plan::backup`] starts any of this, so other runs are unaffected.
 
 mod acknowledgements;
 mod agent;

@@ -252,13 +252,13 @@ impl Bug {
         Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 
-    /// Whether only a backup shows the bug. A run with such a bug always [has one](crate::run_with_backup).
+    /// Whether only a backup shows the bug.
     #[must_use]
     pub fn needs_backup(self) -> bool {
         ["B1", "B2", "B3", "B4", "B5", "B6"].into_iter().any(|property| self.is_caught_by(property))
     }
 
-    /// Whether only bootstrap or self-repair shows the bug. A run with such a bug always [has them](crate::run_with_discovery).
+    /// Whether only bootstrap or self-repair shows the bug.
     #[must_use]
     pub fn needs_discovery(self) -> bool {
         self == Self::IgnoresOwners || ["D1", "D2", "D3", "D4"].into_iter().any(|property| self.is_caught_by(property))
@@ -334,8 +334,8 @@ mod tests {
     #[test]
     fn short_backup_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
-            let plan = Plan { bug, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::draw(seed) };
-            crate::run_with_backup(plan, Detail::Lines).expect("runs are deterministic").violation
+            let plan = Plan { bug, backup: true, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::draw(seed) };
+            crate::run(plan, Detail::Lines).expect("runs are deterministic").violation
         };
         assert_eq!(violation(1, None), None);
         // This one needs a deposed leader, and is left to the harness.
@@ -350,7 +350,7 @@ mod tests {
         for bug in [Bug::KeepsConfiguredId, Bug::IgnoresOwners] {
             let is_caught = |seed| {
                 let plan = Plan { bug: Some(bug), fjall: false, ..Plan::draw_of(seed, 3) };
-                let report = crate::world::run_with(plan, Detail::Lines, Default::default()).expect("runs are deterministic");
+                let report = crate::run(plan, Detail::Lines).expect("runs are deterministic");
                 report.violation.is_some_and(|broken| bug.is_caught_by(broken.property))
             };
             assert!((1..=5).any(is_caught), "{}", bug.name());
@@ -360,8 +360,9 @@ mod tests {
     #[test]
     fn short_run_with_discovery_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
-            let plan = Plan { bug, faults: Vec::new(), faults_end: Duration::from_secs(14), ..Plan::draw_of(seed, 3) };
-            crate::run_with_discovery(plan, Detail::Lines).expect("runs are deterministic").violation
+            let faults_end = Duration::from_secs(14);
+            let plan = Plan { bug, discovery: true, faults: Vec::new(), faults_end, ..Plan::draw_of(seed, 3) };
+            crate::run(plan, Detail::Lines).expect("runs are deterministic").violation
         };
         assert_eq!(violation(1, None), None);
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_discovery()) {

@@ -49,7 +49,12 @@ impl Job {
             Some(nodes) => anyhow::bail!("--nodes {nodes}: a run must have 3, 5 or 7 nodes"),
         };
         let named = |name: &String| Bug::named(name).with_context(|| format!("--bug {name}: no such bug"));
-        let plan = Plan { bug: self.shape.bug.as_ref().map(named).transpose()?, ..plan };
+        let bug = self.shape.bug.as_ref().map(named).transpose()?;
+        let (backup, discovery) = match bug {
+            Some(bug) if !self.shape.backup && !self.shape.discovery => (bug.needs_backup(), bug.needs_discovery()),
+            _ => (self.shape.backup, self.shape.discovery),
+        };
+        let plan = Plan { backup, discovery, bug, ..plan };
         let Some(name) = &self.shape.scenario else { return Ok(plan) };
         let scenario = scenarios::ALL.iter().find(|scenario| scenario.name == name).with_context(|| {
             let names: Vec<_> =
@@ -64,12 +69,7 @@ impl Job {
     }
 
     pub(crate) fn run(&self, detail: Detail) -> anyhow::Result<Report> {
-        let run = match self.shape {
-            Shape { discovery: true, .. } => cairn_simulation::run_with_discovery,
-            Shape { backup: true, .. } => cairn_simulation::run_with_backup,
-            _ => cairn_simulation::run,
-        };
-        Ok(run(self.plan()?, detail)?)
+        Ok(cairn_simulation::run(self.plan()?, detail)?)
     }
 
     /// The command that reproduces this run.
@@ -107,6 +107,17 @@ mod tests {
         assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --nodes 5 --scenario all-down --backup");
         let job = Job { seed: 7, shape: Shape { discovery: true, ..Shape::default() } };
         assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --discovery");
+    }
+
+    #[test]
+    fn bug_enables_what_it_needs_unless_a_flag_is_given() {
+        let modes = |bug: &str, backup| {
+            let plan = Job { seed: 1, shape: Shape { bug: Some(bug.to_owned()), backup, ..Shape::default() } }.plan();
+            plan.map(|plan| (plan.backup, plan.discovery)).expect("the bug exists")
+        };
+        assert_eq!(modes("mark-not-paused", false), (true, false));
+        assert_eq!(modes("ignores-owners", false), (false, true));
+        assert_eq!(modes("ignores-owners", true), (true, false));
     }
 
     #[test]

@@ -62,4 +62,4 @@ pub use simulation::Simulation;
 pub use summary::{Broken, Summary};
 pub use trace::{Chronicled, Detail, Line};
 pub use workload::payload::Stamp;
-pub use world::{Report, Violation, run, run_with_backup, run_with_discovery};
+pub use world::{Report, Violation, run};

@@ -59,7 +59,6 @@ pub struct Plan {
     pub timing_factor: u32,
     /// Whether appends to followers may be coalesced for up to a heartbeat interval. With the default limit, no simulated commit
     /// is fast enough to trigger coalescing.
-    #[serde(default)]
     pub trailing: bool,
     /// Disk latency.
     pub disk_speed: DiskSpeed,
@@ -88,6 +87,11 @@ pub struct Plan {
     /// Faults that are active after the fault phase, while a healed quorum must serve requests. They apply only if no machine is
     /// out of action already. Everything is healed afterwards.
     pub remainder: Vec<Fault>,
+    /// Whether a continuous backup runs, and is restored and checked at the end.
+    pub backup: bool,
+    /// Whether the nodes bootstrap from a peer list and repair themselves. The run then adds faults during bootstrap, wiped disks
+    /// and corrupt files, and drops the faults that need an operator.
+    pub discovery: bool,
     /// The injected bug. Only the simulation's own tests set it.
     pub bug: Option<Bug>,
 }
@@ -162,6 +166,8 @@ impl Plan {
             faults_end: FAULTS_FROM + FAULTS_FOR,
             remainder: draw_remainder(&mut rng.stream("remainder"), nodes, shards, load.attempt_timeout),
             load,
+            backup: false,
+            discovery: false,
             bug: None,
         };
         if plan.probes_one_node() && rng.stream("mute leader").chance(0.2) {

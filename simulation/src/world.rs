@@ -44,7 +44,6 @@ use crate::entropy::{self, Hold, NotDeterministic};
 use crate::faults::partition::Links;
 use crate::fjall::FjallFiles;
 use crate::history::{History, Operation};
-use crate::injected_bugs::Bug;
 use crate::machine::{Backend, Machine};
 use crate::panics;
 use crate::plan::Plan;
@@ -125,28 +124,7 @@ static RUN_LOCK: Mutex<()> = Mutex::new(());
 /// # Panics
 /// If the thread cannot be spawned, or a tick never ends.
 pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
-    if plan.bug.is_some_and(Bug::needs_discovery) {
-        return run_with_discovery(plan, detail);
-    }
-    let backup = plan.bug.is_some_and(Bug::needs_backup);
-    run_with(plan, detail, UserTest { backup, ..UserTest::default() })
-}
-
-/// Like [`run`], with a continuous backup that is restored and checked at the end.
-///
-/// # Errors
-/// As for [`run`].
-pub fn run_with_backup(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
-    run_with(plan, detail, UserTest { backup: true, ..UserTest::default() })
-}
-
-/// Like [`run`], with nodes that bootstrap from a peer list and repair themselves. It adds faults during bootstrap, wiped disks and
-/// corrupt files to the plan, and drops the faults that need an operator.
-///
-/// # Errors
-/// As for [`run`].
-pub fn run_with_discovery(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
-    run_with(plan.for_discovery(), detail, UserTest { discovery: true, ..UserTest::default() })
+    run_with(if plan.discovery { plan.for_discovery() } else { plan }, detail, UserTest::default())
 }
 
 /// Like [`run`], with the user's closures, if any, instead of the built-in workload.
@@ -174,10 +152,9 @@ fn run_here(plan: Plan, detail: Detail, mut user_clients: UserTest, heartbeat: H
     let mut report = chronicle.record(|| {
         let hold = Hold::take(plan.seed);
         entropy::align_task_ids();
-        let has_backup = user_clients.backup;
         let mut world = World::new(plan, hold, user_clients, heartbeat);
         world.start_wrong_clock();
-        if has_backup {
+        if world.plan.backup {
             world.start_backup();
         }
         let outcome = catch_unwind(AssertUnwindSafe(|| world.run_phases()));
@@ -242,7 +219,7 @@ pub(crate) struct World {
 impl World {
     fn new(plan: Plan, hold: Hold, user_clients: UserTest, heartbeat: Heartbeat) -> Self {
         let rng = SimRng::new(plan.seed).stream("world");
-        let discovery = user_clients.discovery.then(|| Discovery::new(&plan));
+        let discovery = plan.discovery.then(|| Discovery::new(&plan));
         let (checker, settings): (_, fn(&Plan, u64) -> Settings) = match discovery {
             Some(_) => (InvariantChecker::with_discovery(), settings::with_peers),
             None => (InvariantChecker::default(), settings::with_founders),

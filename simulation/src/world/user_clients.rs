@@ -39,10 +39,6 @@ pub(crate) struct UserTest {
     pub tolerates_ineffective_faults: bool,
     /// Target prefixes of the user's log lines.
     pub lines_of: Vec<String>,
-    /// Whether the backup workload runs beside the built-in one.
-    pub backup: bool,
-    /// Whether the nodes start from a peer list.
-    pub discovery: bool,
 }
 
 /// The state of the user's closures during a run.
