@@ -291,7 +291,7 @@ impl BugInjector {
         let clock = components.clock.clone();
         let components = reads::wrap(bug, node, components);
         Components {
-            network: clocks::wrap(bug, read_index::wrap(bug, components.network)),
+            network: wire::wrap(bug, components.network),
             state_machine: state_machine::wrap(bug, node, clock, components.state_machine),
             engine: engine::wrap(bug, components.engine, self.undo_log.clone()),
             fs: files::wrap_reading(bug, components.fs),

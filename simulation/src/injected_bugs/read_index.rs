@@ -3,44 +3,16 @@
 //! The leader's `ReadIndexReply` is rewritten on its way into the follower. A read is then stale only if the last committed entry
 //! changed its journal, and the follower has applied all but that entry.
 
-use std::io;
-use std::sync::Arc;
-
-use async_trait::async_trait;
-use cairn_node::{Io, Listener, Network};
 use cairn_raft::proto::ReadIndexReply;
 use prost::Message;
-
-use super::Bug;
-use super::wire::Edited;
 
 /// A response that holds only a flag or an append outcome is encoded like a read index up to this value.
 const AMBIGUOUS_MAX: u64 = 3;
 /// The HTTP/2 frame header and the gRPC message prefix.
 const PREFIXES_BYTES: usize = 9 + 5;
 
-/// Wraps the node's network if the bug is `ReadIndexOneLess`.
-pub(super) fn wrap(bug: Bug, real: Arc<dyn Network>) -> Arc<dyn Network> {
-    if bug == Bug::ReadIndexOneLess { Arc::new(BrokenNetwork { real }) } else { real }
-}
-
-struct BrokenNetwork {
-    real: Arc<dyn Network>,
-}
-
-#[async_trait]
-impl Network for BrokenNetwork {
-    async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
-        self.real.listen(address).await
-    }
-
-    async fn connect(&self, address: &str) -> io::Result<Io> {
-        Ok(Box::new(Edited { stream: self.real.connect(address).await?, edit: lower_read_indexes }))
-    }
-}
-
 /// Rewrites each DATA frame in a chunk that holds exactly one read index.
-fn lower_read_indexes(piece: &mut [u8]) {
+pub(super) fn lower_read_indexes(piece: &mut [u8]) {
     for start in PREFIXES_BYTES..piece.len() {
         let (before, rest) = piece.split_at_mut(start);
         let Some(&[0, 0, frame_bytes, 0, _, _, _, _, _, 0, 0, 0, 0, bytes]) = before.last_chunk() else { continue };

@@ -1,11 +1,16 @@
-//! Injected network bug: occasionally flips a bit between clients and nodes.
+//! Injected network bugs: connections that edit the bytes that they receive.
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use async_trait::async_trait;
 use cairn_client::Io;
+use cairn_node::{Listener, Network};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{Bug, clocks, read_index};
 
 /// One in this many large chunks is corrupted.
 const DAMAGES_ONE_OF: u32 = 8;
@@ -24,6 +29,31 @@ pub(crate) async fn connect(address: String) -> io::Result<impl Io> {
         }
     };
     Ok(Edited { stream: crate::network::connect(address).await?, edit })
+}
+
+/// Wraps a node's network if the bug edits the responses of its peers.
+pub(super) fn wrap(bug: Bug, real: Arc<dyn Network>) -> Arc<dyn Network> {
+    match bug {
+        Bug::PeerClocksIgnored => Arc::new(EditedResponses { real, edit: clocks::hide_clocks }),
+        Bug::ReadIndexOneLess => Arc::new(EditedResponses { real, edit: read_index::lower_read_indexes }),
+        _ => real,
+    }
+}
+
+struct EditedResponses {
+    real: Arc<dyn Network>,
+    edit: fn(&mut [u8]),
+}
+
+#[async_trait]
+impl Network for EditedResponses {
+    async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
+        self.real.listen(address).await
+    }
+
+    async fn connect(&self, address: &str) -> io::Result<cairn_node::Io> {
+        Ok(Box::new(Edited { stream: self.real.connect(address).await?, edit: self.edit }))
+    }
 }
 
 /// A connection that edits each chunk that is read.
