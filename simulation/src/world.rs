@@ -6,21 +6,13 @@
 mod backup;
 mod clocks;
 mod corrupt_wal;
-mod discovery;
-mod exit_check;
+pub(crate) mod discovery;
 mod faults;
-mod history_check;
-mod l1_healed_recovers;
-mod l2_quorum_serves;
-mod losses;
+pub(crate) mod losses;
 mod members;
 mod operator;
-mod r12_state_store_survives;
-mod r15_same_state;
-mod r18_corrupt_node_stays_down;
 mod settings;
 mod user_clients;
-mod vacuity_check;
 mod volumes;
 
 use std::cell::{Cell, RefCell};
@@ -38,8 +30,8 @@ use tokio::sync::oneshot;
 use turmoil::Sim;
 
 use crate::backup::Backup;
-use crate::check::final_reads;
 use crate::check::invariants::{InvariantChecker, Seen};
+use crate::check::{final_reads, r12_state_store_survives};
 use crate::entropy::{self, Hold, NotDeterministic};
 use crate::faults::partition::Links;
 use crate::fjall::FjallFiles;
@@ -182,37 +174,37 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 }
 
 pub(crate) struct World {
-    plan: Plan,
-    rng: SimRng,
+    pub plan: Plan,
+    pub rng: SimRng,
     hold: Hold,
     heartbeat: Heartbeat,
-    sim: Sim<'static>,
+    pub sim: Sim<'static>,
     machines: Vec<Machine>,
     /// Restart times of the machines that are down, by node id.
-    up_at: BTreeMap<u64, Duration>,
-    active: Vec<Active>,
+    pub up_at: BTreeMap<u64, Duration>,
+    pub active: Vec<Active>,
     links: Links,
     operator: Operator,
     /// Leadership transfers in progress. They count as faults once they succeed.
     leader_transfers: Vec<oneshot::Receiver<operator::Outcome>>,
     user_clients: UserClients,
-    roster: Roster,
-    losing: Option<Losing>,
+    pub roster: Roster,
+    pub losing: Option<Losing>,
     rolling: Rolling,
     /// The host of the client that probes a healed quorum while the other nodes are faulty. Faults affect it like any client.
-    probe_host: Option<&'static str>,
+    pub probe_host: Option<&'static str>,
     backup: Option<Rc<Backup>>,
     /// The clock that is still to be set wrong.
     wrong_clock: Option<WrongClock>,
-    discovery: Option<Discovery>,
-    history: History,
-    until: Until,
+    pub discovery: Option<Discovery>,
+    pub history: History,
+    pub until: Until,
     /// Number of clients that have finished.
     ended: Rc<Cell<u16>>,
     next_fault: usize,
     /// Number of faults that took effect, by kind.
     faults: BTreeMap<&'static str, u64>,
-    checker: InvariantChecker,
+    pub checker: InvariantChecker,
     next_sample_at: Duration,
 }
 
@@ -352,7 +344,7 @@ impl World {
     }
 
     /// Advances the simulation by one tick.
-    fn step(&mut self) -> Result<(), Violation> {
+    pub(crate) fn step(&mut self) -> Result<(), Violation> {
         self.hold.set_elapsed(self.sim.elapsed());
         self.end_faults();
         self.poll_clocks();
@@ -387,7 +379,7 @@ impl World {
         }
     }
 
-    fn step_until(
+    pub(crate) fn step_until(
         &mut self,
         property: &'static str,
         what: &str,
@@ -466,7 +458,7 @@ impl World {
         id
     }
 
-    fn machine(&self, id: u64) -> Machine {
+    pub(crate) fn machine(&self, id: u64) -> Machine {
         self.machines[usize::try_from(id).expect("the node id is small") - 1].clone()
     }
 
@@ -479,16 +471,16 @@ impl World {
         self.machines.iter().filter(|machine| led_term(machine).is_some()).max_by_key(led_term).cloned()
     }
 
-    fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.sim.elapsed()
     }
 
-    fn note(&self, what: impl std::fmt::Display) {
+    pub(crate) fn note(&self, what: impl std::fmt::Display) {
         self.hold.set_elapsed(self.now());
         tracing::info!(target: "world", "{what}");
     }
 
-    fn violation(&self, property: &'static str, what: impl Into<String>) -> Violation {
+    pub(crate) fn violation(&self, property: &'static str, what: impl Into<String>) -> Violation {
         Violation { property, at: self.now(), what: what.into() }
     }
 

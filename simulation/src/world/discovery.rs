@@ -34,7 +34,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const WATCHED: Duration = Duration::from_secs(8);
 
 /// The state of a run with discovery.
-pub(super) struct Discovery {
+pub(crate) struct Discovery {
     rng: SimRng,
     mishaps: VecDeque<PlannedMishap>,
     /// The machines that have had a mishap since the cluster was last whole.
@@ -82,7 +82,7 @@ impl Discovery {
     }
 
     /// Whether no machine is being repaired.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.hit.is_empty()
     }
 }
@@ -278,7 +278,7 @@ impl World {
     }
 
     /// D4: waits until the healed nodes have formed or repaired their cluster.
-    pub(super) fn await_repair(&mut self) -> Result<(), Violation> {
+    pub(crate) fn await_repair(&mut self) -> Result<(), Violation> {
         let what = "every machine is a voter, no former id is a member and no old file remains";
         let repaired = self.step_until("D4", what, REPAIR_MAX, |world| {
             let is_tidy = |machine: &Machine| corruption::old_files(machine.disk().files()) == 0;

@@ -31,7 +31,7 @@ const CUT_WAITS_MAX: Duration = Duration::from_millis(500);
 
 /// An active fault and its target.
 #[derive(Clone, Debug)]
-pub(super) struct Active {
+pub(crate) struct Active {
     fault: Fault,
     node: u64,
     /// The target node, plus the others on its side of a minority partition.
@@ -58,7 +58,7 @@ impl Active {
     }
 
     /// Whether this fault disconnects the node from a quorum, even if only one way or intermittently.
-    pub(super) fn cuts_off(&self, node: u64) -> bool {
+    pub(crate) fn cuts_off(&self, node: u64) -> bool {
         let is_cut_off = match self.fault {
             Fault::Pause { .. } | Fault::Hold { .. } => true,
             Fault::Partition { cut, .. } | Fault::Flap { cut, .. } => !matches!(cut, Cut::Pair | Cut::Link(_) | Cut::Bridge),
@@ -68,7 +68,7 @@ impl Active {
     }
 
     /// Whether this fault makes the node useless to the others.
-    pub(super) fn takes_out(&self, node: u64) -> bool {
+    pub(crate) fn takes_out(&self, node: u64) -> bool {
         self.cuts_off(node) || self.stops_disk_of(node)
     }
 
@@ -77,7 +77,7 @@ impl Active {
     }
 
     /// Whether this fault limits the node's free space.
-    pub(super) fn limits_disk_of(&self, node: u64) -> bool {
+    pub(crate) fn limits_disk_of(&self, node: u64) -> bool {
         self.node == node && matches!(self.fault, Fault::FullDisk { .. })
     }
 }
@@ -116,7 +116,7 @@ impl World {
     }
 
     /// Starts a fault. Returns the affected node, or `None` if it had no target.
-    pub(super) fn begin(&mut self, Scheduled { lasts, fault, .. }: Scheduled) -> Option<u64> {
+    pub(crate) fn begin(&mut self, Scheduled { lasts, fault, .. }: Scheduled) -> Option<u64> {
         let (machine, lasts) = (self.find(fault)?, lasts.min(INDEFINITE));
         let has_started = match fault {
             Fault::Add => self.losing.is_none() && self.begin_add(),
@@ -254,7 +254,7 @@ impl World {
     pub(super) fn count_flush(&mut self, machine: &Machine, ended: &ExitReason) {
         let takes_effect = |active: &&Active| active.node == machine.id() && matches!(active.fault, Fault::DiesInFlush { .. });
         if let (ExitReason::Failed(why), Some(active)) = (ended, self.active.iter().find(takes_effect))
-            && why.contains(super::exit_check::FAILED_FLUSH_TEXT)
+            && why.contains(crate::check::exits::FAILED_FLUSH_TEXT)
         {
             self.count_fault(active.fault.kind());
         }
@@ -338,7 +338,7 @@ impl World {
     }
 
     /// Like [`World::heal`], but keeps the faults that make only the nodes in `out` unavailable, until the next full heal.
-    pub(super) fn heal_all_but(&mut self, out: &BTreeSet<u64>) {
+    pub(crate) fn heal_all_but(&mut self, out: &BTreeSet<u64>) {
         self.note("heal");
         if !std::mem::take(&mut self.rolling.nodes).is_empty() {
             self.fail_script(
@@ -461,7 +461,7 @@ impl World {
     }
 
     /// Whether a node has no fault of its own, and has a link to every node that is not cut off.
-    pub(super) fn can_relay(&self, node: u64) -> bool {
+    pub(crate) fn can_relay(&self, node: u64) -> bool {
         let (machine, links) = (self.machine(node), self.cut_links(|_| true));
         !self.is_out(&machine)
             && self.faults_of(&machine).all(|fault| matches!(fault, Fault::Partition { cut: Cut::Bridge, .. }))
@@ -511,7 +511,7 @@ impl World {
         }
     }
 
-    pub(super) fn set_links(&mut self) {
+    pub(crate) fn set_links(&mut self) {
         let mut links = self.cut_links(|flap| is_first_phase(flap.began, self.now()));
         for active in &self.active {
             match active.fault {

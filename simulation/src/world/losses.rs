@@ -20,11 +20,11 @@ use cairn_node::Node;
 use cairn_raft::{GroupStatus, Role};
 
 use crate::check::invariants::{Held, silent_loss};
+use crate::check::r18_corrupt_node_stays_down::wrong_to_run;
 use crate::fault::{Fault, Loss};
 use crate::faults::corruption::{self, Copy};
 use crate::machine::{Backend, ExitReason, Machine};
 
-use super::r18_corrupt_node_stays_down::wrong_to_run;
 use super::{Violation, World};
 
 /// Time limit for the victim to become redundant. After it, the victim restarts with its files intact.
@@ -38,7 +38,7 @@ const WATCHED: Duration = Duration::from_secs(4);
 const NAMES_OF_DAMAGE: [&str; 4] = ["format version", "has the header", "is corrupt", "older copy"];
 
 /// A file loss in progress.
-pub(super) struct Losing {
+pub(crate) struct Losing {
     loss: Loss,
     victim: u64,
     stage: Stage,
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// Whether a machine has restarted with changed files. A lost state store does not count, because the node must recover it.
-    pub(super) fn has_other_files(&self, id: u64) -> bool {
+    pub(crate) fn has_other_files(&self, id: u64) -> bool {
         self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_restarted() && losing.loss != Loss::Tables)
     }
 
@@ -351,7 +351,7 @@ impl World {
 }
 
 /// Whether an exit error reports corrupt or stale files.
-pub(super) fn reports_corruption(why: &str) -> bool {
+pub(crate) fn reports_corruption(why: &str) -> bool {
     NAMES_OF_DAMAGE.iter().any(|name| why.contains(name))
 }
 

@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The cluster's membership.
 #[derive(Default)]
-pub(super) struct Roster {
+pub(crate) struct Roster {
     /// Number of spares that have not been started.
     pub spares_left: u64,
     /// Nodes that were removed permanently.
@@ -49,19 +49,19 @@ impl Roster {
     }
 
     /// Whether no membership change is in progress.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.change.is_none()
     }
 }
 
 impl World {
     /// The ids of all nodes that were not removed, including one that is waiting to join.
-    pub(super) fn present(&self) -> Vec<u64> {
+    pub(crate) fn present(&self) -> Vec<u64> {
         self.machines.iter().map(|machine| machine.id()).filter(|id| !self.roster.retired.contains(id)).collect()
     }
 
     /// How many of those can fail without losing the quorum.
-    pub(super) fn minority(&self) -> usize {
+    pub(crate) fn minority(&self) -> usize {
         (self.present().len() - 1) / 2
     }
 

@@ -10,9 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::machine::Machine;
+use crate::world::discovery::Discovery;
+use crate::world::{Violation, World};
 
-use super::discovery::Discovery;
-use super::{Violation, World, r15_same_state};
+use super::r15_same_state;
 
 /// Time limit for membership changes to complete after healing.
 const CHANGES_MAX: Duration = Duration::from_secs(60);
@@ -23,7 +24,7 @@ const CONVERGE_MAX: Duration = Duration::from_secs(40);
 
 impl World {
     /// Waits until the cluster has fully recovered.
-    pub(super) fn await_recovery(&mut self) -> Result<(), Violation> {
+    pub(crate) fn await_recovery(&mut self) -> Result<(), Violation> {
         self.settle()?;
         self.await_repair()?;
         self.step_until("L1", "every node is ready once the cluster is healed", READY_MAX, World::all_ready)
@@ -38,7 +39,7 @@ impl World {
     }
 
     /// Whether no file loss, repair or membership change is in progress.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.losing.is_none() && self.roster.is_settled() && self.discovery.as_ref().is_none_or(Discovery::is_settled)
     }
 
@@ -50,13 +51,13 @@ impl World {
     }
 
     /// Whether every member is ready.
-    pub(super) fn all_ready(&mut self) -> bool {
+    pub(crate) fn all_ready(&mut self) -> bool {
         let is_ready = |id: &u64| self.machine(*id).node().is_some_and(|node| node.not_ready().is_empty());
         self.present().iter().all(is_ready)
     }
 
     /// Waits until all nodes follow one leader to the same applied entry in each shard, then compares their state (R15).
-    pub(super) fn converge(&mut self) -> Result<(), Violation> {
+    pub(crate) fn converge(&mut self) -> Result<(), Violation> {
         self.note("converge");
         let outcome = Rc::new(RefCell::new(None));
         let machines: Vec<Machine> = self.present().into_iter().map(|id| self.machine(id)).collect();

@@ -8,7 +8,7 @@ use crate::fault::Loss;
 
 /// Describes the violation, if any, of a node that is running after `loss`. A wiped node must not serve. A node with foreign
 /// files, or one that has reported corruption, must not even start, because any running node may vote.
-pub(super) fn wrong_to_run(loss: Loss, has_reported: bool, serves: bool) -> Option<&'static str> {
+pub(crate) fn wrong_to_run(loss: Loss, has_reported: bool, serves: bool) -> Option<&'static str> {
     match loss {
         Loss::Foreign => Some("started with another node's files"),
         Loss::Wiped if serves => Some("was wiped and serves under its old identity"),

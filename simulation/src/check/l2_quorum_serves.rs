@@ -29,8 +29,7 @@ use crate::check::final_reads;
 use crate::fault::{Fault, Scheduled, Who};
 use crate::gateway::Gateway;
 use crate::site::Site;
-
-use super::{Violation, World};
+use crate::world::{Violation, World};
 
 /// The host of the probe client, which must be served. Partitioned and paused nodes do not respond to it either.
 const PROBE_HOST: &str = "witness";
@@ -49,7 +48,7 @@ const STALE_READ_ONLY_MAX: Duration = Duration::from_millis(500);
 
 impl World {
     /// Heals a quorum, and waits until it has served the probe client.
-    pub(super) fn serve_with_a_quorum(&mut self) -> Result<(), Violation> {
+    pub(crate) fn serve_with_a_quorum(&mut self) -> Result<(), Violation> {
         let out = self.out_of_action();
         self.heal_all_but(&out);
         // Until both complete, the quorum already lacks a node: one that lost its files, is still joining, or is starting.
@@ -183,7 +182,7 @@ impl World {
     }
 
     /// The nodes that are not cut off from a quorum.
-    pub(super) fn reached(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn reached(&self) -> impl Iterator<Item = u64> {
         self.present().into_iter().filter(|id| !self.active.iter().any(|active| active.cuts_off(*id)))
     }
 }

@@ -3,12 +3,11 @@
 //! A fatal error stops the node, and its supervisor restarts it. No other property would notice a node that stops without cause.
 
 use crate::machine::{ExitReason, Machine};
-
-use super::losses::reports_corruption;
-use super::{Violation, World};
+use crate::world::losses::reports_corruption;
+use crate::world::{Violation, World};
 
 /// The error text of an injected flush failure.
-pub(super) const FAILED_FLUSH_TEXT: &str = "simulated power loss";
+pub(crate) const FAILED_FLUSH_TEXT: &str = "simulated power loss";
 /// The error texts of all injected I/O failures.
 const FAILED_CALL_TEXTS: [&str; 2] = ["injected", FAILED_FLUSH_TEXT];
 /// The error text of a full disk. It does not always justify an exit: it may come from a peer, or from a call that must be
@@ -17,7 +16,7 @@ const FULL_DISK_TEXT: &str = "no storage space";
 
 impl World {
     /// Checks the reason for a node's exit. R18 checks whether reported corruption is real.
-    pub(super) fn check_reason(&self, machine: &Machine, ended: &ExitReason) -> Result<(), Violation> {
+    pub(crate) fn check_reason(&self, machine: &Machine, ended: &ExitReason) -> Result<(), Violation> {
         let (ExitReason::NotStarted(why) | ExitReason::Failed(why)) = ended else { return Ok(()) };
         if names_failed_call(why, machine.disk().had_fatal_enospc())
             || reports_corruption(why)

@@ -9,9 +9,9 @@ use crate::check::pipelines;
 use crate::history::{Call, Operation};
 use crate::rng::SimRng;
 use crate::workload::thin;
+use crate::world::{Report, Violation, World};
 
-use super::vacuity_check::Happened;
-use super::{Report, Violation, World};
+use super::h1_vacuity::Happened;
 
 /// Number of journals that the linearizability checker samples in a passing run.
 const CHECKED_JOURNALS: usize = 4;
@@ -20,7 +20,7 @@ const LATE_MAX: Duration = Duration::from_millis(20);
 
 impl World {
     /// Checks the history. `fired` counts the faults that took effect before any healing, by kind.
-    pub(super) fn check_history(&self, fired: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
+    pub(crate) fn check_history(&self, fired: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
         let operations = self.history.operations();
         let evidence = Evidence::new(&operations, self.plan.shards);
         history::check_all(&evidence).map_err(|(property, what)| self.violation(property, what))?;

@@ -9,7 +9,7 @@ use crate::fault::{Fault, Loss};
 use crate::trace::TABLES_LOST;
 
 /// Describes the violation, if any, given a run's marks and the faults that took effect.
-pub(super) fn unexplained_loss(
+pub(crate) fn unexplained_loss(
     marks: &BTreeMap<&'static str, u64>,
     faults: &BTreeMap<&'static str, u64>,
 ) -> Option<&'static str> {
