@@ -8,7 +8,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_simulation::{Detail, Summary, history_lines, scenarios};
+use cairn_simulation::Detail;
+use cairn_simulation::internals::{SCENARIOS, Summary, history_lines};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand};
 use quanta::Instant;
@@ -176,15 +177,15 @@ fn run_many(RunArguments { seeds, from, shape, failures }: RunArguments) -> anyh
 }
 
 fn run_scenarios(arguments: &ScenariosArguments) -> anyhow::Result<bool> {
-    for scenario in scenarios::ALL {
+    for scenario in SCENARIOS {
         println!("{}: {}", scenario.name, scenario.steps);
     }
-    let jobs = scenarios::ALL.iter().flat_map(|scenario| {
+    let jobs = SCENARIOS.iter().flat_map(|scenario| {
         let shape = Shape { scenario: Some(scenario.name.to_owned()), ..Shape::default() };
         (1..=arguments.seeds).map(move |seed| Job { seed, shape: shape.clone() })
     });
     // Scenarios always use the same seeds, so failures need not be recorded.
-    Batch::new(Progress::new(Some(scenarios::ALL.len() as u64 * arguments.seeds))?, Box::new(|_, _| Ok(()))).run(jobs)
+    Batch::new(Progress::new(Some(SCENARIOS.len() as u64 * arguments.seeds))?, Box::new(|_, _| Ok(()))).run(jobs)
 }
 
 /// Returns a predicate that is true for the next `minutes` minutes.

@@ -75,7 +75,7 @@ pub enum NotDeterministic {
 ///
 /// # Errors
 /// [`NotDeterministic`], whose message says how to fix the build.
-pub fn check() -> Result<(), NotDeterministic> {
+pub fn check_determinism() -> Result<(), NotDeterministic> {
     if !cfg!(tokio_unstable) {
         return Err(NotDeterministic::Scheduler);
     }
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn this_program_is_deterministic() {
-        assert!(check().is_ok());
+        assert!(check_determinism().is_ok());
     }
 
     #[test]

@@ -82,14 +82,12 @@ pub enum Loss {
 
 impl Loss {
     /// Whether the node may have to be replaced.
-    #[must_use]
-    pub fn needs_replacement(self) -> bool {
+    pub(crate) fn needs_replacement(self) -> bool {
         !matches!(self, Self::Foreign | Self::Tables)
     }
 
     /// Whether the loss corrupts only some of the files.
-    #[must_use]
-    pub fn is_damage(self) -> bool {
+    pub(crate) fn is_damage(self) -> bool {
         matches!(self, Self::OldFile | Self::Flipped | Self::Truncated | Self::Tables)
     }
 }
@@ -294,8 +292,7 @@ pub enum Fault {
 
 impl Fault {
     /// The target node, or `None` if the fault has no single target.
-    #[must_use]
-    pub fn who(&self) -> Option<Who> {
+    pub(crate) fn who(&self) -> Option<Who> {
         match *self {
             Self::Crash { who, .. }
             | Self::Stop { who }
@@ -332,8 +329,7 @@ impl Fault {
     }
 
     /// Whether the fault is in effect for its whole duration, rather than at one instant.
-    #[must_use]
-    pub fn goes_on(&self) -> bool {
+    pub(crate) fn goes_on(&self) -> bool {
         !self.is_instantaneous() && self.is_sure()
     }
 
@@ -391,8 +387,7 @@ impl Fault {
     }
 
     /// The name of a loss's kind, as used in reports.
-    #[must_use]
-    pub fn kind_of_loss(loss: Loss) -> &'static str {
+    pub(crate) fn kind_of_loss(loss: Loss) -> &'static str {
         match loss {
             Loss::Wiped => "wiped disk",
             Loss::Old => "old files",
@@ -406,14 +401,12 @@ impl Fault {
 
     /// Whether the fault always takes effect on a running cluster. Membership changes depend on earlier ones, WAL corruption
     /// needs a running node, and the call that a deferred fault waits for may never happen.
-    #[must_use]
-    pub fn is_sure(&self) -> bool {
+    pub(crate) fn is_sure(&self) -> bool {
         !matches!(self, Self::Add | Self::Remove { .. } | Self::Replace { .. } | Self::DamagedLog { .. }) && !self.lies_in_wait()
     }
 
     /// Whether the fault is deferred: it waits for a call or a cluster state before it takes effect.
-    #[must_use]
-    pub fn lies_in_wait(&self) -> bool {
+    pub(crate) fn lies_in_wait(&self) -> bool {
         matches!(self, Self::Loss { .. } | Self::DiskError { .. } | Self::DiesIn { .. } | Self::DiesInFlush { .. })
             || self.fills_disk()
     }
@@ -424,8 +417,8 @@ impl Fault {
     }
 
     /// Whether it affects a disk.
-    #[must_use]
-    pub fn is_of_disk(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_of_disk(&self) -> bool {
         matches!(
             self,
             Self::DiskError { .. }

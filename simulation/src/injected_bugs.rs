@@ -1,6 +1,6 @@
 //! Injected bugs (mutation testing): faulty wrappers around real components, to verify that the checkers catch them.
 //!
-//! Only [`crate::Plan::bug`] enables a bug, and production code knows nothing about them. A node cannot detect most of them, so a
+//! Only [`Plan::bug`](crate::plan::Plan::bug) enables a bug, and production code knows nothing about them. A node cannot detect most of them, so a
 //! checker must. A node can detect a short WAL read, and sometimes an unread WAL tail. It then stops and reports corruption, and
 //! R18 catches the bug because no corruption was injected.
 //!
@@ -311,7 +311,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Detail, Plan};
+    use crate::plan::Plan;
+    use crate::trace::Detail;
 
     #[test]
     fn at_least_thirty_bugs_exist_with_unique_names() {
@@ -335,7 +336,7 @@ mod tests {
     fn short_backup_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
             let plan = Plan { bug, backup: true, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::draw(seed) };
-            crate::run(plan, Detail::Lines).expect("runs are deterministic").violation
+            crate::world::run(plan, Detail::Lines).expect("runs are deterministic").violation
         };
         assert_eq!(violation(1, None), None);
         // This one needs a deposed leader, and is left to the harness.
@@ -350,7 +351,7 @@ mod tests {
         for bug in [Bug::KeepsConfiguredId, Bug::IgnoresOwners] {
             let is_caught = |seed| {
                 let plan = Plan { bug: Some(bug), fjall: false, ..Plan::draw_of(seed, 3) };
-                let report = crate::run(plan, Detail::Lines).expect("runs are deterministic");
+                let report = crate::world::run(plan, Detail::Lines).expect("runs are deterministic");
                 report.violation.is_some_and(|broken| bug.is_caught_by(broken.property))
             };
             assert!((1..=5).any(is_caught), "{}", bug.name());
@@ -362,7 +363,7 @@ mod tests {
         let violation = |seed, bug| {
             let faults_end = Duration::from_secs(14);
             let plan = Plan { bug, discovery: true, faults: Vec::new(), faults_end, ..Plan::draw_of(seed, 3) };
-            crate::run(plan, Detail::Lines).expect("runs are deterministic").violation
+            crate::world::run(plan, Detail::Lines).expect("runs are deterministic").violation
         };
         assert_eq!(violation(1, None), None);
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_discovery()) {
@@ -376,7 +377,7 @@ mod tests {
         for bug in [Bug::RetryAnsweredAnew, Bug::WriteSplit, Bug::DeleteNotDone] {
             let is_caught = |seed| {
                 let plan = Plan { bug: Some(bug), faults_end: Duration::from_secs(20), ..Plan::draw(seed) };
-                let violation = crate::run(plan, Detail::Lines).expect("runs are deterministic").violation;
+                let violation = crate::world::run(plan, Detail::Lines).expect("runs are deterministic").violation;
                 violation.is_some_and(|broken| bug.is_caught_by(broken.property))
             };
             assert!((1..=10).any(is_caught), "{}", bug.name());

@@ -1,7 +1,8 @@
 //! A job identifies one run: on the command line, in messages to workers, and in the failures file.
 
 use anyhow::Context as _;
-use cairn_simulation::{Bug, Detail, Plan, Report, scenarios};
+use cairn_simulation::internals::{Bug, Plan, SCENARIOS};
+use cairn_simulation::{Detail, Report};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ pub(crate) struct Shape {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<u64>,
     /// Run this scenario's steps instead of random faults
-    #[arg(long, value_parser = PossibleValuesParser::new(scenarios::ALL.iter().map(|scenario| scenario.name)))]
+    #[arg(long, value_parser = PossibleValuesParser::new(SCENARIOS.iter().map(|scenario| scenario.name)))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scenario: Option<String>,
     /// Also run a continuous backup, and restore it
@@ -56,9 +57,8 @@ impl Job {
         };
         let plan = Plan { backup, discovery, bug, ..plan };
         let Some(name) = &self.shape.scenario else { return Ok(plan) };
-        let scenario = scenarios::ALL.iter().find(|scenario| scenario.name == name).with_context(|| {
-            let names: Vec<_> =
-                scenarios::ALL.iter().map(|scenario| format!("  {}: {}", scenario.name, scenario.steps)).collect();
+        let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).with_context(|| {
+            let names: Vec<_> = SCENARIOS.iter().map(|scenario| format!("  {}: {}", scenario.name, scenario.steps)).collect();
             format!("--scenario {name}: no such scenario; the scenarios are:\n{}", names.join("\n"))
         })?;
         let plan = scenario.plan(plan);
@@ -69,7 +69,7 @@ impl Job {
     }
 
     pub(crate) fn run(&self, detail: Detail) -> anyhow::Result<Report> {
-        Ok(cairn_simulation::run(self.plan()?, detail)?)
+        Ok(cairn_simulation::internals::run(self.plan()?, detail)?)
     }
 
     /// The command that reproduces this run.

@@ -5,11 +5,6 @@
 //! injects faults. `examples/partition.rs` scripts a fault. `examples/ledger.rs` runs a swarm (a random mix of faults), and
 //! `examples/accounts.rs` does so with persistent actors. See also `ops/docs/simulation.md`.
 //!
-//! Cairn's own tests use the lower-level API: a [`Plan`] holds everything that is generated before a run, [`run`] executes it,
-//! and a [`Report`] is the result. Internally, `world` is the simulator's main loop, `machine` hosts a node, `fault` and `faults`
-//! define and inject faults, `workload` drives the clients, `history` records their operations, and `check` verifies the
-//! properties.
-//!
 //! Invariants:
 //! - Nodes are started by `Node::start` and clients by their builder, as in production. Only the injected components differ.
 //! - A seed and a commit reproduce a run exactly. A run uses no OS clock or randomness, and the only other thread, fjall's, does
@@ -37,7 +32,7 @@ mod panics;
 mod plan;
 mod replicas;
 mod rng;
-pub mod scenarios;
+mod scenarios;
 mod simulation;
 mod site;
 mod summary;
@@ -46,20 +41,27 @@ mod watchdog;
 mod workload;
 mod world;
 
-pub use check::final_reads::AUDITOR;
 pub use cluster::Cluster;
-pub use entropy::{NotDeterministic, check};
-pub use external::{Outside, Told};
-pub use fault::{Cut, Fault, Loss, Scheduled, Who};
-pub use faults::disk::{Access, DiskSpeed, Moment};
-pub use history::{
-    Answer, Bounds, Call, Ending, Filter, Fresh, Operation, OperationId, Outcome, ReadEvent, ReadSnapshot, Written, history_lines,
-};
-pub use injected_bugs::Bug;
-pub use plan::{Load, Plan};
+pub use fault::{Cut, Fault, Loss, Who};
+pub use faults::disk::{Access, Moment};
 pub use rng::SimRng;
 pub use simulation::Simulation;
-pub use summary::{Broken, Summary};
 pub use trace::{Chronicled, Detail, Line};
-pub use workload::payload::Stamp;
-pub use world::{Report, Violation, run};
+pub use world::{Report, Violation};
+
+/// The lower-level API for `cargo simulate` and Cairn's own tests. It may change in any release.
+///
+/// A `Plan` holds everything that is generated before a run, and `run` executes it. `world` is the simulator's main loop,
+/// `machine` hosts a node, `fault` and `faults` define and inject faults, `workload` drives the clients, `history` records their
+/// operations, and `check` verifies the properties.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::entropy::check_determinism;
+    pub use crate::external::{Outside, Told};
+    pub use crate::history::{Operation, history_lines};
+    pub use crate::injected_bugs::Bug;
+    pub use crate::plan::Plan;
+    pub use crate::scenarios::SCENARIOS;
+    pub use crate::summary::{Broken, Summary};
+    pub use crate::world::run;
+}

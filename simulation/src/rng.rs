@@ -32,8 +32,7 @@ impl SimRng {
 
     /// Derives a named stream from this generator's current state, without advancing it. The result changes after each draw, and
     /// is independent of the next one.
-    #[must_use]
-    pub fn aside(&self, name: &str) -> Self {
+    pub(crate) fn aside(&self, name: &str) -> Self {
         Self::new(self.clone().any()).stream(name)
     }
 
@@ -88,7 +87,7 @@ impl SimRng {
     }
 
     /// A seed for a component that has its own generator.
-    pub fn seed(&mut self) -> [u8; 32] {
+    pub(crate) fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
         self.random.fill_bytes(&mut seed);
         seed

@@ -50,7 +50,7 @@ impl Scenario {
 }
 
 /// All scenarios.
-pub const ALL: &[Scenario] = &[
+pub const SCENARIOS: &[Scenario] = &[
     leader_isolated::SCENARIO,
     all_down::SCENARIO,
     one_follower::SCENARIO,
@@ -96,7 +96,7 @@ mod tests {
     /// The simulator injects steps in list order, and none after the fault phase has ended.
     #[test]
     fn scenario_steps_are_sorted_and_within_the_fault_phase() {
-        for scenario in ALL {
+        for scenario in SCENARIOS {
             let plan = scenario.plan(Plan::draw(1));
             assert!(plan.faults.is_sorted_by_key(|step| step.at), "{}", scenario.name);
             assert!(plan.faults.iter().all(|step| step.at < plan.faults_end), "{}", scenario.name);

@@ -183,7 +183,7 @@ impl Simulation {
     /// - If a closure panics, returns an error or exceeds the time limit.
     /// - If anything else panics, including an actor.
     /// - If the cluster violates a property.
-    /// - If this program cannot run deterministically; see [`check`](crate::check()).
+    /// - If this program cannot run deterministically.
     ///
     /// The message for a failed run includes the seed, the last log lines, and how to reproduce it.
     pub fn run<Run, Running>(self, run: Run) -> Report

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_simulation::Summary;
+use cairn_simulation::internals::Summary;
 use comfy_table::{ContentArrangement, Table};
 
 /// Table width, in characters.

@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_simulation::{Detail, Summary};
+use cairn_simulation::Detail;
+use cairn_simulation::internals::Summary;
 
 use crate::job::Job;
 
@@ -42,7 +43,7 @@ pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
 /// Runs all jobs on workers, and calls `on_result` with each result.
 pub(crate) fn run_all(jobs: impl Iterator<Item = Job> + Send, on_result: impl Fn(&Job, Summary) + Sync) -> anyhow::Result<()> {
     // Report this once here rather than from every worker.
-    cairn_simulation::check()?;
+    cairn_simulation::internals::check_determinism()?;
     let program = this_program()?;
     let jobs = Mutex::new(jobs);
     let next = || jobs.lock().expect(NOT_POISONED).next();

@@ -73,10 +73,12 @@ const RESTART_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The run's plan.
+    #[doc(hidden)]
     pub plan: Plan,
     /// The first violation, if any.
     pub violation: Option<Violation>,
     /// The operations of the built-in workload. Those of users' closures are not recorded.
+    #[doc(hidden)]
     pub history: Vec<Operation>,
     /// Number of faults that took effect, by kind.
     pub faults: BTreeMap<&'static str, u64>,
@@ -121,7 +123,7 @@ pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
 
 /// Like [`run`], with the user's closures, if any, instead of the built-in workload.
 pub(crate) fn run_with(plan: Plan, detail: Detail, user_clients: UserTest) -> Result<Report, NotDeterministic> {
-    entropy::check()?;
+    entropy::check_determinism()?;
     panics::keep();
     // One run at a time per process; see `entropy::align_task_ids`.
     let _run_lock = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);

@@ -21,7 +21,7 @@ use crate::workload::recorder::{self, Drained, read_followed};
 use crate::workload::{self, Recorder};
 
 /// Client number of the auditor, which performs the final reads and writes after faults are healed.
-pub const AUDITOR: u16 = u16::MAX;
+pub(crate) const AUDITOR: u16 = u16::MAX;
 /// A healed cluster must respond within this time.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 /// Maximum number of journals read individually from every node. Following the shards covers the rest.

@@ -98,8 +98,7 @@ impl Report {
     /// observe it.
     ///
     /// Returns `None` if there is no history, as in a run of users' closures.
-    #[must_use]
-    pub fn second_opinion(&self) -> Option<String> {
+    pub(crate) fn second_opinion(&self) -> Option<String> {
         let evidence = Evidence::new(&self.history, self.plan.shards);
         let mut journals = BTreeMap::<_, Vec<&str>>::new();
         for name in evidence.journals.keys() {

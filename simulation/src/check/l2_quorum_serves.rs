@@ -199,7 +199,7 @@ mod tests {
         let (second, fault) = (Duration::from_secs, Fault::Crash { who: Who::Node(3), power_cut: true });
         let faults = vec![Scheduled { at: second(4), lasts: second(60), fault }];
         let plan = Plan { fjall: false, faults, faults_end: second(12), ..Plan::draw_of(1, 3) };
-        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
         let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
         let (served, started) = (when("a quorum served").expect("logged"), when("node-3 starts").expect("logged"));
@@ -214,7 +214,7 @@ mod tests {
         for (faults, is_healed) in [(&[apart][..], false), (&[apart, down], true)] {
             let faults = faults.iter().map(|fault| Scheduled { at: second(4), lasts: second(60), fault: *fault }).collect();
             let plan = Plan { fjall: false, faults, faults_end: second(8), ..Plan::draw_of(1, 5) };
-            let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+            let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
             assert_eq!(report.violation, None);
             let out = if is_healed { "nodes that stay faulty: {1, 2}" } else { "nodes that stay faulty: {2, 3}" };
             assert!(report.chronicle.lines.iter().any(|line| line.text == out), "{out}");
@@ -242,7 +242,7 @@ mod tests {
         // The outcome depends on the seed: with some the probe wins the permit immediately, and with others so few requests
         // succeed that the run is vacuous.
         let is_served_late = |seed| {
-            let report = crate::run(Plan { seed, ..plan.clone() }, crate::Detail::Lines).expect("runs are deterministic");
+            let report = crate::world::run(Plan { seed, ..plan.clone() }, crate::Detail::Lines).expect("runs are deterministic");
             assert!(report.violation.as_ref().is_none_or(|broken| broken.property == "H1"), "{:?}", report.violation);
             report.violation.is_none() && report.chronicle.marks.get("clients made way for the witness") == Some(&1)
         };
@@ -253,7 +253,7 @@ mod tests {
     fn leader_that_no_client_reaches_serves_through_a_follower() {
         let (remainder, faults_end) = (vec![Fault::LostAnswers { who: Who::Leader(0) }], Duration::from_secs(5));
         let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
         assert_eq!(report.chronicle.marks.get("witness served through one node"), Some(&1));
     }
@@ -264,7 +264,7 @@ mod tests {
         let remainder = vec![Fault::CrashQuorum { power_cut: false }];
         let faults_end = Duration::from_secs(5);
         let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation.map(|violation| violation.property), Some("L2"));
     }
 }

@@ -12,7 +12,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_simulation::{Detail, Plan};
+use cairn_simulation::Detail;
+use cairn_simulation::internals::Plan;
 
 use super::DeterminismArguments;
 use crate::job::{Job, Shape};
@@ -57,7 +58,7 @@ pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
 /// Performs `behind` warm-up runs, then runs `seeds` and prints their traces.
 fn print_traces(seeds: Range<u64>, behind: u64, shape: &Shape) -> anyhow::Result<()> {
     for seed in 1..=behind {
-        cairn_simulation::run(Plan { faults_end: SHORT, ..Plan::draw(seed) }, Detail::Lines)?;
+        cairn_simulation::internals::run(Plan { faults_end: SHORT, ..Plan::draw(seed) }, Detail::Lines)?;
     }
     for seed in seeds {
         let (hash, lines) = Job { seed, shape: shape.clone() }.run(Detail::TracePrinted)?.chronicle.trace;

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use anyhow::Context as _;
-use cairn_simulation::{Broken, Bug, SimRng, Summary};
+use cairn_simulation::SimRng;
+use cairn_simulation::internals::{Broken, Bug, Summary};
 use comfy_table::{ContentArrangement, Table};
 
 use crate::job::{Job, Shape};

@@ -26,7 +26,7 @@ mod tests {
 
     #[test]
     fn leader_behind_slow_links_steps_down_and_the_others_serve() {
-        let report = crate::run(SCENARIO.plan(Plan::draw_of(1, 3)), crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::world::run(SCENARIO.plan(Plan::draw_of(1, 3)), crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
         assert!(report.chronicle.marks["silent behind slow links"] > 0);
     }

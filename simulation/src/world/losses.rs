@@ -376,7 +376,7 @@ mod tests {
         let faults = vec![Scheduled { at: second(4), lasts: second(4), fault }];
         let remainder = vec![Fault::Crash { who: Who::Node(1), power_cut: false }];
         let plan = Plan { spares: 1, fjall: false, faults, faults_end: second(5), remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         // No fault takes effect, so the run is vacuous, but it completes.
         assert_eq!(report.violation.map(|violation| violation.property), Some("H1"));
         let has_logged = |text: &str| report.chronicle.lines.iter().any(|line| line.text.starts_with(text));

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cairn_client::{Deletion, Error, JournalWriter, SequenceNumber};
-use cairn_simulation::{Cluster, Cut, Detail, Fault, Loss, Plan, Report, Simulation, Who};
+use cairn_simulation::internals::Plan;
+use cairn_simulation::{Cluster, Cut, Detail, Fault, Loss, Report, Simulation, Who};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -437,7 +438,7 @@ fn same_seed_gives_the_same_trace_and_another_seed_does_not() {
 fn tracing_does_not_change_a_run() {
     let seen = |detail| {
         let plan = Plan { faults_end: Duration::from_secs(15), ..Plan::draw_of(1, 3) };
-        let report = cairn_simulation::run(plan, detail).expect("runs are deterministic");
+        let report = cairn_simulation::internals::run(plan, detail).expect("runs are deterministic");
         (report.history, report.faults, report.elapsed)
     };
     let (untraced, traced) = (seen(Detail::Lines), seen(Detail::TraceHash));

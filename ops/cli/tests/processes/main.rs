@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{Cairn, NewEvent};
-use cairn_simulation::{Outside, history_lines};
+use cairn_simulation::internals::{Outside, history_lines};
 use rustix::process::Signal;
 use support::{Cluster, now, pause, skip, traces_or_skips, wait_for};
 use tempfile::TempDir;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::{Access, Cluster, Cut, Detail, Fault, Moment, Plan, Scheduled, Simulation, Who};
+use crate::fault::Scheduled;
+use crate::plan::Plan;
+use crate::{Access, Cluster, Cut, Detail, Fault, Moment, Simulation, Who};
 
 const WHO: Who = Who::Node(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -153,7 +155,7 @@ fn stop_of_a_down_node_is_ignored_and_the_quorum_check_waits_for_a_stopping_node
     ];
     let remainder = vec![Fault::Pause { who: Who::Node(3) }];
     let plan = Plan { fjall: false, faults, faults_end, remainder, ..Plan::draw_of(1, 3) };
-    let report = crate::run(plan, Detail::Lines).expect("runs are deterministic");
+    let report = crate::world::run(plan, Detail::Lines).expect("runs are deterministic");
     assert_eq!(report.violation, None);
     let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
     assert_eq!(when("node-1 ended"), None);
