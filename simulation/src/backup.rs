@@ -22,8 +22,9 @@ use cairn_node::BackupSettings;
 use futures::FutureExt;
 use tokio::sync::Notify;
 
+use crate::check::Finding;
 use crate::check::backup::Cut;
-use crate::check::invariants::{Broken, InvariantChecker};
+use crate::check::invariants::InvariantChecker;
 use crate::history::History;
 use crate::plan::Plan;
 use crate::rng::SimRng;
@@ -76,7 +77,7 @@ impl Backup {
         }
     }
 
-    async fn run_and_audit(&self) -> Result<(), Broken> {
+    async fn run_and_audit(&self) -> Result<(), Finding> {
         let work = async {
             futures::try_join!(chain::run(self).map(Ok), probe::run(self))?;
             self.have_clients_ended.set(true);

@@ -15,3 +15,6 @@ pub(crate) mod r12_state_store_survives;
 mod r15_same_state;
 pub(crate) mod r18_corrupt_node_stays_down;
 pub(crate) mod times;
+
+/// A violated property: its name and a description.
+pub(crate) type Finding = (&'static str, String);

@@ -138,14 +138,6 @@ impl Table for MeasuredTable {
         Ok(self.real.scan_keys(Scan::ascending(&start, to, 1, usize::MAX))?.pop())
     }
 
-    fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
-        self.real.value_bytes(key)
-    }
-
-    fn view(&self) -> Box<dyn TableView> {
-        self.real.view()
-    }
-
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
         let compaction = self.real.compact(is_wanted)?;
         if compaction == Compaction::Done {
@@ -155,10 +147,6 @@ impl Table for MeasuredTable {
             self.sizes.lock().insert(self.name.clone(), size);
         }
         Ok(compaction)
-    }
-
-    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        self.real.sweep(is_wanted)
     }
 
     fn is_merging_held_up(&self) -> bool {
@@ -173,10 +161,6 @@ impl Table for MeasuredTable {
         Ok(self.size().rows_removed)
     }
 
-    fn check(&self) -> Result<(), EngineError> {
-        self.real.check()
-    }
-
     fn disk_bytes(&self) -> u64 {
         self.size().bytes
     }
@@ -187,6 +171,15 @@ impl Table for MeasuredTable {
 
     fn runs(&self) -> usize {
         1
+    }
+
+    delegate! {
+        to self.real {
+            fn view(&self) -> Box<dyn TableView>;
+            fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
+            fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
+            fn check(&self) -> Result<(), EngineError>;
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_client::{Cairn, Error};
 use futures::future::try_join_all;
 
+use crate::check::Finding;
 use crate::plan::Plan;
 use crate::rng::SimRng;
 use crate::site::Site;
@@ -16,11 +17,8 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// Number of journals to write, so that the writes spread over the shards.
 const JOURNALS: usize = 10;
 
-/// The violated property and a description.
-pub(crate) type ReplicaViolation = (&'static str, String);
-
 /// Writes to its own journals, then compares every journal across all nodes. Counts the journals in `compared`.
-pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) -> Result<(), ReplicaViolation> {
+pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) -> Result<(), Finding> {
     let mut rng = SimRng::new(plan.seed).stream("replicas");
     let cairn = Site::World.connect(plan, &mut rng).with_deadline(DEADLINE);
     let not_served = |error: Error| ("L1", format!("a healed cluster failed to serve a request: {error}"));

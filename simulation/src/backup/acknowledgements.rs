@@ -16,7 +16,8 @@ use uuid::Uuid;
 
 use super::Backup;
 use super::audit::violates;
-use crate::check::invariants::{Broken, InvariantChecker};
+use crate::check::Finding;
+use crate::check::invariants::InvariantChecker;
 
 /// Wraps the calls of one agent.
 pub(super) fn watch(backup: &Backup, real: Arc<dyn Source>) -> Arc<dyn Source> {
@@ -32,7 +33,7 @@ struct Watched {
 }
 
 impl Watched {
-    async fn check(&self, shard: u16, acknowledged: u64) -> Result<(), Broken> {
+    async fn check(&self, shard: u16, acknowledged: u64) -> Result<(), Finding> {
         if self.replaced().get(&shard).is_some_and(|base| acknowledged <= *base) {
             return Ok(());
         }

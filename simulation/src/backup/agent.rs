@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::store::{self, FaultyStore};
 use super::{Backup, acknowledgements, audit};
-use crate::check::invariants::Broken;
+use crate::check::Finding;
 use crate::clock::SimulatedClock;
 use crate::injected_bugs;
 use crate::plan::wrong_clock::Whose;
@@ -23,7 +23,7 @@ const DOWN_MAX: Duration = Duration::from_secs(4);
 const SECOND_AGENT_CHANCE: f64 = 0.2;
 
 /// Returns only with a violation.
-pub(super) async fn supervise(backup: &Backup) -> Broken {
+pub(super) async fn supervise(backup: &Backup) -> Finding {
     let mut rng = backup.rng.stream("agent");
     let store = FaultyStore::new(backup.objects.clone(), rng.stream("store"), backup.plan.faults_end, backup.until.clone());
     let settings = settings(&mut rng.stream("settings"));

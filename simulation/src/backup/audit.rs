@@ -12,9 +12,9 @@ use cairn_node::{Components, Node, Settings};
 use futures::TryStreamExt;
 
 use super::{Backup, chain, probe};
+use crate::check::Finding;
 use crate::check::backup::{self as check, Cut};
 use crate::check::final_reads::DEADLINE;
-use crate::check::invariants::Broken;
 use crate::check::times;
 use crate::clock::SimulatedClock;
 use crate::machine::NoProcess;
@@ -41,7 +41,7 @@ pub(super) struct Final {
     point: u64,
 }
 
-pub(super) fn violates<E: Display>(property: &'static str, what: impl Display) -> impl Fn(E) -> Broken {
+pub(super) fn violates<E: Display>(property: &'static str, what: impl Display) -> impl Fn(E) -> Finding {
     move |error| (property, format!("{what}: {error}"))
 }
 
@@ -51,7 +51,7 @@ fn cut_of(point: &RestorePoint) -> Cut {
 }
 
 /// A copy of the archive, which late requests do not change. `None` until it has a restore point.
-async fn open(backup: &Backup) -> Result<Option<(Archive, RestorePoint)>, Broken> {
+async fn open(backup: &Backup) -> Result<Option<(Archive, RestorePoint)>, Finding> {
     let opened = async {
         let archive = Archive::open(Arc::new(backup.objects.fork())).await?;
         archive.point_at(None).await.map(|newest| (archive, newest))
@@ -63,7 +63,7 @@ async fn open(backup: &Backup) -> Result<Option<(Archive, RestorePoint)>, Broken
 }
 
 /// Verifies the archive and records its restore points. Returns them, newest first.
-pub(super) async fn check_archive(backup: &Backup) -> Result<Option<(Archive, Vec<RestorePoint>)>, Broken> {
+pub(super) async fn check_archive(backup: &Backup) -> Result<Option<(Archive, Vec<RestorePoint>)>, Finding> {
     let Some((archive, _)) = open(backup).await? else { return Ok(None) };
     archive.verify(|_| {}).await.map_err(violates("B1", "the archive fails verification"))?;
     let points = archive.points(usize::MAX).await.map_err(violates("B1", "the restore points cannot be listed"))?;
@@ -82,7 +82,7 @@ pub(super) async fn check_archive(backup: &Backup) -> Result<Option<(Archive, Ve
 }
 
 /// Reads the healed cluster, and waits until the agent has archived that state. Starts again if a late command changes it.
-pub(super) async fn await_final_point(backup: &Backup) -> Result<Final, Broken> {
+pub(super) async fn await_final_point(backup: &Backup) -> Result<Final, Finding> {
     let cairn = Site::World.connect(&backup.plan, &mut backup.rng.stream("audit")).with_deadline(DEADLINE);
     let not_served = violates("L1", "a healed cluster failed to serve a request");
     let states = async || cairn.backup(0).mark().await.map(|mark| probe::states(&mark)).map_err(&not_served);
@@ -113,7 +113,7 @@ async fn contents(backup: &Backup, cairn: &Cairn) -> Result<Contents, cairn_clie
 }
 
 /// Restores a sample of the restore points, and the final one. Returns the archive and that point.
-pub(super) async fn run(backup: &Backup, last: &Final) -> Result<(Archive, RestorePoint), Broken> {
+pub(super) async fn run(backup: &Backup, last: &Final) -> Result<(Archive, RestorePoint), Finding> {
     let (archive, points) = check_archive(backup).await?.expect("the archive has the final point");
     let mut rng = backup.rng.stream("restores");
     let oldest = points.last().expect("the archive has the final point");
@@ -144,7 +144,7 @@ pub(super) async fn check_node(
     last: &Final,
     property: &'static str,
     rng: &mut SimRng,
-) -> Result<(), Broken> {
+) -> Result<(), Finding> {
     let cairn = Cairn::builder().endpoints([node.addresses().client.clone()]).connector(node.connector()).seed(rng.any());
     let cairn = cairn.build().expect("the address is well formed");
     let restored = contents(backup, &cairn).await.map_err(violates(property, "the restored node cannot be read"))?;
@@ -174,7 +174,7 @@ pub(super) async fn restore(
     archive: &Archive,
     point: &RestorePoint,
     components: &Components,
-) -> Result<Restore, Broken> {
+) -> Result<Restore, Finding> {
     let failed = violates("B3", format!("restore point {} cannot be restored", point.number));
     let mut settings = Settings::default();
     settings.listen.http = String::new();
@@ -203,7 +203,7 @@ pub(super) async fn restore(
 }
 
 /// B4: the chain's writer, which sends no epoch and no expected number, cannot append to the restored journals.
-async fn check_fenced(backup: &Backup, cairn: &Cairn, restored: &Contents) -> Result<(), Broken> {
+async fn check_fenced(backup: &Backup, cairn: &Cairn, restored: &Contents) -> Result<(), Finding> {
     let journals = chain::journals(backup.plan.shards);
     for (journal, highest) in restored.highest.iter().filter(|(journal, _)| journals.contains(journal)) {
         let reply = cairn.write(&chain::write(journal, highest.0 + 1, u32::MAX).0).await;

@@ -13,7 +13,8 @@ use cairn_storage::MemoryDisk;
 use super::Backup;
 use super::audit::{self, Final, violates};
 use crate::blocking::SimulatedBlocking;
-use crate::check::invariants::{Broken, InvariantChecker};
+use crate::check::Finding;
+use crate::check::invariants::InvariantChecker;
 use crate::faults::corruption::Copy;
 use crate::faults::disk::{Access, CrashPoint, DiskSpeed, Moment, SimulatedDisk};
 use crate::injected_bugs;
@@ -38,7 +39,7 @@ struct Target {
     components: Components,
 }
 
-pub(super) async fn run(backup: &Backup, archive: &Archive, point: &RestorePoint, last: &Final) -> Result<(), Broken> {
+pub(super) async fn run(backup: &Backup, archive: &Archive, point: &RestorePoint, last: &Final) -> Result<(), Finding> {
     let mut rng = backup.rng.stream("power cuts");
     let complete = Target::new(backup, &mut rng);
     let settings = complete.restore(backup, archive, point).await?;
@@ -91,12 +92,12 @@ impl Target {
     }
 
     /// Returns the settings of the restored node.
-    async fn restore(&self, backup: &Backup, archive: &Archive, point: &RestorePoint) -> Result<Settings, Broken> {
+    async fn restore(&self, backup: &Backup, archive: &Archive, point: &RestorePoint) -> Result<Settings, Finding> {
         let restored = audit::restore(backup, archive, point, &self.components).await?.finish().await;
         Ok(restored.map_err(violates("B3", "the restore cannot be finished"))?.settings)
     }
 
-    async fn restore_until(&self, step: Step, backup: &Backup, archive: &Archive, point: &RestorePoint) -> Result<(), Broken> {
+    async fn restore_until(&self, step: Step, backup: &Backup, archive: &Archive, point: &RestorePoint) -> Result<(), Finding> {
         match step {
             Step::Sync(crash_point) => self.disk.set_crash_point(Some(crash_point)),
             Step::Ingestion(count) => self.tables.crash_after(count),

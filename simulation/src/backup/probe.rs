@@ -8,8 +8,8 @@ use cairn_machine::ShardId;
 use futures::future::try_join_all;
 
 use super::Backup;
+use crate::check::Finding;
 use crate::check::backup::{self as check, Cut};
-use crate::check::invariants::Broken;
 use crate::gateway::Gateway;
 use crate::history::now;
 use crate::site::Site;
@@ -18,11 +18,11 @@ const DEADLINE: Duration = Duration::from_millis(800);
 /// The longest pause of one node's probe, for each node of the cluster. The agent needs a share of the pauses too.
 const PAUSE_PER_NODE_MAX: Duration = Duration::from_millis(700);
 
-pub(super) async fn run(backup: &Backup) -> Result<(), Broken> {
+pub(super) async fn run(backup: &Backup) -> Result<(), Finding> {
     try_join_all((1..=backup.plan.nodes).map(|node| probe(backup, node))).await.map(drop)
 }
 
-async fn probe(backup: &Backup, node: u64) -> Result<(), Broken> {
+async fn probe(backup: &Backup, node: u64) -> Result<(), Finding> {
     let Backup { plan, checker, .. } = backup;
     let mut rng = backup.rng.stream(&format!("probe-{node}"));
     let service = Site::Behind(Gateway::To(node)).connect(plan, &mut rng).with_deadline(DEADLINE).backup(0);

@@ -16,7 +16,8 @@ use cairn_client::v1::LogEntry;
 use cairn_machine::{PersistenceId, ShardId, Slice};
 use cairn_node::EntryId;
 
-use crate::check::invariants::{Broken, InvariantChecker};
+use crate::check::Finding;
+use crate::check::invariants::InvariantChecker;
 use crate::history::{Answer, Call, Numbered, Operation, Outcome, ReadEvent, Written};
 
 /// A restore point, from the archive or straight from a node.
@@ -30,7 +31,7 @@ pub(crate) struct Cut {
 }
 
 /// B1: some node has applied this entry. Returns its id.
-pub(crate) fn is_committed(checker: &InvariantChecker, shard: ShardId, entry: &LogEntry) -> Result<EntryId, Broken> {
+pub(crate) fn is_committed(checker: &InvariantChecker, shard: ShardId, entry: &LogEntry) -> Result<EntryId, Finding> {
     let id = EntryId { term: entry.term, leader: entry.leader, index: entry.index };
     match checker.applied_at(shard, id.index) {
         Some((applied, _)) if applied == id => Ok(id),
@@ -39,7 +40,7 @@ pub(crate) fn is_committed(checker: &InvariantChecker, shard: ShardId, entry: &L
 }
 
 /// B3: the cluster had these state hashes at these indexes.
-pub(crate) fn has_the_original_hashes(checker: &InvariantChecker, cut: &Cut) -> Result<(), Broken> {
+pub(crate) fn has_the_original_hashes(checker: &InvariantChecker, cut: &Cut) -> Result<(), Finding> {
     for (shard, (index, hash)) in (0..).map(ShardId).zip(&cut.states) {
         if checker.applied_at(shard, *index).is_none_or(|(_, original)| original != *hash) {
             return Err(("B3", format!("{}: no node had its state hash at entry {index} of shard {shard}", cut.name)));
@@ -90,7 +91,7 @@ impl<'a> Writes<'a> {
     }
 
     /// B2, for a restore point that has each shard's writes up to these positions.
-    pub(crate) fn check(&self, cut: &Cut, positions: &[u64]) -> Result<(), Broken> {
+    pub(crate) fn check(&self, cut: &Cut, positions: &[u64]) -> Result<(), Finding> {
         let (inside, outside): (Vec<_>, Vec<_>) = self.0.iter().partition(|write| write.position <= positions[write.shard]);
         let Some(lacked) = outside.into_iter().min_by_key(|write| write.known) else { return Ok(()) };
         let lacks = format!(

@@ -38,6 +38,7 @@ mod tests;
 
 use std::time::Duration;
 
+use crate::check::Finding;
 use crate::check::final_reads::{self, AUDITOR};
 use crate::check::index::Evidence;
 use crate::history::Operation;
@@ -83,7 +84,7 @@ const HISTORY_PROPERTIES: &[Property] = &[
 ///
 /// # Errors
 /// The name of the first violated property and a description of the violation.
-pub(crate) fn check_all(evidence: &Evidence<'_>) -> Result<(), (&'static str, String)> {
+pub(crate) fn check_all(evidence: &Evidence<'_>) -> Result<(), Finding> {
     HISTORY_PROPERTIES.iter().try_for_each(|(property, check)| check(evidence).map_err(|what| (*property, what)))
 }
 
@@ -91,7 +92,7 @@ pub(crate) fn check_all(evidence: &Evidence<'_>) -> Result<(), (&'static str, St
 ///
 /// # Errors
 /// The operation that exceeded it.
-pub(crate) fn check_deadlines(operations: &[Operation], load: &Load, late_max: Duration) -> Result<(), (&'static str, String)> {
+pub(crate) fn check_deadlines(operations: &[Operation], load: &Load, late_max: Duration) -> Result<(), Finding> {
     let deadline = |operation: &Operation| if operation.client == AUDITOR { final_reads::DEADLINE } else { load.deadline };
     l3_deadlines::check(operations, deadline, late_max).map_err(|what| ("L3", what))
 }
@@ -100,6 +101,6 @@ pub(crate) fn check_deadlines(operations: &[Operation], load: &Load, late_max: D
 ///
 /// # Errors
 /// The request that was not served.
-pub(crate) fn check_served(operations: &[Operation]) -> Result<(), (&'static str, String)> {
+pub(crate) fn check_served(operations: &[Operation]) -> Result<(), Finding> {
     l1_healed_serves::check(operations)
 }

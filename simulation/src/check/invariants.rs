@@ -51,6 +51,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cairn_machine::ShardId;
 use cairn_node::{AppliedEntry, AppliedObserver, EntryId, GroupStatus, InFlight, LimitSettings};
 
+use crate::check::Finding;
 use crate::check::pipelines::LoggedWrites;
 use crate::check::times;
 
@@ -65,9 +66,7 @@ pub(crate) use r07_order_of_indexes::are_indexes_in_order;
 pub(crate) use r13_durable_acknowledgement::silent_loss;
 pub(crate) use tap::{FileId, LogTap};
 
-/// A violated property: its name and a description.
-pub(crate) type Broken = (&'static str, String);
-type Checked = Result<(), Broken>;
+type Checked = Result<(), Finding>;
 
 /// The invariant checker of one run. Clones share their state.
 #[derive(Clone, Debug, Default)]
@@ -129,7 +128,7 @@ struct Known {
     checks_times: bool,
     /// Coverage counters: how often each situation occurred.
     marks: BTreeMap<&'static str, u64>,
-    broken: Option<Broken>,
+    broken: Option<Finding>,
 }
 
 /// A term and the candidate for it.
@@ -221,7 +220,7 @@ impl InvariantChecker {
     }
 
     /// Takes the first violation, if any.
-    pub(crate) fn take_violation(&self) -> Option<Broken> {
+    pub(crate) fn take_violation(&self) -> Option<Finding> {
         self.lock().broken.take()
     }
 
@@ -253,7 +252,7 @@ impl InvariantChecker {
     }
 
     /// Ends the run with a violation that a host has found.
-    pub(crate) fn report(&self, broken: Broken) {
+    pub(crate) fn report(&self, broken: Finding) {
         self.check(|_| Err(broken));
     }
 
@@ -439,7 +438,7 @@ impl AppliedObserver for Observer {
     }
 }
 
-fn broken<T>(property: &'static str, what: String) -> Result<T, Broken> {
+fn broken<T>(property: &'static str, what: String) -> Result<T, Finding> {
     Err((property, what))
 }
 

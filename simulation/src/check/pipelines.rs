@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use cairn_machine::{Command, Reply, WriteOutcome};
 use cairn_node::AppliedEntry;
 
-use crate::check::invariants::Broken;
+use crate::check::Finding;
 use crate::history::{Call, Operation};
 use crate::machine::host_name;
 use crate::workload::thin::{JOURNAL_PREFIX, THIN_CLIENT};
@@ -82,7 +82,7 @@ const PROPERTIES: [Property; 3] =
     [("F1", f1_proposed_once::check), ("F2", f2_pipeline_order::check), ("F3", f3_highest_is_final::check)];
 
 /// Checks every property, once all entries are applied.
-pub(crate) fn check_all(operations: &[Operation], log: &LoggedWrites) -> Result<(), Broken> {
+pub(crate) fn check_all(operations: &[Operation], log: &LoggedWrites) -> Result<(), Finding> {
     let mut journals = BTreeMap::new();
     for (id, operation) in operations.iter().enumerate().filter(|(_, operation)| operation.client == THIN_CLIENT) {
         let name = operation.persistence_id.as_str();

@@ -12,14 +12,15 @@ use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::store::Generation;
 use cairn_storage::{Engine, MemoryDisk, MemoryEngine, ShardStore, StoreError, StoreSettings};
 
-use crate::check::invariants::{Broken, Installed, Rows, are_indexes_in_order};
+use crate::check::Finding;
+use crate::check::invariants::{Installed, Rows, are_indexes_in_order};
 use crate::machine::Machine;
 
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Compares each installed checkpoint with its source.
-pub(super) async fn compare_installed(installed: &[Installed]) -> Result<(), Broken> {
+pub(super) async fn compare_installed(installed: &[Installed]) -> Result<(), Finding> {
     for Installed { node, table, applied, rows, taken } in installed {
         let unreadable = |error| ("R15", format!("{table} of node {node} cannot be read at entry {applied:?}: {error}"));
         if digest(rows).await.map_err(unreadable)? != digest(taken).await.map_err(unreadable)? {
@@ -44,7 +45,7 @@ async fn digest(rows: &Rows) -> Result<u128, StoreError> {
 
 /// Compares the state of all machines once they follow one leader and are idle at the same entry. Waits for that without a time
 /// limit.
-pub(super) async fn compare(machines: &[Machine], shards: u16) -> Result<(), Broken> {
+pub(super) async fn compare(machines: &[Machine], shards: u16) -> Result<(), Finding> {
     for shard in (0..shards).map(ShardId) {
         let digests = loop {
             match digests(machines, shard).await {
@@ -91,7 +92,7 @@ mod tests {
     use crate::check::invariants::InvariantChecker;
 
     /// Takes a checkpoint of one journal on node 1, and installs it on node 2 with the journal ending at `highest`.
-    async fn install(highest: u64) -> Result<(), Broken> {
+    async fn install(highest: u64) -> Result<(), Finding> {
         let (checker, disk) = (InvariantChecker::default(), MemoryDisk::new());
         let row_of = |highest| {
             let head = Head { highest: SequenceNumber(highest), ..Head::default() };

@@ -8,20 +8,20 @@ use std::time::Duration;
 use cairn_machine::Timestamp;
 use cairn_node::AppliedEntry;
 
-use crate::check::invariants::Broken;
+use crate::check::Finding;
 use crate::{entropy, history};
 
 /// A clock is measured to within a round trip, which faults stretch to seconds.
 const ERROR_MAX: Duration = Duration::from_secs(5);
 
 /// T1: the time of an entry, from which every stored time derives, is between the start of the run and now.
-pub(crate) fn stored(entry: &AppliedEntry<'_>) -> Result<(), Broken> {
+pub(crate) fn stored(entry: &AppliedEntry<'_>) -> Result<(), Finding> {
     let Some(error) = entry.batch.and_then(|batch| error_seconds(batch.moment, Duration::ZERO)) else { return Ok(()) };
     Err(("T1", format!("{}: node {} dated entry {} wrong by {error} s", entry.shard, entry.entry.leader, entry.entry.index)))
 }
 
 /// T2: the time of a restore point is between `requested` and now.
-pub(crate) fn restore_point(name: &str, time: Timestamp, requested: Duration) -> Result<(), Broken> {
+pub(crate) fn restore_point(name: &str, time: Timestamp, requested: Duration) -> Result<(), Finding> {
     error_seconds(time, requested).map_or(Ok(()), |error| Err(("T2", format!("{name} is dated wrong by {error} s"))))
 }
 

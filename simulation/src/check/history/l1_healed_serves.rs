@@ -3,10 +3,11 @@
 //! Raft paper, section 2: a cluster is available as long as a majority of its servers are running and can reach each other and
 //! the clients. Requests sent while only a quorum is healed must succeed too, and are reported as L2.
 
+use crate::check::Finding;
 use crate::check::final_reads::{self, AUDITOR};
 use crate::history::{Operation, Outcome};
 
-pub(super) fn check(operations: &[Operation]) -> Result<(), (&'static str, String)> {
+pub(super) fn check(operations: &[Operation]) -> Result<(), Finding> {
     let is_served = |operation: &Operation| operation.client != AUDITOR || matches!(operation.outcome, Outcome::Ok(_));
     match operations.iter().find(|operation| !is_served(operation)) {
         None => Ok(()),

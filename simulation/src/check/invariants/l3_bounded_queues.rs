@@ -5,10 +5,12 @@
 //! pool has the configured size. The end of a run checks that no permit leaked. No run writes enough to reach the byte limit;
 //! `node/tests/all/bad_input.rs` covers it.
 
-use super::{Broken, Seen, broken};
+use crate::check::Finding;
+
+use super::{Seen, broken};
 
 /// Returns whether any limit is reached. An idle node admits one message regardless of its size.
-pub(super) fn check_status(seen: &Seen, message_commands_max: usize) -> Result<bool, Broken> {
+pub(super) fn check_status(seen: &Seen, message_commands_max: usize) -> Result<bool, Finding> {
     let (in_flight, limits) = (seen.in_flight, &seen.limits);
     let commands_max = limits.in_flight_commands_max.max(message_commands_max);
     for (what, count, limit) in [

@@ -12,8 +12,10 @@ use cairn_machine::ShardId;
 use cairn_node::Voted;
 use cairn_storage::log::inspect::{self, Content, Frame};
 
+use crate::check::Finding;
+
 use super::{
-    Ballot, Broken, Checked, Held, InvariantChecker, Known, broken, past, r02_log_matching, r03_leader_completeness,
+    Ballot, Checked, Held, InvariantChecker, Known, broken, past, r02_log_matching, r03_leader_completeness,
     r06_committed_is_immutable, r07_order_of_indexes, r09_vote_never_back, r10_committed_never_back, r13_durable_acknowledgement,
     r16_same_bytes, r18_no_write_after_io_error,
 };
@@ -239,7 +241,7 @@ fn take_frame(known: &mut Known, node: u64, frame: &Frame) -> Checked {
     Ok(())
 }
 
-fn read_vote(node: u64, shard: ShardId, bytes: &Bytes) -> Result<(Ballot, bool), Broken> {
+fn read_vote(node: u64, shard: ShardId, bytes: &Bytes) -> Result<(Ballot, bool), Finding> {
     match Voted::decode(bytes) {
         Some(voted) => Ok((Ballot { term: voted.term, node: voted.node_id.0 }, voted.is_elected)),
         None => broken("R9", format!("node {node} wrote an undecodable vote in {shard}: {bytes:?}")),
