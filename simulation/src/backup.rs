@@ -73,7 +73,7 @@ impl Backup {
     pub(crate) async fn run(&self) {
         match self.run_and_audit().await {
             Ok(()) => self.is_audited.set(true),
-            Err(broken) => self.checker.report(broken),
+            Err(violation) => self.checker.report(violation),
         }
     }
 
@@ -86,7 +86,7 @@ impl Backup {
         };
         let contents = tokio::select! {
             biased;
-            broken = agent::supervise(self) => return Err(broken),
+            violation = agent::supervise(self) => return Err(violation),
             contents = work => contents?,
         };
         let (archive, point) = audit::run(self, &contents).await?;

@@ -71,12 +71,12 @@ impl Cluster {
 
     /// Waits until every node is ready and any rolling restart, file loss or membership change has finished.
     pub async fn ready(&self) {
-        self.ask(Request::Ready).await;
+        self.send(Request::Ready).await;
     }
 
     /// Returns the leader of a shard. Waits until there is one that is not partitioned, paused, stalled or stopping.
     pub async fn leader(&self, shard: u16) -> NodeId {
-        NodeId(self.ask(Request::Leader(shard)).await)
+        NodeId(self.send(Request::Leader(shard)).await)
     }
 
     /// Disconnects this closure's host from all nodes until [`Cluster::heal`]. Use it to model a service instance that loses its
@@ -110,7 +110,7 @@ impl Cluster {
     /// # Panics
     /// If the node does not exist, unless a swarm removed it.
     pub async fn restart(&self, node: NodeId) {
-        assert!(self.ask(Request::Restart(node.0)).await != 0, "there is no node {node} to start");
+        assert!(self.send(Request::Restart(node.0)).await != 0, "there is no node {node} to start");
     }
 
     /// Pauses a node, like `SIGSTOP`: its Raft groups and its disk make no progress, and its network traffic is held. It resumes
@@ -155,29 +155,29 @@ impl Cluster {
 
     /// Like [`Cluster::begin_for`], but returns `None` and changes nothing where that would panic.
     pub async fn try_begin_for(&self, fault: Fault, lasts: Duration) -> Option<NodeId> {
-        Some(self.ask(Request::Begin { fault, lasts }).await).filter(|hit| *hit != 0).map(NodeId)
+        Some(self.send(Request::Begin { fault, lasts }).await).filter(|hit| *hit != 0).map(NodeId)
     }
 
     /// Ends all active faults: repairs links and disks, and restarts nodes that are down. Faults scheduled for later still occur.
     pub async fn heal(&self) {
-        self.ask(Request::Heal).await;
+        self.send(Request::Heal).await;
     }
 
     /// Like [`Cluster::heal`], and also cancels all future [random](crate::Simulation::swarm) faults. Use it before a check that
     /// needs an available cluster. The run fails if a [scripted](crate::Simulation::fault_at) fault is still pending.
     pub async fn heal_for_good(&self) {
-        self.ask(Request::HealForGood).await;
+        self.send(Request::HealForGood).await;
     }
 
     /// Waits until closures may start: the cluster is up, or the first faults are due.
     pub(crate) async fn await_start(&self) {
-        self.ask(Request::AwaitStart).await;
+        self.send(Request::AwaitStart).await;
     }
 
-    async fn ask(&self, request: Request) -> u64 {
-        let (answer, answered) = oneshot::channel();
-        self.requests.lock().push_back(PendingRequest { request, answer });
-        answered.await.expect("the simulator outlives its hosts")
+    async fn send(&self, request: Request) -> u64 {
+        let (response, receiver) = oneshot::channel();
+        self.requests.lock().push_back(PendingRequest { request, response });
+        receiver.await.expect("the simulator outlives its hosts")
     }
 
     fn lock_rng(&self) -> MutexGuard<'_, SimRng> {
@@ -210,7 +210,7 @@ pub(crate) enum Request {
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
     pub request: Request,
-    pub answer: oneshot::Sender<u64>,
+    pub response: oneshot::Sender<u64>,
 }
 
 /// The queue of pending requests. Clones share it.

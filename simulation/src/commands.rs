@@ -212,12 +212,12 @@ struct Batch {
     progress: Progress,
     tally: Tally,
     record_result: RecordResult,
-    broken: Vec<Job>,
+    failed: Vec<Job>,
 }
 
 impl Batch {
     fn new(progress: Progress, record_result: RecordResult) -> Self {
-        Self { progress, tally: Tally::default(), record_result, broken: Vec::new() }
+        Self { progress, tally: Tally::default(), record_result, failed: Vec::new() }
     }
 
     /// Runs all jobs and returns whether all passed.
@@ -234,7 +234,7 @@ impl Batch {
         let (batch, recorded) = this.into_inner().expect("lock is not poisoned");
         batch.progress.finish();
         println!("{}", batch.tally.table());
-        for job in &batch.broken {
+        for job in &batch.failed {
             println!("failed: {}", job.replay_command());
         }
         recorded?;
@@ -244,12 +244,12 @@ impl Batch {
     fn take(&mut self, job: &Job, summary: &Summary) -> anyhow::Result<()> {
         self.tally.add(summary);
         self.progress.advance(self.tally.line());
-        let has_failed = summary.broken.is_some();
+        let has_failed = summary.violation.is_some();
         // Record the seed before printing, in case standard output is closed.
         let recorded = (self.record_result)(job, has_failed);
         if has_failed {
             self.progress.print(&summary.describe(&job.replay_command()));
-            self.broken.push(job.clone());
+            self.failed.push(job.clone());
         }
         recorded
     }

@@ -28,11 +28,11 @@ thread_local! {
 }
 
 /// While this guard lives, the thread's randomness and time come from the simulation.
-pub(crate) struct Hold(());
+pub(crate) struct Interception(());
 
-impl Hold {
+impl Interception {
     /// Starts intercepting on the current thread.
-    pub(crate) fn take(seed: u64) -> Self {
+    pub(crate) fn start(seed: u64) -> Self {
         SIMULATED.set(Some(Simulated { random: seed, elapsed: 0 }));
         Self(())
     }
@@ -44,7 +44,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for Interception {
     fn drop(&mut self) {
         SIMULATED.set(None);
     }
@@ -117,7 +117,7 @@ pub(crate) fn align_task_ids() {
 fn in_fresh_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
-            let _hold = Hold::take(1);
+            let _interception = Interception::start(1);
             work()
         });
         thread.join().expect("nothing here panics")

@@ -19,7 +19,7 @@ const LATE_MAX: Duration = Duration::from_secs(2);
 
 /// A workload and its history checker for a real, external cluster.
 #[derive(Debug)]
-pub struct Outside {
+pub struct ExternalWorkload {
     plan: Plan,
     site: Site,
     history: History,
@@ -28,7 +28,7 @@ pub struct Outside {
 
 /// Counts of client operations by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct OutcomeCounts {
     /// Operations of any kind.
     pub operations: usize,
     /// Acknowledged operations that stored or deleted something.
@@ -39,14 +39,14 @@ pub struct Told {
     pub not_applied: usize,
 }
 
-impl Outside {
+impl ExternalWorkload {
     /// Generates a workload from `seed`. `addresses` are the nodes' client addresses, in node id order from 1. The cluster must
     /// never have stored other events, because the checker accounts for every position.
     #[must_use]
     pub fn new(seed: u64, addresses: impl IntoIterator<Item = String>, shards: u16) -> Self {
         let addresses: Arc<[String]> = addresses.into_iter().collect();
-        let plan = Plan { shards, ..Plan::draw_of(seed, addresses.len() as u64) };
-        Self { plan, site: Site::Outside(addresses), history: History::in_real_time(), until: Until::default() }
+        let plan = Plan { shards, ..Plan::generate_with_nodes(seed, addresses.len() as u64) };
+        Self { plan, site: Site::External(addresses), history: History::in_real_time(), until: Until::default() }
     }
 
     /// Returns the handle that stops the clients.
@@ -70,10 +70,10 @@ impl Outside {
 
     /// Counts the operations so far by outcome.
     #[must_use]
-    pub fn told(&self) -> Told {
+    pub fn outcome_counts(&self) -> OutcomeCounts {
         let operations = self.history.operations();
         let count = |is: fn(&Operation) -> bool| operations.iter().filter(|operation| is(operation)).count();
-        Told {
+        OutcomeCounts {
             operations: operations.len(),
             acknowledged: count(Operation::is_acknowledged),
             unknown: count(|operation| matches!(operation.outcome, Outcome::Unknown(_))),
@@ -88,7 +88,7 @@ impl Outside {
     ///
     /// # Errors
     /// The violated property and a description of the violation.
-    pub async fn judge(&self) -> Result<(), String> {
+    pub async fn check(&self) -> Result<(), String> {
         let nodes: Vec<u64> = (1..=self.plan.nodes).collect();
         final_reads::run(&self.plan, &self.site, &nodes, self.history.clone()).await;
         self.check_history()
@@ -119,15 +119,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn call_that_exceeds_its_deadline_by_more_than_the_tolerance_violates_l3() {
         let checked = async |late| {
-            let outside = Outside::new(1, (1..=3).map(|node| format!("node-{node}")), 1);
+            let workload = ExternalWorkload::new(1, (1..=3).map(|node| format!("node-{node}")), 1);
             let call = Call::DeleteTo { to: 1, permanent: false, epoch: None };
-            let id = outside.history.begin(1, "account-1", call);
-            tokio::time::advance(outside.plan.load.deadline + late).await;
-            outside.history.end(id, Outcome::Unknown("no answer".to_owned()));
-            outside.check_history()
+            let id = workload.history.begin(1, "account-1", call);
+            tokio::time::advance(workload.plan.load.deadline + late).await;
+            workload.history.end(id, Outcome::Unknown("no answer".to_owned()));
+            workload.check_history()
         };
         assert_eq!(checked(LATE_MAX).await, Ok(()));
-        let broken = checked(LATE_MAX * 2).await.expect_err("it is too late");
-        assert!(broken.starts_with("L3"), "{broken}");
+        let violation = checked(LATE_MAX * 2).await.expect_err("it is too late");
+        assert!(violation.starts_with("L3"), "{violation}");
     }
 }

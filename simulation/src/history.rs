@@ -195,7 +195,7 @@ pub enum Outcome {
     /// Still in flight.
     Pending,
     /// It got a response.
-    Ok(Answer),
+    Ok(Response),
     /// It definitely had no effect. Holds the error.
     NotApplied(String),
     /// It may have taken effect, or may do so later. Holds the error.
@@ -206,7 +206,7 @@ pub enum Outcome {
 
 /// The response to a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum Response {
     /// The journal is claimed.
     Claimed {
         /// The new epoch.
@@ -350,8 +350,8 @@ impl Operation {
     pub fn is_acknowledged(&self) -> bool {
         let Outcome::Ok(answer) = &self.outcome else { return false };
         match answer {
-            Answer::Written(outcomes) => outcomes.iter().any(|outcome| matches!(outcome, Written::Stored { .. })),
-            Answer::Deleted { .. } | Answer::Saved { .. } | Answer::SnapshotsDeleted => true,
+            Response::Written(outcomes) => outcomes.iter().any(|outcome| matches!(outcome, Written::Stored { .. })),
+            Response::Deleted { .. } | Response::Saved { .. } | Response::SnapshotsDeleted => true,
             _ => false,
         }
     }
@@ -360,7 +360,7 @@ impl Operation {
 #[cfg(test)]
 impl Operation {
     /// A test operation on `account-1`, with times in seconds. Without a response, its outcome is unknown.
-    pub(crate) fn of_test((began, ended): (u64, u64), call: Call, answer: Option<Answer>) -> Self {
+    pub(crate) fn of_test((began, ended): (u64, u64), call: Call, answer: Option<Response>) -> Self {
         Self {
             client: 1,
             began: Duration::from_secs(began),

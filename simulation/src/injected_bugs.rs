@@ -1,6 +1,6 @@
 //! Injected bugs (mutation testing): faulty wrappers around real components, to verify that the checkers catch them.
 //!
-//! Only [`Plan::bug`](crate::plan::Plan::bug) enables a bug, and production code knows nothing about them. A node cannot detect most of them, so a
+//! Only `Plan::bug` enables a bug, and production code knows nothing about them. A node cannot detect most of them, so a
 //! checker must. A node can detect a short WAL read, and sometimes an unread WAL tail. It then stops and reports corruption, and
 //! R18 catches the bug because no corruption was injected.
 //!
@@ -29,9 +29,9 @@ use std::sync::Arc;
 use cairn_node::{Components, LimitSettings, Settings};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use backup::{rules_of_restore, source_of_agent};
+pub(crate) use backup::{agent_source, restore_state_machine};
 pub(crate) use client::{freshness, reported_outcome, shows};
-pub(crate) use files::files_of_restore;
+pub(crate) use files::restore_files;
 pub(crate) use wire::connect as connect_over_bad_wire;
 
 use engine::UndoLog;
@@ -299,7 +299,7 @@ impl BugInjector {
             time_control: time_control::wrap(bug, node, components.time_control),
             wrap_relay: Arc::new(move |real| relay::wrap(bug, real)),
             wrap_backup: Arc::new(move |real| backup::wrap(bug, real)),
-            discovery: Arc::new(discovery::BrokenRules(bug)),
+            discovery: Arc::new(discovery::BrokenDiscovery(bug)),
             ..components
         }
     }
@@ -335,24 +335,24 @@ mod tests {
     #[test]
     fn short_backup_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
-            let plan = Plan { bug, backup: true, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::draw(seed) };
-            crate::world::run(plan, Detail::Lines).expect("runs are deterministic").violation
+            let plan = Plan { bug, backup: true, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::generate(seed) };
+            crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation
         };
         assert_eq!(violation(1, None), None);
         // This one needs a deposed leader, and is left to the harness.
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_backup() && *bug != Bug::MarkLeaderUnconfirmed) {
-            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|broken| bug.is_caught_by(broken.property));
+            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|violation| bug.is_caught_by(violation.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }
     }
 
     #[test]
-    fn misplaced_volumes_are_caught_with_a_founder_list() {
+    fn misplaced_volumes_are_caught_with_configured_members() {
         for bug in [Bug::KeepsConfiguredId, Bug::IgnoresOwners] {
             let is_caught = |seed| {
-                let plan = Plan { bug: Some(bug), fjall: false, ..Plan::draw_of(seed, 3) };
-                let report = crate::world::run(plan, Detail::Lines).expect("runs are deterministic");
-                report.violation.is_some_and(|broken| bug.is_caught_by(broken.property))
+                let plan = Plan { bug: Some(bug), fjall: false, ..Plan::generate_with_nodes(seed, 3) };
+                let report = crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic");
+                report.violation.is_some_and(|violation| bug.is_caught_by(violation.property))
             };
             assert!((1..=5).any(is_caught), "{}", bug.name());
         }
@@ -362,12 +362,12 @@ mod tests {
     fn short_run_with_discovery_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
             let faults_end = Duration::from_secs(14);
-            let plan = Plan { bug, discovery: true, faults: Vec::new(), faults_end, ..Plan::draw_of(seed, 3) };
-            crate::world::run(plan, Detail::Lines).expect("runs are deterministic").violation
+            let plan = Plan { bug, discovery: true, faults: Vec::new(), faults_end, ..Plan::generate_with_nodes(seed, 3) };
+            crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation
         };
         assert_eq!(violation(1, None), None);
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_discovery()) {
-            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|broken| bug.is_caught_by(broken.property));
+            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|violation| bug.is_caught_by(violation.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }
     }
@@ -376,9 +376,9 @@ mod tests {
     fn sample_bugs_are_caught() {
         for bug in [Bug::RetryAnsweredAnew, Bug::WriteSplit, Bug::DeleteNotDone] {
             let is_caught = |seed| {
-                let plan = Plan { bug: Some(bug), faults_end: Duration::from_secs(20), ..Plan::draw(seed) };
-                let violation = crate::world::run(plan, Detail::Lines).expect("runs are deterministic").violation;
-                violation.is_some_and(|broken| bug.is_caught_by(broken.property))
+                let plan = Plan { bug: Some(bug), faults_end: Duration::from_secs(20), ..Plan::generate(seed) };
+                let violation = crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation;
+                violation.is_some_and(|violation| bug.is_caught_by(violation.property))
             };
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }

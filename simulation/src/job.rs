@@ -45,8 +45,8 @@ pub(crate) struct Shape {
 impl Job {
     pub(crate) fn plan(&self) -> anyhow::Result<Plan> {
         let plan = match self.shape.nodes {
-            None => Plan::draw(self.seed),
-            Some(nodes @ (3 | 5 | 7)) => Plan::draw_of(self.seed, nodes),
+            None => Plan::generate(self.seed),
+            Some(nodes @ (3 | 5 | 7)) => Plan::generate_with_nodes(self.seed, nodes),
             Some(nodes) => anyhow::bail!("--nodes {nodes}: a run must have 3, 5 or 7 nodes"),
         };
         let named = |name: &String| Bug::named(name).with_context(|| format!("--bug {name}: no such bug"));

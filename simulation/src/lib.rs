@@ -34,34 +34,34 @@ mod replicas;
 mod rng;
 mod scenarios;
 mod simulation;
+mod simulator;
 mod site;
 mod summary;
 mod trace;
 mod watchdog;
 mod workload;
-mod world;
 
 pub use cluster::Cluster;
 pub use fault::{Cut, Fault, Loss, Who};
 pub use faults::disk::{Access, Moment};
 pub use rng::SimRng;
 pub use simulation::Simulation;
-pub use trace::{Chronicled, Detail, Line};
-pub use world::{Report, Violation};
+pub use simulator::{Report, Violation};
+pub use trace::{CapturedLog, Detail, Line};
 
 /// The lower-level API for `cargo simulate` and Cairn's own tests. It may change in any release.
 ///
-/// A `Plan` holds everything that is generated before a run, and `run` executes it. `world` is the simulator's main loop,
+/// A `Plan` holds everything that is generated before a run, and `run` executes it. The module `simulator` is the main loop,
 /// `machine` hosts a node, `fault` and `faults` define and inject faults, `workload` drives the clients, `history` records their
 /// operations, and `check` verifies the properties.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::entropy::check_determinism;
-    pub use crate::external::{Outside, Told};
+    pub use crate::external::{ExternalWorkload, OutcomeCounts};
     pub use crate::history::{Operation, history_lines};
     pub use crate::injected_bugs::Bug;
     pub use crate::plan::Plan;
     pub use crate::scenarios::SCENARIOS;
-    pub use crate::summary::{Broken, Summary};
-    pub use crate::world::run;
+    pub use crate::simulator::run;
+    pub use crate::summary::{Summary, ViolationReport};
 }

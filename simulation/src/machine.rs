@@ -10,7 +10,7 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::blocking::SimulatedBlocking;
-use crate::check::invariants::{InvariantChecker, Seen};
+use crate::check::invariants::{InvariantChecker, StatusSample};
 use crate::clock::SimulatedClock;
 use crate::faults::clock_rate::SimulatedTimeControl;
 use crate::faults::disk::SimulatedDisk;
@@ -25,7 +25,7 @@ use crate::rng::SimRng;
 const STOP_OVERDUE_MAX: Duration = Duration::from_secs(5);
 
 /// Maximum delay before, and again after, a state store call.
-const TABLE_WAIT_MAX: Duration = Duration::from_millis(5);
+const STORE_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The storage engine of a machine's state store.
 #[derive(Clone)]
@@ -46,11 +46,11 @@ struct Inner {
     id: u64,
     settings: Settings,
     disk: SimulatedDisk,
-    tables: Backend,
+    state_store: Backend,
     /// Whether the state store shares the WAL's disk, so that either can fill it.
     has_one_disk: bool,
-    /// See [`Machine::is_cured_by_power_cut`].
-    is_cured_by_power_cut: bool,
+    /// See [`Machine::recovers_on_power_cycle`].
+    recovers_on_power_cycle: bool,
     clock: Arc<SimulatedClock>,
     time_control: Arc<SimulatedTimeControl>,
     network: SimulatedNetwork,
@@ -86,21 +86,21 @@ pub enum ExitReason {
 impl Machine {
     /// Creates a machine that is not running yet.
     #[must_use]
-    pub fn new(id: u64, settings: Settings, tables: Backend, rng: &SimRng, checker: InvariantChecker, plan: &Plan) -> Self {
+    pub fn new(id: u64, settings: Settings, state_store: Backend, rng: &SimRng, checker: InvariantChecker, plan: &Plan) -> Self {
         let rng = rng.stream(&format!("machine-{id}"));
         let disk_rng = rng.stream("disk");
-        let is_cured_by_power_cut = !disk_rng.stream("after a power cut").chance(0.5);
+        let recovers_on_power_cycle = !disk_rng.stream("after a power cut").chance(0.5);
         let disk = SimulatedDisk::new(disk_rng, plan.disk_speed, checker.tap(id));
         let has_one_disk = rng.stream("one disk").chance(0.5);
         let blocking =
-            SimulatedBlocking::new(rng.stream("blocking"), TABLE_WAIT_MAX, plan.table_waits, disk.clone(), has_one_disk);
+            SimulatedBlocking::new(rng.stream("blocking"), STORE_DELAY_MAX, plan.store_delay_chance, disk.clone(), has_one_disk);
         let inner = Inner {
             id,
             settings,
             disk,
-            tables,
+            state_store,
             has_one_disk,
-            is_cured_by_power_cut,
+            recovers_on_power_cycle,
             clock: Arc::default(),
             time_control: Arc::default(),
             network: SimulatedNetwork::with_tap(checker.peer_tap(id)),
@@ -131,14 +131,14 @@ impl Machine {
     }
 
     /// Whether a power cycle clears a stalled or full disk. It does on half of the machines.
-    pub(crate) fn is_cured_by_power_cut(&self) -> bool {
-        self.inner.is_cured_by_power_cut
+    pub(crate) fn recovers_on_power_cycle(&self) -> bool {
+        self.inner.recovers_on_power_cycle
     }
 
     /// Its storage engine.
     #[must_use]
-    pub fn tables(&self) -> &Backend {
-        &self.inner.tables
+    pub fn state_store(&self) -> &Backend {
+        &self.inner.state_store
     }
 
     /// Its clock.
@@ -173,10 +173,16 @@ impl Machine {
 
     /// Samples the node's status, if it is running.
     #[must_use]
-    pub(crate) fn seen(&self) -> Option<Seen> {
+    pub(crate) fn sample(&self) -> Option<StatusSample> {
         let (node, incarnation) = (self.node()?, self.incarnations());
         let limits = self.inner.settings.limits.clone();
-        Some(Seen { node: node.identity().node_id.0, incarnation, in_flight: node.in_flight(), limits, shards: node.status() })
+        Some(StatusSample {
+            node: node.identity().node_id.0,
+            incarnation,
+            in_flight: node.in_flight(),
+            limits,
+            shards: node.status(),
+        })
     }
 
     /// Takes the reason for the node's last exit, if it was not killed.
@@ -186,7 +192,7 @@ impl Machine {
     }
 
     /// Asks the node to shut down gracefully. Has no effect if it is not running.
-    pub fn ask_to_stop(&self) {
+    pub fn request_stop(&self) {
         self.state().stop = None;
     }
 
@@ -198,19 +204,19 @@ impl Machine {
 
     /// The host's main task: one incarnation of the node. It never returns. The simulator polls [`Machine::take_ended`] and then
     /// crashes the host, which closes its connections.
-    pub async fn live(self) {
+    pub async fn run_node(self) {
         let (settings, components) = self.begin_incarnation();
         let stop_max = Duration::from_millis(settings.shutdown_deadline_ms) + STOP_OVERDUE_MAX;
         let ended = match Node::start(settings, components).await {
             Err(error) => ExitReason::NotStarted(error.to_string()),
             Ok(node) => {
-                let (stop, asked_to_stop) = oneshot::channel();
+                let (stop, stop_requested) = oneshot::channel();
                 self.state().node = Some(node.clone());
                 self.state().stop = Some(stop);
                 tokio::select! {
                     biased;
                     failed = node.failed() => ExitReason::Failed(failed.to_string()),
-                    _ = asked_to_stop => match tokio::time::timeout(stop_max, node.shutdown()).await {
+                    _ = stop_requested => match tokio::time::timeout(stop_max, node.shutdown()).await {
                         Ok(()) => node
                             .failed()
                             .now_or_never()
@@ -226,15 +232,15 @@ impl Machine {
     }
 
     /// Kills the process or cuts the power. Call it after the host's tasks have been dropped.
-    pub fn die(&self, power_cut: bool) {
+    pub fn kill(&self, power_cut: bool) {
         self.state().node = None;
         self.state().stop = None;
         self.inner.disk.end_incarnation();
         if power_cut {
             self.inner.disk.cut_power();
         }
-        if let Backend::Memory(tables) = &self.inner.tables {
-            tables.restart();
+        if let Backend::Memory(state_store) = &self.inner.state_store {
+            state_store.restart();
         }
     }
 
@@ -248,10 +254,10 @@ impl Machine {
         self.inner.time_control.begin_incarnation();
         self.inner.disk.begin_incarnation();
         let disk = Arc::new(self.inner.disk.clone());
-        let tables = self.inner.tables.clone();
-        let tables: Arc<dyn EngineFactory> = match self.inner.has_one_disk {
-            true => Arc::new(OnDisk { tables, disk: self.inner.disk.clone() }),
-            false => Arc::new(tables),
+        let state_store = self.inner.state_store.clone();
+        let state_store: Arc<dyn EngineFactory> = match self.inner.has_one_disk {
+            true => Arc::new(OnDisk { state_store, disk: self.inner.disk.clone() }),
+            false => Arc::new(state_store),
         };
         let components = Components {
             network: Arc::new(self.inner.network.clone()),
@@ -259,7 +265,7 @@ impl Machine {
             seed,
             fs: disk.clone(),
             log_fs: disk,
-            engine: self.inner.checker.engine(self.inner.id, tables),
+            engine: self.inner.checker.engine(self.inner.id, state_store),
             blocking: Arc::new(self.inner.blocking.clone()),
             log_runner: Arc::new(OnRuntime),
             process: Arc::new(NoProcess),
@@ -288,7 +294,7 @@ impl EngineFactory for Backend {
         settings: &cairn_node::StorageSettings,
     ) -> Result<Arc<dyn cairn_storage::Engine>, cairn_storage::EngineError> {
         match self {
-            Self::Memory(tables) => tables.open(dir, settings),
+            Self::Memory(state_store) => state_store.open(dir, settings),
             Self::Fjall(files) => files.open(dir, settings),
         }
     }

@@ -25,7 +25,7 @@ pub const CLIENT_PORT: u16 = 7101;
 pub const PEER_PORT: u16 = 7201;
 
 /// During a late delivery, how long a connection is silent before its sender sees it close.
-const SILENCE: Duration = Duration::from_millis(500);
+const CLOSE_DELAY: Duration = Duration::from_millis(500);
 /// How long a connection stays open after a late delivery, so that the node can process the requests.
 const LINGER: Duration = Duration::from_millis(300);
 /// The gap between the chunks of a forwarding connection that was held. Without it, the relay's cancellation of the stream would
@@ -42,7 +42,7 @@ pub struct SimulatedNetwork {
 
 #[derive(Debug, Default)]
 struct State {
-    wires: Wires,
+    wires: ConnectionFaults,
     /// Number of connections so far.
     count: u64,
     /// Blocked readers of accepted connections, by connection number.
@@ -51,7 +51,7 @@ struct State {
 
 /// The connection faults of a machine.
 #[derive(Clone, Copy, Debug, Default)]
-struct Wires {
+struct ConnectionFaults {
     /// Number of resets so far. A connection opened before the latest one fails at its next write.
     resets: u64,
     /// Maximum number of bytes of that write that are still delivered.
@@ -130,7 +130,7 @@ impl SimulatedNetwork {
             before,
             end,
             is_mute: false,
-            silence: None,
+            close_delay: None,
             is_shut: false,
             lingers: None,
             is_trickling: false,
@@ -198,12 +198,12 @@ struct Wire {
     stream: Option<TcpStream>,
     network: SimulatedNetwork,
     /// The machine's fault state when this connection was opened.
-    before: Wires,
+    before: ConnectionFaults,
     end: End,
     /// Whether written bytes were dropped.
     is_mute: bool,
     /// Timer until the sender sees the connection close. Requests sent until then are held too.
-    silence: Option<Pin<Box<Sleep>>>,
+    close_delay: Option<Pin<Box<Sleep>>>,
     /// Whether the write side has been shut down.
     is_shut: bool,
     /// Timer that keeps this end open after the sender has closed it.
@@ -217,7 +217,7 @@ struct Wire {
 }
 
 impl Wire {
-    fn wires(&self) -> Wires {
+    fn wires(&self) -> ConnectionFaults {
         self.network.lock().wires
     }
 
@@ -230,7 +230,7 @@ impl Wire {
 
     /// Every connection has a node at one end, so the trace covers every byte that a node sends or receives.
     fn trace(&self, what: &str, bytes: &[u8]) {
-        tracing::debug!(target: "world", wire = self.number, bytes = bytes.len(), hash = %format_args!("{:016x}", xxh3_64(bytes)), "{what}");
+        tracing::debug!(target: "simulator", wire = self.number, bytes = bytes.len(), hash = %format_args!("{:016x}", xxh3_64(bytes)), "{what}");
     }
 
     /// Whether this connection is subject to a late delivery: reads are delayed and writes are dropped.
@@ -263,8 +263,8 @@ impl Wire {
     fn poll_read_late(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let is_holding = self.wires().is_holding;
         if !self.is_shut {
-            let silence = self.silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(SILENCE)));
-            if silence.as_mut().poll(context).is_ready() || !is_holding {
+            let close_delay = self.close_delay.get_or_insert_with(|| Box::pin(tokio::time::sleep(CLOSE_DELAY)));
+            if close_delay.as_mut().poll(context).is_ready() || !is_holding {
                 self.is_shut = true;
                 // The other end may already have closed it.
                 let _ = self.stream()?.poll_shutdown(context);
@@ -280,7 +280,7 @@ impl Wire {
         ready!(self.stream()?.poll_read(context, buffer))?;
         let bytes = buffer.filled().len() - before;
         if bytes > 0 {
-            tracing::debug!(target: "world", bytes, end = ?self.end, "held bytes delivered");
+            tracing::debug!(target: "simulator", bytes, end = ?self.end, "held bytes delivered");
             return Poll::Ready(Ok(()));
         }
         self.lingers.insert(Box::pin(tokio::time::sleep(LINGER))).as_mut().poll(context).map(Ok)
@@ -333,7 +333,7 @@ impl AsyncWrite for Wire {
         // Send at most half, so that the message is cut off.
         let sent = wires.bytes_sent_max.min(bytes.len() / 2);
         let written = if sent == 0 { 0 } else { ready!(self.stream()?.poll_write(context, &bytes[..sent]))? };
-        tracing::debug!(target: "world", written, of = bytes.len(), "connection reset in the middle of a message");
+        tracing::debug!(target: "simulator", written, of = bytes.len(), "connection reset in the middle of a message");
         self.stream = None;
         Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
     }
@@ -386,8 +386,8 @@ mod tests {
     #[test]
     fn trace_depends_on_the_last_byte_of_a_long_message() {
         let trace = |last: u8| {
-            let chronicle = LogCapture::new(Detail::TraceHash, Vec::new());
-            chronicle.record(|| {
+            let log = LogCapture::new(Detail::TraceHash, Vec::new());
+            log.record(|| {
                 let mut sim = turmoil::Builder::new().rng_seed(1).build();
                 sim.host("server", || serve(SimulatedNetwork::default(), Rc::default()));
                 sim.client("client", async move {
@@ -398,7 +398,7 @@ mod tests {
                 });
                 sim.run().expect("the client is done");
             });
-            chronicle.take().trace
+            log.take().trace
         };
         assert_eq!(trace(1), trace(1));
         assert_ne!(trace(1), trace(2));

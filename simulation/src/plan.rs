@@ -59,11 +59,11 @@ pub struct Plan {
     pub timing_factor: u32,
     /// Whether appends to followers may be coalesced for up to a heartbeat interval. With the default limit, no simulated commit
     /// is fast enough to trigger coalescing.
-    pub trailing: bool,
+    pub coalescing: bool,
     /// Disk latency.
     pub disk_speed: DiskSpeed,
     /// Probability that a state store call is delayed.
-    pub table_waits: f64,
+    pub store_delay_chance: f64,
     /// Whether the state store uses fjall on real files instead of memory.
     pub fjall: bool,
     /// Memtable size that triggers a flush, in bytes.
@@ -77,7 +77,7 @@ pub struct Plan {
     /// Size of a node's cache of recent entries, in bytes. Older entries are read from disk.
     pub log_cache_bytes: usize,
     /// A node's limit on concurrent commands, and on replays and follows. It rejects the excess. `None` uses the defaults.
-    pub places: Option<usize>,
+    pub permits: Option<usize>,
     /// The workload.
     pub load: Load,
     /// The faults, in order of start time.
@@ -118,31 +118,31 @@ pub struct Load {
 impl Plan {
     /// Generates the plan of a seed.
     #[must_use]
-    pub fn draw(seed: u64) -> Self {
+    pub fn generate(seed: u64) -> Self {
         let rng = SimRng::new(seed).stream("plan");
         let nodes = *rng.stream("nodes").weighted(&[(7, 3), (2, 5), (1, 7)]);
-        Self::draw_of(seed, nodes)
+        Self::generate_with_nodes(seed, nodes)
     }
 
     /// Generates the plan of a seed for the given number of nodes.
     #[must_use]
-    pub fn draw_of(seed: u64, nodes: u64) -> Self {
-        Self::draw_shaped(seed, nodes, None, 0)
+    pub fn generate_with_nodes(seed: u64, nodes: u64) -> Self {
+        Self::generate_with(seed, nodes, None, 0)
     }
 
-    /// Like [`Plan::draw_of`], with an optional shard count and a minimum number of spares. The faults target exactly those
-    /// shards.
-    pub(crate) fn draw_shaped(seed: u64, nodes: u64, shards: Option<u16>, spares_min: u64) -> Self {
+    /// Like [`Plan::generate_with_nodes`], with an optional shard count and a minimum number of spares. The faults target
+    /// exactly those shards.
+    pub(crate) fn generate_with(seed: u64, nodes: u64, shards: Option<u16>, spares_min: u64) -> Self {
         let rng = SimRng::new(seed).stream("plan");
         let mut shape = rng.stream("shape");
-        // Always draw, so that overriding the shard count does not shift the later draws.
+        // Always generate one, so that overriding the shard count does not shift the later values.
         let shards = shards.unwrap_or(*shape.weighted(&[(3, 1), (4, 2), (1, 4)]));
         let disk_speed = match shape.number(0, 2) {
             0 => disk_speed(1, 0, 2),
             1 => disk_speed(1, 1, 3),
             _ => disk_speed(2, 1, 12),
         };
-        let load = Load::draw(&mut rng.stream("load"));
+        let load = Load::generate(&mut rng.stream("load"));
         let mut log = rng.stream("log");
         let mut plan = Self {
             seed,
@@ -152,19 +152,19 @@ impl Plan {
             tick: Duration::from_millis(*shape.pick(&[2, 5, 10])),
             latency_max: Duration::from_millis(*shape.pick(&[2, 10, 40])),
             timing_factor: *shape.pick(&[1, 2, 4]),
-            trailing: rng.stream("trailing").chance(0.5),
+            coalescing: rng.stream("trailing").chance(0.5),
             disk_speed,
-            table_waits: *rng.stream("table waits").weighted(&[(2, 0.1), (1, 1.0)]),
+            store_delay_chance: *rng.stream("table waits").weighted(&[(2, 0.1), (1, 1.0)]),
             fjall: shape.chance(0.1),
             memtable_bytes: *shape.pick(&[64 * 1024, 256 * 1024, 8 * 1024 * 1024]),
             heads_cached: *rng.stream("heads").weighted(&[(1, Some(1)), (2, None)]),
             log_keep_entries: *shape.pick(&[20, 200, 20_000]),
             log_keep_bytes: *log.pick(&[64 * 1024, 1024 * 1024, 64 * 1024 * 1024]),
             log_cache_bytes: *log.pick(&[32 * 1024, 8 * 1024 * 1024]),
-            places: *rng.stream("places").weighted(&[(1, Some(1)), (3, None)]),
+            permits: *rng.stream("places").weighted(&[(1, Some(1)), (3, None)]),
             faults: Vec::new(),
             faults_end: FAULTS_FROM + FAULTS_FOR,
-            remainder: draw_remainder(&mut rng.stream("remainder"), nodes, shards, load.attempt_timeout),
+            remainder: generate_remainder(&mut rng.stream("remainder"), nodes, shards, load.attempt_timeout),
             load,
             backup: false,
             discovery: false,
@@ -172,12 +172,12 @@ impl Plan {
         };
         if plan.probes_one_node() && rng.stream("mute leader").chance(0.2) {
             // No client reaches this leader, but the other nodes do and keep following it.
-            plan.remainder = vec![Fault::LostAnswers { who: Who::Leader(0) }];
+            plan.remainder = vec![Fault::LostResponses { who: Who::Leader(0) }];
         }
-        plan.faults = draw_faults(&rng, &plan);
-        plan.faults.extend(draw_damaged_logs(&mut rng.stream("damaged logs"), nodes));
-        plan.faults.extend(draw_late_forwarding(&mut rng.stream("late forwarding"), &plan));
-        plan.faults.extend(draw_late_appends(&mut rng.stream("late appends")));
+        plan.faults = generate_faults(&rng, &plan);
+        plan.faults.extend(generate_corrupt_logs(&mut rng.stream("damaged logs"), nodes));
+        plan.faults.extend(generate_late_forwarding(&mut rng.stream("late forwarding"), &plan));
+        plan.faults.extend(generate_late_appends(&mut rng.stream("late appends")));
         plan.faults.sort_by_key(|scheduled| scheduled.at);
         plan
     }
@@ -194,7 +194,7 @@ impl Plan {
     /// Whether the client that probes a healed quorum reaches only one node. It does in half of the runs, and always if
     /// a node's responses are lost, because a client that can connect to the leader does not ask for forwarding.
     pub(crate) fn probes_one_node(&self) -> bool {
-        let loses_responses = self.remainder.iter().any(|fault| matches!(fault, Fault::LostAnswers { .. }));
+        let loses_responses = self.remainder.iter().any(|fault| matches!(fault, Fault::LostResponses { .. }));
         loses_responses || SimRng::new(self.seed).stream("probes one node").chance(0.5)
     }
 
@@ -212,7 +212,7 @@ fn disk_speed(access_max: u64, sync_min: u64, sync_max: u64) -> DiskSpeed {
 }
 
 impl Load {
-    fn draw(rng: &mut SimRng) -> Self {
+    fn generate(rng: &mut SimRng) -> Self {
         Self {
             clients: u16::try_from(rng.number(2, 4)).expect("the number is small"),
             sessions: u16::try_from(rng.number(2, 4)).expect("the number is small"),
@@ -226,21 +226,21 @@ impl Load {
 }
 
 /// Generates the fault schedule.
-fn draw_faults(of_plan: &SimRng, plan: &Plan) -> Vec<Scheduled> {
+fn generate_faults(of_plan: &SimRng, plan: &Plan) -> Vec<Scheduled> {
     let rng = &mut of_plan.stream("faults");
-    let weights = draw_weights(rng, plan);
-    let mut faults = draw_sequence(rng, &weights, plan);
-    faults.extend(draw_aftershocks(&mut of_plan.stream("aftershocks"), &weights, &faults, plan));
+    let weights = generate_weights(rng, plan);
+    let mut faults = generate_sequence(rng, &weights, plan);
+    faults.extend(generate_aftershocks(&mut of_plan.stream("aftershocks"), &weights, &faults, plan));
     faults
 }
 
-/// Draws a weight for each fault kind. A weight of 0 disables it.
-fn draw_weights(rng: &mut SimRng, plan: &Plan) -> Vec<Weighted> {
+/// Picks a weight for each fault kind. A weight of 0 disables it.
+fn generate_weights(rng: &mut SimRng, plan: &Plan) -> Vec<Weighted> {
     let mut weights = KINDS.map(|kind| (*rng.weighted(&[(2, 0), (2, 1), (1, 4)]) * (kind.factor)(plan), kind));
     // Enable more kinds until there are enough for a meaningful run.
-    while sure(&weights).len() < KINDS_MIN {
+    while guaranteed(&weights).len() < KINDS_MIN {
         let at = rng.count(0, weights.len() - 1);
-        if weights[at].1.is_sure {
+        if weights[at].1.is_guaranteed {
             weights[at].0 = weights[at].0.max(1);
         }
     }
@@ -248,13 +248,13 @@ fn draw_weights(rng: &mut SimRng, plan: &Plan) -> Vec<Weighted> {
 }
 
 /// The enabled kinds that always take effect.
-fn sure(weights: &[Weighted]) -> Vec<Kind> {
-    weights.iter().filter(|(weight, kind)| *weight > 0 && kind.is_sure).map(|(_, kind)| *kind).collect()
+fn guaranteed(weights: &[Weighted]) -> Vec<Kind> {
+    weights.iter().filter(|(weight, kind)| *weight > 0 && kind.is_guaranteed).map(|(_, kind)| *kind).collect()
 }
 
 /// Schedules faults 0.5 to 6 s apart.
-fn draw_sequence(rng: &mut SimRng, weights: &[Weighted], plan: &Plan) -> Vec<Scheduled> {
-    let mut unused = sure(weights);
+fn generate_sequence(rng: &mut SimRng, weights: &[Weighted], plan: &Plan) -> Vec<Scheduled> {
+    let mut unused = guaranteed(weights);
     let mut faults = Vec::new();
     let mut at = FAULTS_FROM;
     while at < FAULTS_FROM + FAULTS_FOR {
@@ -262,12 +262,13 @@ fn draw_sequence(rng: &mut SimRng, weights: &[Weighted], plan: &Plan) -> Vec<Sch
         // The first faults are of distinct kinds that always take effect. The rest follow the weights.
         let is_certain = faults.len() < KINDS_MIN;
         let kind = if is_certain { unused.swap_remove(rng.count(0, unused.len() - 1)) } else { *rng.weighted(weights) };
-        faults.push(Scheduled { at, lasts, fault: kind.draw(rng, plan) });
+        faults.push(Scheduled { at, lasts, fault: kind.generate(rng, plan) });
         at += rng.time(Duration::from_millis(500), Duration::from_secs(6));
     }
     if rng.chance(0.5) {
         // Prolong one single-node fault, so that peers time out their connections and logs are purged past the lagging node.
-        let of_one: Vec<&mut Scheduled> = faults.iter_mut().filter(|it| it.fault.goes_on() && it.fault.who().is_some()).collect();
+        let of_one: Vec<&mut Scheduled> =
+            faults.iter_mut().filter(|it| it.fault.is_lasting() && it.fault.who().is_some()).collect();
         let count = of_one.len();
         if let Some(one) = of_one.into_iter().nth(rng.count(0, count.max(1) - 1)) {
             one.lasts = rng.time(Duration::from_secs(5), LASTS_MAX);
@@ -278,7 +279,7 @@ fn draw_sequence(rng: &mut SimRng, weights: &[Weighted], plan: &Plan) -> Vec<Sch
 
 /// Schedules short faults right after the start or end of others, to hit the resulting election, recovery or catch-up. Faults
 /// that are seconds apart rarely do. Omitted if the clients are so idle that the run might become vacuous.
-fn draw_aftershocks(rng: &mut SimRng, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
+fn generate_aftershocks(rng: &mut SimRng, weights: &[Weighted], sequence: &[Scheduled], plan: &Plan) -> Vec<Scheduled> {
     let share = if plan.load.pause_max < PAUSE_LONG { *rng.pick(&[0.3, 1.0]) } else { 0.0 };
     let mut aftershocks = Vec::new();
     // Leave the first, guaranteed faults undisturbed.
@@ -287,7 +288,7 @@ fn draw_aftershocks(rng: &mut SimRng, weights: &[Weighted], sequence: &[Schedule
         let at = moment + rng.time(Duration::ZERO, AFTERSHOCK_WITHIN);
         if rng.chance(share) && at < plan.faults_end {
             let (lasts, kind) = (rng.time(Duration::from_millis(100), Duration::from_secs(1)), *rng.weighted(weights));
-            aftershocks.push(Scheduled { at, lasts, fault: kind.draw(rng, plan) });
+            aftershocks.push(Scheduled { at, lasts, fault: kind.generate(rng, plan) });
         }
     }
     aftershocks
@@ -295,30 +296,30 @@ fn draw_aftershocks(rng: &mut SimRng, weights: &[Weighted], sequence: &[Schedule
 
 /// In some runs, corrupts several WALs simultaneously: a minority, or one more, which makes the cluster unavailable. It happens
 /// late enough that the WALs hold data.
-fn draw_damaged_logs(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
+fn generate_corrupt_logs(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
     let at = rng.time(FAULTS_FROM + FAULTS_FOR / 2, FAULTS_FROM + FAULTS_FOR * 3 / 4);
     let lasts = rng.time(Duration::from_secs(2), Duration::from_secs(8));
     let first = rng.number(0, nodes - 1);
     let count = if rng.chance(0.3) { rng.number(1, nodes / 2 + 1) } else { 0 };
-    let damaged = (first..first + count).map(|node| Who::Node(node % nodes + 1));
-    damaged.map(|who| Scheduled { at, lasts, fault: Fault::DamagedLog { who, is_cut: rng.chance(0.3) } }).collect()
+    let corrupt = (first..first + count).map(|node| Who::Node(node % nodes + 1));
+    corrupt.map(|who| Scheduled { at, lasts, fault: Fault::CorruptLog { who, is_cut: rng.chance(0.3) } }).collect()
 }
 
 /// Delays forwarded commands across two leader changes, in runs whose thin client can observe the result. The delay is long
-/// enough for the leader to return, and too short for a relay to give up on its connection.
-fn draw_late_forwarding(rng: &mut SimRng, plan: &Plan) -> Vec<Scheduled> {
+/// enough for the leader to return, and too short for a relay to close its connection.
+fn generate_late_forwarding(rng: &mut SimRng, plan: &Plan) -> Vec<Scheduled> {
     let count = if plan.has_thin_client() { rng.number(1, 4) } else { 0 };
-    let draw = |_| Scheduled {
+    let generate = |_| Scheduled {
         at: rng.time(FAULTS_FROM + FAULTS_FOR / 3, FAULTS_FROM + FAULTS_FOR * 9 / 10),
         lasts: rng.time(Duration::from_secs(2), Duration::from_secs(3)),
         fault: Fault::LateForwarding { who: Who::Leader(0) },
     };
-    (0..count).map(draw).collect()
+    (0..count).map(generate).collect()
 }
 
 /// In half of the runs, lets a follower lag for long enough that some write is read back from it. Otherwise a commit nearly
 /// always reaches a follower before the read index that covers it.
-fn draw_late_appends(rng: &mut SimRng) -> Option<Scheduled> {
+fn generate_late_appends(rng: &mut SimRng) -> Option<Scheduled> {
     let at = rng.time(FAULTS_FROM + FAULTS_FOR / 3, FAULTS_FROM + FAULTS_FOR * 3 / 4);
     let lasts = rng.time(Duration::from_secs(4), Duration::from_secs(12));
     let delay_max = rng.time(Duration::from_millis(50), Duration::from_millis(300));
@@ -326,10 +327,10 @@ fn draw_late_appends(rng: &mut SimRng) -> Option<Scheduled> {
 }
 
 /// Generates faults that leave a connected quorum: a partial partition, or any faults on a minority of the nodes.
-fn draw_remainder(rng: &mut SimRng, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
+fn generate_remainder(rng: &mut SimRng, nodes: u64, shards: u16, attempt_timeout: Duration) -> Vec<Fault> {
     let shard = u16::try_from(rng.number(0, u64::from(shards) - 1)).expect("the number is small");
     let first = if rng.chance(0.6) { Who::Leader(shard) } else { Who::Node(rng.number(1, nodes)) };
-    let mut apart = rng.aside("minority");
+    let mut apart = rng.fork("minority");
     if nodes >= MINORITY_FROM_NODES && apart.chance(0.2) {
         let (who, cut) = (first, Cut::Minority);
         return vec![*apart.pick(&[Fault::Partition { who, cut }, Fault::Flap { who, cut }])];
@@ -367,20 +368,20 @@ mod tests {
 
     #[test]
     fn every_plan_starts_with_four_certain_fault_kinds_and_a_fifth_have_disk_faults() {
-        let plans: Vec<_> = (1..=200).map(Plan::draw).collect();
+        let plans: Vec<_> = (1..=200).map(Plan::generate).collect();
         for plan in &plans {
             let first = plan.faults.iter().take(KINDS_MIN).map(|scheduled| scheduled.fault);
-            let kinds: BTreeSet<_> = first.filter(Fault::is_sure).map(|fault| fault.kind()).collect();
+            let kinds: BTreeSet<_> = first.filter(Fault::is_guaranteed).map(|fault| fault.kind()).collect();
             assert_eq!(kinds.len(), KINDS_MIN, "seed {}: {kinds:?}", plan.seed);
         }
-        let hits_disks = |plan: &&Plan| plan.faults.iter().any(|scheduled| scheduled.fault.is_of_disk());
+        let hits_disks = |plan: &&Plan| plan.faults.iter().any(|scheduled| scheduled.fault.affects_disk());
         let count = plans.iter().filter(hits_disks).count();
         assert!(count >= 40, "{count} of 200");
     }
 
     #[test]
     fn each_kind_of_client_that_needs_forwarding_is_in_a_good_share_of_the_plans() {
-        let count = |has: fn(&Plan) -> bool| (1..=200).map(Plan::draw).filter(has).count();
+        let count = |has: fn(&Plan) -> bool| (1..=200).map(Plan::generate).filter(has).count();
         assert!(count(|plan| matches!(plan.gateway_of(2), Some(Gateway::To(_)))) >= 30);
         assert!(count(|plan| matches!(plan.gateway_of(2), Some(Gateway::Balancing { .. }))) >= 30);
         assert!((70..=130).contains(&count(Plan::has_thin_client)));
@@ -390,18 +391,18 @@ mod tests {
     #[test]
     fn half_of_the_plans_have_an_aftershock() {
         let is_aftershock = |pair: &[Scheduled]| pair[0].at < pair[1].at && pair[1].at - pair[0].at < AFTERSHOCK_WITHIN;
-        let count = (1..=200).map(Plan::draw).filter(|plan| plan.faults.windows(2).any(is_aftershock)).count();
+        let count = (1..=200).map(Plan::generate).filter(|plan| plan.faults.windows(2).any(is_aftershock)).count();
         assert!(count >= 100, "{count} of 200");
     }
 
     #[test]
     fn plans_corrupt_the_wal_of_up_to_a_bare_majority() {
         for nodes in [3, 5, 7] {
-            let damaged = |seed| {
-                let faults = Plan::draw_of(seed, nodes).faults;
-                faults.iter().filter(|scheduled| matches!(scheduled.fault, Fault::DamagedLog { .. })).count() as u64
+            let corrupt = |seed| {
+                let faults = Plan::generate_with_nodes(seed, nodes).faults;
+                faults.iter().filter(|scheduled| matches!(scheduled.fault, Fault::CorruptLog { .. })).count() as u64
             };
-            let counts: BTreeSet<_> = (1..=200).map(damaged).collect();
+            let counts: BTreeSet<_> = (1..=200).map(corrupt).collect();
             assert!(counts.into_iter().eq(0..=nodes / 2 + 1), "of {nodes} nodes");
         }
     }
@@ -410,7 +411,7 @@ mod tests {
     fn plans_with_five_or_seven_nodes_partition_a_minority_in_both_phases() {
         let splits_minority = |fault: &Fault| matches!(fault, Fault::Partition { cut: Cut::Minority, .. });
         for nodes in [5, 7] {
-            let plans: Vec<_> = (1..=200).map(|seed| Plan::draw_of(seed, nodes)).collect();
+            let plans: Vec<_> = (1..=200).map(|seed| Plan::generate_with_nodes(seed, nodes)).collect();
             let in_fault_phase =
                 plans.iter().filter(|plan| plan.faults.iter().any(|scheduled| splits_minority(&scheduled.fault))).count();
             let in_remainder = plans.iter().filter(|plan| plan.remainder.iter().any(splits_minority)).count();
@@ -420,10 +421,10 @@ mod tests {
 
     #[test]
     fn no_plan_has_flush_or_file_faults_that_it_cannot_inject_or_repair() {
-        let fails_flushes = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::DiesInFlush { .. }));
-        assert!(!(1..=400).map(Plan::draw).any(|plan| plan.fjall && fails_flushes(&plan)));
+        let fails_flushes = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::CrashInFlush { .. }));
+        assert!(!(1..=400).map(Plan::generate).any(|plan| plan.fjall && fails_flushes(&plan)));
         let loses = |plan: &Plan| plan.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Loss { .. }));
-        let (losing, others): (Vec<_>, Vec<_>) = (1..=400).map(Plan::draw).partition(loses);
+        let (losing, others): (Vec<_>, Vec<_>) = (1..=400).map(Plan::generate).partition(loses);
         assert!(losing.len() >= 80, "{} of 400", losing.len());
         assert!(losing.iter().all(|plan| !plan.fjall && plan.spares > 0));
         assert!(others.iter().any(|plan| plan.fjall));

@@ -20,7 +20,7 @@ const JOURNALS: usize = 10;
 /// Writes to its own journals, then compares every journal across all nodes. Counts the journals in `compared`.
 pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) -> Result<(), Finding> {
     let mut rng = SimRng::new(plan.seed).stream("replicas");
-    let cairn = Site::World.connect(plan, &mut rng).with_deadline(DEADLINE);
+    let cairn = Site::Simulated.connect(plan, &mut rng).with_deadline(DEADLINE);
     let not_served = |error: Error| ("L1", format!("a healed cluster failed to serve a request: {error}"));
     for number in 0..JOURNALS {
         write(&cairn, &format!("(auditor) {number}")).await.map_err(not_served)?;
@@ -28,8 +28,9 @@ pub(crate) async fn check(plan: &Plan, members: &[u64], compared: &Cell<usize>) 
     let listed = cairn.journals("").collect_all().await.map_err(not_served)?;
     for listing in listed {
         let journal = cairn.journal_of(listing.persistence_id);
-        let read =
-            |node: &u64| journal.clone().read_at(Site::World.address(*node)).replay(..).include_deleted().start().collect_all();
+        let read = |node: &u64| {
+            journal.clone().read_at(Site::Simulated.address(*node)).replay(..).include_deleted().start().collect_all()
+        };
         let shown = try_join_all(members.iter().map(read)).await.map_err(not_served)?;
         if let Some((node, events)) = members.iter().zip(&shown).find(|(_, events)| **events != shown[0]) {
             let (name, first) = (journal.persistence_id().as_str(), members[0]);

@@ -32,7 +32,7 @@ impl SimRng {
 
     /// Derives a named stream from this generator's current state, without advancing it. The result changes after each draw, and
     /// is independent of the next one.
-    pub(crate) fn aside(&self, name: &str) -> Self {
+    pub(crate) fn fork(&self, name: &str) -> Self {
         Self::new(self.clone().any()).stream(name)
     }
 
@@ -71,12 +71,12 @@ impl SimRng {
     /// If all weights are zero.
     pub fn weighted<'a, T>(&mut self, from: &'a [(u32, T)]) -> &'a T {
         let sum: u32 = from.iter().map(|(weight, _)| weight).sum();
-        let mut drawn = self.random.random_range(0..sum);
+        let mut roll = self.random.random_range(0..sum);
         for (weight, item) in from {
-            if drawn < *weight {
+            if roll < *weight {
                 return item;
             }
-            drawn -= weight;
+            roll -= weight;
         }
         unreachable!("the random value is below the sum of the weights")
     }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stream_is_independent_of_earlier_draws() {
+    fn stream_is_independent_of_earlier_values() {
         let mut rng = SimRng::new(7);
         let before = rng.stream("disk").any();
         rng.any();
@@ -110,9 +110,9 @@ mod tests {
     }
 
     #[test]
-    fn aside_is_independent_of_the_next_draw() {
+    fn fork_is_independent_of_the_next_value() {
         let mut rng = SimRng::new(7);
-        let found: BTreeSet<_> = (0..100).map(|_| (rng.aside("restart").chance(0.3), rng.chance(0.3))).collect();
+        let found: BTreeSet<_> = (0..100).map(|_| (rng.fork("restart").chance(0.3), rng.chance(0.3))).collect();
         assert_eq!(found.len(), 4, "all four combinations occur");
     }
 

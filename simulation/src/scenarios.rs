@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn scenario_steps_are_sorted_and_within_the_fault_phase() {
         for scenario in SCENARIOS {
-            let plan = scenario.plan(Plan::draw(1));
+            let plan = scenario.plan(Plan::generate(1));
             assert!(plan.faults.is_sorted_by_key(|step| step.at), "{}", scenario.name);
             assert!(plan.faults.iter().all(|step| step.at < plan.faults_end), "{}", scenario.name);
         }

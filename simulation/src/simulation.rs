@@ -10,9 +10,9 @@ use crate::cluster::Cluster;
 use crate::fault::{Fault, Scheduled};
 use crate::plan::Plan;
 use crate::rng::SimRng;
+use crate::simulator::{self, ClientResult, Report, UserTest};
 use crate::summary::Summary;
 use crate::trace::Detail;
-use crate::world::{self, ClientResult, Report, UserTest};
 
 /// Default limit on the closures' simulated running time.
 const TIME_MAX: Duration = Duration::from_secs(300);
@@ -35,7 +35,7 @@ pub struct Simulation {
     nodes: u64,
     spares: u64,
     shards: u16,
-    places: Option<usize>,
+    permits: Option<usize>,
     swarm: bool,
     detail: Detail,
     user_clients: UserTest,
@@ -51,7 +51,7 @@ impl Simulation {
             nodes: 3,
             spares: 0,
             shards: 1,
-            places: None,
+            permits: None,
             swarm: false,
             detail: Detail::Lines,
             user_clients: UserTest { time_max: TIME_MAX, ..UserTest::default() },
@@ -93,8 +93,8 @@ impl Simulation {
     /// Limits each node to this many concurrent commands, replays and follows, to test how a client handles back-pressure. Nodes
     /// reject the excess. Without this call, they use their default limits.
     #[must_use]
-    pub fn places(mut self, places: usize) -> Self {
-        self.places = Some(places);
+    pub fn permits(mut self, permits: usize) -> Self {
+        self.permits = Some(permits);
         self
     }
 
@@ -123,7 +123,7 @@ impl Simulation {
     /// ends.
     #[must_use]
     pub fn fault_at(mut self, at: Duration, lasts: Duration, fault: Fault) -> Self {
-        self.user_clients.written.push(Scheduled { at, lasts, fault });
+        self.user_clients.scripted.push(Scheduled { at, lasts, fault });
         self
     }
 
@@ -194,7 +194,7 @@ impl Simulation {
         let mut this = self.client(run);
         this.user_clients.is_scripted = !this.swarm;
         let (plan, detail) = (this.plan(), this.detail);
-        let report = world::run_with(plan, detail, this.user_clients).unwrap_or_else(|error| panic!("{error}"));
+        let report = simulator::run_with(plan, detail, this.user_clients).unwrap_or_else(|error| panic!("{error}"));
         if report.violation.is_some() {
             let again = format!(
                 "run only this test, with Simulation::new({}); .detail(Detail::TracePrinted) prints every message",
@@ -206,8 +206,8 @@ impl Simulation {
     }
 
     fn plan(&self) -> Plan {
-        let mut plan = Plan::draw_shaped(self.seed, self.nodes, Some(self.shards), self.spares);
-        plan.places = self.places;
+        let mut plan = Plan::generate_with(self.seed, self.nodes, Some(self.shards), self.spares);
+        plan.permits = self.permits;
         plan.load.clients = u16::try_from(self.user_clients.closures.len()).expect("the number of closures fits in u16");
         if !self.swarm {
             plan.spares = self.spares;
@@ -222,7 +222,7 @@ impl Simulation {
                 *client = u16::try_from(rng.number(1, plan.load.clients.into())).expect("the client number fits in u16");
             }
         }
-        plan.faults.extend(&self.user_clients.written);
+        plan.faults.extend(&self.user_clients.scripted);
         plan.faults.sort_by_key(|fault| fault.at);
         plan
     }
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn swarm_adds_spares_that_the_seed_alone_would_not_have() {
         let plan = |seed| Simulation::new(seed).spares(1).swarm().client(async |_| Ok(())).plan();
-        let mut faults = (1..=100).filter(|seed| Plan::draw(*seed).spares == 0).flat_map(|seed| plan(seed).faults);
+        let mut faults = (1..=100).filter(|seed| Plan::generate(*seed).spares == 0).flat_map(|seed| plan(seed).faults);
         assert!(faults.any(|scheduled| scheduled.fault == Fault::Add));
     }
 

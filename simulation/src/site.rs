@@ -16,19 +16,19 @@ use crate::rng::SimRng;
 #[derive(Clone, Debug)]
 pub(crate) enum Site {
     /// Simulated nodes, over the simulated network.
-    World,
+    Simulated,
     /// Simulated nodes, reachable only through a gateway.
     Behind(Gateway),
     /// External nodes at these client addresses, in node id order from 1.
-    Outside(Arc<[String]>),
+    External(Arc<[String]>),
 }
 
 impl Site {
     /// A node's client address.
     pub(crate) fn address(&self, node: u64) -> String {
         match self {
-            Self::World | Self::Behind(_) => client_address(node),
-            Self::Outside(addresses) => {
+            Self::Simulated | Self::Behind(_) => client_address(node),
+            Self::External(addresses) => {
                 let index = usize::try_from(node - 1).expect("the node id is small");
                 addresses[index].clone()
             }
@@ -53,7 +53,7 @@ impl Site {
     fn connect_over(&self, connector: impl Connector, plan: &Plan, rng: &mut SimRng) -> Cairn {
         let endpoints = match self {
             Self::Behind(_) => vec![gateway::ADDRESS.to_owned()],
-            Self::World | Self::Outside(_) => (1..=plan.nodes).map(|node| self.address(node)).collect(),
+            Self::Simulated | Self::External(_) => (1..=plan.nodes).map(|node| self.address(node)).collect(),
         };
         let builder = Cairn::builder()
             .endpoints(endpoints)
@@ -66,10 +66,10 @@ impl Site {
 
     fn connector(&self, plan: &Plan, rng: &SimRng) -> impl Connector + use<> {
         let connector: Box<dyn Connector> = match (self, plan.bug) {
-            (Self::World, Some(Bug::WireDamages)) => Box::new(injected_bugs::connect_over_bad_wire),
-            (Self::World, _) => Box::new(network::connect),
+            (Self::Simulated, Some(Bug::WireDamages)) => Box::new(injected_bugs::connect_over_bad_wire),
+            (Self::Simulated, _) => Box::new(network::connect),
             (Self::Behind(gateway), _) => Box::new(gateway.before(network::connect, rng.stream("gateway"))),
-            (Self::Outside(_), _) => Box::new(cairn_client::connect_tcp),
+            (Self::External(_), _) => Box::new(cairn_client::connect_tcp),
         };
         move |address| connector.connect(address)
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::Outcome;
 use crate::plan::Plan;
-use crate::world::Report;
+use crate::simulator::Report;
 
 /// Number of final log lines kept for a failed run.
 const LINES_SHOWN: usize = 60;
@@ -19,7 +19,7 @@ pub struct Summary {
     /// The run's plan.
     pub plan: Plan,
     /// The violation, if any.
-    pub broken: Option<Broken>,
+    pub violation: Option<ViolationReport>,
     /// Number of client operations by outcome.
     pub operations: BTreeMap<String, u64>,
     /// Number of faults by kind.
@@ -34,7 +34,7 @@ pub struct Summary {
 
 /// A property violation, with the log lines that led up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Broken {
+pub struct ViolationReport {
     /// The name of the property.
     pub property: String,
     /// The simulated time at which it was detected.
@@ -42,7 +42,7 @@ pub struct Broken {
     /// A description of the violation.
     pub what: String,
     /// The result of the independent linearizability checker, if there was a client history.
-    pub second_opinion: Option<String>,
+    pub linearizability: Option<String>,
     /// The last log lines.
     pub timeline: Vec<String>,
 }
@@ -56,20 +56,20 @@ impl Summary {
             *operations.entry(outcome(&operation.outcome).to_owned()).or_default() += 1;
         }
         let owned = |counts: &BTreeMap<&str, u64>| counts.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect();
-        let lines = &report.chronicle.lines;
+        let lines = &report.log.lines;
         let last = &lines[lines.len().saturating_sub(LINES_SHOWN)..];
         Self {
             plan: report.plan.clone(),
-            broken: report.violation.as_ref().map(|violation| Broken {
+            violation: report.violation.as_ref().map(|violation| ViolationReport {
                 property: violation.property.to_owned(),
                 at: violation.at,
                 what: violation.what.clone(),
-                second_opinion: report.second_opinion(),
+                linearizability: report.linearizability(),
                 timeline: last.iter().map(ToString::to_string).collect(),
             }),
             operations,
             faults: owned(&report.faults),
-            marks: owned(&report.chronicle.marks),
+            marks: owned(&report.log.marks),
             elapsed: report.elapsed,
             cpu: report.cpu,
         }
@@ -77,13 +77,13 @@ impl Summary {
 
     /// The summary of a run that crashed its process or hung. `log_lines` holds its log lines.
     #[must_use]
-    pub fn of_lost(plan: Plan, what: String, log_lines: &[String]) -> Self {
+    pub fn of_crashed_worker(plan: Plan, what: String, log_lines: &[String]) -> Self {
         let property = "panic".to_owned();
         let timeline = log_lines[log_lines.len().saturating_sub(LINES_SHOWN)..].to_vec();
-        let broken = Broken { property, at: Duration::ZERO, what, second_opinion: None, timeline };
+        let violation = ViolationReport { property, at: Duration::ZERO, what, linearizability: None, timeline };
         Self {
             plan,
-            broken: Some(broken),
+            violation: Some(violation),
             operations: BTreeMap::new(),
             faults: BTreeMap::new(),
             marks: BTreeMap::new(),
@@ -96,15 +96,19 @@ impl Summary {
     #[must_use]
     pub fn describe(&self, again: &str) -> String {
         let mut text = String::new();
-        let Some(broken) = &self.broken else { return text };
+        let Some(violation) = &self.violation else { return text };
         let plan = serde_json::to_string(&self.plan).expect("a plan serializes");
         // Writing to a string does not fail.
-        let _ = writeln!(text, "seed {}: {} violated at {:?}\n  {}", self.plan.seed, broken.property, broken.at, broken.what);
-        if let Some(opinion) = &broken.second_opinion {
-            let _ = writeln!(text, "  {opinion}");
+        let _ = writeln!(
+            text,
+            "seed {}: {} violated at {:?}\n  {}",
+            self.plan.seed, violation.property, violation.at, violation.what
+        );
+        if let Some(verdict) = &violation.linearizability {
+            let _ = writeln!(text, "  {verdict}");
         }
         let _ = writeln!(text, "  plan: {plan}\n  last log lines:");
-        for line in &broken.timeline {
+        for line in &violation.timeline {
             let _ = writeln!(text, "    {line}");
         }
         let _ = writeln!(text, "  to reproduce: {again}");
@@ -125,20 +129,20 @@ fn outcome(outcome: &Outcome) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Call, Fresh, Operation};
-    use crate::world::Violation;
+    use crate::history::{Call, Fresh, Operation, Response};
+    use crate::simulator::Violation;
 
     #[test]
     fn every_failure_report_includes_the_linearizability_result() {
         let read = |times, epoch| {
-            let answer = Answer::Highest { highest: 0, deleted_to: epoch, epoch, saves: 0 };
+            let answer = Response::Highest { highest: 0, deleted_to: epoch, epoch, saves: 0 };
             Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
         };
         let described = |property, history| {
             let violation = Violation { property, at: Duration::ZERO, what: "something".to_owned() };
-            let (faults, chronicle) = (BTreeMap::new(), crate::trace::Chronicled::default());
+            let (faults, log) = (BTreeMap::new(), crate::trace::CapturedLog::default());
             let (elapsed, cpu) = (Duration::ZERO, Duration::ZERO);
-            let report = Report { plan: Plan::draw(1), violation: Some(violation), history, faults, chronicle, elapsed, cpu };
+            let report = Report { plan: Plan::generate(1), violation: Some(violation), history, faults, log, elapsed, cpu };
             Summary::of(&report).describe("again")
         };
         for property in ["R1", "L1", "R15", "panic"] {

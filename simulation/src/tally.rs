@@ -13,7 +13,7 @@ const COLUMNS: u16 = 120;
 #[derive(Default)]
 pub(crate) struct Tally {
     seeds: u64,
-    broken: u64,
+    violations: u64,
     operations: BTreeMap<String, u64>,
     faults: BTreeMap<String, u64>,
     marks: BTreeMap<String, u64>,
@@ -24,7 +24,7 @@ pub(crate) struct Tally {
 impl Tally {
     pub(crate) fn add(&mut self, summary: &Summary) {
         self.seeds += 1;
-        self.broken += u64::from(summary.broken.is_some());
+        self.violations += u64::from(summary.violation.is_some());
         self.simulated += summary.elapsed;
         self.cpu += summary.cpu;
         add(&mut self.operations, &summary.operations);
@@ -33,14 +33,14 @@ impl Tally {
     }
 
     pub(crate) fn all_passed(&self) -> bool {
-        self.broken == 0
+        self.violations == 0
     }
 
     /// A one-line summary of the results so far.
     pub(crate) fn line(&self) -> String {
         let operations: u64 = self.operations.values().sum();
         let faults: u64 = self.faults.values().sum();
-        format!("{} violations, {operations} operations, {faults} faults", self.broken)
+        format!("{} violations, {operations} operations, {faults} faults", self.violations)
     }
 
     pub(crate) fn table(&self) -> String {
@@ -52,7 +52,7 @@ impl Tally {
         let mut row = |name: &str, value: String| {
             table.add_row([name.to_owned(), value]);
         };
-        row("seeds", format!("{}, {} with a violation", self.seeds, self.broken));
+        row("seeds", format!("{}, {} with a violation", self.seeds, self.violations));
         row("simulated", format!("{:.1} h", self.simulated.as_secs_f64() / 3600.0));
         row("operations", format!("{operations}: {}", listed(&self.operations)));
         row("faults", format!("{faults}: {}", listed(&self.faults)));

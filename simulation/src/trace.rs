@@ -22,33 +22,33 @@ use crate::entropy;
 const LINES_KEPT_MAX: usize = 400;
 
 /// The mark of a node that starts with a state store that lacks purged log entries.
-pub(crate) const TABLES_LOST: &str = "tables lost";
+pub(crate) const STATE_STORE_LOST: &str = "state store lost";
 
 /// Each mark's name, and the substring that identifies its log line.
 const MARKS: &[(&str, &str)] = &[
-    ("cluster born", "bootstrapped the cluster"),
+    ("cluster bootstrapped", "bootstrapped the cluster"),
     ("checkpoint installed", "installed a checkpoint"),
-    (TABLES_LOST, "state store is lost"),
-    ("tables fetched", "fetched the state store from a peer"),
+    (STATE_STORE_LOST, "state store is lost"),
+    ("state store fetched", "fetched the state store from a peer"),
     ("torn tail cut", "torn_tail: Some"),
-    ("damage named", "reported its WAL corruption"),
+    ("WAL corruption reported", "reported its WAL corruption"),
     ("log opened after a crash", "closed: false"),
     ("leadership balanced", "transferred leadership to the preferred node"),
-    ("handed over by a full disk", "transferred leadership: the disk is nearly full"),
-    ("handed over by a disk that hangs", "transferred leadership: the disk is stalled"),
-    ("silent behind slow links", "so that a nearer leader can be elected"),
-    ("silent beside a fickle quorum", "so that a leader with stable links can be elected"),
+    ("leadership transferred from a full disk", "transferred leadership: the disk is nearly full"),
+    ("leadership transferred from a stalled disk", "transferred leadership: the disk is stalled"),
+    ("heartbeats suspended behind slow links", "so that a nearer leader can be elected"),
+    ("heartbeats suspended with a flapping quorum", "so that a leader with stable links can be elected"),
     ("disk nearly full", "disk space state changed nearly_full=true"),
-    ("no room for a segment", "cannot preallocate the next WAL segment"),
-    ("node gave up", "fatal error; the node must stop"),
+    ("no space for a segment", "cannot preallocate the next WAL segment"),
+    ("fatal error", "fatal error; the node must stop"),
     ("core stopped", "a shard's Raft core has stopped"),
-    ("stopped in order", "ended: Stopped"),
-    ("some out of action while a quorum served", "nodes that stay faulty"),
-    ("clients made way for the witness", "stopping the other clients"),
-    ("witness served through one node", "the probe client reaches only"),
+    ("stopped gracefully", "ended: Stopped"),
+    ("quorum served with faulty nodes", "nodes that stay faulty"),
+    ("clients stopped for the probe", "stopping the other clients"),
+    ("probe served through one node", "the probe client reaches only"),
     ("checked as linearizable", "linearizable: "),
-    ("beginning checked as linearizable", "linearizable prefix: "),
-    ("not decided in time", "linearizability undecided: "),
+    ("prefix checked as linearizable", "linearizable prefix: "),
+    ("linearizability undecided", "linearizability undecided: "),
 ];
 
 /// A captured log line.
@@ -107,7 +107,7 @@ struct State {
 
 /// The captured log of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Chronicled {
+pub struct CapturedLog {
     /// The last log lines.
     pub lines: Vec<Line>,
     /// Coverage counters: how often the run reached each mark.
@@ -123,18 +123,18 @@ impl LogCapture {
 
     /// Captures this thread's log events while `work` runs.
     pub(crate) fn record<T>(&self, work: impl FnOnce() -> T) -> T {
-        let listener = Listener { chronicle: self.clone(), hosts: Mutex::default(), current_host: AtomicU64::new(0) };
+        let listener = Listener { capture: self.clone(), hosts: Mutex::default(), current_host: AtomicU64::new(0) };
         tracing::subscriber::with_default(listener, work)
     }
 
-    pub(crate) fn take(&self) -> Chronicled {
+    pub(crate) fn take(&self) -> CapturedLog {
         let mut state = self.lock();
         let mut marks = std::mem::take(&mut state.marks);
         // Also report the marks that were never reached.
         for (mark, _) in MARKS {
             marks.entry(mark).or_default();
         }
-        Chronicled {
+        CapturedLog {
             lines: std::mem::take(&mut state.lines).into(),
             marks,
             trace: (if state.traced == 0 { 0 } else { state.hash.digest128() }, state.traced),
@@ -154,7 +154,7 @@ impl LogCapture {
 /// addresses.
 fn is_traced(metadata: &Metadata<'_>) -> bool {
     let target = metadata.target();
-    target.starts_with("cairn") || target.starts_with("turmoil") || target == "world" || target == "history"
+    target.starts_with("cairn") || target.starts_with("turmoil") || target == "simulator" || target == "history"
 }
 
 /// A subscriber that attributes each event to the current host.
@@ -162,7 +162,7 @@ fn is_traced(metadata: &Metadata<'_>) -> bool {
 /// turmoil opens a span for every step of every host, over 100,000 per run, so this keeps no span registry. Each host name is
 /// stored once, its number serves as the span id, and all other spans are ignored.
 struct Listener {
-    chronicle: LogCapture,
+    capture: LogCapture,
     hosts: Mutex<Vec<String>>,
     /// The number of the current host, from 1. It is 0 between hosts.
     current_host: AtomicU64,
@@ -190,13 +190,13 @@ impl Subscriber for Listener {
             return is_host_span(metadata);
         }
         if is_traced(metadata) {
-            return *metadata.level() <= self.chronicle.level();
+            return *metadata.level() <= self.capture.level();
         }
-        *metadata.level() <= Level::INFO && self.chronicle.lines_of.iter().any(|target| metadata.target().starts_with(target))
+        *metadata.level() <= Level::INFO && self.capture.lines_of.iter().any(|target| metadata.target().starts_with(target))
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(self.chronicle.level().into())
+        Some(self.capture.level().into())
     }
 
     fn new_span(&self, attributes: &Attributes<'_>) -> Id {
@@ -218,7 +218,7 @@ impl Subscriber for Listener {
     }
 
     fn event(&self, event: &Event<'_>) {
-        self.chronicle.capture_event(event, self.host());
+        self.capture.capture_event(event, self.host());
     }
 }
 
@@ -331,24 +331,24 @@ mod tests {
 
     #[test]
     fn line_names_the_current_host_or_none_between_steps() {
-        let chronicle = LogCapture::new(Detail::Lines, vec!["mine".to_owned()]);
-        chronicle.record(|| {
+        let capture = LogCapture::new(Detail::Lines, vec!["mine".to_owned()]);
+        capture.record(|| {
             let mut sim = turmoil::Builder::new().rng_seed(1).build();
             for host in ["first", "second"] {
                 sim.client(host, async {
                     tokio::time::sleep(Duration::from_millis(5)).await;
-                    tracing::info!(target: "world", "said");
-                    tracing::debug!(target: "world", "whispered");
+                    tracing::info!(target: "simulator", "said");
+                    tracing::debug!(target: "simulator", "whispered");
                     tracing::info!(target: "mine::deep", "said by a guest");
                     tracing::info!(target: "yours", "said by a library");
                     Ok(())
                 });
             }
-            tracing::info!(target: "world", "begun");
+            tracing::info!(target: "simulator", "begun");
             sim.run().expect("both end");
-            tracing::info!(target: "world", "over");
+            tracing::info!(target: "simulator", "over");
         });
-        let lines = chronicle.take().lines;
+        let lines = capture.take().lines;
         let mut captured: Vec<_> = lines.iter().map(|line| (line.host.as_str(), line.text.as_str())).collect();
         captured.retain(|(_, text)| !text.starts_with("New"));
         captured.sort_unstable();

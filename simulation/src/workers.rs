@@ -133,7 +133,7 @@ impl Worker {
         let _ = self.child.kill();
         let status = self.child.wait().context("wait for a worker")?;
         let log_lines = self.log_lines.lock().expect(NOT_POISONED);
-        Ok(Summary::of_lost(job.plan()?, format!("the worker process {failure}: {status}"), &log_lines))
+        Ok(Summary::of_crashed_worker(job.plan()?, format!("the worker process {failure}: {status}"), &log_lines))
     }
 }
 

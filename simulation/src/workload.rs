@@ -164,7 +164,7 @@ impl Session {
 
     /// Whether to send the next command twice. The decision does not advance the session's RNG.
     pub(crate) fn is_sent_twice(&self) -> bool {
-        self.rng.aside("twice").chance(TWICE_CHANCE)
+        self.rng.fork("twice").chance(TWICE_CHANCE)
     }
 
     /// The client's next unique operation number.

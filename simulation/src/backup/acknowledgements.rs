@@ -46,7 +46,7 @@ impl Watched {
                 format!("shard {shard}: the agent acknowledges entry {acknowledged}, but the archive ends at {stored}"),
             ));
         }
-        self.checker.mark("acknowledgement sought in the archive");
+        self.checker.mark("acknowledgement checked in the archive");
         Ok(())
     }
 
@@ -78,8 +78,8 @@ impl Source for Watched {
         wait: Duration,
         deadline: Option<Duration>,
     ) -> Result<EntriesResponse, Error> {
-        if let Err(broken) = self.check(shard, acknowledged).await {
-            self.checker.report(broken);
+        if let Err(violation) = self.check(shard, acknowledged).await {
+            self.checker.report(violation);
         }
         self.real.entries(shard, after, acknowledged, wait, deadline).await
     }

@@ -17,9 +17,9 @@ use crate::plan::wrong_clock::Whose;
 use crate::rng::SimRng;
 use crate::site::Site;
 
-const LIFE_MAX: Duration = Duration::from_secs(30);
+const UPTIME_MAX: Duration = Duration::from_secs(30);
 const DOWN_MAX: Duration = Duration::from_secs(4);
-/// Probability that a second agent starts during the life of the first.
+/// Probability that a second agent starts while the first runs.
 const SECOND_AGENT_CHANCE: f64 = 0.2;
 
 /// Returns only with a violation.
@@ -29,14 +29,14 @@ pub(super) async fn supervise(backup: &Backup) -> Finding {
     let settings = settings(&mut rng.stream("settings"));
     loop {
         let (first, second) = (agent(backup, &store, &settings, &mut rng), agent(backup, &store, &settings, &mut rng));
-        let life = rng.time(Duration::from_secs(1), LIFE_MAX);
-        let second_at = Some(rng.time(Duration::ZERO, life)).filter(|_| rng.chance(SECOND_AGENT_CHANCE));
+        let uptime = rng.time(Duration::from_secs(1), UPTIME_MAX);
+        let second_at = Some(rng.time(Duration::ZERO, uptime)).filter(|_| rng.chance(SECOND_AGENT_CHANCE));
         let competing = async {
             sleep(second_at?).await;
             if backup.until.is_over() { None } else { timeout(DOWN_MAX, second.run()).await.ok()?.err() }
         };
         let killed = async {
-            sleep(life).await;
+            sleep(uptime).await;
             if backup.until.is_over() {
                 std::future::pending::<()>().await;
             }
@@ -54,20 +54,20 @@ pub(super) async fn supervise(backup: &Backup) -> Finding {
             None => backup.checker.mark("backup agent killed"),
         }
         // Checked now too, because later pruning may remove the evidence.
-        if let Err(broken) = audit::check_archive(backup).await {
-            return broken;
+        if let Err(violation) = audit::check_archive(backup).await {
+            return violation;
         }
         sleep(rng.time(Duration::ZERO, DOWN_MAX)).await;
     }
 }
 
 fn agent(backup: &Backup, store: &FaultyStore, settings: &AgentSettings, rng: &mut SimRng) -> Agent {
-    let (cairn, clock) = (Site::World.connect(&backup.plan, rng), SimulatedClock::default());
+    let (cairn, clock) = (Site::Simulated.connect(&backup.plan, rng), SimulatedClock::default());
     if let Some(wrong) = backup.plan.wrong_clock().filter(|wrong| wrong.whose == Whose::Agent) {
         clock.jump(wrong.micros);
     }
     Agent::new(Arc::new(store.clone()), cairn, Arc::new(move || clock.now()), rng.any().max(1), settings.clone())
-        .wrap_source(|real| injected_bugs::source_of_agent(backup.plan.bug, acknowledgements::watch(backup, real)))
+        .wrap_source(|real| injected_bugs::agent_source(backup.plan.bug, acknowledgements::watch(backup, real)))
 }
 
 /// Short intervals and small objects, so that one minute has new bases, split increments and pruning.

@@ -83,7 +83,7 @@ pub(super) async fn check_archive(backup: &Backup) -> Result<Option<(Archive, Ve
 
 /// Reads the healed cluster, and waits until the agent has archived that state. Starts again if a late command changes it.
 pub(super) async fn await_final_point(backup: &Backup) -> Result<Final, Finding> {
-    let cairn = Site::World.connect(&backup.plan, &mut backup.rng.stream("audit")).with_deadline(DEADLINE);
+    let cairn = Site::Simulated.connect(&backup.plan, &mut backup.rng.stream("audit")).with_deadline(DEADLINE);
     let not_served = violates("L1", "a healed cluster failed to serve a request");
     let states = async || cairn.backup(0).mark().await.map(|mark| probe::states(&mark)).map_err(&not_served);
     loop {
@@ -163,7 +163,7 @@ pub(super) fn components(backup: &Backup, rng: &mut SimRng) -> Components {
         seed: rng.seed(),
         clock: Arc::new(SimulatedClock::default()),
         process: Arc::new(NoProcess),
-        state_machine: injected_bugs::rules_of_restore(backup.plan.bug, memory.state_machine.clone()),
+        state_machine: injected_bugs::restore_state_machine(backup.plan.bug, memory.state_machine.clone()),
         ..memory
     }
 }

@@ -7,7 +7,7 @@ use cairn_client::Write;
 use cairn_machine::{PersistenceId, SequenceNumber, ShardId, WriterId};
 
 use super::Backup;
-use crate::history::{Answer, Call};
+use crate::history::{Call, Response};
 use crate::site::Site;
 use crate::workload::payload::Stamp;
 use crate::workload::recorder::written;
@@ -34,7 +34,8 @@ pub(super) fn write(journal: &PersistenceId, number: u64, operation: u32) -> (Wr
 pub(super) async fn run(backup: &Backup) {
     let Backup { plan, until, .. } = backup;
     let (mut rng, journals) = (backup.rng.stream("chain"), journals(plan.shards));
-    let (cairn, recorder) = (Site::World.connect(plan, &mut rng), Recorder::new(CHAIN_CLIENT, backup.history.clone(), plan.bug));
+    let (cairn, recorder) =
+        (Site::Simulated.connect(plan, &mut rng), Recorder::new(CHAIN_CLIENT, backup.history.clone(), plan.bug));
     let mut operations = 0..;
     for number in 1.. {
         for (journal, operation) in journals.iter().zip(&mut operations) {
@@ -48,7 +49,7 @@ pub(super) async fn run(backup: &Backup) {
                 let id = recorder.begin(journal.as_str(), call.clone());
                 let outcome = cairn.write(&write).await;
                 let is_acknowledged = outcome.is_ok();
-                recorder.end(id, outcome.map(|reply| Answer::Written(reply.outcomes.into_iter().map(written).collect())));
+                recorder.end(id, outcome.map(|reply| Response::Written(reply.outcomes.into_iter().map(written).collect())));
                 if is_acknowledged {
                     break;
                 }

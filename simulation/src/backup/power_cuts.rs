@@ -15,7 +15,7 @@ use super::audit::{self, Final, violates};
 use crate::blocking::SimulatedBlocking;
 use crate::check::Finding;
 use crate::check::invariants::InvariantChecker;
-use crate::faults::corruption::Copy;
+use crate::faults::corruption::DiskImage;
 use crate::faults::disk::{Access, CrashPoint, DiskSpeed, Moment, SimulatedDisk};
 use crate::injected_bugs;
 use crate::rng::SimRng;
@@ -35,7 +35,7 @@ enum Step {
 /// The machine of one restore.
 struct Target {
     disk: SimulatedDisk,
-    tables: MemoryDisk,
+    state_store: MemoryDisk,
     components: Components,
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn run(backup: &Backup, archive: &Archive, point: &RestorePoint
     let mut rng = backup.rng.stream("power cuts");
     let complete = Target::new(backup, &mut rng);
     let settings = complete.restore(backup, archive, point).await?;
-    let (syncs, ingestions) = (complete.disk.syncs(), complete.tables.ingestions());
+    let (syncs, ingestions) = (complete.disk.syncs(), complete.state_store.ingestions());
     let node = start(backup, complete.cut_power(), &settings, &mut rng).await;
     let node = node.map_err(violates("B6", "a finished restore does not start after a power failure"))?;
     audit::check_node(backup, &node, last, "B6", &mut rng).await?;
@@ -69,9 +69,9 @@ pub(super) async fn run(backup: &Backup, archive: &Archive, point: &RestorePoint
     Ok(())
 }
 
-async fn start(backup: &Backup, left: Copy, settings: &Settings, rng: &mut SimRng) -> Result<Node, StartError> {
-    let (files, tables) = left.into_parts();
-    let (files, engine) = (Arc::new(files), Arc::new(tables));
+async fn start(backup: &Backup, left: DiskImage, settings: &Settings, rng: &mut SimRng) -> Result<Node, StartError> {
+    let (files, state_store) = left.into_parts();
+    let (files, engine) = (Arc::new(files), Arc::new(state_store));
     Node::start(settings.clone(), Components { fs: files.clone(), log_fs: files, engine, ..audit::components(backup, rng) }).await
 }
 
@@ -79,16 +79,16 @@ impl Target {
     fn new(backup: &Backup, rng: &mut SimRng) -> Self {
         // This WAL is not part of the cluster, so its tap reports to a checker that nothing reads.
         let disk = SimulatedDisk::new(SimRng::new(rng.any()), DiskSpeed::INSTANT, InvariantChecker::default().tap(1));
-        let tables = MemoryDisk::new();
+        let state_store = MemoryDisk::new();
         let components = Components {
-            fs: injected_bugs::files_of_restore(backup.plan.bug, Arc::new(disk.clone())),
+            fs: injected_bugs::restore_files(backup.plan.bug, Arc::new(disk.clone())),
             log_fs: Arc::new(disk.clone()),
-            engine: Arc::new(tables.clone()),
+            engine: Arc::new(state_store.clone()),
             blocking: Arc::new(SimulatedBlocking::new(rng.stream("blocking"), Duration::ZERO, 0.0, disk.clone(), true)),
             // Every restore draws the same cluster id, so that no node refuses a directory for having another.
             ..audit::components(backup, &mut backup.rng.stream("restored cluster"))
         };
-        Self { disk, tables, components }
+        Self { disk, state_store, components }
     }
 
     /// Returns the settings of the restored node.
@@ -100,7 +100,7 @@ impl Target {
     async fn restore_until(&self, step: Step, backup: &Backup, archive: &Archive, point: &RestorePoint) -> Result<(), Finding> {
         match step {
             Step::Sync(crash_point) => self.disk.set_crash_point(Some(crash_point)),
-            Step::Ingestion(count) => self.tables.crash_after(count),
+            Step::Ingestion(count) => self.state_store.crash_after(count),
         }
         let crashed = async {
             while !self.disk.has_crashed() {
@@ -111,15 +111,15 @@ impl Target {
             biased;
             () = crashed => Ok(()),
             restored = self.restore(backup, archive, point) => match step {
-                Step::Ingestion(count) if self.tables.ingestions() > count => Ok(()),
+                Step::Ingestion(count) if self.state_store.ingestions() > count => Ok(()),
                 _ => restored.map(drop),
             },
         }
     }
 
     /// Returns what survives.
-    fn cut_power(self) -> Copy {
+    fn cut_power(self) -> DiskImage {
         self.disk.cut_power();
-        Copy::take(self.disk.files(), &self.tables)
+        DiskImage::take(self.disk.files(), &self.state_store)
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct FaultyStore {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Fate {
+enum Behavior {
     Served,
     Fails,
     LosesResponse,
@@ -54,14 +54,14 @@ impl FaultyStore {
         T: Send + 'static,
         Served: Future<Output = Result<T>> + Send + 'static,
     {
-        let (fate, delay) = self.draw();
+        let (behavior, delay) = self.next_behavior();
         let served = serve(self.objects.clone());
         let request = tokio::spawn(async move {
             sleep(delay).await;
-            match fate {
-                Fate::Served | Fate::Stalls => served.await,
-                Fate::Fails => Err(injected("the request failed")),
-                Fate::LosesResponse => {
+            match behavior {
+                Behavior::Served | Behavior::Stalls => served.await,
+                Behavior::Fails => Err(injected("the request failed")),
+                Behavior::LosesResponse => {
                     drop(served.await);
                     Err(injected("the response was lost"))
                 }
@@ -70,14 +70,19 @@ impl FaultyStore {
         request.await.expect("the request does not panic")
     }
 
-    fn draw(&self) -> (Fate, Duration) {
+    fn next_behavior(&self) -> (Behavior, Duration) {
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-        let fate = match *rng.weighted(&[(90, Fate::Served), (4, Fate::Fails), (5, Fate::LosesResponse), (1, Fate::Stalls)]) {
-            _ if self.until.is_over() => Fate::Served,
-            _ if self.outage.contains(&now()) => Fate::Fails,
-            fate => fate,
+        let behavior = match *rng.weighted(&[
+            (90, Behavior::Served),
+            (4, Behavior::Fails),
+            (5, Behavior::LosesResponse),
+            (1, Behavior::Stalls),
+        ]) {
+            _ if self.until.is_over() => Behavior::Served,
+            _ if self.outage.contains(&now()) => Behavior::Fails,
+            behavior => behavior,
         };
-        (fate, rng.time(Duration::ZERO, if fate == Fate::Stalls { 3 * TIMEOUT } else { LATENCY_MAX }))
+        (behavior, rng.time(Duration::ZERO, if behavior == Behavior::Stalls { 3 * TIMEOUT } else { LATENCY_MAX }))
     }
 }
 

@@ -18,7 +18,7 @@ use cairn_node::EntryId;
 
 use crate::check::Finding;
 use crate::check::invariants::InvariantChecker;
-use crate::history::{Answer, Call, Numbered, Operation, Outcome, ReadEvent, Written};
+use crate::history::{Call, Numbered, Operation, Outcome, ReadEvent, Response, Written};
 
 /// A restore point, from the archive or straight from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,15 +116,15 @@ fn shown_by(operation: &Operation) -> Vec<((&str, Numbered), u64)> {
     }
     let (journal, Outcome::Ok(answer)) = (operation.persistence_id.as_str(), &operation.outcome) else { return Vec::new() };
     match (&operation.call, answer) {
-        (Call::Write { atomic_writes, .. }, Answer::Written(outcomes)) => {
+        (Call::Write { atomic_writes, .. }, Response::Written(outcomes)) => {
             let stored = atomic_writes.iter().zip(outcomes).filter_map(|(events, outcome)| match outcome {
                 Written::Stored { position, .. } => Some(((journal, *events.first()?), *position)),
                 Written::Refused(_) | Written::Forgotten => None,
             });
             stored.collect()
         }
-        (_, Answer::Replayed { events, .. }) => events.iter().filter_map(|event| read(journal, event)).collect(),
-        (_, Answer::Followed { events, .. }) => events.iter().filter_map(|(journal, event)| read(journal, event)).collect(),
+        (_, Response::Replayed { events, .. }) => events.iter().filter_map(|event| read(journal, event)).collect(),
+        (_, Response::Followed { events, .. }) => events.iter().filter_map(|(journal, event)| read(journal, event)).collect(),
         _ => Vec::new(),
     }
 }
@@ -145,7 +145,7 @@ mod tests {
     /// The first write of a shard.
     fn write(shard: u16, times: (u64, u64), is_acknowledged: bool) -> Operation {
         let call = Call::Write { writer: "w".to_owned(), epoch: None, after: None, atomic_writes: vec![vec![(1, STAMP)]] };
-        let answer = Answer::Written(vec![Written::Stored { previous: 0, position: 1, timestamp: 0 }]);
+        let answer = Response::Written(vec![Written::Stored { previous: 0, position: 1, timestamp: 0 }]);
         in_shard(shard, Operation::of_test(times, call, is_acknowledged.then_some(answer)))
     }
 
@@ -174,7 +174,7 @@ mod tests {
             timestamp: 0,
             deleted: false,
         };
-        let answer = Answer::Replayed { events: vec![event], end: Ending::Broken, waited: Duration::ZERO };
+        let answer = Response::Replayed { events: vec![event], end: Ending::Broken, waited: Duration::ZERO };
         let read = in_shard(0, Operation::of_test((1, 2), Call::Follow { from: 1 }, Some(answer)));
         assert!(!is_consistent(&[write(0, (0, 9), false), read, write(1, (3, 4), true)], None, [0, 1]));
     }

@@ -3,8 +3,8 @@
 //! A fatal error stops the node, and its supervisor restarts it. No other property would notice a node that stops without cause.
 
 use crate::machine::{ExitReason, Machine};
-use crate::world::losses::reports_corruption;
-use crate::world::{Violation, World};
+use crate::simulator::losses::reports_corruption;
+use crate::simulator::{Simulator, Violation};
 
 /// The error text of an injected flush failure.
 pub(crate) const FAILED_FLUSH_TEXT: &str = "simulated power loss";
@@ -14,7 +14,7 @@ const FAILED_CALL_TEXTS: [&str; 2] = ["injected", FAILED_FLUSH_TEXT];
 /// retried.
 const FULL_DISK_TEXT: &str = "no storage space";
 
-impl World {
+impl Simulator {
     /// Checks the reason for a node's exit. R18 checks whether reported corruption is real.
     pub(crate) fn check_reason(&self, machine: &Machine, ended: &ExitReason) -> Result<(), Violation> {
         let (ExitReason::NotStarted(why) | ExitReason::Failed(why)) = ended else { return Ok(()) };
@@ -48,8 +48,9 @@ mod tests {
     #[test]
     fn exit_without_an_injected_fault_is_a_violation() {
         // These settings are invalid, so no node starts.
-        let plan = Plan { memtable_bytes: 0, ..Plan::draw_of(1, 3) };
-        let violation = crate::world::run(plan, Detail::Lines).expect("runs are deterministic").violation.expect("the run fails");
+        let plan = Plan { memtable_bytes: 0, ..Plan::generate_with_nodes(1, 3) };
+        let violation =
+            crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation.expect("the run fails");
         assert_eq!(violation.property, "giving up");
         assert!(violation.what.contains("memtable_bytes"), "{}", violation.what);
     }

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use futures::{Stream, StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use crate::history::{Answer, Call, Filter, Fresh, History, Operation, OperationId};
+use crate::history::{Call, Filter, Fresh, History, Operation, OperationId, Response};
 use crate::plan::Plan;
 use crate::rng::SimRng;
 use crate::site::Site;
@@ -97,7 +97,7 @@ async fn write(cairn: &Cairn, recorder: &Recorder, persistence_id: &PersistenceI
         let id = recorder.begin_write(&writer, vec![vec![(number, stamp)]]);
         let outcome = writer.append(stamp.new_event(persistence_id, SequenceNumber(number))).await;
         last = outcome.as_ref().ok().copied();
-        recorder.end(id, outcome.map(|appended| Answer::Written(vec![recorder::stored(appended)])));
+        recorder.end(id, outcome.map(|appended| Response::Written(vec![recorder::stored(appended)])));
         if last.is_none() {
             break;
         }
@@ -141,9 +141,9 @@ async fn follow(cairn: &Cairn, recorder: &Recorder, shard: u16) {
 fn wake_timeout(site: &Site) -> Duration {
     match site {
         // Shorter than the progress interval, at which the node polls again even without a wake-up.
-        Site::World | Site::Behind(_) => FOLLOW_PROGRESS_INTERVAL / 2,
+        Site::Simulated | Site::Behind(_) => FOLLOW_PROGRESS_INTERVAL / 2,
         // Real machines stall. This is still shorter than the idle timeout after which a client reopens the stream.
-        Site::Outside(_) => FOLLOW_PROGRESS_INTERVAL * 2,
+        Site::External(_) => FOLLOW_PROGRESS_INTERVAL * 2,
     }
 }
 
@@ -200,7 +200,7 @@ fn end_follow(recorder: &Recorder, id: OperationId, received: Vec<Result<ShardEv
             Err(error) => return recorder.end(id, Err(error)),
         }
     }
-    recorder.end(id, Ok(Answer::Followed { events, to, is_complete }));
+    recorder.end(id, Ok(Response::Followed { events, to, is_complete }));
 }
 
 /// Lists every journal of a shard, ordered by first position.
@@ -209,7 +209,7 @@ async fn follow_beginnings(cairn: &Cairn, recorder: &Recorder, shard: u16) {
     let mut stream = cairn.follow_beginnings(ShardId(shard), Position(0)).current().start();
     let journals: Result<Vec<_>, _> = (&mut stream).map_ok(recorder::first_position).try_collect().await;
     let to = stream.followed_to().0;
-    recorder.end(id, journals.map(|journals| Answer::Begun { journals, to, is_complete: true }));
+    recorder.end(id, journals.map(|journals| Response::Begun { journals, to, is_complete: true }));
 }
 
 #[cfg(test)]
@@ -224,8 +224,8 @@ mod tests {
         let history = History::in_real_time();
         let recorder = Recorder::new(AUDITOR, history.clone(), None);
         let invented = ShardEvent { persistence_id: PersistenceId::new(FOLLOWED).unwrap(), stored: StoredEvent::default() };
-        let broken = || Err(Error::Unavailable { message: "no node responded".to_owned() });
-        for received in [vec![Ok(invented), broken()], vec![broken()]] {
+        let unavailable = || Err(Error::Unavailable { message: "no node responded".to_owned() });
+        for received in [vec![Ok(invented), unavailable()], vec![unavailable()]] {
             end_follow(&recorder, recorder.begin(FOLLOWED, Call::Follow { from: 1 }), received, 0, false);
         }
         let outcomes: Vec<_> = history.operations().into_iter().map(|operation| operation.outcome).collect();

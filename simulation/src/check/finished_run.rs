@@ -8,17 +8,17 @@ use crate::check::index::Evidence;
 use crate::check::pipelines;
 use crate::history::{Call, Operation};
 use crate::rng::SimRng;
+use crate::simulator::{Report, Simulator, Violation};
 use crate::workload::thin;
-use crate::world::{Report, Violation, World};
 
-use super::h1_vacuity::Happened;
+use super::h1_vacuity::RunActivity;
 
 /// Number of journals that the linearizability checker samples in a passing run.
 const CHECKED_JOURNALS: usize = 4;
 /// Allowed lateness of a response: two of the longest ticks, because timers fire on ticks.
 const LATE_MAX: Duration = Duration::from_millis(20);
 
-impl World {
+impl Simulator {
     /// Checks the history. `fired` counts the faults that took effect before any healing, by kind.
     pub(crate) fn check_history(&self, fired: &BTreeMap<&'static str, u64>) -> Result<(), Violation> {
         let operations = self.history.operations();
@@ -53,7 +53,7 @@ impl World {
         let worked_for = if self.plan.load.clients > 0 { self.plan.faults_end } else { Duration::ZERO };
         let (planned, durability_checks) = (&self.plan.faults, self.checker.checked());
         let forwarded = self.plan.has_thin_client().then(|| self.checker.thin_writes().forwarded());
-        match (Happened { operations, worked_for, planned, fired, durability_checks, forwarded }).why_vacuous() {
+        match (RunActivity { operations, worked_for, planned, fired, durability_checks, forwarded }).why_vacuous() {
             Some(why) => Err(self.violation("H1", format!("vacuous run: {why}"))),
             None => Ok(()),
         }
@@ -67,12 +67,12 @@ fn sample<'a>(evidence: &Evidence<'a>, rng: &mut SimRng) -> Vec<&'a str> {
     // The thin client's journals are many, and each has a single short-lived writer.
     let journals = evidence.journals.keys().copied().filter(|name| !name.is_empty() && !name.starts_with(thin::JOURNAL_PREFIX));
     let (mut first, mut others): (Vec<&str>, Vec<&str>) = journals.partition(|name| contended.contains(name));
-    let draw = || {
+    let pick = || {
         let from = if first.is_empty() { &mut others } else { &mut first };
         let last = from.len().checked_sub(1)?;
         Some(from.swap_remove(rng.count(0, last)))
     };
-    std::iter::from_fn(draw).take(CHECKED_JOURNALS).collect()
+    std::iter::from_fn(pick).take(CHECKED_JOURNALS).collect()
 }
 
 /// The journals on which calls of different clients overlapped. Follows are excluded, because the checker ignores them.
@@ -98,7 +98,7 @@ impl Report {
     /// observe it.
     ///
     /// Returns `None` if there is no history, as in a run of users' closures.
-    pub(crate) fn second_opinion(&self) -> Option<String> {
+    pub(crate) fn linearizability(&self) -> Option<String> {
         let evidence = Evidence::new(&self.history, self.plan.shards);
         let mut journals = BTreeMap::<_, Vec<&str>>::new();
         for name in evidence.journals.keys() {
@@ -132,8 +132,8 @@ mod tests {
         }
         let evidence = Evidence::new(&operations, 1);
         for seed in 1..=20 {
-            let drawn: BTreeSet<&str> = sample(&evidence, &mut SimRng::new(seed)).into_iter().collect();
-            assert!(drawn.contains("met") && drawn.len() == CHECKED_JOURNALS, "{drawn:?}");
+            let sampled: BTreeSet<&str> = sample(&evidence, &mut SimRng::new(seed)).into_iter().collect();
+            assert!(sampled.contains("met") && sampled.len() == CHECKED_JOURNALS, "{sampled:?}");
         }
     }
 }

@@ -15,7 +15,7 @@ const ACKNOWLEDGED_PER_SECOND_MIN: f64 = 0.5;
 const FORWARDED_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// What happened in a run.
-pub(super) struct Happened<'a> {
+pub(super) struct RunActivity<'a> {
     /// All client operations, including those after the fault phase.
     pub operations: &'a [Operation],
     /// How long clients worked under faults, from the start of the run. Zero if there were no clients.
@@ -30,7 +30,7 @@ pub(super) struct Happened<'a> {
     pub forwarded: Option<u64>,
 }
 
-impl Happened<'_> {
+impl RunActivity<'_> {
     /// The reason why the run is vacuous, if it is.
     pub(super) fn why_vacuous(&self) -> Option<String> {
         let Self { operations, worked_for, planned, fired, durability_checks, forwarded } = self;
@@ -48,9 +48,9 @@ impl Happened<'_> {
         // Count only the faults that always take effect. In a small cluster most others find no opportunity, however busy the run
         // is.
         let planned = planned.iter().map(|scheduled| scheduled.fault);
-        let sure: Vec<_> = planned.clone().filter(Fault::is_sure).map(|fault| fault.kind()).collect();
-        let count: u64 = fired.iter().filter(|(kind, _)| sure.contains(*kind)).map(|(_, count)| count).sum();
-        let of = sure.len() as u64;
+        let guaranteed: Vec<_> = planned.clone().filter(Fault::is_guaranteed).map(|fault| fault.kind()).collect();
+        let count: u64 = fired.iter().filter(|(kind, _)| guaranteed.contains(*kind)).map(|(_, count)| count).sum();
+        let of = guaranteed.len() as u64;
         if count * 2 < of {
             return Some(format!("only {count} of {of} faults took effect"));
         }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use crate::fault::{Cut, Loss, Who};
     use crate::faults::disk::Access;
-    use crate::history::{Answer, Call};
+    use crate::history::{Call, Response};
 
     const WORKED_FOR: Duration = Duration::from_secs(60);
     const WHO: Who = Who::Node(1);
@@ -75,13 +75,13 @@ mod tests {
     /// `count` deletions, each acknowledged at second `at`.
     fn acknowledged(count: usize, at: u64) -> Vec<Operation> {
         let call = Call::DeleteSnapshot { number: 1, timestamp: 0 };
-        vec![Operation::of_test((0, at), call, Some(Answer::SnapshotsDeleted)); count]
+        vec![Operation::of_test((0, at), call, Some(Response::SnapshotsDeleted)); count]
     }
 
     fn why(operations: &[Operation], planned: &[Fault], fired: &[(&'static str, u64)], durability_checks: u64) -> Option<String> {
         let scheduled = |fault: &Fault| Scheduled { at: Duration::ZERO, lasts: Duration::ZERO, fault: *fault };
         let (planned, fired) = (planned.iter().map(scheduled).collect::<Vec<_>>(), fired.iter().copied().collect());
-        Happened { operations, worked_for: WORKED_FOR, planned: &planned, fired: &fired, durability_checks, forwarded: None }
+        RunActivity { operations, worked_for: WORKED_FOR, planned: &planned, fired: &fired, durability_checks, forwarded: None }
             .why_vacuous()
     }
 
@@ -98,7 +98,7 @@ mod tests {
         let why = |client, forwarded| {
             let operations: Vec<_> = acknowledged(30, 60).into_iter().map(|it| Operation { client, ..it }).collect();
             let (operations, fired) = (&operations, &BTreeMap::new());
-            Happened { operations, worked_for: WORKED_FOR, planned: &[], fired, durability_checks: 1, forwarded }.why_vacuous()
+            RunActivity { operations, worked_for: WORKED_FOR, planned: &[], fired, durability_checks: 1, forwarded }.why_vacuous()
         };
         assert_eq!(why(1, Some(4)), None);
         assert!(why(1, Some(3)).expect("vacuous").contains("forwarded"));
@@ -115,18 +115,18 @@ mod tests {
 
     #[test]
     fn uncertain_faults_do_not_count_either_way() {
-        for unsure in [Fault::Loss { who: WHO, loss: Loss::Old }, Fault::DiskError { who: WHO, access: Access::Read }] {
-            let planned = [PLANNED.as_slice(), &[unsure; 9]].concat();
+        for uncertain in [Fault::Loss { who: WHO, loss: Loss::Old }, Fault::DiskError { who: WHO, access: Access::Read }] {
+            let planned = [PLANNED.as_slice(), &[uncertain; 9]].concat();
             let why = |fired: &[(&'static str, u64)]| why(&acknowledged(30, 60), &planned, fired, 1);
             assert_eq!(why(&[("pause", 1), ("stop", 1), ("hold", 1), ("hand over", 1)]), None);
-            assert!(why(&[("pause", 1), ("stop", 1), (unsure.kind(), 9)]).expect("vacuous").contains("2 of 5 faults"));
+            assert!(why(&[("pause", 1), ("stop", 1), (uncertain.kind(), 9)]).expect("vacuous").contains("2 of 5 faults"));
         }
     }
 
     const PLANNED: [Fault; 5] = [
         Fault::Pause { who: WHO },
         Fault::Stop { who: WHO },
-        Fault::HandOver,
+        Fault::TransferLeadership,
         Fault::Hold { who: WHO },
         Fault::Partition { who: WHO, cut: Cut::Mute },
     ];

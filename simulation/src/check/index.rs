@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_machine::{PersistenceId, Slice};
 
-use crate::history::{Answer, Call, Ending, Filter, Fresh, Numbered, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
+use crate::history::{Call, Ending, Filter, Fresh, Numbered, Operation, Outcome, ReadEvent, ReadSnapshot, Response, Written};
 use crate::workload::payload::Stamp;
 
 mod ceilings;
@@ -32,19 +32,19 @@ pub(crate) struct Attempt<'a> {
     /// Whether the request had an expected highest sequence number.
     pub expects: bool,
     pub events: &'a [Numbered],
-    pub fate: Fate<'a>,
+    pub result: WriteResult<'a>,
 }
 
 /// The outcome of an atomic write, as reported to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate<'a> {
+pub(crate) enum WriteResult<'a> {
     Stored {
         previous: u64,
         position: u64,
         timestamp: i64,
     },
     /// Rejected, or definitely not applied.
-    Not(&'a str),
+    NotStored(&'a str),
     /// It may have been stored, or may be stored later.
     Unknown,
 }
@@ -60,15 +60,15 @@ impl Attempt<'_> {
 
     /// The position of its first event, if it was acknowledged.
     pub(crate) fn position(&self) -> Option<u64> {
-        match self.fate {
-            Fate::Stored { position, .. } => Some(position),
-            Fate::Not(_) | Fate::Unknown => None,
+        match self.result {
+            WriteResult::Stored { position, .. } => Some(position),
+            WriteResult::NotStored(_) | WriteResult::Unknown => None,
         }
     }
 
     /// Whether its events may be stored.
     pub(crate) fn may_be_stored(&self) -> bool {
-        !matches!(self.fate, Fate::Not(_))
+        !matches!(self.result, WriteResult::NotStored(_))
     }
 }
 
@@ -104,7 +104,7 @@ impl Replayed<'_> {
 /// An observation of a monotonic counter: at `ended` it was at least `at_least`. If `is_exact` (a linearizable read), it had
 /// exactly that value at some time between `began` and `ended`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct Observation {
     pub operation: usize,
     pub began: Duration,
     pub ended: Duration,
@@ -113,7 +113,7 @@ pub(crate) struct Seen {
 }
 
 /// Lower bound on a monotonic counter before `moment`.
-pub(crate) fn reached_before(seen: &[Seen], moment: Duration) -> u64 {
+pub(crate) fn reached_before(seen: &[Observation], moment: Duration) -> u64 {
     seen.iter().filter(|seen| seen.ended < moment).map(|seen| seen.at_least).max().unwrap_or(0)
 }
 
@@ -153,7 +153,7 @@ pub(crate) struct Claim<'a> {
 impl<'a> Claim<'a> {
     fn of(id: usize, operation: &Operation, writer: Option<&'a str>, recovers: bool, former: Option<u64>) -> Self {
         let (epoch, ended) = match &operation.outcome {
-            Outcome::Ok(Answer::Claimed { epoch, .. }) => (Some(*epoch), operation.ended),
+            Outcome::Ok(Response::Claimed { epoch, .. }) => (Some(*epoch), operation.ended),
             // It may have owned the journal briefly before another writer claimed it.
             Outcome::NotApplied(_) => (None, operation.ended),
             _ => (None, None),
@@ -167,12 +167,12 @@ impl<'a> Claim<'a> {
 pub(crate) struct Journal<'a> {
     pub attempts: Vec<Attempt<'a>>,
     pub replays: Vec<Replayed<'a>>,
-    pub highest_seen: Vec<Seen>,
-    pub watermark_seen: Vec<Seen>,
+    pub highest_seen: Vec<Observation>,
+    pub watermark_seen: Vec<Observation>,
     watermark_ceilings: Ceilings,
     pub deletions: Vec<Deleted>,
     pub claims: Vec<Claim<'a>>,
-    pub epochs_seen: Vec<Seen>,
+    pub epochs_seen: Vec<Observation>,
     /// The first read of each event and the operation that made it, by sequence number.
     pub known: BTreeMap<u64, (usize, &'a ReadEvent)>,
     pub snapshots: Snapshots<'a>,
@@ -202,7 +202,7 @@ impl Journal<'_> {
 
     /// Sequence numbers that are known to be stored, because they were read or acknowledged.
     pub(crate) fn stored(&self) -> BTreeSet<u64> {
-        let acknowledged = self.attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. }));
+        let acknowledged = self.attempts.iter().filter(|attempt| matches!(attempt.result, WriteResult::Stored { .. }));
         let numbers = acknowledged.flat_map(|attempt| attempt.events.iter().map(|(number, _)| *number));
         numbers.chain(self.known.keys().copied()).collect()
     }
@@ -264,7 +264,7 @@ impl<'a> Evidence<'a> {
             Call::Write { .. } => self.record_write(id, operation),
             Call::DeleteTo { to, permanent, epoch } => {
                 let returned = match &operation.outcome {
-                    Outcome::Ok(Answer::Deleted { to }) => Some(*to),
+                    Outcome::Ok(Response::Deleted { to }) => Some(*to),
                     Outcome::NotApplied(_) => return,
                     _ => None,
                 };
@@ -280,7 +280,7 @@ impl<'a> Evidence<'a> {
                 };
                 self.journals.entry(persistence_id).or_default().deletions.push(deleted);
                 if let (Some(returned), Some(ended)) = (returned, operation.ended) {
-                    let seen = Seen { operation: id, began: operation.began, ended, at_least: returned, is_exact: true };
+                    let seen = Observation { operation: id, began: operation.began, ended, at_least: returned, is_exact: true };
                     self.journals.entry(persistence_id).or_default().watermark_seen.push(seen);
                 }
             }
@@ -301,7 +301,7 @@ impl<'a> Evidence<'a> {
             | Call::FollowBeginnings { .. } => {}
         }
         let (Outcome::Ok(answer), Some(ended)) = (&operation.outcome, operation.ended) else { return };
-        let seen = |at_least, is_exact| Seen { operation: id, began: operation.began, ended, at_least, is_exact };
+        let seen = |at_least, is_exact| Observation { operation: id, began: operation.began, ended, at_least, is_exact };
         let followed = |what, events, to: &u64, is_complete: &bool| Followed {
             operation: id,
             began: operation.began,
@@ -312,23 +312,23 @@ impl<'a> Evidence<'a> {
             is_complete: *is_complete,
         };
         match (&operation.call, answer) {
-            (Call::Claim { .. }, Answer::Claimed { epoch, highest }) => {
+            (Call::Claim { .. }, Response::Claimed { epoch, highest }) => {
                 let journal = self.journals.entry(persistence_id).or_default();
                 journal.epochs_seen.push(seen(*epoch, true));
                 journal.highest_seen.push(seen(*highest, true));
             }
-            (Call::Highest { fresh, .. }, Answer::Highest { highest, deleted_to, epoch, saves }) => {
+            (Call::Highest { fresh, .. }, Response::Highest { highest, deleted_to, epoch, saves }) => {
                 let journal = self.journals.entry(persistence_id).or_default();
                 journal.highest_seen.push(seen(*highest, *fresh == Fresh::Strong));
                 journal.watermark_seen.push(seen(*deleted_to, *fresh == Fresh::Strong));
                 journal.epochs_seen.push(seen(*epoch, *fresh == Fresh::Strong));
                 journal.snapshots.saves_seen.push(seen(*saves, *fresh == Fresh::Strong));
             }
-            (Call::SaveSnapshot { .. }, Answer::Saved { save_number, .. }) => {
+            (Call::SaveSnapshot { .. }, Response::Saved { save_number, .. }) => {
                 let journal = self.journals.entry(persistence_id).or_default();
                 journal.snapshots.saves_seen.push(seen(*save_number, true));
             }
-            (Call::Replay { from, to, max, include_deleted, fresh, after, .. }, Answer::Replayed { events, end, .. }) => {
+            (Call::Replay { from, to, max, include_deleted, fresh, after, .. }, Response::Replayed { events, end, .. }) => {
                 let is_strong = *fresh == Fresh::Strong;
                 let journal = self.journals.entry(persistence_id).or_default();
                 for event in events {
@@ -353,10 +353,10 @@ impl<'a> Evidence<'a> {
                     end,
                 });
             }
-            (Call::FollowShard { shard, after, filter }, Answer::Followed { events, to, is_complete }) => {
+            (Call::FollowShard { shard, after, filter }, Response::Followed { events, to, is_complete }) => {
                 self.record_follow(followed(FollowTarget::Shard(*shard, *after, filter), events, to, is_complete));
             }
-            (Call::Follow { from }, Answer::Followed { events, to, is_complete }) => {
+            (Call::Follow { from }, Response::Followed { events, to, is_complete }) => {
                 self.record_follow(followed(FollowTarget::Journal(persistence_id, *from), events, to, is_complete));
             }
             _ => {}
@@ -374,22 +374,22 @@ impl<'a> Evidence<'a> {
         let Call::Write { writer, epoch, after, atomic_writes } = &operation.call else { return };
         let journal = self.journals.entry(operation.persistence_id.as_str()).or_default();
         for (index, events) in atomic_writes.iter().enumerate() {
-            let fate = match &operation.outcome {
-                Outcome::Ok(Answer::Written(written)) => match &written[index] {
+            let result = match &operation.outcome {
+                Outcome::Ok(Response::Written(written)) => match &written[index] {
                     Written::Stored { previous, position, timestamp } => {
-                        Fate::Stored { previous: *previous, position: *position, timestamp: *timestamp }
+                        WriteResult::Stored { previous: *previous, position: *position, timestamp: *timestamp }
                     }
                     // `Forgotten` is an unknown outcome, not a rejection.
-                    Written::Forgotten => Fate::Unknown,
-                    Written::Refused(why) => Fate::Not(why),
+                    Written::Forgotten => WriteResult::Unknown,
+                    Written::Refused(why) => WriteResult::NotStored(why),
                 },
-                Outcome::NotApplied(why) => Fate::Not(why),
-                Outcome::Ok(_) | Outcome::Pending | Outcome::Unknown(_) | Outcome::Wrong(_) => Fate::Unknown,
+                Outcome::NotApplied(why) => WriteResult::NotStored(why),
+                Outcome::Ok(_) | Outcome::Pending | Outcome::Unknown(_) | Outcome::Wrong(_) => WriteResult::Unknown,
             };
             let (began, ended) = (operation.began, operation.ended);
-            if let (Fate::Stored { .. }, Some(ended)) = (fate, ended) {
+            if let (WriteResult::Stored { .. }, Some(ended)) = (result, ended) {
                 let at_least = events[events.len() - 1].0;
-                journal.highest_seen.push(Seen { operation: id, began, ended, at_least, is_exact: false });
+                journal.highest_seen.push(Observation { operation: id, began, ended, at_least, is_exact: false });
             }
             journal.attempts.push(Attempt {
                 operation: id,
@@ -400,7 +400,7 @@ impl<'a> Evidence<'a> {
                 after: after.filter(|_| index == 0),
                 expects: after.is_some(),
                 events,
-                fate,
+                result,
             });
         }
     }

@@ -22,8 +22,8 @@ mod checkpoints;
 mod durable;
 mod identities;
 mod l3_bounded_queues;
-mod past;
-mod r01_one_leader_a_ballot;
+mod progress;
+mod r01_one_leader_per_ballot;
 mod r02_log_matching;
 mod r03_leader_completeness;
 mod r04_state_machine_safety;
@@ -61,7 +61,7 @@ use checkpoints::Checkpoints;
 pub(crate) use checkpoints::{Installed, Rows};
 use durable::DurableShard;
 use identities::Identities;
-use past::Past;
+use progress::Progress;
 pub(crate) use r07_order_of_indexes::are_indexes_in_order;
 pub(crate) use r13_durable_acknowledgement::silent_loss;
 pub(crate) use tap::{FileId, LogTap};
@@ -71,7 +71,7 @@ type Checked = Result<(), Finding>;
 /// The invariant checker of one run. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InvariantChecker {
-    known: Arc<Mutex<Known>>,
+    observed: Arc<Mutex<Observed>>,
 }
 
 /// Durable log state by node and shard.
@@ -87,7 +87,7 @@ pub(crate) struct Held {
 }
 
 /// A status sample of a running node.
-pub(crate) struct Seen {
+pub(crate) struct StatusSample {
     pub node: u64,
     /// The node's incarnation, which increases with each start.
     pub incarnation: u64,
@@ -98,11 +98,11 @@ pub(crate) struct Seen {
 
 /// Everything observed so far.
 #[derive(Debug, Default)]
-struct Known {
+struct Observed {
     /// The durable contents of each node's WAL.
     durable: ShardsHeld,
     /// The state of a node's WAL when its current incarnation started.
-    at_start: BTreeMap<(u64, ShardId), Past>,
+    at_start: BTreeMap<(u64, ShardId), Progress>,
     /// The predecessor and the hash of every entry that was ever durable on any node.
     predecessors: r02_log_matching::Predecessors,
     hashes: r16_same_bytes::Hashes,
@@ -128,7 +128,7 @@ struct Known {
     checks_times: bool,
     /// Coverage counters: how often each situation occurred.
     marks: BTreeMap<&'static str, u64>,
-    broken: Option<Finding>,
+    violation: Option<Finding>,
 }
 
 /// A term and the candidate for it.
@@ -170,49 +170,49 @@ impl InvariantChecker {
 
     /// Forgets what a node held, because its disk was replaced. Returns the forgotten state.
     pub(crate) fn forget(&self, node: u64) -> Held {
-        let mut known = self.lock();
+        let mut observed = self.lock();
         let is_other = |of: u64| of != node;
-        let kept = r13_durable_acknowledgement::kept(&known, node);
+        let kept = r13_durable_acknowledgement::kept(&observed, node);
         let (durable, others): (ShardsHeld, _) =
-            std::mem::take(&mut known.durable).into_iter().partition(|((of, _), _)| *of == node);
-        known.durable = others;
-        known.at_start.retain(|(of, _), _| is_other(*of));
-        known.last.retain(|(of, _), _| is_other(*of));
-        let former = known.forgotten.get(&node).cloned();
-        known.forgotten.entry(node).or_default().push(durable.clone());
+            std::mem::take(&mut observed.durable).into_iter().partition(|((of, _), _)| *of == node);
+        observed.durable = others;
+        observed.at_start.retain(|(of, _), _| is_other(*of));
+        observed.last.retain(|(of, _), _| is_other(*of));
+        let former = observed.forgotten.get(&node).cloned();
+        observed.forgotten.entry(node).or_default().push(durable.clone());
         Held { durable, kept, former }
     }
 
     /// A node's state store was lost, and may be fetched from another node.
-    pub(crate) fn forget_tables(&self, node: u64) {
+    pub(crate) fn forget_state_store(&self, node: u64) {
         self.lock().last.retain(|(of, _), _| *of != node);
     }
 
     /// Undoes [`Self::forget`] when a node gets its own disk back.
     pub(crate) fn remember(&self, node: u64, held: Held) {
         let _ = self.forget(node);
-        let mut known = self.lock();
+        let mut observed = self.lock();
         match held.former {
-            Some(former) => known.forgotten.insert(node, former),
-            None => known.forgotten.remove(&node),
+            Some(former) => observed.forgotten.insert(node, former),
+            None => observed.forgotten.remove(&node),
         };
-        known.durable.extend(held.durable);
+        observed.durable.extend(held.durable);
     }
 
     /// Checks one simultaneous sample of all running nodes. `is_settled` means that no membership change is in progress. No
     /// client message holds more than `message_commands_max` commands.
-    pub(crate) fn check_status(&self, seen: &[Seen], is_settled: bool, message_commands_max: usize) {
-        self.check(|known| {
+    pub(crate) fn check_status(&self, seen: &[StatusSample], is_settled: bool, message_commands_max: usize) {
+        self.check(|observed| {
             if is_settled {
-                known.note_voters(seen);
+                observed.note_voters(seen);
             }
             for of_node in seen {
-                known.check_not_lost(of_node.node)?;
+                observed.check_not_lost(of_node.node)?;
                 if l3_bounded_queues::check_status(of_node, message_commands_max)? {
-                    known.mark("places all taken");
+                    observed.mark("all permits taken");
                 }
                 for status in &of_node.shards {
-                    known.check_shard(of_node, status)?;
+                    observed.check_shard(of_node, status)?;
                 }
             }
             Ok(())
@@ -221,7 +221,7 @@ impl InvariantChecker {
 
     /// Takes the first violation, if any.
     pub(crate) fn take_violation(&self) -> Option<Finding> {
-        self.lock().broken.take()
+        self.lock().violation.take()
     }
 
     /// The number of durability checks of applied entries or of acknowledgements, whichever is lower.
@@ -252,8 +252,8 @@ impl InvariantChecker {
     }
 
     /// Ends the run with a violation that a host has found.
-    pub(crate) fn report(&self, broken: Finding) {
-        self.check(|_| Err(broken));
+    pub(crate) fn report(&self, violation: Finding) {
+        self.check(|_| Err(violation));
     }
 
     /// Turns the checks of [`times`] on or off.
@@ -272,28 +272,28 @@ impl InvariantChecker {
 
     /// Coverage counters for situations that nodes do not log.
     pub(crate) fn marks(&self) -> BTreeMap<&'static str, u64> {
-        let known = self.lock();
-        known.marks.clone().into_iter().chain([("thin write forwarded", known.thin_writes.forwarded())]).collect()
+        let observed = self.lock();
+        observed.marks.clone().into_iter().chain([("thin write forwarded", observed.thin_writes.forwarded())]).collect()
     }
 
-    fn check(&self, check: impl FnOnce(&mut Known) -> Checked) {
-        let mut known = self.lock();
-        if known.broken.is_none()
-            && let Err(broken) = check(&mut known)
+    fn check(&self, check: impl FnOnce(&mut Observed) -> Checked) {
+        let mut observed = self.lock();
+        if observed.violation.is_none()
+            && let Err(violation) = check(&mut observed)
         {
-            known.broken = Some(broken);
+            observed.violation = Some(violation);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Observed> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
+impl Observed {
     /// A voter set is known once a majority of it reports it outside a membership change. A node that missed a change still
     /// reports the old set.
-    fn note_voters(&mut self, seen: &[Seen]) {
+    fn note_voters(&mut self, seen: &[StatusSample]) {
         let mut reported: BTreeMap<(ShardId, Vec<u64>), Vec<u64>> = BTreeMap::new();
         for of_node in seen {
             for status in of_node.shards.iter().filter(|status| !status.members.changing) {
@@ -308,7 +308,7 @@ impl Known {
         self.voters.extend(agreed.map(|((shard, voters), _)| (shard, BTreeSet::from([voters]))));
     }
 
-    fn check_shard(&mut self, seen: &Seen, status: &GroupStatus) -> Checked {
+    fn check_shard(&mut self, seen: &StatusSample, status: &GroupStatus) -> Checked {
         let (node, shard) = (seen.node, status.shard);
         let before =
             self.last.get(&(node, shard)).filter(|(incarnation, _)| *incarnation == seen.incarnation).map(|(_, status)| status);
@@ -322,21 +322,21 @@ impl Known {
             ("log purged", before.is_some_and(|before| before.purged < status.purged)),
         ];
         let at_start = || self.at_start.get(&(node, shard)).copied().unwrap_or_default();
-        let past = before.map_or_else(at_start, Past::reported);
+        let progress = before.map_or_else(at_start, Progress::reported);
         r07_order_of_indexes::check_status(node, status)?;
         r14_same_decisions::check_status(self, node, status)?;
-        r08_term_never_back::check_status(node, &past, status)?;
-        r09_vote_never_back::check_status(node, &past, status)?;
-        r10_committed_never_back::check_status(node, &past, status)?;
+        r08_term_never_back::check_status(node, &progress, status)?;
+        r09_vote_never_back::check_status(node, &progress, status)?;
+        r10_committed_never_back::check_status(node, &progress, status)?;
         if let Some(before) = before {
             r07_order_of_indexes::check_flush(self, node, before, status)?;
             r11_applied_never_back::check_status(node, before, status)?;
         } else {
-            r12_applied_after_restart::check_status(self, node, &past, status)?;
-            r13_durable_acknowledgement::check_restart(self, node, &past, status)?;
+            r12_applied_after_restart::check_status(self, node, &progress, status)?;
+            r13_durable_acknowledgement::check_restart(self, node, &progress, status)?;
         }
         r05_committed_is_durable_on_a_quorum::check_status(self, node, before, status)?;
-        r01_one_leader_a_ballot::check_status(self, node, status)?;
+        r01_one_leader_per_ballot::check_status(self, node, status)?;
         r03_leader_completeness::check_status(self, node, status)?;
         r13_durable_acknowledgement::check_status(self, node, status)?;
         if is_leader(node, status) {
@@ -418,27 +418,27 @@ struct Observer {
 
 impl AppliedObserver for Observer {
     fn applied(&self, entry: &AppliedEntry<'_>) {
-        self.checker.check(|known| {
-            let (node, proposer) = (known.node_on(self.machine), known.machine_of(entry.entry.leader));
-            let now = Applied::new(node, entry, known.greatest_ballot(entry.shard));
-            let first = *known.applied.entry((entry.shard, entry.entry.index)).or_insert_with(|| {
-                known.thin_writes.add(entry, proposer);
+        self.checker.check(|observed| {
+            let (node, proposer) = (observed.node_on(self.machine), observed.machine_of(entry.entry.leader));
+            let now = Applied::new(node, entry, observed.greatest_ballot(entry.shard));
+            let first = *observed.applied.entry((entry.shard, entry.entry.index)).or_insert_with(|| {
+                observed.thin_writes.add(entry, proposer);
                 now
             });
-            let reached = known.applied_to.entry(entry.shard).or_default();
+            let reached = observed.applied_to.entry(entry.shard).or_default();
             *reached = (*reached).max(entry.entry.index);
             r04_state_machine_safety::applied(&first, &now)?;
             r17_pure_apply::applied(&first, &now)?;
             r14_same_decisions::applied(&first, &now)?;
-            if known.checks_times {
+            if observed.checks_times {
                 times::stored(entry)?;
             }
-            r05_committed_is_durable_on_a_quorum::applied(known, node, entry.shard, entry.entry)
+            r05_committed_is_durable_on_a_quorum::applied(observed, node, entry.shard, entry.entry)
         });
     }
 }
 
-fn broken<T>(property: &'static str, what: String) -> Result<T, Finding> {
+fn violation<T>(property: &'static str, what: String) -> Result<T, Finding> {
     Err((property, what))
 }
 
@@ -451,7 +451,7 @@ fn check_monotonic<T: PartialOrd + fmt::Debug>(
     to: T,
 ) -> Checked {
     if from > to {
-        return broken(property, format!("node {node}, {shard}: {what} decreased from {from:?} to {to:?}"));
+        return violation(property, format!("node {node}, {shard}: {what} decreased from {from:?} to {to:?}"));
     }
     Ok(())
 }

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::machine::Machine;
-use crate::world::discovery::Discovery;
-use crate::world::{Violation, World};
+use crate::simulator::discovery::Discovery;
+use crate::simulator::{Simulator, Violation};
 
 use super::r15_same_state;
 
@@ -22,12 +22,12 @@ const READY_MAX: Duration = Duration::from_secs(40);
 /// Time limit for the nodes of an idle cluster to converge.
 const CONVERGE_MAX: Duration = Duration::from_secs(40);
 
-impl World {
+impl Simulator {
     /// Waits until the cluster has fully recovered.
     pub(crate) fn await_recovery(&mut self) -> Result<(), Violation> {
         self.settle()?;
         self.await_repair()?;
-        self.step_until("L1", "every node is ready once the cluster is healed", READY_MAX, World::all_ready)
+        self.step_until("L1", "every node is ready once the cluster is healed", READY_MAX, Simulator::all_ready)
     }
 
     /// Waits until no node is being added, removed or replaced.
@@ -35,18 +35,20 @@ impl World {
         if !self.is_settled() {
             self.await_repair()?;
         }
-        self.step_until("L1", "membership changes complete in the healed cluster", CHANGES_MAX, |world| world.is_settled())
+        self.step_until("L1", "membership changes complete in the healed cluster", CHANGES_MAX, |simulator| {
+            simulator.is_settled()
+        })
     }
 
     /// Whether no file loss, repair or membership change is in progress.
     pub(crate) fn is_settled(&self) -> bool {
-        self.losing.is_none() && self.roster.is_settled() && self.discovery.as_ref().is_none_or(Discovery::is_settled)
+        self.losing.is_none() && self.membership.is_settled() && self.discovery.as_ref().is_none_or(Discovery::is_settled)
     }
 
     /// Waits until every member outside `out` is running and not stopping. It need not be ready.
     pub(super) fn start_all_but(&mut self, out: &BTreeSet<u64>) -> Result<(), Violation> {
-        self.step_until("L1", "every node starts once its machine is healed", READY_MAX, |world| {
-            world.present().iter().all(|id| out.contains(id) || world.machine(*id).keeps_running())
+        self.step_until("L1", "every node starts once its machine is healed", READY_MAX, |simulator| {
+            simulator.present().iter().all(|id| out.contains(id) || simulator.machine(*id).keeps_running())
         })
     }
 

@@ -28,8 +28,8 @@ use tokio::sync::oneshot;
 use crate::check::final_reads;
 use crate::fault::{Fault, Scheduled, Who};
 use crate::gateway::Gateway;
+use crate::simulator::{Simulator, Violation};
 use crate::site::Site;
-use crate::world::{Violation, World};
 
 /// The host of the probe client, which must be served. Partitioned and paused nodes do not respond to it either.
 const PROBE_HOST: &str = "witness";
@@ -46,10 +46,10 @@ const WRITABLE_AGAIN_MAX: Duration = Duration::from_secs(15);
 /// A leader may report read-only for this long after the last disk has free space again, based on a query sent just before.
 const STALE_READ_ONLY_MAX: Duration = Duration::from_millis(500);
 
-impl World {
+impl Simulator {
     /// Heals a quorum, and waits until it has served the probe client.
     pub(crate) fn serve_with_a_quorum(&mut self) -> Result<(), Violation> {
-        let out = self.out_of_action();
+        let out = self.unavailable_nodes();
         self.heal_all_but(&out);
         // Until both complete, the quorum already lacks a node: one that lost its files, is still joining, or is starting.
         self.settle()?;
@@ -63,15 +63,18 @@ impl World {
         }
         self.wait_until_writable()?;
         begin.send(self.probe_site()).expect("the probe client waits for this signal");
-        if self.plan.places.is_some() {
+        if self.plan.permits.is_some() {
             self.stop_competing_clients(&served)?;
         }
         self.step_until("L2", "a connected quorum serves requests", SERVES_MAX, |_| served.get())?;
         self.note(format!("a quorum served: {:?}", self.now() - began));
         let committed: Vec<_> = (0..self.plan.shards).map(|shard| self.committed(ShardId(shard))).collect();
-        self.step_until("L2", "a connected quorum follows one leader and applies all committed entries", CATCH_UP_MAX, |world| {
-            (0..).map(ShardId).zip(&committed).all(|(shard, committed)| world.majority_has(shard, *committed))
-        })
+        self.step_until(
+            "L2",
+            "a connected quorum follows one leader and applies all committed entries",
+            CATCH_UP_MAX,
+            |simulator| (0..).map(ShardId).zip(&committed).all(|(shard, committed)| simulator.majority_has(shard, *committed)),
+        )
     }
 
     /// Stops the other clients if the probe client is not served soon. An overloaded node rejects requests instead of queueing
@@ -90,7 +93,7 @@ impl World {
     }
 
     /// The unavailable nodes, limited to a minority. Empty while the voters are uncertain.
-    fn out_of_action(&self) -> BTreeSet<u64> {
+    fn unavailable_nodes(&self) -> BTreeSet<u64> {
         if !self.is_settled() {
             return BTreeSet::new();
         }
@@ -118,7 +121,7 @@ impl World {
     fn probe_site(&mut self) -> Site {
         let relays: Vec<u64> = self.present().into_iter().filter(|id| self.can_relay(*id)).collect();
         if !self.plan.probes_one_node() || relays.is_empty() {
-            return Site::World;
+            return Site::Simulated;
         }
         let node = *self.rng.pick(&relays);
         self.note(format!("the probe client reaches only node {node}"));
@@ -166,11 +169,11 @@ impl World {
     /// Waits only until no node reports read-only. A node that reports ready but still rejects writes violates L2.
     fn wait_until_writable(&mut self) -> Result<(), Violation> {
         let last_read_only = Cell::new(self.now());
-        self.step_until("L2", "nodes with free space accept writes again", WRITABLE_AGAIN_MAX, |world| {
-            if world.is_read_only() {
-                last_read_only.set(world.now());
+        self.step_until("L2", "nodes with free space accept writes again", WRITABLE_AGAIN_MAX, |simulator| {
+            if simulator.is_read_only() {
+                last_read_only.set(simulator.now());
             }
-            world.now() >= last_read_only.get() + STALE_READ_ONLY_MAX
+            simulator.now() >= last_read_only.get() + STALE_READ_ONLY_MAX
         })
     }
 
@@ -198,10 +201,10 @@ mod tests {
     fn unavailable_node_stays_down_until_the_others_have_served() {
         let (second, fault) = (Duration::from_secs, Fault::Crash { who: Who::Node(3), power_cut: true });
         let faults = vec![Scheduled { at: second(4), lasts: second(60), fault }];
-        let plan = Plan { fjall: false, faults, faults_end: second(12), ..Plan::draw_of(1, 3) };
-        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let plan = Plan { fjall: false, faults, faults_end: second(12), ..Plan::generate_with_nodes(1, 3) };
+        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
-        let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
+        let when = |text: &str| report.log.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
         let (served, started) = (when("a quorum served").expect("logged"), when("node-3 starts").expect("logged"));
         assert!(served <= started, "{served:?}, {started:?}");
     }
@@ -213,49 +216,50 @@ mod tests {
         let down = Fault::Crash { who: Who::Node(1), power_cut: false };
         for (faults, is_healed) in [(&[apart][..], false), (&[apart, down], true)] {
             let faults = faults.iter().map(|fault| Scheduled { at: second(4), lasts: second(60), fault: *fault }).collect();
-            let plan = Plan { fjall: false, faults, faults_end: second(8), ..Plan::draw_of(1, 5) };
-            let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+            let plan = Plan { fjall: false, faults, faults_end: second(8), ..Plan::generate_with_nodes(1, 5) };
+            let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
             assert_eq!(report.violation, None);
             let out = if is_healed { "nodes that stay faulty: {1, 2}" } else { "nodes that stay faulty: {2, 3}" };
-            assert!(report.chronicle.lines.iter().any(|line| line.text == out), "{out}");
+            assert!(report.log.lines.iter().any(|line| line.text == out), "{out}");
         }
     }
 
     #[test]
     fn overloaded_node_serves_the_probe_once_the_other_clients_stop() {
-        let (drawn, faults_end) = (Plan::draw_of(1, 3), Duration::from_secs(9));
-        let load = Load { clients: 4, sessions: 4, pause_max: Duration::ZERO, padding_max: 16, ..drawn.load };
+        let (base, faults_end) = (Plan::generate_with_nodes(1, 3), Duration::from_secs(9));
+        let load = Load { clients: 4, sessions: 4, pause_max: Duration::ZERO, padding_max: 16, ..base.load };
         // A command holds the permit until a quorum has synced it.
         let disk_speed =
-            DiskSpeed { sync_min: Duration::from_millis(100), sync_max: Duration::from_millis(100), ..drawn.disk_speed };
+            DiskSpeed { sync_min: Duration::from_millis(100), sync_max: Duration::from_millis(100), ..base.disk_speed };
         let plan = Plan {
             shards: 1,
-            places: Some(1),
+            permits: Some(1),
             timing_factor: 4,
             fjall: false,
             faults: Vec::new(),
             faults_end,
             load,
             disk_speed,
-            ..drawn
+            ..base
         };
         // The outcome depends on the seed: with some the probe wins the permit immediately, and with others so few requests
         // succeed that the run is vacuous.
         let is_served_late = |seed| {
-            let report = crate::world::run(Plan { seed, ..plan.clone() }, crate::Detail::Lines).expect("runs are deterministic");
-            assert!(report.violation.as_ref().is_none_or(|broken| broken.property == "H1"), "{:?}", report.violation);
-            report.violation.is_none() && report.chronicle.marks.get("clients made way for the witness") == Some(&1)
+            let report =
+                crate::simulator::run(Plan { seed, ..plan.clone() }, crate::Detail::Lines).expect("runs are deterministic");
+            assert!(report.violation.as_ref().is_none_or(|violation| violation.property == "H1"), "{:?}", report.violation);
+            report.violation.is_none() && report.log.marks.get("clients stopped for the probe") == Some(&1)
         };
         assert!((1..=10).any(is_served_late));
     }
 
     #[test]
     fn leader_that_no_client_reaches_serves_through_a_follower() {
-        let (remainder, faults_end) = (vec![Fault::LostAnswers { who: Who::Leader(0) }], Duration::from_secs(5));
-        let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let (remainder, faults_end) = (vec![Fault::LostResponses { who: Who::Leader(0) }], Duration::from_secs(5));
+        let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::generate_with_nodes(1, 3) };
+        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation, None);
-        assert_eq!(report.chronicle.marks.get("witness served through one node"), Some(&1));
+        assert_eq!(report.log.marks.get("probe served through one node"), Some(&1));
     }
 
     #[test]
@@ -263,8 +267,8 @@ mod tests {
         // More nodes stay down than a quorum tolerates.
         let remainder = vec![Fault::CrashQuorum { power_cut: false }];
         let faults_end = Duration::from_secs(5);
-        let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::generate_with_nodes(1, 3) };
+        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         assert_eq!(report.violation.map(|violation| violation.property), Some("L2"));
     }
 }

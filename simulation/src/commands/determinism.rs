@@ -58,10 +58,10 @@ pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
 /// Performs `behind` warm-up runs, then runs `seeds` and prints their traces.
 fn print_traces(seeds: Range<u64>, behind: u64, shape: &Shape) -> anyhow::Result<()> {
     for seed in 1..=behind {
-        cairn_simulation::internals::run(Plan { faults_end: SHORT, ..Plan::draw(seed) }, Detail::Lines)?;
+        cairn_simulation::internals::run(Plan { faults_end: SHORT, ..Plan::generate(seed) }, Detail::Lines)?;
     }
     for seed in seeds {
-        let (hash, lines) = Job { seed, shape: shape.clone() }.run(Detail::TracePrinted)?.chronicle.trace;
+        let (hash, lines) = Job { seed, shape: shape.clone() }.run(Detail::TracePrinted)?.log.trace;
         println!("{}{lines} lines, {hash:032x}", String::from_utf8_lossy(END));
     }
     Ok(())

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use anyhow::Context as _;
 use cairn_simulation::SimRng;
-use cairn_simulation::internals::{Broken, Bug, Summary};
+use cairn_simulation::internals::{Bug, Summary, ViolationReport};
 use comfy_table::{ContentArrangement, Table};
 
 use crate::job::{Job, Shape};
@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &HarnessArguments) -> anyhow::Result<bool> {
     let jobs = jobs.take_while(|job| job.seed == 1 || has_time.as_ref().is_none_or(|has_time| has_time()));
     workers::run_all(jobs, |job, summary| {
         let bug = job.shape.bug.clone().and_then(|name| Bug::named(&name)).expect("every harness job has a bug");
-        let is_own = summary.broken.as_ref().is_some_and(|broken| bug.is_caught_by(&broken.property))
+        let is_own = summary.violation.as_ref().is_some_and(|violation| bug.is_caught_by(&violation.property))
             && passes_without_bug(job.seed, bug, &clean);
         searches.lock().expect("lock is not poisoned").take(bug, &summary, is_own);
     })?;
@@ -114,12 +114,12 @@ impl BugSearches {
         let search = self.searches.iter_mut().find(|search| search.bug == bug).expect("the job came from `next`");
         search.is_busy = false;
         let seed = search.next;
-        match &summary.broken {
-            Some(Broken { property, what, .. }) if is_own => {
+        match &summary.violation {
+            Some(ViolationReport { property, what, .. }) if is_own => {
                 eprintln!("{}: seed {seed}: {property}: {what}", bug.name());
                 search.caught = Some(property.clone());
             }
-            Some(Broken { property, .. }) => {
+            Some(ViolationReport { property, .. }) => {
                 *search.uncounted.entry(property.clone()).or_default() += 1;
                 search.next += 1;
             }

@@ -17,8 +17,8 @@ const ROOT: &str = "memory";
 const SEGMENT_ENDING: &str = ".segment";
 /// The newest frames of a WAL, which a quorum may still need, are corrupted more often.
 const NEWEST_FRAMES: usize = 10;
-/// Part of the name of a file that a node has set aside to repair itself.
-const SET_ASIDE: &str = ".replaced-by-";
+/// Part of the name of a file that a node has quarantined to repair itself.
+const QUARANTINED: &str = ".replaced-by-";
 
 /// A file and an offset in it.
 pub(crate) type Location = (PathBuf, u64);
@@ -29,14 +29,14 @@ pub(crate) enum Volume {
     /// The identity and the other files outside `log` and `tables`.
     Root,
     Log,
-    Tables,
+    StateStore,
 }
 
 impl Volume {
     fn of(path: &Path) -> Self {
         match path.parent() {
             Some(dir) if dir.ends_with("log") => Self::Log,
-            Some(dir) if dir.ends_with("tables") => Self::Tables,
+            Some(dir) if dir.ends_with("tables") => Self::StateStore,
             _ => Self::Root,
         }
     }
@@ -44,46 +44,46 @@ impl Volume {
 
 /// A point-in-time copy of a machine's files and state store. The default is empty.
 #[derive(Clone, Default)]
-pub(crate) struct Copy {
+pub(crate) struct DiskImage {
     files: MemoryFs,
-    tables: MemoryDisk,
+    state_store: MemoryDisk,
 }
 
-impl Copy {
+impl DiskImage {
     /// Copies what would survive a power failure that loses all unsynced writes.
-    pub(crate) fn take(files: &MemoryFs, tables: &MemoryDisk) -> Self {
+    pub(crate) fn take(files: &MemoryFs, state_store: &MemoryDisk) -> Self {
         let files = files.duplicate();
         files.crash(|| false);
         let copy = MemoryDisk::new();
-        copy_tables(tables, &copy);
-        Self { files, tables: copy }
+        copy_state_store(state_store, &copy);
+        Self { files, state_store: copy }
     }
 
     /// Whether it has neither a file nor a keyspace.
     pub(crate) fn is_empty(&self) -> bool {
-        list(&self.files).is_empty() && !has_keyspace(&self.tables)
+        list(&self.files).is_empty() && !has_keyspace(&self.state_store)
     }
 
     /// The files and the state store.
     pub(crate) fn into_parts(self) -> (MemoryFs, MemoryDisk) {
-        (self.files, self.tables)
+        (self.files, self.state_store)
     }
 
     /// Replaces the machine's files and state store with this copy.
-    pub(crate) fn restore(&self, files: &MemoryFs, tables: &MemoryDisk) {
+    pub(crate) fn restore(&self, files: &MemoryFs, state_store: &MemoryDisk) {
         put_files(&self.files, files);
-        wipe_tables(tables);
-        copy_tables(&self.tables, tables);
+        wipe_state_store(state_store);
+        copy_state_store(&self.state_store, state_store);
     }
 
     /// Replaces one volume of the machine with that of this copy.
-    pub(crate) fn mount(&self, volume: Volume, files: &MemoryFs, tables: &MemoryDisk) {
+    pub(crate) fn mount(&self, volume: Volume, files: &MemoryFs, state_store: &MemoryDisk) {
         let on_volume = |files| list(files).into_iter().filter(|path| Volume::of(path) == volume);
         on_volume(files).for_each(|path| remove_file(files, &path));
         without_space_limit(files, || on_volume(&self.files).for_each(|path| put_file(&self.files, files, &path)));
-        if volume == Volume::Tables {
-            wipe_tables(tables);
-            copy_tables(&self.tables, tables);
+        if volume == Volume::StateStore {
+            wipe_state_store(state_store);
+            copy_state_store(&self.state_store, state_store);
         }
     }
 
@@ -139,9 +139,9 @@ fn put_file(from: &MemoryFs, to: &MemoryFs, path: &Path) {
 }
 
 /// Deletes all files and the state store.
-pub(crate) fn wipe(files: &MemoryFs, tables: &MemoryDisk) {
+pub(crate) fn wipe(files: &MemoryFs, state_store: &MemoryDisk) {
     wipe_files(files);
-    wipe_tables(tables);
+    wipe_state_store(state_store);
 }
 
 /// Flips one bit of one file, and describes the change.
@@ -193,13 +193,13 @@ pub(crate) fn exists(files: &MemoryFs, path: &Path) -> bool {
     run_now(files.exists(path))
 }
 
-/// The number of files that were set aside.
+/// The number of quarantined files.
 pub(crate) fn old_files(files: &MemoryFs) -> usize {
-    list(files).iter().filter(|path| path.to_string_lossy().contains(SET_ASIDE)).count()
+    list(files).iter().filter(|path| path.to_string_lossy().contains(QUARANTINED)).count()
 }
 
-pub(crate) fn has_keyspace(tables: &MemoryDisk) -> bool {
-    MemoryEngine::open(tables.clone()).tables().is_ok_and(|names| !names.is_empty())
+pub(crate) fn has_keyspace(state_store: &MemoryDisk) -> bool {
+    MemoryEngine::open(state_store.clone()).tables().is_ok_and(|names| !names.is_empty())
 }
 
 /// Picks a nonempty file and returns its used length, which excludes preallocated zeros.
@@ -299,16 +299,16 @@ fn run_now<T>(call: impl Future<Output = std::io::Result<T>>) -> T {
 }
 
 /// Drops every keyspace.
-pub(crate) fn wipe_tables(tables: &MemoryDisk) {
+pub(crate) fn wipe_state_store(state_store: &MemoryDisk) {
     // Clear any crash that is armed for the node's next flush.
-    tables.restart();
-    let engine = MemoryEngine::open(tables.clone());
+    state_store.restart();
+    let engine = MemoryEngine::open(state_store.clone());
     let wiped: Result<(), EngineError> =
         engine.tables().and_then(|names| names.iter().try_for_each(|name| engine.drop_table(name)));
     wiped.expect("tables in memory are dropped");
 }
 
-fn copy_tables(from: &MemoryDisk, to: &MemoryDisk) {
+fn copy_state_store(from: &MemoryDisk, to: &MemoryDisk) {
     let (from, to) = (MemoryEngine::open(from.clone()), MemoryEngine::open(to.clone()));
     let end = [0xff; 128];
     let everything = Scan { from: &[], to: &end, order: Order::Ascending, rows_max: usize::MAX, bytes_max: usize::MAX };
@@ -332,7 +332,7 @@ mod tests {
 
     use super::*;
     use crate::check::invariants::InvariantChecker;
-    use crate::faults::disk::{Damage, DiskSpeed, SimulatedDisk};
+    use crate::faults::disk::{Corruption, DiskSpeed, SimulatedDisk};
 
     #[tokio::test(start_paused = true)]
     async fn log_corruption_before_the_last_frame_is_detected_and_the_restored_log_opens() {
@@ -356,11 +356,11 @@ mod tests {
         let mut rng = SimRng::new(1);
         for is_cut in [false, true].repeat(100) {
             let (path, at) = pick_log_offset(disk.files(), &mut rng).expect("it holds something");
-            disk.set_damage(Some(Damage { path: path.clone(), at, is_cut }));
+            disk.set_corruption(Some(Corruption { path: path.clone(), at, is_cut }));
             let error = open().await.err();
             assert!(matches!(error, Some(LogError::Damaged { .. })), "{path:?} at {at}, cut: {is_cut}: {error:?}");
         }
-        disk.set_damage(None);
+        disk.set_corruption(None);
         open().await.expect("it opens");
     }
 
@@ -395,17 +395,17 @@ mod tests {
 
     #[test]
     fn copy_is_fully_restored_despite_an_armed_flush_crash() {
-        let (files, tables) = (MemoryFs::default(), MemoryDisk::new());
+        let (files, state_store) = (MemoryFs::default(), MemoryDisk::new());
         let ingest = |key: u8| {
-            let table = MemoryEngine::open(tables.clone()).open("rows").expect("it opens");
+            let table = MemoryEngine::open(state_store.clone()).open("rows").expect("it opens");
             table.ingest(&mut std::iter::once((Bytes::from(vec![key]), Some(Bytes::from_static(b"value")))))
         };
         ingest(1).expect("it is stored");
-        let copy = Copy::take(&files, &tables);
+        let copy = DiskImage::take(&files, &state_store);
         ingest(2).expect("it is stored");
-        tables.crash_after(0);
-        copy.restore(&files, &tables);
-        let rows = MemoryEngine::open(tables.clone()).open("rows").expect("it opens");
+        state_store.crash_after(0);
+        copy.restore(&files, &state_store);
+        let rows = MemoryEngine::open(state_store.clone()).open("rows").expect("it opens");
         let get = |key: u8| rows.get(&[key]).expect("it is read");
         assert!(get(1).is_some() && get(2).is_none());
     }

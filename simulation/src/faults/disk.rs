@@ -65,7 +65,7 @@ pub struct CrashPoint {
 
 /// A location in a file that reads as corrupt.
 #[derive(Clone, Debug)]
-pub(crate) struct Damage {
+pub(crate) struct Corruption {
     pub path: PathBuf,
     /// The offset in bytes.
     pub at: u64,
@@ -122,9 +122,9 @@ struct State {
     crash_point: Option<CrashPoint>,
     /// The node has reached its crash point. That call and all others block until the node is killed.
     has_crashed: bool,
-    damage: Option<Damage>,
+    corruption: Option<Corruption>,
     /// Whether this incarnation has read the corrupt location.
-    has_read_damage: bool,
+    has_read_corruption: bool,
     /// Whether a write or a segment preallocation has run out of space since the limit was set.
     ran_out_of_space: bool,
     /// Whether a write ran out of space in this incarnation. Segment preallocation does not count, because the WAL retries it.
@@ -144,8 +144,8 @@ impl SimulatedDisk {
             failed: Vec::new(),
             crash_point: None,
             has_crashed: false,
-            damage: None,
-            has_read_damage: false,
+            corruption: None,
+            has_read_corruption: false,
             ran_out_of_space: false,
             had_fatal_enospc: false,
             syncs: 0,
@@ -238,18 +238,18 @@ impl SimulatedDisk {
     }
 
     /// Sets or clears the corruption that reads return.
-    pub(crate) fn set_damage(&self, damage: Option<Damage>) {
-        self.lock().damage = damage;
+    pub(crate) fn set_corruption(&self, corruption: Option<Corruption>) {
+        self.lock().corruption = corruption;
     }
 
     /// Whether corruption is set.
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.lock().damage.is_some()
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.lock().corruption.is_some()
     }
 
     /// Whether this incarnation has read the corrupt location.
-    pub(crate) fn has_read_damage(&self) -> bool {
-        self.lock().has_read_damage
+    pub(crate) fn has_read_corruption(&self) -> bool {
+        self.lock().has_read_corruption
     }
 
     /// Sets the free space in bytes. `None` means unlimited.
@@ -306,8 +306,8 @@ impl SimulatedDisk {
     }
 
     /// Tells the invariant checker that the state store was lost. Call it while the node is down.
-    pub(crate) fn forget_tables(&self) {
-        self.tap.forget_tables();
+    pub(crate) fn forget_state_store(&self) {
+        self.tap.forget_state_store();
     }
 
     /// Tells the invariant checker that the disk was replaced, so its log and votes are unknown. Call it while the node is down.
@@ -324,7 +324,7 @@ impl SimulatedDisk {
     /// Resets the per-incarnation state when the node starts.
     pub fn begin_incarnation(&self) {
         let mut state = self.lock();
-        (state.has_read_damage, state.had_fatal_enospc) = (false, false);
+        (state.has_read_corruption, state.had_fatal_enospc) = (false, false);
         drop(state);
         self.tap.restarted();
     }
@@ -426,10 +426,12 @@ impl State {
 
     /// Applies the bit flip, if it lies within this read.
     fn read(&mut self, path: &Path, offset: u64, bytes: Bytes) -> Bytes {
-        let Some(damage) = self.damage.as_ref().filter(|damage| !damage.is_cut && damage.path == path) else { return bytes };
-        let index = damage.at.checked_sub(offset).and_then(|index| usize::try_from(index).ok());
+        let Some(corruption) = self.corruption.as_ref().filter(|corruption| !corruption.is_cut && corruption.path == path) else {
+            return bytes;
+        };
+        let index = corruption.at.checked_sub(offset).and_then(|index| usize::try_from(index).ok());
         let Some(index) = index.filter(|index| *index < bytes.len()) else { return bytes };
-        self.has_read_damage = true;
+        self.has_read_corruption = true;
         let mut read = bytes.to_vec();
         read[index] ^= 1;
         read.into()
@@ -437,9 +439,11 @@ impl State {
 
     /// The file's apparent length, after any injected truncation.
     fn measure(&mut self, path: &Path, len: u64) -> u64 {
-        let Some(damage) = self.damage.as_ref().filter(|damage| damage.is_cut && damage.path == path) else { return len };
-        self.has_read_damage = true;
-        damage.at.min(len)
+        let Some(corruption) = self.corruption.as_ref().filter(|corruption| corruption.is_cut && corruption.path == path) else {
+            return len;
+        };
+        self.has_read_corruption = true;
+        corruption.at.min(len)
     }
 }
 

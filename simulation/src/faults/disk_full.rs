@@ -19,13 +19,13 @@ use crate::faults::disk::SimulatedDisk;
 
 /// An engine factory whose keyspaces consume space on `disk`.
 pub(crate) struct OnDisk<Factory> {
-    pub tables: Factory,
+    pub state_store: Factory,
     pub disk: SimulatedDisk,
 }
 
 impl<Factory: EngineFactory> EngineFactory for OnDisk<Factory> {
     fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        Ok(Arc::new(EngineOnDisk { real: self.tables.open(dir, settings)?, disk: self.disk.clone() }))
+        Ok(Arc::new(EngineOnDisk { real: self.state_store.open(dir, settings)?, disk: self.disk.clone() }))
     }
 }
 
@@ -125,8 +125,8 @@ mod tests {
     #[test]
     fn flushes_consume_free_space_and_fail_when_it_runs_out() {
         let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, InvariantChecker::default().tap(1));
-        let tables = OnDisk { tables: MemoryDisk::new(), disk: disk.clone() };
-        let engine = tables.open(Path::new(""), &StorageSettings::default()).expect("opens");
+        let state_store = OnDisk { state_store: MemoryDisk::new(), disk: disk.clone() };
+        let engine = state_store.open(Path::new(""), &StorageSettings::default()).expect("opens");
         let table = engine.open("rows").expect("opens");
         let ingest = |key: u8| table.ingest(&mut std::iter::once((Bytes::from(vec![key]), Some(Bytes::from_static(b"value")))));
         disk.set_free_space(Some(10));

@@ -96,7 +96,7 @@ mod tests {
 
     /// What happens to a message.
     #[derive(Debug, PartialEq)]
-    enum Fate {
+    enum Delivery {
         Arrives,
         IsHeld,
         IsLost,
@@ -117,7 +117,7 @@ mod tests {
     }
 
     /// The fate of a message in each direction, sent after the link has passed through `states`.
-    fn fates(states: [&Links; 2]) -> [Fate; 2] {
+    fn deliveries(states: [&Links; 2]) -> [Delivery; 2] {
         let mut sim = turmoil::Builder::new().max_message_latency(LATENCY_MAX).build();
         let arrived = DIRECTIONS.map(|(from, to)| {
             let received = Rc::new(Cell::new(false));
@@ -143,9 +143,9 @@ mod tests {
         };
         let (immediately, after_release) = (arrived_after(states[0], states[1]), arrived_after(states[1], &Links::default()));
         [0, 1].map(|direction| match (immediately[direction], after_release[direction]) {
-            (true, _) => Fate::Arrives,
-            (false, true) => Fate::IsHeld,
-            (false, false) => Fate::IsLost,
+            (true, _) => Delivery::Arrives,
+            (false, true) => Delivery::IsHeld,
+            (false, false) => Delivery::IsLost,
         })
     }
 
@@ -153,11 +153,11 @@ mod tests {
     fn link_state_is_independent_of_the_previous_state() {
         for (before, links) in (0..8).flat_map(|before| (0..8).map(move |now| (state(before), state(now)))) {
             let expected = DIRECTIONS.map(|(from, to)| match links.cut.contains(&(from.to_owned(), to.to_owned())) {
-                true => Fate::IsLost,
-                false if links.held.is_empty() => Fate::Arrives,
-                false => Fate::IsHeld,
+                true => Delivery::IsLost,
+                false if links.held.is_empty() => Delivery::Arrives,
+                false => Delivery::IsHeld,
             });
-            assert_eq!(fates([&before, &links]), expected, "from {before:?} to {links:?}");
+            assert_eq!(deliveries([&before, &links]), expected, "from {before:?} to {links:?}");
         }
     }
 }

@@ -43,7 +43,7 @@ impl BackupReplica for BrokenReplica {
 }
 
 /// The cluster as the agent calls it.
-pub(crate) fn source_of_agent(bug: Option<Bug>, real: Arc<dyn Source>) -> Arc<dyn Source> {
+pub(crate) fn agent_source(bug: Option<Bug>, real: Arc<dyn Source>) -> Arc<dyn Source> {
     if bug == Some(Bug::AgentAcknowledgesEarly) { Arc::new(AcknowledgingEarly(real)) } else { real }
 }
 
@@ -80,7 +80,7 @@ impl Source for AcknowledgingEarly {
 }
 
 /// The state machine of a restore.
-pub(crate) fn rules_of_restore(bug: Option<Bug>, real: Arc<dyn StateMachine>) -> Arc<dyn StateMachine> {
+pub(crate) fn restore_state_machine(bug: Option<Bug>, real: Arc<dyn StateMachine>) -> Arc<dyn StateMachine> {
     if bug == Some(Bug::RestoreDoesNotFence) { Arc::new(WithoutFencing(real)) } else { real }
 }
 

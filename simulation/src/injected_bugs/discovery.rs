@@ -7,29 +7,29 @@ use uuid::Uuid;
 use super::Bug;
 
 /// Other kinds of bugs get the real rules.
-pub(super) struct BrokenRules(pub Bug);
+pub(super) struct BrokenDiscovery(pub Bug);
 
-struct RealRules;
+struct RealDiscovery;
 
-impl DiscoveryRules for RealRules {}
+impl DiscoveryRules for RealDiscovery {}
 
-impl DiscoveryRules for BrokenRules {
-    fn founders(&self, listed: &[String], silent: &[String]) -> Vec<String> {
-        match (self.0, silent) {
-            (Bug::BootstrapIgnoresSilent, [silent]) => listed.iter().filter(|peer| *peer != silent).cloned().collect(),
-            _ => RealRules.founders(listed, silent),
+impl DiscoveryRules for BrokenDiscovery {
+    fn founders(&self, listed: &[String], unreachable: &[String]) -> Vec<String> {
+        match (self.0, unreachable) {
+            (Bug::BootstrapIgnoresSilent, [unreachable]) => listed.iter().filter(|peer| *peer != unreachable).cloned().collect(),
+            _ => RealDiscovery.founders(listed, unreachable),
         }
     }
 
     fn successor(&self, former: Option<Identity>, admitted: Identity) -> Identity {
         match (self.0, former) {
             (Bug::RepairKeepsId, Some(former)) => former,
-            _ => RealRules.successor(former, admitted),
+            _ => RealDiscovery.successor(former, admitted),
         }
     }
 
     fn cluster_id(&self, random: Uuid, name: Uuid) -> Uuid {
-        if self.0 == Bug::KeepsConfiguredId { name } else { RealRules.cluster_id(random, name) }
+        if self.0 == Bug::KeepsConfiguredId { name } else { RealDiscovery.cluster_id(random, name) }
     }
 
     fn checks_owners(&self) -> bool {

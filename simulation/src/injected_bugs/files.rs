@@ -17,10 +17,10 @@ use super::log::{Votes, with_blank_end};
 /// `SyncsSkipped` performs one in this many syncs.
 const SYNCS_SKIPPED: u64 = 16;
 /// The node that `OneDiskLies` affects.
-const LIAR: u64 = 2;
+const FAULTY_NODE: u64 = 2;
 /// How long that disk takes to acknowledge a sync. By then the other nodes have synced, so the only violation is the leader's
 /// count for this node.
-const LIES_AFTER: Duration = Duration::from_millis(200);
+const FAKE_SYNC_DELAY: Duration = Duration::from_millis(200);
 /// File name suffix of WAL segments.
 const SEGMENT_ENDING: &str = ".segment";
 /// The file that marks an incomplete restore.
@@ -29,7 +29,7 @@ const RESTORE_MARKER: &str = "restoring";
 /// Wraps the WAL's file system if the bug affects writes or WAL recovery.
 pub(super) fn wrap(bug: Bug, node: u64, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
     match bug {
-        Bug::OneDiskLies if node != LIAR => real,
+        Bug::OneDiskLies if node != FAULTY_NODE => real,
         Bug::SyncsSkipped
         | Bug::SyncsLate
         | Bug::OneDiskLies
@@ -47,7 +47,7 @@ pub(super) fn wrap_reading(bug: Bug, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
 }
 
 /// Wraps the file system of a restore, if the bug affects it.
-pub(crate) fn files_of_restore(bug: Option<Bug>, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
+pub(crate) fn restore_files(bug: Option<Bug>, real: Arc<dyn Fs>) -> Arc<dyn Fs> {
     if bug == Some(Bug::RestoreNotMarked) { Arc::new(BrokenFs::new(Bug::RestoreNotMarked, real)) } else { real }
 }
 
@@ -203,7 +203,7 @@ impl File for BrokenFile {
             return Ok(());
         }
         if self.bug == Bug::OneDiskLies {
-            tokio::time::sleep(LIES_AFTER).await;
+            tokio::time::sleep(FAKE_SYNC_DELAY).await;
             return Ok(());
         }
         if self.bug == Bug::SyncsLate {

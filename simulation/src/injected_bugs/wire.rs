@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::{Bug, clocks, read_index};
 
 /// One in this many large chunks is corrupted.
-const DAMAGES_ONE_OF: u32 = 8;
+const CORRUPTS_ONE_OF: u32 = 8;
 /// Minimum size of a large chunk. Most bytes of such a chunk are event padding.
 const LARGE_BYTES: usize = 600;
 
@@ -23,7 +23,7 @@ pub(crate) async fn connect(address: String) -> io::Result<impl Io> {
     let edit = move |piece: &mut [u8]| {
         if piece.len() >= LARGE_BYTES {
             large += 1;
-            if large.is_multiple_of(DAMAGES_ONE_OF) {
+            if large.is_multiple_of(CORRUPTS_ONE_OF) {
                 piece[piece.len() / 2] ^= 1;
             }
         }

@@ -14,11 +14,11 @@ const SECOND_TICK: Duration = Duration::from_millis(1);
 /// The last machine starts by this time.
 const START_MAX: Duration = Duration::from_secs(3);
 /// A bootstrap without faults takes less than this.
-const FORMS_WITHIN: Duration = Duration::from_millis(1_500);
+const BOOTSTRAPS_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// What a machine loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mishap {
+pub(crate) enum DiskFault {
     /// All files.
     Wiped,
     /// A bit of its WAL.
@@ -31,68 +31,68 @@ pub(crate) enum Mishap {
     Majority(Duration),
 }
 
-/// A mishap that happens as soon as it can after its time and its predecessor.
+/// A disk fault that happens as soon as it can after its time and its predecessor.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PlannedMishap {
+pub(crate) struct PlannedDiskFault {
     pub at: Duration,
     pub machine: u64,
-    pub mishap: Mishap,
+    pub disk_fault: DiskFault,
     /// How often the machine then loses power in a disk call.
     pub power_cuts: u64,
 }
 
 impl Plan {
-    /// Adds faults during bootstrap. Drops those that need an operator or a spare, which [`Self::mishaps`] replace.
+    /// Adds faults during bootstrap. Drops those that need an operator or a spare, which [`Self::disk_faults`] replace.
     pub(crate) fn for_discovery(self) -> Self {
         let is_kept = |scheduled: &Scheduled| {
-            use Fault::{Add, DamagedLog, Loss, Remove, Replace};
-            !matches!(scheduled.fault, Add | Remove { .. } | Replace { .. } | Loss { .. } | DamagedLog { .. })
+            use Fault::{Add, CorruptLog, Loss, Remove, Replace};
+            !matches!(scheduled.fault, Add | Remove { .. } | Replace { .. } | Loss { .. } | CorruptLog { .. })
                 && scheduled.at < self.faults_end
         };
         let later = self.faults.iter().map(|it| Scheduled { at: it.at + (BOOTSTRAP_FOR - FAULTS_FROM), ..*it }).filter(is_kept);
-        let mut faults = draw_bootstrap(&mut SimRng::new(self.seed).stream("bootstrap"), self.nodes);
+        let mut faults = generate_bootstrap(&mut SimRng::new(self.seed).stream("bootstrap"), self.nodes);
         faults.extend(later);
         faults.sort_by_key(|scheduled| scheduled.at);
         // The simulator cannot wipe fjall's files.
         Self { faults, spares: 0, fjall: false, ..self }
     }
 
-    /// The mishaps of a run with discovery, in order.
-    pub(crate) fn mishaps(&self) -> Vec<PlannedMishap> {
+    /// The disk faults of a run with discovery, in order.
+    pub(crate) fn disk_faults(&self) -> Vec<PlannedDiskFault> {
         let rng = &mut SimRng::new(self.seed).stream("mishaps");
-        let mut mishaps = Vec::new();
-        let mut add = |at, machine, mishap, rng: &mut SimRng| {
-            mishaps.push(PlannedMishap { at, machine, mishap, power_cuts: *rng.pick(&[0, 1, 2, 4]) });
+        let mut disk_faults = Vec::new();
+        let mut add = |at, machine, disk_fault, rng: &mut SimRng| {
+            disk_faults.push(PlannedDiskFault { at, machine, disk_fault, power_cuts: *rng.pick(&[0, 1, 2, 4]) });
         };
         if rng.chance(0.5) {
             // It waits for the first identity file, and so hits a cluster that is half formed.
-            add(Duration::ZERO, rng.number(1, self.nodes), Mishap::Wiped, rng);
+            add(Duration::ZERO, rng.number(1, self.nodes), DiskFault::Wiped, rng);
         }
         let mut at = BOOTSTRAP_FOR + rng.time(Duration::ZERO, Duration::from_secs(4));
         while at < self.faults_end {
-            let majority = Mishap::Majority(rng.time(Duration::from_secs(3), Duration::from_secs(6)));
+            let majority = DiskFault::Majority(rng.time(Duration::from_secs(3), Duration::from_secs(6)));
             let kinds = [
-                (3, Mishap::Wiped),
-                (3, Mishap::FlippedLog),
-                (1, Mishap::TruncatedLog),
-                (1, Mishap::FlippedIdentity),
+                (3, DiskFault::Wiped),
+                (3, DiskFault::FlippedLog),
+                (1, DiskFault::TruncatedLog),
+                (1, DiskFault::FlippedIdentity),
                 (2, majority),
             ];
-            let (machine, mishap) = (rng.number(1, self.nodes), *rng.weighted(&kinds));
-            add(at, machine, mishap, rng);
-            if mishap != majority && rng.chance(0.3) {
+            let (machine, disk_fault) = (rng.number(1, self.nodes), *rng.weighted(&kinds));
+            add(at, machine, disk_fault, rng);
+            if disk_fault != majority && rng.chance(0.3) {
                 // Again, while it is half added.
-                let again = *rng.pick(&[Mishap::Wiped, Mishap::FlippedLog]);
+                let again = *rng.pick(&[DiskFault::Wiped, DiskFault::FlippedLog]);
                 add(at + rng.time(Duration::from_millis(500), Duration::from_secs(3)), machine, again, rng);
             }
             at += rng.time(Duration::from_secs(6), Duration::from_secs(20));
         }
-        mishaps
+        disk_faults
     }
 }
 
 /// Starts the machines at different times, and disturbs them around the time when the last one does.
-fn draw_bootstrap(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
+fn generate_bootstrap(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
     let (mut faults, mut all_up) = (Vec::new(), Duration::ZERO);
     for who in (1..=nodes).map(Who::Node) {
         if rng.chance(0.5) {
@@ -114,7 +114,7 @@ fn draw_bootstrap(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
             (2, Fault::Crash { who, power_cut: rng.chance(0.5) }),
             (1, Fault::CrashAll { power_cut: false }),
         ];
-        let at = rng.time(all_up.saturating_sub(FORMS_WITHIN / 3), all_up + FORMS_WITHIN);
+        let at = rng.time(all_up.saturating_sub(BOOTSTRAPS_WITHIN / 3), all_up + BOOTSTRAPS_WITHIN);
         faults.push(Scheduled { at, lasts: rng.time(Duration::from_millis(200), START_MAX), fault: *rng.weighted(&kinds) });
     }
     faults
@@ -124,5 +124,5 @@ fn draw_bootstrap(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
 pub(crate) fn power_cut_in_startup(who: Who, rng: &mut SimRng) -> Fault {
     let (access, moment) = (*rng.pick(&[Access::Write, Access::Sync]), *rng.pick(&[Moment::Before, Moment::After]));
     let calls_max = *rng.pick(&[10, 40]);
-    Fault::DiesIn { who, access, moment, calls_before: rng.number(0, calls_max), power_cut: true }
+    Fault::CrashInDiskCall { who, access, moment, calls_before: rng.number(0, calls_max), power_cut: true }
 }

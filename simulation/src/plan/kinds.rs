@@ -15,7 +15,7 @@ const LOSSES: [(u32, Loss); 7] = [
     (3, Loss::Old),
     (2, Loss::OldFile),
     (1, Loss::Foreign),
-    (3, Loss::Tables),
+    (3, Loss::StateStore),
     (2, Loss::Flipped),
     (2, Loss::Truncated),
 ];
@@ -23,70 +23,70 @@ const LOSSES: [(u32, Loss); 7] = [
 /// A fault kind.
 #[derive(Clone, Copy)]
 pub(super) struct Kind {
-    /// Whether it always takes effect; see `Fault::is_sure`.
-    pub is_sure: bool,
+    /// Whether it always takes effect; see `Fault::is_guaranteed`.
+    pub is_guaranteed: bool,
     /// A plan-dependent multiplier for its weight.
     pub factor: fn(&Plan) -> u32,
     make: Make,
 }
 
-type Make = fn(Aim<'_>) -> Fault;
+type Make = fn(FaultInputs<'_>) -> Fault;
 
 /// The inputs of a fault's constructor. `who` and `cut` are drawn for every fault, whether or not its kind uses them.
-struct Aim<'a> {
+struct FaultInputs<'a> {
     who: Who,
     cut: Cut,
     rng: &'a mut SimRng,
     plan: &'a Plan,
 }
 
-const fn sure(make: Make) -> Kind {
-    Kind { is_sure: true, factor: |_| 1, make }
+const fn guaranteed(make: Make) -> Kind {
+    Kind { is_guaranteed: true, factor: |_| 1, make }
 }
 
-const fn unsure(factor: fn(&Plan) -> u32, make: Make) -> Kind {
-    Kind { is_sure: false, factor, make }
+const fn uncertain(factor: fn(&Plan) -> u32, make: Make) -> Kind {
+    Kind { is_guaranteed: false, factor, make }
 }
 
 /// All fault kinds.
 pub(super) const KINDS: [Kind; 30] = [
-    sure(|aim| Fault::Crash { who: aim.who, power_cut: false }),
-    sure(|aim| Fault::Crash { who: aim.who, power_cut: true }),
-    sure(|aim| Fault::CrashAll { power_cut: aim.rng.chance(0.7) }),
-    sure(|aim| Fault::Stop { who: aim.who }),
-    sure(|aim| Fault::Partition { who: aim.who, cut: aim.cut }),
-    sure(|aim| Fault::ClientCutOff { client: below(aim.rng, aim.plan.load.clients) + 1 }),
-    sure(|aim| Fault::Flap { who: aim.who, cut: aim.cut }),
-    sure(|aim| Fault::Hold { who: aim.who }),
-    sure(|aim| Fault::SlowLinks { who: aim.who, latency_max: millis(aim.rng, 30, 400) }),
-    unsure(|_| 1, disk_error),
-    sure(|aim| Fault::SlowDisk { who: aim.who, sync_max: millis(aim.rng, 20, 300) }),
-    sure(|aim| Fault::StuckDisk { who: aim.who }),
-    sure(|aim| Fault::FullDisk { who: aim.who, bytes: aim.rng.number(0, NEARLY_FULL_BYTES - 1) }),
+    guaranteed(|inputs| Fault::Crash { who: inputs.who, power_cut: false }),
+    guaranteed(|inputs| Fault::Crash { who: inputs.who, power_cut: true }),
+    guaranteed(|inputs| Fault::CrashAll { power_cut: inputs.rng.chance(0.7) }),
+    guaranteed(|inputs| Fault::Stop { who: inputs.who }),
+    guaranteed(|inputs| Fault::Partition { who: inputs.who, cut: inputs.cut }),
+    guaranteed(|inputs| Fault::ClientCutOff { client: below(inputs.rng, inputs.plan.load.clients) + 1 }),
+    guaranteed(|inputs| Fault::Flap { who: inputs.who, cut: inputs.cut }),
+    guaranteed(|inputs| Fault::Hold { who: inputs.who }),
+    guaranteed(|inputs| Fault::SlowLinks { who: inputs.who, latency_max: millis(inputs.rng, 30, 400) }),
+    uncertain(|_| 1, disk_error),
+    guaranteed(|inputs| Fault::SlowDisk { who: inputs.who, sync_max: millis(inputs.rng, 20, 300) }),
+    guaranteed(|inputs| Fault::StuckDisk { who: inputs.who }),
+    guaranteed(|inputs| Fault::FullDisk { who: inputs.who, bytes: inputs.rng.number(0, NEARLY_FULL_BYTES - 1) }),
     // Only workloads with large payloads write enough to fill the disk.
-    unsure(|plan| if plan.load.padding_max < PADDING_LARGE { 0 } else { 4 }, filling_disk),
-    sure(clock_jump),
-    sure(|_| Fault::HandOver),
-    unsure(|plan| u32::from(plan.spares > 0), |_| Fault::Add),
-    unsure(|_| 1, |aim| Fault::Remove { who: aim.who }),
-    unsure(|plan| u32::from(plan.spares > 0), |aim| Fault::Replace { who: aim.who }),
-    sure(|_| Fault::RollingRestart),
+    uncertain(|plan| if plan.load.padding_max < PADDING_LARGE { 0 } else { 4 }, filling_disk),
+    guaranteed(clock_jump),
+    guaranteed(|_| Fault::TransferLeadership),
+    uncertain(|plan| u32::from(plan.spares > 0), |_| Fault::Add),
+    uncertain(|_| 1, |inputs| Fault::Remove { who: inputs.who }),
+    uncertain(|plan| u32::from(plan.spares > 0), |inputs| Fault::Replace { who: inputs.who }),
+    guaranteed(|_| Fault::RollingRestart),
     // It rarely takes effect, so its weight is higher. The simulator cannot corrupt fjall's files.
-    unsure(|plan| if plan.spares == 0 || plan.fjall { 0 } else { 3 }, loss),
-    sure(|aim| Fault::Pause { who: aim.who }),
-    sure(|aim| Fault::ClockRate { who: aim.who, thousandths: *aim.rng.pick(&[800, 900, 1_100, 1_200]) }),
-    sure(|aim| Fault::Reset { who: aim.who, bytes_sent_max: aim.rng.count(0, 2_000) }),
-    sure(|aim| Fault::LostAnswers { who: aim.who }),
-    sure(|aim| Fault::LateDelivery { who: aim.who }),
-    sure(|aim| Fault::Spikes { who: aim.who, latency_max: millis(aim.rng, 50, 800) }),
-    unsure(|_| 1, crash_in_disk_call),
+    uncertain(|plan| if plan.spares == 0 || plan.fjall { 0 } else { 3 }, loss),
+    guaranteed(|inputs| Fault::Pause { who: inputs.who }),
+    guaranteed(|inputs| Fault::ClockRate { who: inputs.who, thousandths: *inputs.rng.pick(&[800, 900, 1_100, 1_200]) }),
+    guaranteed(|inputs| Fault::Reset { who: inputs.who, bytes_sent_max: inputs.rng.count(0, 2_000) }),
+    guaranteed(|inputs| Fault::LostResponses { who: inputs.who }),
+    guaranteed(|inputs| Fault::LateDelivery { who: inputs.who }),
+    guaranteed(|inputs| Fault::Spikes { who: inputs.who, latency_max: millis(inputs.rng, 50, 800) }),
+    uncertain(|_| 1, crash_in_disk_call),
     // The simulator cannot fail fjall's flushes.
-    unsure(|plan| u32::from(!plan.fjall), |aim| Fault::DiesInFlush { who: aim.who, flushes: aim.rng.number(0, 2) }),
-    sure(|aim| Fault::CrashQuorum { power_cut: aim.rng.chance(0.7) }),
+    uncertain(|plan| u32::from(!plan.fjall), |inputs| Fault::CrashInFlush { who: inputs.who, flushes: inputs.rng.number(0, 2) }),
+    guaranteed(|inputs| Fault::CrashQuorum { power_cut: inputs.rng.chance(0.7) }),
 ];
 
 impl Kind {
-    pub fn draw(self, rng: &mut SimRng, plan: &Plan) -> Fault {
+    pub fn generate(self, rng: &mut SimRng, plan: &Plan) -> Fault {
         let shard = below(rng, plan.shards);
         let who = match rng.number(0, 3) {
             0 | 1 => Who::Leader(shard),
@@ -94,8 +94,8 @@ impl Kind {
             _ => Who::Node(rng.number(1, plan.nodes)),
         };
         let cut = *rng.pick(&[Cut::Isolate, Cut::Isolate, Cut::Mute, Cut::Deaf, Cut::Pair, Cut::Bridge, Cut::FromNodes]);
-        let cut = if plan.nodes >= MINORITY_FROM_NODES && rng.aside("minority").chance(0.4) { Cut::Minority } else { cut };
-        (self.make)(Aim { who, cut, rng, plan })
+        let cut = if plan.nodes >= MINORITY_FROM_NODES && rng.fork("minority").chance(0.4) { Cut::Minority } else { cut };
+        (self.make)(FaultInputs { who, cut, rng, plan })
     }
 }
 
@@ -107,30 +107,30 @@ fn millis(rng: &mut SimRng, least: u64, most: u64) -> Duration {
     rng.time(Duration::from_millis(least), Duration::from_millis(most))
 }
 
-fn disk_error(Aim { who, rng, .. }: Aim<'_>) -> Fault {
+fn disk_error(FaultInputs { who, rng, .. }: FaultInputs<'_>) -> Fault {
     Fault::DiskError { who, access: *rng.pick(&[Access::Read, Access::Write, Access::Sync, Access::Sync]) }
 }
 
 /// Space runs out somewhere in the next WAL segment.
-fn filling_disk(Aim { who, rng, .. }: Aim<'_>) -> Fault {
+fn filling_disk(FaultInputs { who, rng, .. }: FaultInputs<'_>) -> Fault {
     Fault::FullDisk { who, bytes: rng.number(NEARLY_FULL_BYTES, 9_000_000) }
 }
 
-fn clock_jump(Aim { who, rng, .. }: Aim<'_>) -> Fault {
+fn clock_jump(FaultInputs { who, rng, .. }: FaultInputs<'_>) -> Fault {
     let hour = 3_600_000_000;
     Fault::ClockJump { who, micros: *rng.pick(&[-hour, -1_000_000, 1_000, 1_000_000, hour]) }
 }
 
-fn loss(Aim { who, rng, .. }: Aim<'_>) -> Fault {
+fn loss(FaultInputs { who, rng, .. }: FaultInputs<'_>) -> Fault {
     Fault::Loss { who, loss: *rng.weighted(&LOSSES) }
 }
 
-fn crash_in_disk_call(Aim { who, rng, .. }: Aim<'_>) -> Fault {
-    Fault::DiesIn {
+fn crash_in_disk_call(FaultInputs { who, rng, .. }: FaultInputs<'_>) -> Fault {
+    Fault::CrashInDiskCall {
         who,
         access: *rng.pick(&[Access::Read, Access::Write, Access::Write, Access::Sync, Access::Sync]),
         moment: *rng.pick(&[Moment::Before, Moment::After]),
-        calls_before: *rng.aside("calls before").pick(&[0, 0, 1, 3, 10]),
+        calls_before: *rng.fork("calls before").pick(&[0, 0, 1, 3, 10]),
         power_cut: rng.chance(0.6),
     }
 }

@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn plans_have_clocks_ahead_and_behind_from_the_start_and_by_a_jump() {
-        let clocks: Vec<_> = (1..=200).filter_map(|seed| Plan::draw(seed).wrong_clock()).collect();
+        let clocks: Vec<_> = (1..=200).filter_map(|seed| Plan::generate(seed).wrong_clock()).collect();
         assert!(clocks.len() >= 80, "{} of 200", clocks.len());
         let kind = |clock: &WrongClock| (matches!(clock.whose, Whose::Machine(_)), clock.whose == Whose::Agent, clock.micros);
         assert_eq!(clocks.iter().map(kind).collect::<BTreeSet<_>>().len(), 12);

@@ -13,8 +13,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     shape: |plan| {
         let full = |node| step(4, 10, Fault::FullDisk { who: Who::Node(node), bytes: 15_000 });
         // The leader queries all followers concurrently and waits for the last response.
-        let silent = step(6, 10, Fault::Hold { who: Who::Node(5) });
-        let faults = vec![full(2), full(3), full(4), silent];
+        let unreachable = step(6, 10, Fault::Hold { who: Who::Node(5) });
+        let faults = vec![full(2), full(3), full(4), unreachable];
         Plan { nodes: 5, shards: 1, load: busy(plan.load), faults, faults_end: Duration::from_secs(9), ..plan }
     },
 };

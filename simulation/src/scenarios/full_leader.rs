@@ -14,7 +14,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     shape: |plan| Plan {
         nodes: 3,
         shards: 1,
-        places: Some(1),
+        permits: Some(1),
         // Makes the election slow enough that new clients find the old leader.
         timing_factor: 4,
         load: Load {

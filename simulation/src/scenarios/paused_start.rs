@@ -26,7 +26,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
             // Keep startup time nearly constant, so that the pauses hit every tick.
             tick: millis(2),
             disk_speed: DiskSpeed { access_max: millis(1), sync_min: millis(1), sync_max: millis(3) },
-            table_waits: 0.0,
+            store_delay_chance: 0.0,
             fjall: false,
             faults: (0..40).flat_map(round).collect(),
             faults_end: Duration::from_secs(24),

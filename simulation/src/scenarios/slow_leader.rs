@@ -26,8 +26,9 @@ mod tests {
 
     #[test]
     fn leader_behind_slow_links_steps_down_and_the_others_serve() {
-        let report = crate::world::run(SCENARIO.plan(Plan::draw_of(1, 3)), crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::simulator::run(SCENARIO.plan(Plan::generate_with_nodes(1, 3)), crate::Detail::Lines)
+            .expect("runs are deterministic");
         assert_eq!(report.violation, None);
-        assert!(report.chronicle.marks["silent behind slow links"] > 0);
+        assert!(report.log.marks["heartbeats suspended behind slow links"] > 0);
     }
 }

@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 
 use super::recorder::{self, stored};
 use super::{Session, read, snapshots};
-use crate::history::{Answer, Call, Fresh, Numbered};
+use crate::history::{Call, Fresh, Numbered, Response};
 use crate::workload::actor_state::Fold;
 use crate::workload::payload::Stamp;
 
@@ -66,7 +66,7 @@ pub(super) async fn run(session: &mut Session) {
             return;
         }
         let is_usable = match *session.rng.weighted(&[(6, "burst"), (2, "several"), (1, "delete"), (1, "snapshot")]) {
-            "burst" if session.rng.aside("read back").chance(READ_BACK_CHANCE) => write_and_read_back(session, &mut owner).await,
+            "burst" if session.rng.fork("read back").chance(READ_BACK_CHANCE) => write_and_read_back(session, &mut owner).await,
             "burst" => burst(session, &mut owner, BURST_MAX).await,
             "several" => several(session, &mut owner).await,
             "delete" => {
@@ -80,7 +80,7 @@ pub(super) async fn run(session: &mut Session) {
             }
         };
         if !is_usable {
-            let restarts = session.rng.aside("restart").chance(RESTART_CHANCE);
+            let restarts = session.rng.fork("restart").chance(RESTART_CHANCE);
             let has_recovered = if restarts { restart(session, &mut owner).await } else { resume(session, &mut owner).await };
             if !has_recovered {
                 return;
@@ -196,7 +196,7 @@ async fn burst(session: &mut Session, owner: &mut Owner, writes_max: usize) -> b
     }
     while let Some((id, outcome)) = in_flight.next().await {
         is_usable &= outcome.is_ok();
-        session.recorder.end(id, outcome.map(|appended| Answer::Written(vec![stored(appended)])));
+        session.recorder.end(id, outcome.map(|appended| Response::Written(vec![stored(appended)])));
     }
     if is_usable {
         submitted_all.into_iter().for_each(|(number, stamp)| state.take(number, stamp));
@@ -226,7 +226,7 @@ async fn several(session: &mut Session, owner: &mut Owner) -> bool {
     let id = session.recorder.begin_write(writer, records);
     let outcome = writer.write(requests).await;
     let is_usable = outcome.is_ok();
-    session.recorder.end(id, outcome.map(|appended| Answer::Written(appended.into_iter().map(stored).collect())));
+    session.recorder.end(id, outcome.map(|appended| Response::Written(appended.into_iter().map(stored).collect())));
     if is_usable {
         submitted_all.into_iter().for_each(|(number, stamp)| state.take(number, stamp));
     }
@@ -263,7 +263,7 @@ async fn delete_once(session: &Session, writer: &JournalWriter, to: u64, permane
     let id = session.recorder.begin(writer.persistence_id().as_str(), call);
     let deletion = if permanent { Deletion::Permanent } else { Deletion::Logical };
     let outcome = writer.journal().delete_to(SequenceNumber(to), deletion).await;
-    session.recorder.end(id, outcome.map(|reply| Answer::Deleted { to: reply.deleted_to.0 }));
+    session.recorder.end(id, outcome.map(|reply| Response::Deleted { to: reply.deleted_to.0 }));
 }
 
 /// Recovers after an error, as a new incarnation. Returns false if another writer owns the journal or the cluster is unavailable.

@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use super::Session;
 use super::recorder::{self, outcome_of, read_followed};
-use crate::history::{Answer, Call, Filter, Fresh, OperationId, Outcome, ReadEvent};
+use crate::history::{Call, Filter, Fresh, OperationId, Outcome, ReadEvent, Response};
 use crate::injected_bugs::{self, Bug};
 use crate::workload::payload::any_tag;
 
@@ -33,7 +33,7 @@ pub(super) async fn run(session: &mut Session) {
     let journal = journal(session, &persistence_id, fresh, node);
     if !session.rng.chance(0.6) {
         replay(session, &journal, fresh, node).await;
-    } else if fresh == Fresh::Strong && session.rng.aside("listed").chance(0.15) {
+    } else if fresh == Fresh::Strong && session.rng.fork("listed").chance(0.15) {
         list(session, &persistence_id, node).await;
     } else {
         // The result is recorded in the history.
@@ -147,14 +147,14 @@ pub(super) async fn follow(session: &mut Session) {
         let next = async || Ok(ends_only_if(false, stream.next().await)?.map(named));
         let seen = consume_follow(session, next, shown(bug)).await;
         let to = stream.followed_to().0;
-        end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
+        end_follow(session, id, seen.map(|(events, is_complete)| Response::Followed { events, to, is_complete }));
         return;
     }
     let shard = u16::try_from(session.rng.number(0, u64::from(session.shards) - 1)).expect("the shard number is small");
     let after = if session.rng.chance(0.5) { 0 } else { session.rng.number(0, 200) };
     // Neither choice advances the session's RNG.
-    let is_current = session.rng.aside("current").chance(0.3);
-    if session.rng.aside("beginnings").chance(0.2) {
+    let is_current = session.rng.fork("current").chance(0.3);
+    if session.rng.fork("beginnings").chance(0.2) {
         let id = session.recorder.begin("", Call::FollowBeginnings { shard, after });
         let request = session.cairn.follow_beginnings(ShardId(shard), Position(after));
         let mut stream = if is_current { request.current() } else { request }.start();
@@ -165,7 +165,7 @@ pub(super) async fn follow(session: &mut Session) {
         )
         .await;
         let to = stream.followed_to().0;
-        end_follow(session, id, seen.map(|(journals, is_complete)| Answer::Begun { journals, to, is_complete }));
+        end_follow(session, id, seen.map(|(journals, is_complete)| Response::Begun { journals, to, is_complete }));
         return;
     }
     let filter = filter(session);
@@ -181,7 +181,7 @@ pub(super) async fn follow(session: &mut Session) {
     let next = async || none_if_beyond(ends_only_if(is_current, stream.next().await), after, stream.followed_to());
     let seen = consume_follow(session, next, shown(bug)).await;
     let to = stream.followed_to().0;
-    end_follow(session, id, seen.map(|(events, is_complete)| Answer::Followed { events, to, is_complete }));
+    end_follow(session, id, seen.map(|(events, is_complete)| Response::Followed { events, to, is_complete }));
 }
 
 /// A live follow must never end without an error, or its reader's state would silently go stale.
@@ -203,7 +203,7 @@ fn none_if_beyond<T>(next: Result<Option<T>, Error>, after: u64, followed_to: Po
 
 /// Generates a filter for a shard follow, without advancing the session's RNG.
 fn filter(session: &Session) -> Filter {
-    let mut rng = session.rng.aside("filter");
+    let mut rng = session.rng.fork("filter");
     let tag = rng.chance(0.3).then(|| any_tag(&mut rng));
     let slices = rng.chance(0.3).then(|| {
         let ends = [(); 2].map(|()| u16::try_from(rng.number(0, u64::from(SLICES) - 1)).expect("the slice number is small"));
@@ -212,7 +212,7 @@ fn filter(session: &Session) -> Filter {
     Filter { tag, slices }
 }
 
-fn end_follow(session: &Session, id: OperationId, seen: Result<Answer, String>) {
+fn end_follow(session: &Session, id: OperationId, seen: Result<Response, String>) {
     match seen {
         Ok(answer) => session.recorder.end(id, Ok(answer)),
         Err(wrong) => session.recorder.end_wrong(id, wrong),

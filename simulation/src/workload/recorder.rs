@@ -10,7 +10,7 @@ use cairn_machine::{PersistenceId, Refusal};
 use tokio::time::Instant;
 
 use crate::history::{
-    Answer, Bounds, Call, Ending, Fresh, History, Numbered, OperationId, Outcome, ReadEvent, ReadSnapshot, Written,
+    Bounds, Call, Ending, Fresh, History, Numbered, OperationId, Outcome, ReadEvent, ReadSnapshot, Response, Written,
 };
 use crate::injected_bugs::{self, Bug};
 use crate::workload::payload::Stamp;
@@ -47,7 +47,7 @@ impl Recorder {
     }
 
     /// Records an operation's result.
-    pub fn end(&self, id: OperationId, outcome: Result<Answer, Error>) {
+    pub fn end(&self, id: OperationId, outcome: Result<Response, Error>) {
         self.history.end(id, injected_bugs::reported_outcome(self.bug, outcome_of(outcome)));
     }
 
@@ -109,7 +109,7 @@ impl Recorder {
         });
         match read.transpose() {
             Ok(read) => {
-                self.end(id, Ok(Answer::Loaded(read)));
+                self.end(id, Ok(Response::Loaded(read)));
                 read
             }
             Err(wrong) => {
@@ -121,18 +121,18 @@ impl Recorder {
 }
 
 /// The response to a read of the highest sequence number.
-pub(crate) fn highest(reply: &HighestReply) -> Answer {
-    Answer::Highest { highest: reply.highest.0, deleted_to: reply.deleted_to.0, epoch: reply.epoch.0, saves: reply.saves.0 }
+pub(crate) fn highest(reply: &HighestReply) -> Response {
+    Response::Highest { highest: reply.highest.0, deleted_to: reply.deleted_to.0, epoch: reply.epoch.0, saves: reply.saves.0 }
 }
 
 /// The response to a claim.
-pub(crate) fn claimed(writer: &JournalWriter) -> Answer {
-    Answer::Claimed { epoch: writer.epoch().expect("claimed").0, highest: writer.submitted().0 }
+pub(crate) fn claimed(writer: &JournalWriter) -> Response {
+    Response::Claimed { epoch: writer.epoch().expect("claimed").0, highest: writer.submitted().0 }
 }
 
 /// The response to a save.
-pub(crate) fn saved(reply: SaveReply) -> Answer {
-    Answer::Saved { timestamp: reply.timestamp, save_number: reply.save_number.0 }
+pub(crate) fn saved(reply: SaveReply) -> Response {
+    Response::Saved { timestamp: reply.timestamp, save_number: reply.save_number.0 }
 }
 
 /// A journal's persistence id and first position.
@@ -182,18 +182,18 @@ pub(crate) async fn drain(
 }
 
 /// The result of a complete or partial replay.
-pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Answer {
+pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Response {
     let end = match (replay.end(), &drained.failed) {
         (_, Some(Error::Gone { .. })) => Ending::Gone,
         (Some(end), _) => Ending::Whole { highest: end.highest.0, deleted_to: end.deleted_to.0 },
         (None, _) => Ending::Broken,
     };
-    Answer::Replayed { events: drained.events, end, waited: drained.waited }
+    Response::Replayed { events: drained.events, end, waited: drained.waited }
 }
 
 /// Classifies a response or an error of the client library.
 #[must_use]
-pub fn outcome_of(outcome: Result<Answer, Error>) -> Outcome {
+pub fn outcome_of(outcome: Result<Response, Error>) -> Outcome {
     match outcome {
         Ok(answer) => Outcome::Ok(answer),
         // Server and client must always understand each other, and no fault corrupts the state store.

@@ -7,7 +7,7 @@ use cairn_client::{Criteria, Journal, WriterEpoch};
 use cairn_machine::SequenceNumber;
 
 use super::{Session, recorder};
-use crate::history::{Answer, Call, Fresh};
+use crate::history::{Call, Fresh, Response};
 use crate::workload::actor_state::Fold;
 use crate::workload::payload::Stamp;
 
@@ -22,7 +22,7 @@ pub(super) async fn run(session: &mut Session) {
     let persistence_id = session.pick_journal();
     let journal = session.cairn.journal_of(persistence_id);
     let number = SequenceNumber(session.rng.number(0, 40));
-    if session.rng.aside("late").chance(LATE_CHANCE) {
+    if session.rng.fork("late").chance(LATE_CHANCE) {
         return save_before_a_late_command(session, &journal, number).await;
     }
     match *session.rng.weighted(&[(3, "save"), (4, "load"), (1, "delete"), (1, "delete many")]) {
@@ -75,7 +75,7 @@ pub(super) async fn save(
     let id = session.recorder.begin(journal.persistence_id().as_str(), call);
     let snapshot = stamp.snapshot(journal.persistence_id(), number, timestamp);
     let outcome = journal.save_snapshot(snapshot).await.map(recorder::saved);
-    if let Ok(Answer::Saved { timestamp, .. }) = &outcome {
+    if let Ok(Response::Saved { timestamp, .. }) = &outcome {
         session.last_saved = Some((journal.persistence_id().clone(), number, *timestamp));
     }
     session.recorder.end(id, outcome);
@@ -96,7 +96,7 @@ async fn delete_at(session: &Session, journal: &Journal, number: SequenceNumber,
     let call = Call::DeleteSnapshot { number: number.0, timestamp: timestamp.unwrap_or_default() };
     let id = session.recorder.begin(journal.persistence_id().as_str(), call);
     let outcome = journal.delete_snapshot(number, timestamp).await;
-    session.recorder.end(id, outcome.map(|_| Answer::SnapshotsDeleted));
+    session.recorder.end(id, outcome.map(|_| Response::SnapshotsDeleted));
 }
 
 async fn delete_many(session: &mut Session, journal: &Journal) {
@@ -104,7 +104,7 @@ async fn delete_many(session: &mut Session, journal: &Journal) {
     let call = Call::DeleteSnapshots(recorder::bounds(&criteria));
     let id = session.recorder.begin(journal.persistence_id().as_str(), call);
     let outcome = journal.delete_snapshots(criteria).await;
-    session.recorder.end(id, outcome.map(|_| Answer::SnapshotsDeleted));
+    session.recorder.end(id, outcome.map(|_| Response::SnapshotsDeleted));
 }
 
 fn bounds(session: &mut Session) -> Criteria {

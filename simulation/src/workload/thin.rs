@@ -27,7 +27,7 @@ use tonic::transport::{Endpoint, Uri};
 
 use super::payload::Stamp;
 use super::{Until, journal_in, recorder};
-use crate::history::{Answer, Call, Fresh, History, OperationId, Outcome};
+use crate::history::{Call, Fresh, History, OperationId, Outcome, Response};
 use crate::machine::{client_address, host_name};
 use crate::network;
 use crate::plan::Plan;
@@ -164,9 +164,8 @@ impl Pipeline<'_> {
 
 fn outcome_of(response: Option<response::Kind>) -> Outcome {
     let answer = match response {
-        Some(response::Kind::Write(write)) => {
-            WriteReply::try_from(write).map(|reply| Answer::Written(reply.outcomes.into_iter().map(recorder::written).collect()))
-        }
+        Some(response::Kind::Write(write)) => WriteReply::try_from(write)
+            .map(|reply| Response::Written(reply.outcomes.into_iter().map(recorder::written).collect())),
         Some(response::Kind::Highest(highest)) => HighestReply::try_from(highest).map(|reply| recorder::highest(&reply)),
         Some(response::Kind::Failure(failure)) => {
             let what = format!("{:?}: {}", failure.reason(), failure.message);

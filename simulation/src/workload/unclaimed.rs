@@ -6,7 +6,7 @@ use cairn_machine::{SequenceNumber, WriterEpoch, WriterId};
 
 use super::Session;
 use super::recorder::written;
-use crate::history::{Answer, Call, Fresh};
+use crate::history::{Call, Fresh, Response};
 
 pub(super) async fn run(session: &mut Session) {
     let persistence_id = session.pick_journal();
@@ -71,6 +71,6 @@ async fn send_once(session: &Session, write: Write, call: Call) -> bool {
     let id = session.recorder.begin(write.persistence_id.as_str(), call);
     let outcome = session.cairn.write(&write).await;
     let is_ok = outcome.is_ok();
-    session.recorder.end(id, outcome.map(|reply| Answer::Written(reply.outcomes.into_iter().map(written).collect())));
+    session.recorder.end(id, outcome.map(|reply| Response::Written(reply.outcomes.into_iter().map(written).collect())));
     is_ok
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 type ClientResult = Result<(), Box<dyn std::error::Error>>;
 
 fn has_logged(report: &Report, text: &str) -> bool {
-    report.chronicle.lines.iter().any(|line| line.text.contains(text))
+    report.log.lines.iter().any(|line| line.text.contains(text))
 }
 
 /// Runs `run` and returns its panic message.
@@ -129,7 +129,7 @@ const STALL_DURATION: Duration = Duration::from_secs(60);
 fn longest_gap_at_a_full_leader(seed: u64) -> Duration {
     let longest = Arc::new(Mutex::new(Duration::ZERO));
     let seen = longest.clone();
-    Simulation::new(seed).places(1).run(move |cluster| async move {
+    Simulation::new(seed).permits(1).run(move |cluster| async move {
         cluster.begin_for(Fault::StuckDisk { who: Who::Leader(0) }, STALL_DURATION).await;
         let writers = (0..4).map(async |number| {
             // Use separate clients, so that each must discover the leader itself.
@@ -180,14 +180,14 @@ fn follower_catches_up_after_a_disk_stall_without_further_writes() {
     for seed in (1..=20).step_by(4) {
         Simulation::new(seed).run(move |cluster| async move {
             let mut account = cluster.client().journal("account-1")?.claim().await?;
-            let hung = cluster.begin_for(Fault::StuckDisk { who: Who::Follower(0) }, STALL).await;
+            let stalled = cluster.begin_for(Fault::StuckDisk { who: Who::Follower(0) }, STALL).await;
             let end = Instant::now() + STALL + Duration::from_millis(100 * seed);
             while Instant::now() < end {
                 account.append("an event of some length ".repeat(6_000)).await?;
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             let late = cluster.client().with_deadline(Duration::from_secs(5));
-            let seen = late.journal("account-1")?.read_at(format!("node-{}:7101", hung.0)).highest().await?;
+            let seen = late.journal("account-1")?.read_at(format!("node-{}:7101", stalled.0)).highest().await?;
             assert_eq!(seen.highest, account.submitted());
             Ok(())
         });
@@ -215,11 +215,11 @@ fn quorum_with_free_space_accepts_writes_as_soon_as_it_reconnects() {
             let mut account = cluster.client().journal("account-1")?.claim().await?;
             cluster.begin_for(Fault::FullDisk { who: Who::Node(1), bytes: 15_000 }, Duration::from_secs(60)).await;
             tokio::time::sleep(Duration::from_secs(2)).await;
-            let lonely = Duration::from_secs(6);
+            let isolated_for = Duration::from_secs(6);
             let cut_off = |node| Fault::Partition { who: Who::Node(node), cut: Cut::FromNodes };
-            cluster.begin_for(cut_off(1), lonely * 10).await;
-            cluster.begin_for(cut_off(2), lonely).await;
-            tokio::time::sleep(lonely).await;
+            cluster.begin_for(cut_off(1), isolated_for * 10).await;
+            cluster.begin_for(cut_off(2), isolated_for).await;
+            tokio::time::sleep(isolated_for).await;
             append_for(&mut account, Duration::from_secs(2)).await?;
             Ok(())
         });
@@ -242,8 +242,8 @@ fn disconnected_writer_is_fenced_when_it_reconnects() {
         cluster.cut_off_here().await;
         cut_off.notify_one();
         taken_over.notified().await;
-        let unanswered = account.journal().clone().with_deadline(Duration::from_secs(5)).highest().await;
-        assert!(matches!(unanswered, Err(Error::Unavailable { .. })), "{unanswered:?}");
+        let without_response = account.journal().clone().with_deadline(Duration::from_secs(5)).highest().await;
+        assert!(matches!(without_response, Err(Error::Unavailable { .. })), "{without_response:?}");
         cluster.heal().await;
         let late = account.append("too late").await;
         assert!(matches!(late, Err(Error::Fenced { .. })), "{late:?}");
@@ -269,7 +269,7 @@ fn paused_leader_is_replaced_and_resumes_as_a_follower() {
         Ok(())
     });
     assert_eq!(report.faults.get("pause"), Some(&1));
-    let restarted = report.chronicle.lines.iter().find(|line| line.text.contains("starts"));
+    let restarted = report.log.lines.iter().find(|line| line.text.contains("starts"));
     assert!(restarted.is_none(), "the node must resume without a restart: {restarted:?}");
 }
 
@@ -304,9 +304,9 @@ fn applied_index_never_exceeds_the_last_index_during_leader_changes_on_a_slow_di
             cluster.slow_disk(Who::Node(2), Duration::from_millis(300)).await;
             let mut account = cluster.client().journal("account-1")?.claim().await?;
             let end = Instant::now() + LASTS;
-            let hand_over = async {
+            let transfer = async {
                 while Instant::now() < end {
-                    cluster.begin_for(Fault::HandOver, Duration::ZERO).await;
+                    cluster.begin_for(Fault::TransferLeadership, Duration::ZERO).await;
                     tokio::time::sleep(Duration::from_millis(300)).await;
                 }
                 Ok::<_, Error>(())
@@ -317,7 +317,7 @@ fn applied_index_never_exceeds_the_last_index_during_leader_changes_on_a_slow_di
                 }
                 Ok(())
             };
-            tokio::try_join!(hand_over, write)?;
+            tokio::try_join!(transfer, write)?;
             Ok(())
         });
     }
@@ -403,8 +403,7 @@ fn scheduled_fault_starts_on_time_and_expires() {
         cluster.ready().await;
         Ok(())
     });
-    let logged_at =
-        |text: &str| report.chronicle.lines.iter().find(|line| line.text.contains(text)).map(|line| line.at.as_secs());
+    let logged_at = |text: &str| report.log.lines.iter().find(|line| line.text.contains(text)).map(|line| line.at.as_secs());
     assert_eq!((logged_at("Crash"), logged_at("node-2 starts")), (Some(4), Some(6)));
 }
 
@@ -415,7 +414,7 @@ fn scripted_faults_are_injected_and_healed_after_the_swarm_ends() {
         tokio::time::sleep(72 * second).await;
         Ok(())
     });
-    let fired = report.chronicle.lines.iter().rfind(|line| line.text.contains("CrashAll"));
+    let fired = report.log.lines.iter().rfind(|line| line.text.contains("CrashAll"));
     assert!(fired.is_some_and(|line| line.at >= 70 * second));
 }
 
@@ -429,7 +428,7 @@ fn same_seed_gives_the_same_trace_and_another_seed_does_not() {
         }
         Ok(())
     }
-    let trace = |seed| Simulation::new(seed).detail(Detail::TraceHash).run(work).chronicle.trace;
+    let trace = |seed| Simulation::new(seed).detail(Detail::TraceHash).run(work).log.trace;
     assert_eq!(trace(5), trace(5));
     assert_ne!(trace(5), trace(6));
 }
@@ -437,7 +436,7 @@ fn same_seed_gives_the_same_trace_and_another_seed_does_not() {
 #[test]
 fn tracing_does_not_change_a_run() {
     let seen = |detail| {
-        let plan = Plan { faults_end: Duration::from_secs(15), ..Plan::draw_of(1, 3) };
+        let plan = Plan { faults_end: Duration::from_secs(15), ..Plan::generate_with_nodes(1, 3) };
         let report = cairn_simulation::internals::run(plan, detail).expect("runs are deterministic");
         (report.history, report.faults, report.elapsed)
     };
@@ -515,7 +514,7 @@ fn caught_panic_fails_the_test_with_its_message_unless_tolerated() {
 
 #[test]
 fn message_with_more_commands_than_the_limit_violates_nothing() {
-    Simulation::new(1).places(1).run(|cluster| async move {
+    Simulation::new(1).permits(1).run(|cluster| async move {
         let cairn = cluster.client();
         cluster.slow_disk(Who::Leader(0), Duration::from_millis(100)).await;
         let claims = (0..100).map(async |number| cairn.journal(format!("account-{number}"))?.claim().await);

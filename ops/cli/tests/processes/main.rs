@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{Cairn, NewEvent};
-use cairn_simulation::internals::{Outside, history_lines};
+use cairn_simulation::internals::{ExternalWorkload, history_lines};
 use rustix::process::Signal;
 use support::{Cluster, now, pause, skip, traces_or_skips, wait_for};
 use tempfile::TempDir;
@@ -86,39 +86,39 @@ fn one_thread() -> tokio::runtime::Runtime {
 struct Load {
     /// Where the history is written if a check fails.
     history: PathBuf,
-    outside: Arc<Outside>,
+    workload: Arc<ExternalWorkload>,
     running: std::thread::JoinHandle<()>,
 }
 
 impl Load {
     fn start(cluster: &Cluster, seed: u64) -> Self {
         let addresses = cluster.endpoints.split(',').map(str::to_owned);
-        let outside = Arc::new(Outside::new(seed, addresses, 2));
+        let workload = Arc::new(ExternalWorkload::new(seed, addresses, 2));
         let running = std::thread::Builder::new().spawn({
-            let outside = Arc::clone(&outside);
-            move || one_thread().block_on(outside.run())
+            let workload = Arc::clone(&workload);
+            move || one_thread().block_on(workload.run())
         });
-        Self { history: cluster.dir.join("history.txt"), outside, running: running.expect("a thread") }
+        Self { history: cluster.dir.join("history.txt"), workload, running: running.expect("a thread") }
     }
 
     /// Waits until `more` further operations are acknowledged.
     fn wait_for_progress(&self, more: usize) {
-        let goal = self.outside.told().acknowledged + more;
-        wait_for("clients are served", || (self.outside.told().acknowledged >= goal).then_some(()));
+        let goal = self.workload.outcome_counts().acknowledged + more;
+        wait_for("clients are served", || (self.workload.outcome_counts().acknowledged >= goal).then_some(()));
     }
 
     /// Stops the clients and checks their history.
     fn judge(self, acknowledged_min: usize) {
-        let told = self.outside.told();
-        assert!(told.acknowledged >= acknowledged_min, "too few acknowledged operations to check: {told:?}");
-        self.outside.until().stop();
+        let counts = self.workload.outcome_counts();
+        assert!(counts.acknowledged >= acknowledged_min, "too few acknowledged operations to check: {counts:?}");
+        self.workload.until().stop();
         wait_for("every operation ends", || self.running.is_finished().then_some(()));
         self.running.join().expect("no client panics");
-        if let Err(broken) = one_thread().block_on(self.outside.judge()) {
-            std::fs::write(&self.history, history_lines(&self.outside.history())).expect("the directory is writable");
+        if let Err(broken) = one_thread().block_on(self.workload.check()) {
+            std::fs::write(&self.history, history_lines(&self.workload.history())).expect("the directory is writable");
             panic!("{broken}");
         }
-        println!("checked: {:?}", self.outside.told());
+        println!("checked: {:?}", self.workload.outcome_counts());
     }
 }
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::check::index::Seen;
+use crate::check::index::Observation;
 
 /// A command that may have incremented the counter.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Increment {
 
 impl Increment {
     /// A command that got no response and is always deduplicated.
-    pub(super) fn unanswered(began: Duration, ended: Option<Duration>) -> Self {
+    pub(super) fn without_response(began: Duration, ended: Option<Duration>) -> Self {
         Self { began, ended, returned: BTreeSet::new(), again_after: None }
     }
 
@@ -71,8 +71,8 @@ struct Numbers {
 }
 
 impl Numbers {
-    fn new(seen: &[Seen]) -> Self {
-        let mut seen: Vec<&Seen> = seen.iter().filter(|seen| seen.is_exact).collect();
+    fn new(seen: &[Observation]) -> Self {
+        let mut seen: Vec<&Observation> = seen.iter().filter(|seen| seen.is_exact).collect();
         seen.sort_by_key(|seen| seen.at_least);
         let mut ended_first = vec![Duration::MAX; seen.len() + 1];
         for (index, seen) in seen.iter().enumerate().rev() {
@@ -106,7 +106,7 @@ impl Numbers {
 }
 
 /// The first counter value that no command can have produced.
-pub(super) fn unaccounted(seen: &[Seen], increments: &[Increment]) -> Option<u64> {
+pub(super) fn unaccounted(seen: &[Observation], increments: &[Increment]) -> Option<u64> {
     let numbers = Numbers::new(seen);
     let returned: BTreeSet<u64> = increments.iter().flat_map(|increment| &increment.returned).copied().collect();
     let mut spans: Vec<RangeInclusive<u64>> = increments.iter().flat_map(|increment| increment.spans(&numbers)).collect();
@@ -134,43 +134,47 @@ mod tests {
         Duration::from_secs(time)
     }
 
-    fn seen(began: u64, at_least: u64) -> Seen {
-        Seen { operation: 0, began: seconds(began), ended: seconds(began + 1), at_least, is_exact: true }
+    fn seen(began: u64, at_least: u64) -> Observation {
+        Observation { operation: 0, began: seconds(began), ended: seconds(began + 1), at_least, is_exact: true }
     }
 
-    fn unanswered(began: u64, ended: Option<u64>) -> Increment {
-        Increment::unanswered(seconds(began), ended.map(seconds))
+    fn without_response(began: u64, ended: Option<u64>) -> Increment {
+        Increment::without_response(seconds(began), ended.map(seconds))
     }
 
     fn returned(number: u64) -> Increment {
-        Increment { returned: BTreeSet::from([number]), ..unanswered(0, None) }
+        Increment { returned: BTreeSet::from([number]), ..without_response(0, None) }
     }
 
     #[test]
     fn unreported_value_needs_its_own_command() {
         let seen = [seen(0, 1), seen(10, 4)];
-        assert_eq!(unaccounted(&seen, &[returned(1), returned(4), unanswered(2, None), unanswered(3, Some(5))]), None);
-        assert_eq!(unaccounted(&seen, &[returned(1), returned(4), unanswered(2, None)]), Some(3));
+        assert_eq!(
+            unaccounted(&seen, &[returned(1), returned(4), without_response(2, None), without_response(3, Some(5))]),
+            None
+        );
+        assert_eq!(unaccounted(&seen, &[returned(1), returned(4), without_response(2, None)]), Some(3));
     }
 
     #[test]
     fn command_accounts_only_for_values_reached_during_its_interval() {
         let seen = [seen(0, 0), seen(10, 1), seen(20, 1), seen(30, 2)];
-        assert_eq!(unaccounted(&seen, &[unanswered(5, Some(6)), unanswered(25, Some(26))]), None);
-        assert_eq!(unaccounted(&seen, &[unanswered(12, None), unanswered(25, None)]), Some(1));
-        assert_eq!(unaccounted(&seen, &[unanswered(5, Some(6)), unanswered(7, Some(15))]), Some(2));
+        assert_eq!(unaccounted(&seen, &[without_response(5, Some(6)), without_response(25, Some(26))]), None);
+        assert_eq!(unaccounted(&seen, &[without_response(12, None), without_response(25, None)]), Some(1));
+        assert_eq!(unaccounted(&seen, &[without_response(5, Some(6)), without_response(7, Some(15))]), Some(2));
     }
 
     #[test]
     fn command_that_ends_first_accounts_for_the_first_value() {
         let seen = [seen(0, 0), seen(10, 1), seen(20, 2)];
-        assert_eq!(unaccounted(&seen, &[unanswered(1, None), unanswered(2, Some(9))]), None);
+        assert_eq!(unaccounted(&seen, &[without_response(1, None), without_response(2, Some(9))]), None);
     }
 
     #[test]
     fn late_duplicate_of_an_evicted_command_may_increment_again() {
         let seen = [seen(0, 0), seen(10, 4)];
-        let evicted_after = |after| [returned(2), returned(3), Increment { again_after: Some(after), ..unanswered(1, Some(9)) }];
+        let evicted_after =
+            |after| [returned(2), returned(3), Increment { again_after: Some(after), ..without_response(1, Some(9)) }];
         assert_eq!(unaccounted(&seen, &evicted_after(3)), None);
         assert_eq!(unaccounted(&seen, &evicted_after(4)), Some(4), "it is still deduplicated");
     }
@@ -186,7 +190,7 @@ mod tests {
     #[test]
     fn late_duplicate_counts_from_the_earliest_value_of_its_command() {
         let seen = [seen(0, 0), seen(10, 5)];
-        let claim = Increment { again_after: Some(4), ..unanswered(1, None) };
-        assert_eq!(unaccounted(&seen, &[unanswered(1, Some(9)), unanswered(1, Some(9)), returned(4), claim]), None);
+        let claim = Increment { again_after: Some(4), ..without_response(1, None) };
+        assert_eq!(unaccounted(&seen, &[without_response(1, Some(9)), without_response(1, Some(9)), returned(4), claim]), None);
     }
 }

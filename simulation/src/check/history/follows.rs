@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::check::final_reads::AUDITOR;
-use crate::check::index::{Attempt, Evidence, Fate, FollowTarget, Followed, Journal, by_stamp, reached_before, slice_of};
-use crate::history::{Answer, Call, Filter, Outcome, ReadEvent};
+use crate::check::index::{Attempt, Evidence, FollowTarget, Followed, Journal, WriteResult, by_stamp, reached_before, slice_of};
+use crate::history::{Call, Filter, Outcome, ReadEvent, Response};
 use crate::workload::payload::Stamp;
 
 use super::positions::{self, Known};
@@ -35,7 +35,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     }
     for (id, operation) in evidence.operations.iter().enumerate() {
         if let Call::FollowBeginnings { shard, after } = operation.call
-            && let Outcome::Ok(Answer::Begun { journals, to, is_complete }) = &operation.outcome
+            && let Outcome::Ok(Response::Begun { journals, to, is_complete }) = &operation.outcome
         {
             check_beginnings(evidence, (shard, after), journals, *to)
                 .and_then(|()| if *is_complete { check_end(evidence, shard, operation.began, *to) } else { Ok(()) })
@@ -63,8 +63,8 @@ fn check_beginnings(
     }
     for (persistence_id, journal) in evidence.journals.iter().filter(|(id, _)| evidence.shard_of(id) == shard) {
         let named: Vec<u64> = journals.iter().filter(|(id, _)| id == persistence_id).map(|(_, position)| *position).collect();
-        let began = journal.attempts.iter().find_map(|attempt| match attempt.fate {
-            Fate::Stored { previous: 0, position, .. } => Some(position),
+        let began = journal.attempts.iter().find_map(|attempt| match attempt.result {
+            WriteResult::Stored { previous: 0, position, .. } => Some(position),
             _ => None,
         });
         let is_right = match (began, named.as_slice()) {
@@ -108,7 +108,7 @@ fn check_end(evidence: &Evidence<'_>, shard: u16, moment: Duration, to: u64) -> 
         journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.ended.is_some_and(|ended| ended < moment));
     match before.find(|attempt| attempt.position().is_some_and(|first| first + attempt.events.len() as u64 > to + 1)) {
         Some(missed) => {
-            Err(format!("ended at {to}, before the write acknowledged to operation {}: {:?}", missed.operation, missed.fate))
+            Err(format!("ended at {to}, before the write acknowledged to operation {}: {:?}", missed.operation, missed.result))
         }
         None => Ok(()),
     }
@@ -224,7 +224,7 @@ mod tests {
 
     /// The same for any query and any three stored events. Each event's position equals its sequence number.
     fn may_see(call: Call, stored: [Stamp; 3], shown: &[u64], to: u64) -> bool {
-        is_allowed(writes(stored), call, Answer::Followed { events: read(stored, shown), to, is_complete: false })
+        is_allowed(writes(stored), call, Response::Followed { events: read(stored, shown), to, is_complete: false })
     }
 
     fn read(stored: [Stamp; 3], shown: &[u64]) -> Vec<(String, ReadEvent)> {
@@ -242,19 +242,19 @@ mod tests {
             let atomic_writes = vec![vec![(number, stamp)]];
             let call = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
             let stored = Written::Stored { previous: number - 1, position: number, timestamp: 0 };
-            Operation::of_test((number, number + 1), call, Some(Answer::Written(vec![stored])))
+            Operation::of_test((number, number + 1), call, Some(Response::Written(vec![stored])))
         };
         (1..).zip(stored).map(write).collect()
     }
 
-    fn is_allowed(mut before: Vec<Operation>, call: Call, answer: Answer) -> bool {
+    fn is_allowed(mut before: Vec<Operation>, call: Call, answer: Response) -> bool {
         before.push(Operation::of_test((7, 8), call, Some(answer)));
         check(&Evidence::new(&before, 1)).is_ok()
     }
 
-    fn first_positions(persistence_id: &str, positions: &[u64], to: u64) -> Answer {
+    fn first_positions(persistence_id: &str, positions: &[u64], to: u64) -> Response {
         let journals = positions.iter().map(|position| (persistence_id.to_owned(), *position)).collect();
-        Answer::Begun { journals, to, is_complete: false }
+        Response::Begun { journals, to, is_complete: false }
     }
 
     #[test]
@@ -263,7 +263,7 @@ mod tests {
             let mut events = read([STAMP; 3], &[1, 2, 3]);
             events[1].1.deleted = deleted;
             let call = Call::FollowShard { shard: 0, after: 0, filter: Filter::default() };
-            is_allowed(writes([STAMP; 3]), call, Answer::Followed { events, to: 3, is_complete: false })
+            is_allowed(writes([STAMP; 3]), call, Response::Followed { events, to: 3, is_complete: false })
         };
         assert!(may_be_shown(false) && !may_be_shown(true));
     }
@@ -272,15 +272,15 @@ mod tests {
     fn current_query_reaches_all_acknowledged_writes_and_omits_deleted_events() {
         let sees = |deleted_to, shown: &[u64], to| {
             let deletion = Call::DeleteTo { to: deleted_to, permanent: false, epoch: None };
-            let deletion = Operation::of_test((5, 6), deletion, Some(Answer::Deleted { to: deleted_to }));
+            let deletion = Operation::of_test((5, 6), deletion, Some(Response::Deleted { to: deleted_to }));
             let call = Call::FollowShard { shard: 0, after: 0, filter: Filter::default() };
-            let answer = Answer::Followed { events: read([STAMP; 3], shown), to, is_complete: true };
+            let answer = Response::Followed { events: read([STAMP; 3], shown), to, is_complete: true };
             is_allowed([writes([STAMP; 3]), vec![deletion]].concat(), call, answer)
         };
         assert!(sees(0, &[1, 2, 3], 3) && sees(1, &[2, 3], 3));
         assert!(!sees(0, &[1, 2], 2) && !sees(0, &[], 0), "it ends early");
         assert!(!sees(1, &[1, 2, 3], 3), "the first one is deleted");
-        let early = Answer::Begun { journals: Vec::new(), to: 0, is_complete: true };
+        let early = Response::Begun { journals: Vec::new(), to: 0, is_complete: true };
         assert!(!is_allowed(writes([STAMP; 3]), Call::FollowBeginnings { shard: 0, after: 0 }, early));
     }
 
@@ -288,7 +288,7 @@ mod tests {
     fn auditor_receives_writes_acknowledged_while_it_waits() {
         for call in [Call::Follow { from: 1 }, Call::FollowShard { shard: 0, after: 0, filter: Filter::default() }] {
             let sees = |client, shown: &[u64], to| {
-                let answer = Answer::Followed { events: read([STAMP; 3], shown), to, is_complete: false };
+                let answer = Response::Followed { events: read([STAMP; 3], shown), to, is_complete: false };
                 let mut history = writes([STAMP; 3]);
                 history.push(Operation { client, ..Operation::of_test((3, 14), call.clone(), Some(answer)) });
                 check(&Evidence::new(&history, 1)).is_ok()
@@ -338,18 +338,18 @@ mod tests {
         let stamps = [0, 1, 2].map(|index| Stamp { index, ..STAMP });
         let atomic_writes = vec![(1..).zip(stamps).collect()];
         let write = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
-        let stored = Answer::Written(vec![Written::Stored { previous: 0, position: 1, timestamp: 0 }]);
+        let stored = Response::Written(vec![Written::Stored { previous: 0, position: 1, timestamp: 0 }]);
         let deletion = Call::DeleteTo { to: 3, permanent: false, epoch: None };
         let before = [
             Operation::of_test((1, 2), write, Some(stored)),
-            Operation::of_test((7, 8), deletion, Some(Answer::Deleted { to: 3 })),
+            Operation::of_test((7, 8), deletion, Some(Response::Deleted { to: 3 })),
         ];
         for call in [Call::Follow { from: 1 }, Call::FollowShard { shard: 0, after: 0, filter: Filter::default() }] {
             let sees = |shown: &[u64], to| {
                 is_allowed(
                     before.to_vec(),
                     call.clone(),
-                    Answer::Followed { events: read(stamps, shown), to, is_complete: false },
+                    Response::Followed { events: read(stamps, shown), to, is_complete: false },
                 )
             };
             assert!(sees(&[1, 2, 3], 3) && sees(&[], 3) && sees(&[3], 3) && sees(&[1], 1));

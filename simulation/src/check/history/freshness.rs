@@ -4,7 +4,7 @@
 //! This gives read-your-writes to a reader that knows of a write. J5 to J7 cover linearizable reads.
 
 use crate::check::index::Evidence;
-use crate::history::{Answer, Call, Ending, Fresh, Outcome};
+use crate::history::{Call, Ending, Fresh, Outcome, Response};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (id, operation) in evidence.operations.iter().enumerate() {
@@ -15,7 +15,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             continue;
         };
         let returned = match &operation.outcome {
-            Outcome::Ok(Answer::Highest { highest, .. } | Answer::Replayed { end: Ending::Whole { highest, .. }, .. }) => {
+            Outcome::Ok(Response::Highest { highest, .. } | Response::Replayed { end: Ending::Whole { highest, .. }, .. }) => {
                 *highest
             }
             _ => continue,
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn response_below_the_minimum_sequence_number_is_a_violation() {
         let holds = |fresh, highest| {
-            let answer = Answer::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
+            let answer = Response::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
             let operations = [Operation::of_test((0, 1), Call::Highest { fresh, node: Some(2) }, Some(answer))];
             check(&Evidence::new(&operations, 1)).is_ok()
         };
@@ -53,7 +53,7 @@ mod tests {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: Some(7) };
             let end = Ending::Whole { highest, deleted_to: highest };
-            let answer = Answer::Replayed { events: Vec::new(), end, waited: std::time::Duration::ZERO };
+            let answer = Response::Replayed { events: Vec::new(), end, waited: std::time::Duration::ZERO };
             check(&Evidence::new(&[Operation::of_test((0, 1), call, Some(answer))], 1)).is_ok()
         };
         assert_eq!([6, 7, 8].map(holds), [false, true, true]);

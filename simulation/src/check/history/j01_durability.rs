@@ -3,14 +3,14 @@
 //! A write succeeds only once its events are durable and visible to any later replay. Payloads are verified byte for byte as they
 //! are read.
 
-use crate::check::index::{Evidence, Fate};
+use crate::check::index::{Evidence, WriteResult};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         for replay in journal.replays.iter().filter(|replay| replay.is_strong) {
             let Some(covers_to) = replay.covers_to() else { continue };
             for attempt in &journal.attempts {
-                let Fate::Stored { .. } = attempt.fate else { continue };
+                let WriteResult::Stored { .. } = attempt.result else { continue };
                 if attempt.ended.is_none_or(|ended| ended >= replay.began) {
                     continue;
                 }

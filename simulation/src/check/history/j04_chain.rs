@@ -7,14 +7,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::check::index::{Attempt, Evidence, Fate};
+use crate::check::index::{Attempt, Evidence, WriteResult};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         let stored = journal.stored();
         let ends: BTreeSet<u64> = journal.attempts.iter().map(Attempt::last).collect();
         for attempt in &journal.attempts {
-            let Fate::Stored { previous, .. } = attempt.fate else { continue };
+            let WriteResult::Stored { previous, .. } = attempt.result else { continue };
             if let Some(after) = attempt.after.filter(|after| *after != previous) {
                 return Err(format!(
                     "{persistence_id:?}: operation {} expected highest sequence number {after}, but event {} was stored \

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::check::index::{Evidence, Seen};
+use crate::check::index::{Evidence, Observation};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
@@ -22,12 +22,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 }
 
 /// Every exact read returns at least the highest value observed before it started.
-fn never_decreases(seen: &[Seen]) -> Result<(), String> {
-    let mut ended: Vec<&Seen> = seen.iter().collect();
+fn never_decreases(seen: &[Observation]) -> Result<(), String> {
+    let mut ended: Vec<&Observation> = seen.iter().collect();
     ended.sort_by_key(|seen| seen.ended);
-    let mut exact: Vec<&Seen> = seen.iter().filter(|seen| seen.is_exact).collect();
+    let mut exact: Vec<&Observation> = seen.iter().filter(|seen| seen.is_exact).collect();
     exact.sort_by_key(|seen| seen.began);
-    let mut known: Option<&Seen> = None;
+    let mut known: Option<&Observation> = None;
     let mut next = 0;
     for reading in exact {
         while let Some(before) = ended.get(next).filter(|before| before.ended < reading.began) {

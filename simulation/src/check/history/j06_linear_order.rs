@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::check::index::{Evidence, Fate, Journal};
+use crate::check::index::{Evidence, Journal, WriteResult};
 use crate::workload::payload::Stamp;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
@@ -41,7 +41,7 @@ fn reads_observe_started_writes(journal: &Journal<'_>) -> Result<(), String> {
 fn numbers_agree_with_time(journal: &Journal<'_>) -> Result<(), String> {
     let senders = senders(journal);
     let mut acknowledged: Vec<_> =
-        journal.attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. })).collect();
+        journal.attempts.iter().filter(|attempt| matches!(attempt.result, WriteResult::Stored { .. })).collect();
     acknowledged.sort_by_key(|attempt| attempt.first());
     // No write with higher sequence numbers may have been acknowledged before this one started.
     let mut earliest: Option<(Duration, usize, u64)> = None;
@@ -80,14 +80,14 @@ fn senders(journal: &Journal<'_>) -> BTreeMap<Stamp, (usize, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Call, Fresh, Operation, Written};
+    use crate::history::{Call, Fresh, Operation, Response, Written};
 
     fn write(times: (u64, u64), number: u64, operation: u32) -> Operation {
         let stamp = Stamp { client: 1, operation, index: 0, padding: 0, fold: None };
         let call =
             Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes: vec![vec![(number, stamp)]] };
         let stored = Written::Stored { previous: number - 1, position: number, timestamp: 1 };
-        Operation::of_test(times, call, Some(Answer::Written(vec![stored])))
+        Operation::of_test(times, call, Some(Response::Written(vec![stored])))
     }
 
     fn holds(operations: &[Operation]) -> bool {
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn reading_a_number_before_its_write_started_is_a_violation() {
         let read = |times, highest| {
-            let answer = Answer::Highest { highest, deleted_to: 0, epoch: 1, saves: 0 };
+            let answer = Response::Highest { highest, deleted_to: 0, epoch: 1, saves: 0 };
             Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
         };
         assert!(holds(&[write((2, 5), 1, 1), read((1, 3), 1), read((0, 1), 0)]));

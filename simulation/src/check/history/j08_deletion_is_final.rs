@@ -4,12 +4,12 @@
 //! J5 checks that the watermark never decreases.
 
 use crate::check::index::{Deleted, Evidence, reached_before};
-use crate::history::{Answer, Ending, Outcome};
+use crate::history::{Ending, Outcome, Response};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (id, operation) in evidence.operations.iter().enumerate() {
-        let (Outcome::Ok(Answer::Highest { highest, deleted_to, .. })
-        | Outcome::Ok(Answer::Replayed { end: Ending::Whole { highest, deleted_to }, .. })) = &operation.outcome
+        let (Outcome::Ok(Response::Highest { highest, deleted_to, .. })
+        | Outcome::Ok(Response::Replayed { end: Ending::Whole { highest, deleted_to }, .. })) = &operation.outcome
         else {
             continue;
         };
@@ -86,7 +86,7 @@ mod tests {
 
     /// A read that ends at time 1 and observes five events.
     fn read_of_five_events() -> Operation {
-        let highest = Answer::Highest { highest: 5, deleted_to: 0, epoch: 1, saves: 0 };
+        let highest = Response::Highest { highest: 5, deleted_to: 0, epoch: 1, saves: 0 };
         Operation::of_test((0, 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(highest))
     }
 
@@ -94,7 +94,7 @@ mod tests {
     fn deletion_reaches_its_bound_or_the_last_existing_event() {
         let holds = |(to, returned)| {
             let call = Call::DeleteTo { to, permanent: false, epoch: None };
-            let delete = Operation::of_test((2, 3), call, Some(Answer::Deleted { to: returned }));
+            let delete = Operation::of_test((2, 3), call, Some(Response::Deleted { to: returned }));
             check(&Evidence::new(&[read_of_five_events(), delete], 1)).is_ok()
         };
         assert_eq!([(3, 3), (3, 2), (9, 5), (9, 4)].map(holds), [true, false, true, false]);
@@ -104,7 +104,7 @@ mod tests {
     fn permanent_delete_all_covers_the_events_at_its_start_regardless_of_the_returned_watermark() {
         let delete = |permanent| {
             let call = Call::DeleteTo { to: u64::MAX, permanent, epoch: None };
-            Operation::of_test((2, 3), call, Some(Answer::Deleted { to: 9 }))
+            Operation::of_test((2, 3), call, Some(Response::Deleted { to: 9 }))
         };
         let holds = |number| {
             let stamp = Stamp { client: 1, operation: 1, index: 0, padding: 0, fold: None };
@@ -112,7 +112,7 @@ mod tests {
             let event = ReadEvent { number, stamp, position: 1, write_first: number, writer, timestamp, deleted };
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, true, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
-            let answer = Answer::Replayed {
+            let answer = Response::Replayed {
                 events: vec![event],
                 end: Ending::Whole { highest: 9, deleted_to: 9 },
                 waited: Duration::ZERO,

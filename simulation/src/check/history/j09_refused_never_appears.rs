@@ -13,7 +13,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
             if attempts.iter().any(|attempt| attempt.may_be_stored()) {
                 continue;
             }
-            let returned: Vec<_> = attempts.iter().map(|attempt| (attempt.operation, attempt.fate)).collect();
+            let returned: Vec<_> = attempts.iter().map(|attempt| (attempt.operation, attempt.result)).collect();
             return Err(format!(
                 "{persistence_id:?}: operation {operation} read event {number} ({}), but every attempt to write it was \
              rejected: {returned:?}",

@@ -15,7 +15,7 @@ use cairn_machine::limits::FORMER_WRITERS_MAX;
 
 use super::counting::{Increment, unaccounted};
 use super::j13_independent_entries::CONFLICT;
-use crate::check::index::{Attempt, Evidence, Fate, Journal, by_stamp};
+use crate::check::index::{Attempt, Evidence, Journal, WriteResult, by_stamp};
 
 /// After this many epochs, a former writer that sends a late recovery or a write without an epoch counts as a new writer. A
 /// journal retains the 16 writers before the current one.
@@ -43,15 +43,15 @@ fn writes(journal: &Journal<'_>) -> Result<(), String> {
         }
     }
     for (stamp, attempts) in by_stamp(journal) {
-        let acknowledged = attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. }));
-        let mut returned = acknowledged.map(|attempt| (attempt.fate, attempt.operation));
+        let acknowledged = attempts.iter().filter(|attempt| matches!(attempt.result, WriteResult::Stored { .. }));
+        let mut returned = acknowledged.map(|attempt| (attempt.result, attempt.operation));
         let Some((first, operation)) = returned.next() else { continue };
-        if let Some((other, again)) = returned.find(|(fate, _)| *fate != first) {
+        if let Some((other, again)) = returned.find(|(result, _)| *result != first) {
             return Err(format!("{stamp}: operation {operation} got {first:?}, but operation {again} got {other:?}"));
         }
         // A stored write cannot conflict with itself, whichever copy arrived first.
         let conflicts_with_itself = |attempt: &&&Attempt<'_>| {
-            let is_conflict = matches!(attempt.fate, Fate::Not(why) if why.starts_with(CONFLICT));
+            let is_conflict = matches!(attempt.result, WriteResult::NotStored(why) if why.starts_with(CONFLICT));
             is_conflict && !attempt.expects && journal.known.get(&attempt.first()).is_some_and(|(_, event)| event.stamp == stamp)
         };
         if let Some(attempt) = attempts.iter().find(conflicts_with_itself) {
@@ -88,7 +88,7 @@ fn claims(journal: &Journal<'_>) -> Result<(), String> {
     for claim in &journal.claims {
         let sent = claim.writer.map_or(Sent::AnonymousClaim(claim.operation), Sent::Claim);
         let (known, again_after) = (claim.epoch.into_iter().collect(), claim.recovers.then_some(AGAIN_AFTER));
-        increment(sent, Increment { returned: known, again_after, ..Increment::unanswered(claim.began, claim.ended) });
+        increment(sent, Increment { returned: known, again_after, ..Increment::without_response(claim.began, claim.ended) });
         let Some(epoch) = claim.epoch else { continue };
         if let Some((first, operation)) = returned.insert(sent, (epoch, claim.operation))
             // An evicted writer name counts as a new one.
@@ -103,8 +103,8 @@ fn claims(journal: &Journal<'_>) -> Result<(), String> {
     }
     for attempt in journal.attempts.iter().filter(|attempt| attempt.epoch.is_none() && attempt.may_be_stored()) {
         let stamp = attempt.events[0].1;
-        let ended = attempt.ended.filter(|_| attempt.fate != Fate::Unknown);
-        increment(Sent::Write(stamp.client, stamp.operation), Increment::unanswered(attempt.began, ended));
+        let ended = attempt.ended.filter(|_| attempt.result != WriteResult::Unknown);
+        increment(Sent::Write(stamp.client, stamp.operation), Increment::without_response(attempt.began, ended));
     }
     let increments: Vec<Increment> = increments.into_values().collect();
     match unaccounted(&journal.epochs_seen, &increments) {
@@ -123,7 +123,7 @@ fn saves(journal: &Journal<'_>) -> Result<(), String> {
     }
     let increments = journal.snapshots.saves.iter().map(|save| {
         let returned = save.save_number.into_iter().collect();
-        Increment { returned, ..Increment::unanswered(save.began, None) }
+        Increment { returned, ..Increment::without_response(save.began, None) }
     });
     match unaccounted(&journal.snapshots.saves_seen, &increments.collect::<Vec<_>>()) {
         Some(number) => Err(format!("no save accounts for save number {number}: some save was applied twice")),
@@ -160,7 +160,7 @@ fn deletions(journal: &Journal<'_>) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Call, Fresh, Numbered, Operation, Written};
+    use crate::history::{Call, Fresh, Numbered, Operation, Response, Written};
     use crate::workload::payload::Stamp;
 
     fn stamp(operation: u32) -> Stamp {
@@ -168,24 +168,24 @@ mod tests {
     }
 
     fn claim(times: (u64, u64), writer: Option<&str>, epoch: Option<u64>) -> Operation {
-        let answer = epoch.map(|epoch| Answer::Claimed { epoch, highest: 0 });
+        let answer = epoch.map(|epoch| Response::Claimed { epoch, highest: 0 });
         let call = Call::Claim { writer: writer.map(str::to_owned), recovers: writer.is_some(), former: None };
         Operation::of_test(times, call, answer)
     }
 
     fn save(times: (u64, u64), save_number: Option<u64>) -> Operation {
         let call = Call::SaveSnapshot { number: 1, timestamp: Some(1), stamp: stamp(1), epoch: None };
-        Operation::of_test(times, call, save_number.map(|save_number| Answer::Saved { timestamp: 1, save_number }))
+        Operation::of_test(times, call, save_number.map(|save_number| Response::Saved { timestamp: 1, save_number }))
     }
 
     fn write(times: (u64, u64), events: &[Numbered], epoch: Option<u64>) -> Operation {
         let call = Call::Write { writer: "writer".to_owned(), epoch, after: None, atomic_writes: vec![events.to_vec()] };
         let stored = Written::Stored { previous: events[0].0 - 1, position: events[0].0, timestamp: 1 };
-        Operation::of_test(times, call, Some(Answer::Written(vec![stored])))
+        Operation::of_test(times, call, Some(Response::Written(vec![stored])))
     }
 
     fn read(times: (u64, u64), deleted_to: u64, epoch: u64, saves: u64) -> Operation {
-        let answer = Answer::Highest { highest: 9, deleted_to, epoch, saves };
+        let answer = Response::Highest { highest: 9, deleted_to, epoch, saves };
         Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
     }
 
@@ -250,7 +250,7 @@ mod tests {
         let lost = |deleted_to| [written(1), deletion((3, 4), None), written(6), read((8, 9), deleted_to, 0, 0)];
         assert!(holds(&lost(1)));
         assert!(!holds(&lost(6)), "a late duplicate was applied");
-        let returned = Some(Answer::Deleted { to: 6 });
+        let returned = Some(Response::Deleted { to: 6 });
         assert!(holds(&[written(1), written(6), deletion((5, 8), returned), read((9, 10), 6, 0, 0)]), "the write was concurrent");
     }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::j10_applied_once::AGAIN_AFTER;
-use crate::check::index::{Ceilings, Evidence, Fate, Journal, Seen, reached_before};
+use crate::check::index::{Ceilings, Evidence, Journal, Observation, WriteResult, reached_before};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
@@ -54,7 +54,7 @@ impl<'a> Owners<'a> {
 /// The epochs that clients observed.
 struct ObservedEpochs<'a> {
     owners: Owners<'a>,
-    seen: &'a [Seen],
+    seen: &'a [Observation],
     since: Ceilings,
 }
 
@@ -94,7 +94,7 @@ struct Stored<'a> {
 fn stored<'a>(evidence: &Evidence<'_>, journal: &Journal<'a>) -> Vec<Stored<'a>> {
     let mut stored = BTreeMap::new();
     for attempt in &journal.attempts {
-        let observed = attempt.ended.filter(|_| matches!(attempt.fate, Fate::Stored { .. }));
+        let observed = attempt.ended.filter(|_| matches!(attempt.result, WriteResult::Stored { .. }));
         let read = attempt.events.iter().find_map(|(number, stamp)| {
             let (reader, event) = journal.known.get(number)?;
             if event.stamp == *stamp { evidence.operations[*reader].ended } else { None }
@@ -151,7 +151,7 @@ fn greatest_epochs(stored: &[Stored<'_>], observed: &ObservedEpochs<'_>) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Bounds, Call, Fresh, Operation, ReadSnapshot, Written};
+    use crate::history::{Bounds, Call, Fresh, Operation, ReadSnapshot, Response, Written};
     use crate::workload::payload::Stamp;
 
     /// A successful write that takes one second.
@@ -160,16 +160,16 @@ mod tests {
             Stamp { client: 1, operation: u32::try_from(number).expect("the number is small"), index: 0, padding: 0, fold: None };
         let call = Call::Write { writer: writer.to_owned(), epoch, after: None, atomic_writes: vec![vec![(number, stamp)]] };
         let stored = Written::Stored { previous: number - 1, position: number, timestamp: 1 };
-        Operation::of_test((at, at + 1), call, Some(Answer::Written(vec![stored])))
+        Operation::of_test((at, at + 1), call, Some(Response::Written(vec![stored])))
     }
 
     fn claim(at: u64, writer: &str, epoch: u64) -> Operation {
         let call = Call::Claim { writer: Some(writer.to_owned()), recovers: false, former: None };
-        Operation::of_test((at, at + 1), call, Some(Answer::Claimed { epoch, highest: 0 }))
+        Operation::of_test((at, at + 1), call, Some(Response::Claimed { epoch, highest: 0 }))
     }
 
     fn read(at: u64, epoch: u64) -> Operation {
-        let answer = Answer::Highest { highest: 0, deleted_to: 0, epoch, saves: 0 };
+        let answer = Response::Highest { highest: 0, deleted_to: 0, epoch, saves: 0 };
         Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
     }
 
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn writer_with_a_generated_name_writes_in_its_claimed_epoch() {
         let call = Call::Claim { writer: None, recovers: false, former: None };
-        let claim = Operation::of_test((0, 1), call, Some(Answer::Claimed { epoch: 1, highest: 0 }));
+        let claim = Operation::of_test((0, 1), call, Some(Response::Claimed { epoch: 1, highest: 0 }));
         assert!(holds(&[claim.clone(), write(2, "drawn", Some(1), 1), read(4, 1)]));
         assert!(!holds(&[claim, write(2, "importer", None, 1), read(4, 1)]), "a takeover raises the epoch");
     }
@@ -228,7 +228,7 @@ mod tests {
     fn superseded_owner_cannot_move_the_delete_watermark() {
         let deletion = |at, epoch| {
             let call = Call::DeleteTo { to: 1, permanent: true, epoch: Some(epoch) };
-            Operation::of_test((at, at + 1), call, Some(Answer::Deleted { to: 1 }))
+            Operation::of_test((at, at + 1), call, Some(Response::Deleted { to: 1 }))
         };
         assert!(holds_after_a_second_claim(&[deletion(3, 1)]), "the deletion may precede the claim");
         assert!(holds_after_a_second_claim(&[deletion(5, 2), deletion(7, 1)]), "the stale deletion was a no-op");
@@ -241,8 +241,8 @@ mod tests {
         let save = |epoch, answer| {
             Operation::of_test((5, 6), Call::SaveSnapshot { number: 1, timestamp: None, stamp, epoch: Some(epoch) }, answer)
         };
-        let saved = || Some(Answer::Saved { timestamp: 1, save_number: 1 });
-        let found = Answer::Loaded(Some(ReadSnapshot { number: 1, timestamp: 1, stamp }));
+        let saved = || Some(Response::Saved { timestamp: 1, save_number: 1 });
+        let found = Response::Loaded(Some(ReadSnapshot { number: 1, timestamp: 1, stamp }));
         let load = Operation::of_test((7, 8), Call::LoadSnapshot(Bounds { numbers: (0, 9), timestamps: (0, 9) }), Some(found));
         assert!(holds_after_a_second_claim(&[save(2, saved())]) && holds_after_a_second_claim(&[save(1, None)]));
         assert!(!holds_after_a_second_claim(&[save(1, saved())]));
@@ -253,7 +253,7 @@ mod tests {
     fn superseded_owner_cannot_reclaim_from_its_former_epoch() {
         let follows = |former| {
             let call = Call::Claim { writer: None, recovers: false, former: Some(former) };
-            Operation::of_test((5, 6), call, Some(Answer::Claimed { epoch: 3, highest: 0 }))
+            Operation::of_test((5, 6), call, Some(Response::Claimed { epoch: 3, highest: 0 }))
         };
         assert!(holds_after_a_second_claim(&[follows(2)]));
         assert!(!holds_after_a_second_claim(&[follows(1)]));

@@ -4,7 +4,7 @@
 //! of the preceding atomic write is not a reason. Sequence numbers and positions have the same order, within a request and across
 //! the journal. Timestamps never decrease.
 
-use crate::check::index::{Evidence, Fate, Journal};
+use crate::check::index::{Evidence, Journal, WriteResult};
 
 /// Prefix of a rejection that is caused by sequence numbers.
 pub(super) const CONFLICT: &str = "Conflict";
@@ -13,8 +13,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
     for (persistence_id, journal) in &evidence.journals {
         let wrong = |what: String| Err(format!("{persistence_id:?}: {what}"));
         for pair in journal.attempts.windows(2).filter(|pair| pair[0].operation == pair[1].operation) {
-            let (Fate::Stored { position: one, .. }, Fate::Stored { position: other, previous, .. }) =
-                (pair[0].fate, pair[1].fate)
+            let (WriteResult::Stored { position: one, .. }, WriteResult::Stored { position: other, previous, .. }) =
+                (pair[0].result, pair[1].result)
             else {
                 continue;
             };
@@ -49,7 +49,7 @@ fn conflicts_have_a_cause(journal: &Journal<'_>) -> Result<(), String> {
         *number = greatest;
     }
     for attempt in journal.attempts.iter().filter(|attempt| !attempt.expects) {
-        let (Fate::Not(why), Some(ended)) = (attempt.fate, attempt.ended) else { continue };
+        let (WriteResult::NotStored(why), Some(ended)) = (attempt.result, attempt.ended) else { continue };
         let before = reached.partition_point(|(began, _)| *began <= ended);
         let highest = before.checked_sub(1).map_or(0, |last| reached[last].1);
         if why.starts_with(CONFLICT) && highest < attempt.first() {
@@ -66,17 +66,17 @@ fn conflicts_have_a_cause(journal: &Journal<'_>) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Call, Operation, Written};
+    use crate::history::{Call, Operation, Response, Written};
     use crate::workload::payload::Stamp;
 
     /// Whether a request with atomic writes at 1 and 2 may get `second` for the latter when 1 is taken.
     fn holds(after: Option<u64>, second: Written) -> bool {
-        let write = |times, after, numbers: &[u64], operation, answers| {
+        let write = |times, after, numbers: &[u64], operation, responses| {
             let index = |number: &u64| u16::try_from(*number).expect("the number is small");
             let stamp = |number: &u64| Stamp { client: 1, operation, index: index(number), padding: 0, fold: None };
             let atomic_writes = numbers.iter().map(|number| vec![(*number, stamp(number))]).collect();
             let call = Call::Write { writer: "writer".to_owned(), epoch: None, after, atomic_writes };
-            Operation::of_test(times, call, Some(Answer::Written(answers)))
+            Operation::of_test(times, call, Some(Response::Written(responses)))
         };
         let first = write((0, 1), None, &[1], 1, vec![Written::Stored { previous: 0, position: 1, timestamp: 1 }]);
         let operations = [first, write((2, 3), after, &[1, 2], 2, vec![refused(), second])];

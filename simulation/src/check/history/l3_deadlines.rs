@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::history::{Answer, Call, Operation, Outcome};
+use crate::history::{Call, Operation, Outcome, Response};
 
 /// Checks that every operation ended within its deadline plus `late_max`.
 pub(crate) fn check(
@@ -31,7 +31,7 @@ fn taken(operation: &Operation, deadline: Duration) -> Option<(Duration, Duratio
     match (&operation.call, &operation.outcome) {
         (Call::Follow { .. } | Call::FollowShard { .. } | Call::FollowBeginnings { .. }, _) => None,
         // Worst case: an idle timeout, an outage, and another idle timeout.
-        (Call::Replay { .. }, Outcome::Ok(Answer::Replayed { waited, .. })) => Some((*waited, 2 * deadline)),
+        (Call::Replay { .. }, Outcome::Ok(Response::Replayed { waited, .. })) => Some((*waited, 2 * deadline)),
         (Call::Replay { .. }, _) => None,
         _ => Some((operation.ended?.saturating_sub(operation.began), deadline)),
     }
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn call_that_ends_after_its_deadline_is_a_violation_for_any_outcome() {
-        for answer in [None, Some(Answer::Deleted { to: 1 })] {
+        for answer in [None, Some(Response::Deleted { to: 1 })] {
             let deletion = |ended| {
                 let call = Call::DeleteTo { to: 1, permanent: false, epoch: None };
                 Operation::of_test((3, ended), call, answer.clone())
@@ -65,7 +65,7 @@ mod tests {
         let replay = |waited| {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
-            let answer = Answer::Replayed {
+            let answer = Response::Replayed {
                 events: Vec::new(),
                 end: Ending::Whole { highest: 0, deleted_to: 0 },
                 waited: Duration::from_secs(waited),

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::index::{Evidence, Fate};
+use crate::check::index::{Evidence, WriteResult};
 use crate::workload::payload::Stamp;
 
 /// The known event at each position of a shard: persistence id, sequence number and stamp.
@@ -28,7 +28,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
 fn in_doubt_count(evidence: &Evidence<'_>, shard: u16, known: &Known<'_>) -> u64 {
     let known: BTreeSet<Stamp> = known.values().map(|(.., stamp)| *stamp).collect();
     let journals = evidence.journals.iter().filter(|(persistence_id, _)| evidence.shard_of(persistence_id) == shard);
-    let in_doubt = journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.fate == Fate::Unknown);
+    let in_doubt = journals.flat_map(|(_, journal)| &journal.attempts).filter(|attempt| attempt.result == WriteResult::Unknown);
     let stamps: BTreeSet<Stamp> = in_doubt.flat_map(|attempt| attempt.events).map(|(_, stamp)| *stamp).collect();
     stamps.difference(&known).count() as u64
 }

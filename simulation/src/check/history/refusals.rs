@@ -16,7 +16,7 @@ use std::time::Duration;
 use cairn_client::Error;
 
 use super::j13_independent_entries::CONFLICT;
-use crate::check::index::{Attempt, Ceilings, Evidence, Fate, Journal, Seen};
+use crate::check::index::{Attempt, Ceilings, Evidence, Journal, Observation, WriteResult};
 use crate::history::{Call, Ending, Operation, Outcome};
 
 /// Prefixes of the rejections that are caused by ownership.
@@ -32,14 +32,14 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Result<(), String> {
         for attempt in &known.journal.attempts {
             let Some(ended) = attempt.ended else { continue };
             let outcome = &evidence.operations[attempt.operation].outcome;
-            match attempt.fate {
-                Fate::Not(why) if !known.may_refuse_write(attempt, why, ended) => {
+            match attempt.result {
+                WriteResult::NotStored(why) if !known.may_refuse_write(attempt, why, ended) => {
                     return wrong(persistence_id, attempt.operation, why);
                 }
-                Fate::Unknown if !known.may_leave_in_doubt(attempt, outcome, ended) => {
+                WriteResult::Unknown if !known.may_leave_in_doubt(attempt, outcome, ended) => {
                     return wrong(persistence_id, attempt.operation, "Forgotten");
                 }
-                Fate::Not(_) | Fate::Unknown | Fate::Stored { .. } => {}
+                WriteResult::NotStored(_) | WriteResult::Unknown | WriteResult::Stored { .. } => {}
             }
         }
         for replay in known.journal.replays.iter().filter(|replay| replay.end == Ending::Gone) {
@@ -92,7 +92,8 @@ impl<'a> Known<'a> {
             Some(epoch) if why.starts_with(FENCED) => {
                 let mut claims = self.journal.claims.iter();
                 let was_claimed = claims.any(|claim| (claim.writer, claim.epoch) == (Some(write.writer), write.epoch));
-                let has_stored = |other: &Attempt<'_>| other.epoch == write.epoch && matches!(other.fate, Fate::Stored { .. });
+                let has_stored =
+                    |other: &Attempt<'_>| other.epoch == write.epoch && matches!(other.result, WriteResult::Stored { .. });
                 let was_owner = was_claimed || of_writer.any(has_stored);
                 !was_owner || self.epochs.greatest_until(ended) > epoch
             }
@@ -115,7 +116,7 @@ impl<'a> Known<'a> {
             Outcome::Unknown(why) if *why == Error::Forgotten.to_string() => {
                 let of_writer =
                     self.journal.attempts.iter().filter(|other| (other.writer, other.epoch) == (write.writer, write.epoch));
-                of_writer.filter(|other| other.fate == Fate::Unknown).map(Attempt::first).fold(write.first(), u64::min)
+                of_writer.filter(|other| other.result == WriteResult::Unknown).map(Attempt::first).fold(write.first(), u64::min)
             }
             _ => return true,
         };
@@ -140,7 +141,7 @@ impl<'a> Known<'a> {
 }
 
 /// Lower bound on a counter at `moment`, inclusive: a client may start a call at the instant the previous one returns.
-fn reached_by(seen: &[Seen], moment: Duration) -> u64 {
+fn reached_by(seen: &[Observation], moment: Duration) -> u64 {
     crate::check::index::reached_before(seen, moment.saturating_add(Duration::from_nanos(1)))
 }
 
@@ -149,7 +150,7 @@ mod tests {
     use cairn_machine::{Refusal, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
 
     use super::*;
-    use crate::history::{Answer, Fresh};
+    use crate::history::{Fresh, Response};
     use crate::workload::payload::Stamp;
     use crate::workload::recorder::{outcome_of, written};
 
@@ -179,11 +180,11 @@ mod tests {
     }
 
     fn claimed(at: u64, call: Call, epoch: u64) -> Operation {
-        Operation::of_test((at, at + 1), call, Some(Answer::Claimed { epoch, highest: 0 }))
+        Operation::of_test((at, at + 1), call, Some(Response::Claimed { epoch, highest: 0 }))
     }
 
     fn read(at: u64, highest: u64, epoch: u64) -> Operation {
-        let answer = Answer::Highest { highest, deleted_to: 0, epoch, saves: 0 };
+        let answer = Response::Highest { highest, deleted_to: 0, epoch, saves: 0 };
         Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
     }
 
@@ -231,9 +232,9 @@ mod tests {
     fn forgotten_write_requires_a_permanent_deletion() {
         let after = |permanent| {
             let deletion = Call::DeleteTo { to: 1, permanent, epoch: None };
-            let forgotten = Answer::Written(vec![written(WriteOutcome::Refused(Refusal::Forgotten))]);
+            let forgotten = Response::Written(vec![written(WriteOutcome::Refused(Refusal::Forgotten))]);
             holds(&[
-                Operation::of_test((0, 1), deletion, Some(Answer::Deleted { to: 1 })),
+                Operation::of_test((0, 1), deletion, Some(Response::Deleted { to: 1 })),
                 Operation::of_test((2, 3), write("writer", None), Some(forgotten)),
             ])
         };
@@ -250,7 +251,7 @@ mod tests {
                 atomic_writes[0][0].0 = 2;
             }
             holds(&[
-                Operation::of_test((0, 1), deletion, Some(Answer::Deleted { to: 1 })),
+                Operation::of_test((0, 1), deletion, Some(Response::Deleted { to: 1 })),
                 refused(2, write("owner", Some(1)), Error::Forgotten),
                 refused(2, second, Error::Forgotten),
             ])

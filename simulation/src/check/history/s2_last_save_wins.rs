@@ -89,7 +89,7 @@ fn one_at_a_time(intervals: &[Interval]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Answer, Bounds, Call, Operation, ReadSnapshot};
+    use crate::history::{Bounds, Call, Operation, ReadSnapshot, Response};
 
     fn stamp(operation: u32) -> Stamp {
         Stamp { client: 1, operation, index: 0, padding: 0, fold: None }
@@ -101,7 +101,7 @@ mod tests {
         Operation::of_test(
             times,
             call,
-            is_acknowledged.then_some(Answer::Saved { timestamp: 1, save_number: u64::from(operation) }),
+            is_acknowledged.then_some(Response::Saved { timestamp: 1, save_number: u64::from(operation) }),
         )
     }
 
@@ -110,7 +110,7 @@ mod tests {
         let bounds = Bounds { numbers: (0, u64::MAX), timestamps: (i64::MIN, i64::MAX) };
         let load = |(index, operation): (u64, &u32)| {
             let found = ReadSnapshot { number: 3, timestamp: 1, stamp: stamp(*operation) };
-            Operation::of_test((index * 10, index * 10 + 1), Call::LoadSnapshot(bounds), Some(Answer::Loaded(Some(found))))
+            Operation::of_test((index * 10, index * 10 + 1), Call::LoadSnapshot(bounds), Some(Response::Loaded(Some(found))))
         };
         (1..).zip(found).map(load).collect()
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::index::{Evidence, Fate, Journal, Replayed};
+use crate::check::index::{Evidence, Journal, Replayed, WriteResult};
 use crate::workload::actor_state::Fold;
 use crate::workload::payload::Stamp;
 
@@ -41,7 +41,7 @@ fn recovered(replay: &Replayed<'_>) -> Option<(Fold, u64)> {
 
 /// Every event that is known to be stored.
 fn stored(journal: &Journal<'_>) -> BTreeMap<u64, Stamp> {
-    let acknowledged = journal.attempts.iter().filter(|attempt| matches!(attempt.fate, Fate::Stored { .. }));
+    let acknowledged = journal.attempts.iter().filter(|attempt| matches!(attempt.result, WriteResult::Stored { .. }));
     let returned = acknowledged.flat_map(|attempt| attempt.events.iter().copied());
     returned.chain(journal.known.iter().map(|(number, (_, event))| (*number, event.stamp))).collect()
 }
@@ -51,7 +51,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::history::{Answer, Call, Ending, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot};
+    use crate::history::{Call, Ending, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot, Response};
 
     fn stamp(operation: u32, fold: Option<Fold>) -> Stamp {
         Stamp { client: 1, operation, index: 0, padding: 0, fold }
@@ -75,7 +75,7 @@ mod tests {
             ended: Some(Duration::from_secs(1)),
             persistence_id: "account-1".to_owned(),
             call: Call::Replay { from, to, max, include_deleted, fresh, node, after, claimed_at: None },
-            outcome: Outcome::Ok(Answer::Replayed {
+            outcome: Outcome::Ok(Response::Replayed {
                 events: numbers.iter().map(event).collect(),
                 end: Ending::Whole { highest: 4, deleted_to: 0 },
                 waited: Duration::ZERO,

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::check::final_reads::{self, AUDITOR};
 use crate::check::index::Evidence;
-use crate::history::{Answer, Bounds, Call, Ending, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot, Written};
+use crate::history::{Bounds, Call, Ending, Fresh, Operation, Outcome, ReadEvent, ReadSnapshot, Response, Written};
 use crate::workload::payload::Stamp;
 
 const ALL: Bounds = Bounds { numbers: (0, u64::MAX), timestamps: (i64::MIN, i64::MAX) };
@@ -31,7 +31,7 @@ fn stamp(operation: u32) -> Stamp {
 fn write(times: (u64, u64), events: &[(u64, u32)], answer: Written) -> Operation {
     let atomic_writes = vec![events.iter().map(|(number, operation)| (*number, stamp(*operation))).collect()];
     let call = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
-    Operation::of_test(times, call, Some(Answer::Written(vec![answer])))
+    Operation::of_test(times, call, Some(Response::Written(vec![answer])))
 }
 
 fn stored(previous: u64) -> Written {
@@ -53,26 +53,26 @@ fn replay(times: (u64, u64), from: u64, events: &[(u64, u32)], end: Option<(u64,
     };
     let events = events.iter().map(read).collect();
     let end = end.map_or(Ending::Broken, |(highest, deleted_to)| Ending::Whole { highest, deleted_to });
-    Operation::of_test(times, call, Some(Answer::Replayed { events, end, waited: Duration::ZERO }))
+    Operation::of_test(times, call, Some(Response::Replayed { events, end, waited: Duration::ZERO }))
 }
 
 fn save(times: (u64, u64), number: u64, operation: u32, returned: Option<i64>) -> Operation {
     let call = Call::SaveSnapshot { number, timestamp: None, stamp: stamp(operation), epoch: None };
-    Operation::of_test(times, call, returned.map(|timestamp| Answer::Saved { timestamp, save_number: u64::from(operation) }))
+    Operation::of_test(times, call, returned.map(|timestamp| Response::Saved { timestamp, save_number: u64::from(operation) }))
 }
 
 fn load(times: (u64, u64), bounds: Bounds, found: Option<(u64, i64, u32)>) -> Operation {
     let found = found.map(|(number, timestamp, operation)| ReadSnapshot { number, timestamp, stamp: stamp(operation) });
-    Operation::of_test(times, Call::LoadSnapshot(bounds), Some(Answer::Loaded(found)))
+    Operation::of_test(times, Call::LoadSnapshot(bounds), Some(Response::Loaded(found)))
 }
 
 fn events_deleted(times: (u64, u64)) -> Operation {
     let call = Call::DeleteTo { to: 9, permanent: true, epoch: None };
-    Operation::of_test(times, call, Some(Answer::Deleted { to: 9 }))
+    Operation::of_test(times, call, Some(Response::Deleted { to: 9 }))
 }
 
 fn snapshots_deleted(times: (u64, u64)) -> Operation {
-    Operation::of_test(times, Call::DeleteSnapshots(ALL), Some(Answer::SnapshotsDeleted))
+    Operation::of_test(times, Call::DeleteSnapshots(ALL), Some(Response::SnapshotsDeleted))
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn wrong_previous_number_after_a_gap_violates_j4() {
 fn deletion_flag_that_contradicts_the_watermark_violates_j7() {
     let shows = |marks: [bool; 2]| {
         let mut replay = replay((2, 3), 1, &[(1, 1), (2, 2)], Some((2, 1)));
-        let (Call::Replay { include_deleted, .. }, Outcome::Ok(Answer::Replayed { events, .. })) =
+        let (Call::Replay { include_deleted, .. }, Outcome::Ok(Response::Replayed { events, .. })) =
             (&mut replay.call, &mut replay.outcome)
         else {
             unreachable!("`replay` builds this operation")
@@ -165,7 +165,7 @@ fn deletion_with_unknown_outcome_excuses_nothing_above_the_replay_watermark() {
 #[test]
 fn deletion_with_unknown_outcome_excuses_nothing_above_a_later_watermark() {
     let lacks_its_first_event = |times, fresh, deleted_to| {
-        let answer = Answer::Highest { highest: 2, deleted_to, epoch: 1, saves: 0 };
+        let answer = Response::Highest { highest: 2, deleted_to, epoch: 1, saves: 0 };
         let history = [
             write((0, 1), &[(1, 1), (2, 2)], stored(0)),
             Operation::of_test((2, 3), Call::DeleteTo { to: 1, permanent: false, epoch: None }, None),
@@ -185,7 +185,7 @@ fn gone_replay_violates_refusals_unless_its_next_event_may_be_deleted() {
     let is_excused = |with_deleted, deletions: &[Operation]| {
         let mut replay = replay((4, 5), 1, &[(1, 1)], None);
         if let Call::Replay { include_deleted, .. } = &mut replay.call
-            && let Outcome::Ok(Answer::Replayed { end, .. }) = &mut replay.outcome
+            && let Outcome::Ok(Response::Replayed { end, .. }) = &mut replay.outcome
         {
             (*include_deleted, *end) = (with_deleted, Ending::Gone);
         }
@@ -219,7 +219,7 @@ fn event_with_the_wrong_writer_violates_j2() {
 #[test]
 fn decreasing_epoch_or_save_count_violates_j5() {
     let read = |at, epoch, saves| {
-        let answer = Answer::Highest { highest: 0, deleted_to: 0, epoch, saves };
+        let answer = Response::Highest { highest: 0, deleted_to: 0, epoch, saves };
         Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
     };
     let then = |epoch, saves| holds(j05_highest_never_decreases::check, &[read(0, 2, 2), read(2, epoch, saves)]);
@@ -328,11 +328,14 @@ fn event_lost_to_a_snapshot_deletion_violates_s5() {
 }
 
 #[test]
-fn unanswered_call_violates_l2_on_a_quorum_and_l1_on_a_healed_cluster() {
-    let broken = |client, persistence_id: &str| {
+fn failed_call_violates_l2_on_a_quorum_and_l1_on_a_healed_cluster() {
+    let violation = |client, persistence_id: &str| {
         let open = Operation { client, persistence_id: persistence_id.to_owned(), ..save((1, 2), 1, 1, None) };
         super::check_served(&[open]).err().map(|(property, _)| property)
     };
     let probe_journal = final_reads::journal_in(ShardId(0), 1);
-    assert_eq!([broken(AUDITOR, probe_journal.as_str()), broken(AUDITOR, "a"), broken(1, "a")], [Some("L2"), Some("L1"), None]);
+    assert_eq!(
+        [violation(AUDITOR, probe_journal.as_str()), violation(AUDITOR, "a"), violation(1, "a")],
+        [Some("L2"), Some("L1"), None]
+    );
 }

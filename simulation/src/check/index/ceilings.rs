@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Seen;
+use super::Observation;
 
 /// A time, and an upper bound on the counter until then.
 type Ceiling = (Duration, u64);
@@ -13,7 +13,7 @@ pub(crate) struct Ceilings(Vec<Ceiling>);
 
 impl Ceilings {
     /// Combines the bounds from the exact reads in `seen` with `others`.
-    pub(crate) fn new(seen: &[Seen], others: impl IntoIterator<Item = Ceiling>) -> Self {
+    pub(crate) fn new(seen: &[Observation], others: impl IntoIterator<Item = Ceiling>) -> Self {
         let read = seen.iter().filter(|seen| seen.is_exact).map(|seen| (seen.began, seen.at_least));
         let mut ceilings: Vec<Ceiling> = read.chain(others).collect();
         ceilings.sort_unstable();

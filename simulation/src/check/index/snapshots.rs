@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::history::{Answer, Bounds, Call, Operation, Outcome, ReadSnapshot};
+use crate::history::{Bounds, Call, Operation, Outcome, ReadSnapshot, Response};
 use crate::workload::payload::Stamp;
 
-use super::Seen;
+use super::Observation;
 
 /// Placeholder for a server-assigned timestamp that no client observed. It is later than any timestamp that clients supply or use
 /// as a bound.
@@ -88,7 +88,7 @@ pub(crate) struct Snapshots<'a> {
     pub loads: Vec<Load<'a>>,
     pub removals: Vec<Removal>,
     /// Observations of the save count.
-    pub saves_seen: Vec<Seen>,
+    pub saves_seen: Vec<Observation>,
 }
 
 impl<'a> Snapshots<'a> {
@@ -100,7 +100,7 @@ impl<'a> Snapshots<'a> {
         match &operation.call {
             Call::SaveSnapshot { number, timestamp, stamp, epoch } => {
                 let (returned, save_number) = match operation.outcome {
-                    Outcome::Ok(Answer::Saved { timestamp, save_number }) => (Some(timestamp), Some(save_number)),
+                    Outcome::Ok(Response::Saved { timestamp, save_number }) => (Some(timestamp), Some(save_number)),
                     _ => (None, None),
                 };
                 let (number, given, stamp, epoch) = (*number, *timestamp, *stamp, *epoch);
@@ -123,7 +123,7 @@ impl<'a> Snapshots<'a> {
             }
             Call::DeleteSnapshots(bounds) => self.record_removal(id, operation, *bounds),
             Call::LoadSnapshot(bounds) => {
-                let (Outcome::Ok(Answer::Loaded(found)), Some(ended)) = (&operation.outcome, ended) else { return };
+                let (Outcome::Ok(Response::Loaded(found)), Some(ended)) = (&operation.outcome, ended) else { return };
                 self.loads.push(Load { operation: id, began, ended, bounds: *bounds, found: found.as_ref() });
             }
             _ => {}

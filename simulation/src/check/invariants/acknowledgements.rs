@@ -98,8 +98,8 @@ impl PeerConnection {
                 && let Some(stored) = stored(message)
             {
                 let PeerTap { machine, checker } = &self.tap;
-                checker.check(|known| {
-                    r13_durable_acknowledgement::acknowledges(known, known.node_on(*machine), shard, ballot, stored)
+                checker.check(|observed| {
+                    r13_durable_acknowledgement::acknowledges(observed, observed.node_on(*machine), shard, ballot, stored)
                 });
             }
         }

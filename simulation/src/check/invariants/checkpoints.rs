@@ -20,7 +20,7 @@ use cairn_storage::store::Generation;
 use cairn_storage::{Engine, EngineError, Table};
 use delegate::delegate;
 
-use super::{InvariantChecker, Known};
+use super::{InvariantChecker, Observed};
 
 /// All rows of a keyspace.
 pub(crate) type Rows = Arc<Vec<Row>>;
@@ -70,7 +70,7 @@ impl InvariantChecker {
     }
 }
 
-impl Known {
+impl Observed {
     fn taken(&mut self, table: &str, applied: EntryId, rows: Rows) {
         self.checkpoints.taken.entry((shard_of(table), applied)).or_insert(rows);
     }
@@ -81,7 +81,7 @@ impl Known {
         let reached = self.checkpoints.installed_to.entry((node, shard_of(table))).or_default();
         *reached = (*reached).max(applied.index);
         let Some(taken) = self.checkpoints.taken.get(&(shard_of(table), applied)).cloned() else { return };
-        self.mark("checkpoint held against its origin");
+        self.mark("checkpoint compared with its source");
         self.checkpoints.installed.push(Installed { node, table: table.to_owned(), applied, rows, taken });
     }
 }

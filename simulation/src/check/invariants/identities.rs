@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use super::{Checked, InvariantChecker, Known, broken};
+use super::{Checked, InvariantChecker, Observed, violation};
 
 /// The ids that the machines hold.
 #[derive(Debug, Default)]
@@ -33,19 +33,19 @@ impl InvariantChecker {
 
     /// Records the text of a machine's identity file, or that it has none.
     pub(crate) fn identify(&self, machine: u64, file: Option<&[u8]>) {
-        self.check(|known| known.identify(machine, file.and_then(parse)));
+        self.check(|observed| observed.identify(machine, file.and_then(parse)));
     }
 
-    /// Records that a machine's log is lost or corrupt for good. The voters are unknown until it is replaced.
+    /// Records that a machine's log is permanently lost or corrupt. The voters are unknown until it is replaced.
     pub(crate) fn lose_identity(&self, machine: u64) {
-        let mut known = self.lock();
-        known.voters.clear();
-        if let Some(identities) = &mut known.identities {
+        let mut observed = self.lock();
+        observed.voters.clear();
+        if let Some(identities) = &mut observed.identities {
             identities.lost.extend(identities.current.get(&machine));
         }
     }
 
-    /// Whether a node's log is lost or corrupt for good.
+    /// Whether a node's log is permanently lost or corrupt.
     pub(crate) fn is_lost(&self, node: u64) -> bool {
         self.lock().is_lost(node)
     }
@@ -56,7 +56,7 @@ impl InvariantChecker {
     }
 }
 
-impl Known {
+impl Observed {
     /// The id of the node on a machine, or 0 if it has none yet.
     pub(super) fn node_on(&self, machine: u64) -> u64 {
         self.identities.as_ref().map_or(machine, |identities| identities.current.get(&machine).copied().unwrap_or(0))
@@ -74,7 +74,7 @@ impl Known {
     /// D2, for a node that runs or writes to its WAL.
     pub(super) fn check_not_lost(&self, node: u64) -> Checked {
         if self.is_lost(node) {
-            return broken("D2", format!("node {node} is active again, although its log was lost or corrupted"));
+            return violation("D2", format!("node {node} is active again, although its log was lost or corrupted"));
         }
         Ok(())
     }
@@ -86,7 +86,10 @@ impl Known {
         if identities.cluster != Some(cluster) {
             if let Some(old) = identities.cluster.filter(|_| !identities.current.is_empty()) {
                 let holders: Vec<_> = identities.current.keys().collect();
-                return broken("D1", format!("machine {machine} is in cluster {cluster}, but machines {holders:?} are in {old}"));
+                return violation(
+                    "D1",
+                    format!("machine {machine} is in cluster {cluster}, but machines {holders:?} are in {old}"),
+                );
             }
             let identities = Some(Identities { cluster: Some(cluster), ..Identities::default() });
             let Self { marks, thin_writes, .. } = std::mem::take(self);
@@ -96,7 +99,9 @@ impl Known {
         }
         identities.current.insert(machine, node);
         match identities.machines.insert(node, machine) {
-            Some(other) if other != machine => broken("D2", format!("machines {other} and {machine} have both been node {node}")),
+            Some(other) if other != machine => {
+                violation("D2", format!("machines {other} and {machine} have both been node {node}"))
+            }
             _ => Ok(()),
         }
     }

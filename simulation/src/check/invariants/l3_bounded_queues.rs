@@ -7,10 +7,10 @@
 
 use crate::check::Finding;
 
-use super::{Seen, broken};
+use super::{StatusSample, violation};
 
 /// Returns whether any limit is reached. An idle node admits one message regardless of its size.
-pub(super) fn check_status(seen: &Seen, message_commands_max: usize) -> Result<bool, Finding> {
+pub(super) fn check_status(seen: &StatusSample, message_commands_max: usize) -> Result<bool, Finding> {
     let (in_flight, limits) = (seen.in_flight, &seen.limits);
     let commands_max = limits.in_flight_commands_max.max(message_commands_max);
     for (what, count, limit) in [
@@ -21,7 +21,7 @@ pub(super) fn check_status(seen: &Seen, message_commands_max: usize) -> Result<b
         ("follows", in_flight.follows, limits.follows_max),
     ] {
         if count > limit {
-            return broken("L3", format!("node {}: {count} {what} are in flight, but the limit is {limit}", seen.node));
+            return violation("L3", format!("node {}: {count} {what} are in flight, but the limit is {limit}", seen.node));
         }
     }
     Ok(in_flight.commands >= limits.in_flight_commands_max
@@ -39,7 +39,7 @@ mod tests {
     fn exceeding_a_limit_is_a_violation() {
         let holds = |in_flight| {
             let limits = LimitSettings { in_flight_commands_max: 50, replays_max: 4, ..LimitSettings::default() };
-            check_status(&Seen { node: 1, incarnation: 1, in_flight, limits, shards: Vec::new() }, 48).ok()
+            check_status(&StatusSample { node: 1, incarnation: 1, in_flight, limits, shards: Vec::new() }, 48).ok()
         };
         assert_eq!(holds(InFlight { commands: 49, replays: 3, ..InFlight::default() }), Some(false));
         assert_eq!(holds(InFlight { replays: 4, ..InFlight::default() }), Some(true));

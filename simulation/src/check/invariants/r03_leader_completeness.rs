@@ -7,31 +7,31 @@
 use cairn_node::{EntryId, GroupStatus};
 use cairn_storage::log::inspect::{Content, Record};
 
-use super::{Checked, Known, ballot_of, ballot_of_entry, broken, is_leader, named};
+use super::{Checked, Observed, ballot_of, ballot_of_entry, is_leader, named, violation};
 
-pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(observed: &Observed, node: u64, status: &GroupStatus) -> Checked {
     let (shard, ballot) = (status.shard, ballot_of(status));
-    if !is_leader(node, status) || known.leaders.contains(&(shard, ballot)) || known.forgotten.contains_key(&node) {
+    if !is_leader(node, status) || observed.leaders.contains(&(shard, ballot)) || observed.forgotten.contains_key(&node) {
         return Ok(());
     }
-    let Some(durable) = known.durable.get(&(node, shard)) else { return Ok(()) };
+    let Some(durable) = observed.durable.get(&(node, shard)) else { return Ok(()) };
     let in_log = durable.purged.map_or(0, |purged| purged.index + 1);
-    let committed = known.applied.range((shard, in_log)..=(shard, u64::MAX)).map(|(_, applied)| applied);
+    let committed = observed.applied.range((shard, in_log)..=(shard, u64::MAX)).map(|(_, applied)| applied);
     let mut before = committed.filter(|applied| applied.under < ballot).map(|applied| applied.entry);
     let may_be_unsynced = |id: &EntryId| durable.last() < Some(id.index) && status.last >= Some(id.index);
     match before.find(|id| !durable.has_entry(*id) && !may_be_unsynced(id)) {
-        Some(id) => broken("R3", format!("node {node} leads {shard} with {ballot:?} but lacks applied entry {}", named(id))),
+        Some(id) => violation("R3", format!("node {node} leads {shard} with {ballot:?} but lacks applied entry {}", named(id))),
         None => Ok(()),
     }
 }
 
 /// Checks that a newly durable entry was not created by a leader that lacked the entry applied at its index.
-pub(super) fn durable(known: &Known, node: u64, record: &Record) -> Checked {
+pub(super) fn durable(observed: &Observed, node: u64, record: &Record) -> Checked {
     let (shard, Content::Entry { id, .. }) = (record.shard, &record.content) else { return Ok(()) };
-    match known.applied.get(&(shard, id.index)) {
+    match observed.applied.get(&(shard, id.index)) {
         Some(applied) if applied.under < ballot_of_entry(id) => {
             let (id, applied) = (named(*id), named(applied.entry));
-            broken("R3", format!("node {node} has entry {id} of {shard}, whose leader lacked applied entry {applied}"))
+            violation("R3", format!("node {node} has entry {id} of {shard}, whose leader lacked applied entry {applied}"))
         }
         _ => Ok(()),
     }

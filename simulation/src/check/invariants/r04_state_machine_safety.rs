@@ -3,12 +3,12 @@
 //! Raft paper, section 5.4, "state machine safety".
 
 use super::applied::Applied;
-use super::{Checked, broken, named};
+use super::{Checked, named, violation};
 
 pub(super) fn applied(first: &Applied, now: &Applied) -> Checked {
     if first.entry == now.entry {
         return Ok(());
     }
     let (shard, one, other) = (now.shard, named(first.entry), named(now.entry));
-    broken("R4", format!("{shard}: node {} applied entry {one}, but node {} applied entry {other}", first.node, now.node))
+    violation("R4", format!("{shard}: node {} applied entry {one}, but node {} applied entry {other}", first.node, now.node))
 }

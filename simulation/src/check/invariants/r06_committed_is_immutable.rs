@@ -7,22 +7,23 @@ use cairn_node::EntryId;
 use cairn_storage::log::inspect::{Content, Record};
 
 use super::durable::first_gone;
-use super::{Checked, Known, broken, named};
+use super::{Checked, Observed, named, violation};
 
-pub(super) fn durable(known: &Known, node: u64, record: &Record) -> Checked {
+pub(super) fn durable(observed: &Observed, node: u64, record: &Record) -> Checked {
     let shard = record.shard;
-    let Some(durable) = known.durable.get(&(node, shard)) else { return Ok(()) };
-    let was_applied = |entry: &EntryId| known.applied.get(&(shard, entry.index)).is_some_and(|applied| applied.entry == *entry);
+    let Some(durable) = observed.durable.get(&(node, shard)) else { return Ok(()) };
+    let was_applied =
+        |entry: &EntryId| observed.applied.get(&(shard, entry.index)).is_some_and(|applied| applied.entry == *entry);
     match &record.content {
         Content::Truncated { last_kept } => {
             let mut cut = durable.entries.range(first_gone(*last_kept)..).map(|(_, entry)| entry.id);
             let Some(entry) = cut.find(was_applied) else { return Ok(()) };
-            broken("R6", format!("node {node} truncated applied entry {} from the log of {shard}", named(entry)))
+            violation("R6", format!("node {node} truncated applied entry {} from the log of {shard}", named(entry)))
         }
         Content::Entry { id, .. } => {
             let Some(entry) = durable.id_at(id.index).filter(|entry| entry != id && was_applied(entry)) else { return Ok(()) };
             let (entry, id) = (named(entry), named(*id));
-            broken("R6", format!("node {node} wrote entry {id} of {shard} over applied entry {entry}"))
+            violation("R6", format!("node {node} wrote entry {id} of {shard} over applied entry {entry}"))
         }
         _ => Ok(()),
     }

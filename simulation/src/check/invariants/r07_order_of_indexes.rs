@@ -10,7 +10,7 @@ use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
 use cairn_storage::log::inspect::Content;
 
-use super::{Checked, Known, broken, named};
+use super::{Checked, Observed, named, violation};
 
 pub(super) fn check_status(node: u64, status: &GroupStatus) -> Checked {
     let pairs = [
@@ -22,7 +22,7 @@ pub(super) fn check_status(node: u64, status: &GroupStatus) -> Checked {
     ];
     for (lesser, less, greater, great) in pairs {
         if less > great {
-            return broken("R7", format!("node {node}, {}: {lesser} {less:?} exceeds {greater} {great:?}", status.shard));
+            return violation("R7", format!("node {node}, {}: {lesser} {less:?} exceeds {greater} {great:?}", status.shard));
         }
     }
     Ok(())
@@ -30,13 +30,13 @@ pub(super) fn check_status(node: u64, status: &GroupStatus) -> Checked {
 
 /// Newly flushed entries must be durable in the node's log, or a power failure would leave the state store ahead of the log.
 /// Skipped after a disk replacement, when the log's contents are unknown.
-pub(super) fn check_flush(known: &Known, node: u64, before: &GroupStatus, status: &GroupStatus) -> Checked {
+pub(super) fn check_flush(observed: &Observed, node: u64, before: &GroupStatus, status: &GroupStatus) -> Checked {
     let shard = status.shard;
     let Some(flushed) = status.flushed.filter(|_| before.flushed < status.flushed) else { return Ok(()) };
-    if known.forgotten.contains_key(&node) || known.keeps(node, shard, flushed, |durable| durable.has(flushed)) {
+    if observed.forgotten.contains_key(&node) || observed.keeps(node, shard, flushed, |durable| durable.has(flushed)) {
         return Ok(());
     }
-    broken("R7", format!("node {node} has flushed {shard} to {flushed}, which is not durable in its log"))
+    violation("R7", format!("node {node} has flushed {shard} to {flushed}, which is not durable in its log"))
 }
 
 /// Whether the full order holds, as it eventually must in an idle cluster.
@@ -45,10 +45,10 @@ pub(crate) fn are_indexes_in_order(status: &GroupStatus) -> bool {
 }
 
 /// Purged entries must have been applied on some node.
-pub(super) fn durable(known: &Known, node: u64, shard: ShardId, content: &Content) -> Checked {
+pub(super) fn durable(observed: &Observed, node: u64, shard: ShardId, content: &Content) -> Checked {
     match content {
-        Content::Purged { up_to } if known.applied_to.get(&shard).is_none_or(|reached| *reached < up_to.index) => {
-            broken("R7", format!("node {node} purged the log of {shard} up to {}, which no node has applied", named(*up_to)))
+        Content::Purged { up_to } if observed.applied_to.get(&shard).is_none_or(|reached| *reached < up_to.index) => {
+            violation("R7", format!("node {node} purged the log of {shard} up to {}, which no node has applied", named(*up_to)))
         }
         _ => Ok(()),
     }

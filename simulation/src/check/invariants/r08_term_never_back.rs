@@ -4,9 +4,9 @@
 
 use cairn_node::GroupStatus;
 
-use super::past::Past;
+use super::progress::Progress;
 use super::{Checked, ballot_of, check_monotonic};
 
-pub(super) fn check_status(node: u64, past: &Past, status: &GroupStatus) -> Checked {
-    check_monotonic("R8", (node, status.shard), "the term", past.ballot.term, ballot_of(status).term)
+pub(super) fn check_status(node: u64, progress: &Progress, status: &GroupStatus) -> Checked {
+    check_monotonic("R8", (node, status.shard), "the term", progress.ballot.term, ballot_of(status).term)
 }

@@ -5,16 +5,16 @@
 use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
 
-use super::past::Past;
-use super::{Ballot, Checked, Known, ballot_of, check_monotonic};
+use super::progress::Progress;
+use super::{Ballot, Checked, Observed, ballot_of, check_monotonic};
 
-pub(super) fn check_status(node: u64, past: &Past, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(node: u64, progress: &Progress, status: &GroupStatus) -> Checked {
     let vote = (ballot_of(status), status.vote.is_elected);
-    check_monotonic("R9", (node, status.shard), "the vote", (past.ballot, past.is_elected), vote)
+    check_monotonic("R9", (node, status.shard), "the vote", (progress.ballot, progress.is_elected), vote)
 }
 
 /// Checks a vote that became durable.
-pub(super) fn durable(known: &Known, node: u64, shard: ShardId, vote: (Ballot, bool)) -> Checked {
-    let before = known.durable.get(&(node, shard)).and_then(|durable| durable.vote);
+pub(super) fn durable(observed: &Observed, node: u64, shard: ShardId, vote: (Ballot, bool)) -> Checked {
+    let before = observed.durable.get(&(node, shard)).and_then(|durable| durable.vote);
     check_monotonic("R9", (node, shard), "the vote on disk", before, Some(vote))
 }

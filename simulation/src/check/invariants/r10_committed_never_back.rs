@@ -6,15 +6,15 @@
 use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
 
-use super::past::Past;
-use super::{Checked, Known, check_monotonic};
+use super::progress::Progress;
+use super::{Checked, Observed, check_monotonic};
 
-pub(super) fn check_status(node: u64, past: &Past, status: &GroupStatus) -> Checked {
-    check_monotonic("R10", (node, status.shard), "committed", past.committed, status.committed)
+pub(super) fn check_status(node: u64, progress: &Progress, status: &GroupStatus) -> Checked {
+    check_monotonic("R10", (node, status.shard), "committed", progress.committed, status.committed)
 }
 
 /// Checks a commit index that became durable.
-pub(super) fn durable(known: &Known, node: u64, shard: ShardId, committed: u64) -> Checked {
-    let before = known.durable.get(&(node, shard)).and_then(|durable| durable.committed);
+pub(super) fn durable(observed: &Observed, node: u64, shard: ShardId, committed: u64) -> Checked {
+    let before = observed.durable.get(&(node, shard)).and_then(|durable| durable.committed);
     check_monotonic("R10", (node, shard), "committed on disk", before, Some(committed))
 }

@@ -4,19 +4,19 @@
 
 use cairn_node::GroupStatus;
 
-use super::past::Past;
-use super::{Checked, Known, check_monotonic};
+use super::progress::Progress;
+use super::{Checked, Observed, check_monotonic};
 
-pub(super) fn check_status(known: &Known, node: u64, past: &Past, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(observed: &Observed, node: u64, progress: &Progress, status: &GroupStatus) -> Checked {
     let of = (node, status.shard);
-    if let Some((_, last)) = known.last.get(&of) {
+    if let Some((_, last)) = observed.last.get(&of) {
         check_monotonic("R12", of, "the flushed index, across a restart,", last.flushed, status.flushed)?;
     }
     check_monotonic(
         "R12",
         of,
         "the applied index after a restart, compared with the purged index before it,",
-        past.purged,
+        progress.purged,
         status.applied,
     )
 }

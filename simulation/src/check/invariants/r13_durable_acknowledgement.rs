@@ -10,33 +10,33 @@ use cairn_machine::ShardId;
 use cairn_node::{EntryId, GroupStatus};
 
 use super::durable::{DurableEntry, DurableShard};
-use super::past::Past;
-use super::{Ballot, Checked, Held, Known, ballot_of, broken, check_monotonic, is_leader, named};
+use super::progress::Progress;
+use super::{Ballot, Checked, Held, Observed, ballot_of, check_monotonic, is_leader, named, violation};
 
 /// Counter of acknowledgements that were checked against the sender's disk.
-pub(super) const MARK: &str = "acknowledgement sought on its disk";
+pub(super) const MARK: &str = "acknowledgement checked on its disk";
 
 /// Checks a node's acknowledgement, to the leader of `ballot`, of all entries up to `stored`. That entry may be from an earlier
 /// ballot.
-pub(super) fn acknowledges(known: &mut Known, node: u64, shard: ShardId, ballot: Ballot, stored: EntryId) -> Checked {
-    known.mark(MARK);
-    if is_held(known, (node, shard), ballot, stored.index, |durable| durable.has_entry(stored)) {
+pub(super) fn acknowledges(observed: &mut Observed, node: u64, shard: ShardId, ballot: Ballot, stored: EntryId) -> Checked {
+    observed.mark(MARK);
+    if is_held(observed, (node, shard), ballot, stored.index, |durable| durable.has_entry(stored)) {
         return Ok(());
     }
-    broken("R13", format!("node {node} acknowledged entry {} of {shard} before it was durable", named(stored)))
+    violation("R13", format!("node {node} acknowledged entry {} of {shard} before it was durable", named(stored)))
 }
 
-pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(observed: &Observed, node: u64, status: &GroupStatus) -> Checked {
     if !is_leader(node, status) {
         return Ok(());
     }
     let (shard, ballot) = (status.shard, ballot_of(status));
     for (other, replication) in &status.replication {
         let Some(matched) = replication.matched else { continue };
-        if !is_held(known, (other.0, shard), ballot, matched, |durable| durable.has(matched)) {
+        if !is_held(observed, (other.0, shard), ballot, matched, |durable| durable.has(matched)) {
             let what =
                 format!("node {node} counts index {matched} of {shard} as replicated to node {other}, where it is not durable");
-            return broken("R13", what);
+            return violation("R13", what);
         }
     }
     Ok(())
@@ -44,31 +44,31 @@ pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Ch
 
 /// Whether a node holds the entry that was at `index` under `ballot`.
 fn is_held(
-    known: &Known,
+    observed: &Observed,
     (node, shard): (u64, ShardId),
     ballot: Ballot,
     index: u64,
     has: impl Fn(&DurableShard) -> bool,
 ) -> bool {
     // A node that follows a higher ballot may since have truncated entries of the lower one.
-    let has_moved_on = known.durable.get(&(node, shard)).is_some_and(|durable| durable.ballot() > ballot);
-    has_moved_on || known.keeps(node, shard, index, has)
+    let has_moved_on = observed.durable.get(&(node, shard)).is_some_and(|durable| durable.ballot() > ballot);
+    has_moved_on || observed.keeps(node, shard, index, has)
 }
 
 /// After a restart, the log must reach as far as before, unless it has been truncated since.
-pub(super) fn check_restart(known: &Known, node: u64, past: &Past, status: &GroupStatus) -> Checked {
+pub(super) fn check_restart(observed: &Observed, node: u64, progress: &Progress, status: &GroupStatus) -> Checked {
     let of = (node, status.shard);
-    let held = known.durable.get(&of).and_then(DurableShard::last).min(past.last);
+    let held = observed.durable.get(&of).and_then(DurableShard::last).min(progress.last);
     check_monotonic("R13", of, "the last log index, across a restart,", held, status.last)
 }
 
 /// For each shard, the last entry that corruption cannot remove undetected: the last committed entry outside the newest batch.
 /// Corruption of that batch is indistinguishable from a torn write.
-pub(super) fn kept(known: &Known, node: u64) -> BTreeMap<ShardId, u64> {
-    let of_node = || known.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX)));
+pub(super) fn kept(observed: &Observed, node: u64) -> BTreeMap<ShardId, u64> {
+    let of_node = || observed.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX)));
     let last_batch = of_node().map(|(_, durable)| durable.batch).max();
     let is_kept = |shard: ShardId, entry: &DurableEntry| {
-        let was_applied = known.applied.get(&(shard, entry.id.index)).is_some_and(|applied| applied.entry == entry.id);
+        let was_applied = observed.applied.get(&(shard, entry.id.index)).is_some_and(|applied| applied.entry == entry.id);
         Some(entry.batch) < last_batch && was_applied
     };
     let last = |(&(_, shard), durable): (&(u64, ShardId), &DurableShard)| {
@@ -101,11 +101,14 @@ pub(crate) fn silent_loss(held: &Held, statuses: &[GroupStatus]) -> Option<Strin
 }
 
 /// A released segment must not hold a live entry.
-pub(super) fn segment_released(known: &Known, node: u64, segment: u32) -> Checked {
-    for ((_, shard), durable) in known.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX))) {
+pub(super) fn segment_released(observed: &Observed, node: u64, segment: u32) -> Checked {
+    for ((_, shard), durable) in observed.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX))) {
         if let Some(entry) = durable.entries.values().find(|entry| entry.segment == segment) {
             let index = entry.id.index;
-            return broken("R13", format!("node {node} released segment {segment}, which holds live entry {index} of {shard}"));
+            return violation(
+                "R13",
+                format!("node {node} released segment {segment}, which holds live entry {index} of {shard}"),
+            );
         }
     }
     Ok(())

@@ -6,23 +6,23 @@
 use cairn_node::GroupStatus;
 
 use super::applied::Applied;
-use super::{Checked, Known, broken, named};
+use super::{Checked, Observed, named, violation};
 
 pub(super) fn applied(first: &Applied, now: &Applied) -> Checked {
     if first.state_hash == now.state_hash {
         return Ok(());
     }
     let (shard, one, other) = (now.shard, first.node, now.node);
-    broken("R14", format!("{shard}: nodes {one} and {other} have different state hashes at entry {}", named(now.entry)))
+    violation("R14", format!("{shard}: nodes {one} and {other} have different state hashes at entry {}", named(now.entry)))
 }
 
 /// Checks the hash that a node reports, which also covers nodes that installed a checkpoint.
-pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(observed: &Observed, node: u64, status: &GroupStatus) -> Checked {
     let Some((index, state_hash)) = status.state_hash else { return Ok(()) };
-    match known.applied.get(&(status.shard, index)) {
+    match observed.applied.get(&(status.shard, index)) {
         Some(first) if first.state_hash != state_hash => {
             let (one, shard) = (first.node, status.shard);
-            broken("R14", format!("{shard}: nodes {one} and {node} report different state hashes at entry {index}"))
+            violation("R14", format!("{shard}: nodes {one} and {node} report different state hashes at entry {index}"))
         }
         _ => Ok(()),
     }

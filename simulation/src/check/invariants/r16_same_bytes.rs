@@ -9,16 +9,16 @@ use cairn_node::EntryId;
 use cairn_storage::log::inspect::{Content, Record};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Checked, Known, broken, named};
+use super::{Checked, Observed, named, violation};
 
 /// The payload hash of every entry that was ever durable.
 pub(super) type Hashes = BTreeMap<(ShardId, EntryId), u64>;
 
-pub(super) fn durable(known: &mut Known, node: u64, record: &Record) -> Checked {
+pub(super) fn durable(observed: &mut Observed, node: u64, record: &Record) -> Checked {
     let (Content::Entry { id, payload } | Content::Copied { id, payload }) = &record.content else { return Ok(()) };
     let (shard, hash) = (record.shard, xxh3_64(payload));
-    if *known.hashes.entry((shard, *id)).or_insert(hash) == hash {
+    if *observed.hashes.entry((shard, *id)).or_insert(hash) == hash {
         return Ok(());
     }
-    broken("R16", format!("entry {} of {shard} on node {node} differs from its copy on another node", named(*id)))
+    violation("R16", format!("entry {} of {shard} on node {node} differs from its copy on another node", named(*id)))
 }

@@ -3,12 +3,12 @@
 //! Raft paper, section 2. A command's result must not depend on time, randomness, hash map order or a node's settings.
 
 use super::applied::Applied;
-use super::{Checked, broken, named};
+use super::{Checked, named, violation};
 
 pub(super) fn applied(first: &Applied, now: &Applied) -> Checked {
     if first.replies_hash == now.replies_hash {
         return Ok(());
     }
     let (shard, one, other) = (now.shard, first.node, now.node);
-    broken("R17", format!("{shard}: nodes {one} and {other} produced different replies for entry {}", named(now.entry)))
+    violation("R17", format!("{shard}: nodes {one} and {other} produced different replies for entry {}", named(now.entry)))
 }

@@ -5,12 +5,12 @@
 
 use cairn_storage::log::inspect::Frame;
 
-use super::{Checked, broken};
+use super::{Checked, violation};
 
 pub(super) fn written(node: u64, has_failed: bool, frame: &Frame) -> Checked {
     if has_failed && !frame.records.is_empty() {
         let (batch, segment) = (frame.batch, frame.segment);
-        return broken("R18", format!("node {node} wrote batch {batch} to segment {segment} after a WAL I/O error"));
+        return violation("R18", format!("node {node} wrote batch {batch} to segment {segment} after a WAL I/O error"));
     }
     Ok(())
 }

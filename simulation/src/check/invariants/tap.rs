@@ -15,9 +15,9 @@ use cairn_storage::log::inspect::{self, Content, Frame};
 use crate::check::Finding;
 
 use super::{
-    Ballot, Checked, Held, InvariantChecker, Known, broken, past, r02_log_matching, r03_leader_completeness,
+    Ballot, Checked, Held, InvariantChecker, Observed, progress, r02_log_matching, r03_leader_completeness,
     r06_committed_is_immutable, r07_order_of_indexes, r09_vote_never_back, r10_committed_never_back, r13_durable_acknowledgement,
-    r16_same_bytes, r18_no_write_after_io_error,
+    r16_same_bytes, r18_no_write_after_io_error, violation,
 };
 
 /// Taps one machine's disk. Clones share their state.
@@ -102,7 +102,7 @@ impl LogTap {
         let Some(frame) = inspect::frame(bytes) else { return };
         let failed = files.failed;
         let path = dir.join(format!("{:010}.segment", frame.segment));
-        self.checker.check(|known| r18_no_write_after_io_error::written(known.node_on(self.machine), failed, &frame));
+        self.checker.check(|observed| r18_no_write_after_io_error::written(observed.node_on(self.machine), failed, &frame));
         files.pending.push(Pending { file, path, frame, sync_has_failed: false });
     }
 
@@ -139,8 +139,8 @@ impl LogTap {
     /// Records that the node started a new incarnation.
     pub(crate) fn restarted(&self) {
         self.lock().failed = false;
-        self.checker.check(|known| {
-            past::begin_incarnation(known, known.node_on(self.machine));
+        self.checker.check(|observed| {
+            progress::begin_incarnation(observed, observed.node_on(self.machine));
             Ok(())
         });
     }
@@ -152,8 +152,8 @@ impl LogTap {
     }
 
     /// Records the loss of the state store, so that the flushed index may regress.
-    pub(crate) fn forget_tables(&self) {
-        self.checker.forget_tables(self.node());
+    pub(crate) fn forget_state_store(&self) {
+        self.checker.forget_state_store(self.node());
     }
 
     /// Records that the disk was restored to the state in `held`.
@@ -175,8 +175,8 @@ impl LogTap {
         let before = pending.len();
         let durable: Vec<_> = pending.into_iter().filter(survived).collect();
         if durable.len() < before {
-            self.checker.check(|known| {
-                known.mark("frame lost with the power");
+            self.checker.check(|observed| {
+                observed.mark("frame lost in a power failure");
                 Ok(())
             });
         }
@@ -185,19 +185,20 @@ impl LogTap {
 
     fn make_durable(&self, mut frames: Vec<Pending>) {
         frames.sort_by_key(|pending| pending.frame.batch);
-        self.checker
-            .check(|known| frames.iter().try_for_each(|pending| take_frame(known, known.node_on(self.machine), &pending.frame)));
+        self.checker.check(|observed| {
+            frames.iter().try_for_each(|pending| take_frame(observed, observed.node_on(self.machine), &pending.frame))
+        });
     }
 
     /// Checks that a released segment holds no entry's only live copy.
     fn segment_released(&self, path: &Path) {
         let number = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
         let Some(number) = number.filter(|_| is_segment(path)) else { return };
-        self.checker.check(|known| {
-            known.mark("segment given back");
-            let node = known.node_on(self.machine);
-            // A node that repairs itself sets its whole log aside.
-            if known.is_lost(node) { Ok(()) } else { r13_durable_acknowledgement::segment_released(known, node, number) }
+        self.checker.check(|observed| {
+            observed.mark("segment released");
+            let node = observed.node_on(self.machine);
+            // A node that repairs itself quarantines its whole log.
+            if observed.is_lost(node) { Ok(()) } else { r13_durable_acknowledgement::segment_released(observed, node, number) }
         });
     }
 
@@ -214,29 +215,29 @@ fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == "segment")
 }
 
-fn take_frame(known: &mut Known, node: u64, frame: &Frame) -> Checked {
+fn take_frame(observed: &mut Observed, node: u64, frame: &Frame) -> Checked {
     for record in &frame.records {
         let shard = record.shard;
-        known.check_not_lost(node)?;
-        r16_same_bytes::durable(known, node, record)?;
-        r02_log_matching::durable(known, node, record)?;
-        r03_leader_completeness::durable(known, node, record)?;
-        r06_committed_is_immutable::durable(known, node, record)?;
-        r07_order_of_indexes::durable(known, node, shard, &record.content)?;
+        observed.check_not_lost(node)?;
+        r16_same_bytes::durable(observed, node, record)?;
+        r02_log_matching::durable(observed, node, record)?;
+        r03_leader_completeness::durable(observed, node, record)?;
+        r06_committed_is_immutable::durable(observed, node, record)?;
+        r07_order_of_indexes::durable(observed, node, shard, &record.content)?;
         let vote = match &record.content {
             Content::Vote { bytes } => Some(read_vote(node, shard, bytes)?),
             _ => None,
         };
         if let Some(vote) = vote {
-            r09_vote_never_back::durable(known, node, shard, vote)?;
+            r09_vote_never_back::durable(observed, node, shard, vote)?;
         }
         match &record.content {
-            Content::Committed { id } => r10_committed_never_back::durable(known, node, shard, id.index)?,
-            Content::Truncated { .. } => known.mark("log cut off"),
-            Content::Copied { .. } => known.mark("entry copied forward"),
+            Content::Committed { id } => r10_committed_never_back::durable(observed, node, shard, id.index)?,
+            Content::Truncated { .. } => observed.mark("log cut off"),
+            Content::Copied { .. } => observed.mark("entry copied forward"),
             _ => {}
         }
-        known.durable.entry((node, shard)).or_default().take(frame, &record.content, vote);
+        observed.durable.entry((node, shard)).or_default().take(frame, &record.content, vote);
     }
     Ok(())
 }
@@ -244,6 +245,6 @@ fn take_frame(known: &mut Known, node: u64, frame: &Frame) -> Checked {
 fn read_vote(node: u64, shard: ShardId, bytes: &Bytes) -> Result<(Ballot, bool), Finding> {
     match Voted::decode(bytes) {
         Some(voted) => Ok((Ballot { term: voted.term, node: voted.node_id.0 }, voted.is_elected)),
-        None => broken("R9", format!("node {node} wrote an undecodable vote in {shard}: {bytes:?}")),
+        None => violation("R9", format!("node {node} wrote an undecodable vote in {shard}: {bytes:?}")),
     }
 }

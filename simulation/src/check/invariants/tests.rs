@@ -12,9 +12,9 @@ use prost::Message;
 
 use super::applied::Applied;
 use super::durable::DurableShard;
-use super::past::Past;
+use super::progress::Progress;
 use super::{
-    Ballot, Held, InvariantChecker, Known, Seen, r01_one_leader_a_ballot, r02_log_matching, r03_leader_completeness,
+    Ballot, Held, InvariantChecker, Observed, StatusSample, r01_one_leader_per_ballot, r02_log_matching, r03_leader_completeness,
     r04_state_machine_safety, r06_committed_is_immutable, r07_order_of_indexes, r08_term_never_back, r09_vote_never_back,
     r11_applied_never_back, r13_durable_acknowledgement, r16_same_bytes, silent_loss,
 };
@@ -41,15 +41,15 @@ fn applied(entry: EntryId, term: u64) -> Applied {
 }
 
 /// A node with entries of term 1 at `indexes`, one per batch. Entries up to `applied_to` are applied.
-fn known(indexes: &[u64], applied_to: u64) -> Known {
-    let mut known = Known::default();
-    let durable = known.durable.entry((NODE, SHARD)).or_default();
+fn observed(indexes: &[u64], applied_to: u64) -> Observed {
+    let mut observed = Observed::default();
+    let durable = observed.durable.entry((NODE, SHARD)).or_default();
     indexes.iter().for_each(|index| durable.take(&frame(index + 1), &entry(id(1, *index)).content, None));
     for index in 0..=applied_to {
         let applied = applied(id(1, index), 1);
-        known.applied.insert((SHARD, index), applied);
+        observed.applied.insert((SHARD, index), applied);
     }
-    known
+    observed
 }
 
 /// The status of a leader in term 2 whose ballot names `elected`.
@@ -74,14 +74,14 @@ fn leads(elected: u64) -> GroupStatus {
 
 #[test]
 fn leading_with_the_ballot_of_another_node_violates_r1() {
-    let check_status = |elected| r01_one_leader_a_ballot::check_status(&Known::default(), NODE, &leads(elected));
+    let check_status = |elected| r01_one_leader_per_ballot::check_status(&Observed::default(), NODE, &leads(elected));
     assert_eq!(check_status(NODE), Ok(()));
     assert_eq!(check_status(2).map_err(|(property, _)| property), Err("R1"));
 }
 
 #[test]
 fn log_gap_violates_r2() {
-    let write = |index| r02_log_matching::durable(&mut known(&[0, 1], 1), NODE, &entry(id(1, index)));
+    let write = |index| r02_log_matching::durable(&mut observed(&[0, 1], 1), NODE, &entry(id(1, index)));
     assert_eq!(write(2), Ok(()));
     assert_eq!(write(3).map_err(|(property, _)| property), Err("R2"));
 }
@@ -90,7 +90,7 @@ fn log_gap_violates_r2() {
 fn leader_without_an_applied_entry_violates_r3() {
     let check_status = |indexes: &[u64], last| {
         let status = GroupStatus { last, ..leads(NODE) };
-        r03_leader_completeness::check_status(&known(indexes, 2), NODE, &status).map_err(|(property, _)| property)
+        r03_leader_completeness::check_status(&observed(indexes, 2), NODE, &status).map_err(|(property, _)| property)
     };
     assert_eq!(check_status(&[0, 1, 2], Some(2)), Ok(()));
     assert_eq!(check_status(&[0, 1], Some(2)), Ok(()), "the last entry may be unsynced");
@@ -100,22 +100,22 @@ fn leader_without_an_applied_entry_violates_r3() {
 
 #[test]
 fn new_entry_at_an_applied_index_violates_r3() {
-    let write = |index| r03_leader_completeness::durable(&known(&[0, 1], 1), NODE, &entry(id(2, index)));
+    let write = |index| r03_leader_completeness::durable(&observed(&[0, 1], 1), NODE, &entry(id(2, index)));
     assert_eq!(write(2), Ok(()));
     assert_eq!(write(1).map_err(|(property, _)| property), Err("R3"));
 }
 
 #[test]
 fn leader_may_lack_an_entry_that_a_later_leader_committed() {
-    let mut known = known(&[0, 1], 1);
-    known.applied.insert((SHARD, 2), applied(id(1, 2), 3));
-    let write = |term| r03_leader_completeness::durable(&known, NODE, &entry(id(term, 2))).map_err(|(property, _)| property);
+    let mut observed = observed(&[0, 1], 1);
+    observed.applied.insert((SHARD, 2), applied(id(1, 2), 3));
+    let write = |term| r03_leader_completeness::durable(&observed, NODE, &entry(id(term, 2))).map_err(|(property, _)| property);
     assert_eq!((write(2), write(4)), (Ok(()), Err("R3")));
 }
 
 #[test]
 fn overwriting_an_applied_entry_violates_r6() {
-    let write = |index| r06_committed_is_immutable::durable(&known(&[0, 1, 2], 1), NODE, &entry(id(2, index)));
+    let write = |index| r06_committed_is_immutable::durable(&observed(&[0, 1, 2], 1), NODE, &entry(id(2, index)));
     assert_eq!(write(2), Ok(()));
     assert_eq!(write(1).map_err(|(property, _)| property), Err("R6"));
 }
@@ -123,7 +123,7 @@ fn overwriting_an_applied_entry_violates_r6() {
 #[test]
 fn silently_losing_applied_entries_before_the_last_batch_violates_r13() {
     let is_kept = |applied_to, last| {
-        let kept = r13_durable_acknowledgement::kept(&known(&[0, 1, 2, 3], applied_to), NODE);
+        let kept = r13_durable_acknowledgement::kept(&observed(&[0, 1, 2, 3], applied_to), NODE);
         let held = Held { durable: BTreeMap::new(), kept, former: None };
         silent_loss(&held, &[GroupStatus { last, ..leads(NODE) }]).is_none()
     };
@@ -136,8 +136,8 @@ fn silently_losing_applied_entries_before_the_last_batch_violates_r13() {
 #[test]
 fn stale_segment_may_silently_lack_only_entries_after_the_high_water_mark() {
     let is_kept = |noted, last| {
-        let known = known(&[0, 1, 2, 3], 3);
-        let mut held = Held { kept: r13_durable_acknowledgement::kept(&known, NODE), durable: known.durable, former: None };
+        let observed = observed(&[0, 1, 2, 3], 3);
+        let mut held = Held { kept: r13_durable_acknowledgement::kept(&observed, NODE), durable: observed.durable, former: None };
         held.keep_up_to(noted);
         silent_loss(&held, &[GroupStatus { last, ..leads(NODE) }]).is_none()
     };
@@ -148,11 +148,11 @@ fn stale_segment_may_silently_lack_only_entries_after_the_high_water_mark() {
 
 #[test]
 fn counting_an_unsynced_entry_as_replicated_violates_r13() {
-    let (known, leader) = (known(&[0, 1], 1), NODE + 1);
+    let (observed, leader) = (observed(&[0, 1], 1), NODE + 1);
     let check_status = |matched| {
         let replication = Replication { matched: Some(matched), lag_entries: 0, silent: None };
         let status = GroupStatus { replication: BTreeMap::from([(NodeId(NODE), replication)]), ..leads(leader) };
-        r13_durable_acknowledgement::check_status(&known, leader, &status).map_err(|(property, _)| property)
+        r13_durable_acknowledgement::check_status(&observed, leader, &status).map_err(|(property, _)| property)
     };
     assert_eq!((check_status(1), check_status(2)), (Ok(()), Err("R13")));
 }
@@ -167,9 +167,9 @@ fn sent(stream: u32, message: &impl Message) -> Vec<u8> {
 
 /// The property violated, if any, when the node acknowledges an entry of term 1 to the leader of `term`, in chunks of
 /// `piece_bytes`.
-fn acknowledge(known: Known, term: u64, index: u64, piece_bytes: usize) -> Option<&'static str> {
+fn acknowledge(observed: Observed, term: u64, index: u64, piece_bytes: usize) -> Option<&'static str> {
     let checker = InvariantChecker::default();
-    *checker.lock() = known;
+    *checker.lock() = observed;
     let mut conversation = checker.peer_tap(NODE).accepted();
     let ballot = Some(proto::Ballot { term, node_id: NODE, committed: true });
     let append = AppendRequest { ballot, ..AppendRequest::default() };
@@ -185,7 +185,7 @@ fn acknowledge(known: Known, term: u64, index: u64, piece_bytes: usize) -> Optio
 #[test]
 fn early_acknowledgement_violates_r13_for_any_chunk_size() {
     for piece_bytes in [1, 7, 1_000] {
-        let of_index = |index| acknowledge(known(&[0, 1], 1), 1, index, piece_bytes);
+        let of_index = |index| acknowledge(observed(&[0, 1], 1), 1, index, piece_bytes);
         assert_eq!((of_index(1), of_index(2)), (None, Some("R13")));
     }
 }
@@ -193,25 +193,25 @@ fn early_acknowledgement_violates_r13_for_any_chunk_size() {
 #[test]
 fn early_acknowledgement_violates_r13_unless_its_leader_is_superseded() {
     let to_leader_of = |term| {
-        let mut known = known(&[0, 1], 1);
-        known.durable.entry((NODE, SHARD)).or_default().vote = Some((Ballot { term: 3, node: NODE }, true));
-        acknowledge(known, term, 2, 1_000)
+        let mut observed = observed(&[0, 1], 1);
+        observed.durable.entry((NODE, SHARD)).or_default().vote = Some((Ballot { term: 3, node: NODE }, true));
+        acknowledge(observed, term, 2, 1_000)
     };
     assert_eq!((to_leader_of(3), to_leader_of(2)), (Some("R13"), None));
 }
 
 #[test]
 fn shorter_log_after_restart_or_released_live_entry_violates_r13() {
-    let known = known(&[0, 1], 1);
-    let past = Past { last: Some(1), ..Past::default() };
+    let observed = observed(&[0, 1], 1);
+    let progress = Progress { last: Some(1), ..Progress::default() };
     let start = |last| {
         let status = GroupStatus { last, ..leads(NODE) };
-        r13_durable_acknowledgement::check_restart(&known, NODE, &past, &status).map_err(|(property, _)| property)
+        r13_durable_acknowledgement::check_restart(&observed, NODE, &progress, &status).map_err(|(property, _)| property)
     };
     assert_eq!((start(Some(1)), start(Some(0))), (Ok(()), Err("R13")));
     let segment = frame(1).segment;
     let release =
-        |segment| r13_durable_acknowledgement::segment_released(&known, NODE, segment).map_err(|(property, _)| property);
+        |segment| r13_durable_acknowledgement::segment_released(&observed, NODE, segment).map_err(|(property, _)| property);
     assert_eq!((release(segment + 1), release(segment)), (Ok(()), Err("R13")));
 }
 
@@ -220,9 +220,9 @@ fn membership_change_requires_a_quorum_of_some_possible_voter_set() {
     let checker = InvariantChecker::default();
     checker.lock().voters.insert(SHARD, BTreeSet::from([vec![1, 2, 3]]));
     let is_enough = |nodes: &[u64]| {
-        let mut known = checker.lock();
-        known.durable = nodes.iter().map(|node| ((*node, SHARD), DurableShard::default())).collect();
-        known.holders(SHARD, |_| true).is_some_and(|holders| holders.are_a_quorum())
+        let mut observed = checker.lock();
+        observed.durable = nodes.iter().map(|node| ((*node, SHARD), DurableShard::default())).collect();
+        observed.holders(SHARD, |_| true).is_some_and(|holders| holders.are_a_quorum())
     };
     assert!(is_enough(&[1, 3]) && !is_enough(&[2, 4]));
     checker.voters_change(Some(4), Some(1));
@@ -263,24 +263,30 @@ fn purging_unflushed_entries_violates_r7() {
 
 #[test]
 fn flushing_unsynced_entries_violates_r7() {
-    let seen =
-        Seen { node: NODE, incarnation: 1, in_flight: InFlight::default(), limits: LimitSettings::default(), shards: Vec::new() };
+    let seen = StatusSample {
+        node: NODE,
+        incarnation: 1,
+        in_flight: InFlight::default(),
+        limits: LimitSettings::default(),
+        shards: Vec::new(),
+    };
     let flushed = |to| GroupStatus { flushed: Some(to), applied: Some(3), last: Some(3), role: Role::Follower, ..leads(2) };
     let check_status = |to| {
-        let mut known = known(&[0, 1, 2], 3);
-        known.last.insert((NODE, SHARD), (seen.incarnation, flushed(1)));
-        known.check_shard(&seen, &flushed(to)).map_err(|(property, _)| property)
+        let mut observed = observed(&[0, 1, 2], 3);
+        observed.last.insert((NODE, SHARD), (seen.incarnation, flushed(1)));
+        observed.check_shard(&seen, &flushed(to)).map_err(|(property, _)| property)
     };
     assert_eq!((check_status(2), check_status(3)), (Ok(()), Err("R7")));
 }
 
 #[test]
 fn regressing_term_or_vote_violates_r8_or_r9() {
-    let past = |term, node| Past { ballot: Ballot { term, node }, ..Past::default() };
+    let progress = |term, node| Progress { ballot: Ballot { term, node }, ..Progress::default() };
     let of_term =
-        |term| r08_term_never_back::check_status(NODE, &past(term, NODE), &leads(NODE)).map_err(|(property, _)| property);
+        |term| r08_term_never_back::check_status(NODE, &progress(term, NODE), &leads(NODE)).map_err(|(property, _)| property);
     assert_eq!((of_term(2), of_term(3)), (Ok(()), Err("R8")));
-    let for_node = |node| r09_vote_never_back::check_status(NODE, &past(2, node), &leads(NODE)).map_err(|(property, _)| property);
+    let for_node =
+        |node| r09_vote_never_back::check_status(NODE, &progress(2, node), &leads(NODE)).map_err(|(property, _)| property);
     assert_eq!((for_node(NODE), for_node(NODE + 1)), (Ok(()), Err("R9")));
 }
 
@@ -293,10 +299,10 @@ fn decreasing_applied_index_violates_r11() {
 
 #[test]
 fn differing_entry_bytes_violate_r16() {
-    let mut known = Known::default();
+    let mut observed = Observed::default();
     let mut write = |node, payload| {
         let record = Record { shard: SHARD, content: Content::Entry { id: id(1, 3), payload: Bytes::from_static(payload) } };
-        r16_same_bytes::durable(&mut known, node, &record).map_err(|(property, _)| property)
+        r16_same_bytes::durable(&mut observed, node, &record).map_err(|(property, _)| property)
     };
     assert_eq!((write(1, b"one"), write(2, b"one"), write(3, b"other")), (Ok(()), Ok(()), Err("R16")));
 }
@@ -304,7 +310,7 @@ fn differing_entry_bytes_violate_r16() {
 #[test]
 fn node_with_a_replaced_disk_counts_only_for_entries_it_has_held() {
     let checker = InvariantChecker::default();
-    *checker.lock() = known(&[0, 1], 1);
+    *checker.lock() = observed(&[0, 1], 1);
     let _ = checker.forget(NODE);
     let holds = |index| checker.lock().holds(NODE, SHARD, |durable| durable.has(index));
     assert!(holds(1) && !holds(2));

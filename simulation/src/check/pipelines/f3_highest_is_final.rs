@@ -3,7 +3,7 @@
 //! Each such write is either included in the result or never stored, whether or not it had a response when the read was sent.
 
 use super::Journal;
-use crate::history::{Answer, Outcome};
+use crate::history::{Outcome, Response};
 
 pub(super) fn check(journal: &Journal<'_>) -> Result<(), String> {
     // The last write so far that is ever stored, and its sequence number.
@@ -12,7 +12,7 @@ pub(super) fn check(journal: &Journal<'_>) -> Result<(), String> {
         if let Some(logged) = journal.occurrences(operation).iter().find(|logged| logged.is_stored) {
             stored = Some((id, logged.number));
         }
-        if let (Outcome::Ok(Answer::Highest { highest, .. }), Some((write, number))) = (&operation.outcome, stored)
+        if let (Outcome::Ok(Response::Highest { highest, .. }), Some((write, number))) = (&operation.outcome, stored)
             && *highest < number
         {
             return Err(format!(

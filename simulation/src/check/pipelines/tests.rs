@@ -1,7 +1,7 @@
 //! Each forwarding property rejects a minimal violation and accepts its nearest legal neighbor.
 
 use super::*;
-use crate::history::{Answer, Fresh, Outcome};
+use crate::history::{Fresh, Outcome, Response};
 use crate::workload::payload::Stamp;
 
 fn operation(call: Call, outcome: Outcome) -> Operation {
@@ -21,7 +21,7 @@ fn unknown(number: u64) -> Operation {
 }
 
 fn highest(highest: u64) -> Operation {
-    let answer = Answer::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
+    let answer = Response::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
     operation(Call::Highest { fresh: Fresh::Strong, node: None }, Outcome::Ok(answer))
 }
 
@@ -37,7 +37,7 @@ fn write_is_in_the_log_as_often_as_its_outcome_allows() {
     let by_count = |sent: Operation| [&[][..], &[1], &[1, 1]].map(|log| violated(std::slice::from_ref(&sent), log));
     assert_eq!(by_count(unknown(1)), [None, None, Some("F1")]);
     assert_eq!(by_count(write(1, Outcome::NotApplied(String::new()))), [None, Some("F1"), Some("F1")]);
-    assert_eq!(by_count(write(1, Outcome::Ok(Answer::Written(Vec::new())))), [Some("F1"), None, Some("F1")]);
+    assert_eq!(by_count(write(1, Outcome::Ok(Response::Written(Vec::new())))), [Some("F1"), None, Some("F1")]);
 }
 
 #[test]

@@ -53,13 +53,13 @@ async fn corruption_affects_reads_only_while_it_is_set() {
     file.write_at(0, Bytes::from_static(b"bytes")).await.expect("written");
     let seen = async || (file.len().await.expect("measured"), file.read_at(1, 9).await.expect("read"));
     for (is_cut, expected) in [(false, (5, "yues")), (true, (2, "ytes"))] {
-        disk.set_damage(Some(Damage { path: path.to_owned(), at: 2, is_cut }));
+        disk.set_corruption(Some(Corruption { path: path.to_owned(), at: 2, is_cut }));
         assert_eq!(seen().await, (expected.0, Bytes::from(expected.1)));
-        assert!(disk.has_read_damage());
-        disk.set_damage(None);
+        assert!(disk.has_read_corruption());
+        disk.set_corruption(None);
         assert_eq!(seen().await, (5, Bytes::from("ytes")));
         disk.begin_incarnation();
-        assert!(!disk.has_read_damage());
+        assert!(!disk.has_read_corruption());
     }
 }
 

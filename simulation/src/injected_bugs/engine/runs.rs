@@ -39,7 +39,7 @@ pub(super) fn wrong(bug: Bug, real: &dyn Table, mut run: Vec<RunRow>) -> Result<
         Bug::RowDamaged => {
             for (key, value) in &mut run {
                 if let (Some(Family::SnapshotChunk), Some(value)) = (Family::of(key), value) {
-                    damage(value);
+                    corrupt(value);
                 }
             }
         }
@@ -67,7 +67,7 @@ fn lose(run: &mut Vec<RunRow>, family: Family) {
     run.retain(|(key, _)| Family::of(key) != Some(family) || !xxh3_64(key).is_multiple_of(LOST_ONE_OF));
 }
 
-fn damage(value: &mut Bytes) {
+fn corrupt(value: &mut Bytes) {
     let mut changed = value.to_vec();
     if let Some(last) = changed.last_mut() {
         *last ^= 1;

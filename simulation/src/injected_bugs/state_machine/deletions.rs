@@ -41,14 +41,14 @@ pub(super) fn go_back(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decis
 
 pub(super) fn take_snapshots(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
     let Some(bound) = heads(&mut decided).next().map(|head| (head.journal, head.deleted_to)) else { return Ok(decided) };
-    let doomed = view.snapshots(bound.0, SequenceNumber(0), bound.1.min(delete.to))?;
+    let covered = view.snapshots(bound.0, SequenceNumber(0), bound.1.min(delete.to))?;
     for head in heads(&mut decided) {
-        head.snapshots = head.snapshots.saturating_sub(u32::try_from(doomed.len()).unwrap_or(u32::MAX));
+        head.snapshots = head.snapshots.saturating_sub(u32::try_from(covered.len()).unwrap_or(u32::MAX));
     }
     let dropped = |snapshot: &cairn_machine::SnapshotRecord| Change::DropSnapshot {
         journal: snapshot.journal,
         sequence_number: snapshot.sequence_number,
     };
-    decided.changes.extend(doomed.iter().map(dropped));
+    decided.changes.extend(covered.iter().map(dropped));
     Ok(decided)
 }

@@ -244,15 +244,15 @@ mod tests {
             let seen = [saved(0, 1, 1), loaded(2, ALL, Some((1, 1))), loaded(20, bounds, None)];
             search(seen.into_iter().chain(other).collect())
         };
-        let unanswered = |at| {
+        let without_response = |at| {
             let saves = Step::MaySave { number: 1, timestamp: UNREPORTED, stamp: stamp(2), is_found: false };
             vec![done(at, None, saves)]
         };
         assert_eq!(history(ALL, Vec::new()), Verdict::NotLinearizable);
         assert_eq!(history(ALL, deleted((4, 5), ALL, false).into()), Verdict::Linearizable);
         let early = Bounds { timestamps: (0, 10), ..ALL };
-        assert_eq!(history(early, unanswered(4)), Verdict::Linearizable, "it may have been replaced by a later one");
-        assert_eq!(history(early, unanswered(30)), Verdict::NotLinearizable);
-        assert_eq!(history(ALL, unanswered(4)), Verdict::NotLinearizable, "the replacement would have been found");
+        assert_eq!(history(early, without_response(4)), Verdict::Linearizable, "it may have been replaced by a later one");
+        assert_eq!(history(early, without_response(30)), Verdict::NotLinearizable);
+        assert_eq!(history(ALL, without_response(4)), Verdict::NotLinearizable, "the replacement would have been found");
     }
 }

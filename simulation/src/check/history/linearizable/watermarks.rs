@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use todc_utils::Specification;
 
-use crate::check::index::{Evidence, Fate, Journal};
+use crate::check::index::{Evidence, Journal, WriteResult};
 
 use super::{Done, ObservedStep, within_budget};
 
@@ -139,10 +139,12 @@ pub(super) fn operations(evidence: &Evidence<'_>, journal: &Journal<'_>) -> Vec<
         let stamp = attempt.events[0].1;
         let may_repeat = by_first_stamp.get(&stamp).is_some_and(|same| same.len() > 1);
         let (began, mut ended) = (attempt.began.as_nanos(), attempt.ended.map(|ended| ended.as_nanos()));
-        let step = match attempt.fate {
-            Fate::Not(_) => continue,
-            Fate::Stored { previous, .. } => Step::Stored { previous, first: attempt.first(), last: attempt.last(), may_repeat },
-            Fate::Unknown => {
+        let step = match attempt.result {
+            WriteResult::NotStored(_) => continue,
+            WriteResult::Stored { previous, .. } => {
+                Step::Stored { previous, first: attempt.first(), last: attempt.last(), may_repeat }
+            }
+            WriteResult::Unknown => {
                 // If another write was read at its sequence number, this one was never stored.
                 if journal.known.get(&attempt.first()).is_some_and(|(_, event)| event.stamp != stamp) {
                     continue;
@@ -166,7 +168,7 @@ pub(super) fn operations(evidence: &Evidence<'_>, journal: &Journal<'_>) -> Vec<
         done.extend(deletion_steps(number, times, deletion.to, deletion.returned));
     }
     for seen in journal.highest_seen.iter().filter(|seen| seen.is_exact) {
-        let same = |other: &&crate::check::index::Seen| other.operation == seen.operation && other.is_exact;
+        let same = |other: &&crate::check::index::Observation| other.operation == seen.operation && other.is_exact;
         let deleted_to = journal.watermark_seen.iter().find(same).map(|seen| seen.at_least);
         let step = Step::Watermarks { highest: seen.at_least, deleted_to };
         done.push(Done { began: seen.began.as_nanos(), ended: Some(seen.ended.as_nanos()), step });

@@ -7,7 +7,7 @@ use crate::machine::{client_address, peer_address};
 use crate::plan::Plan;
 
 /// An initial member with a founder list, or a spare that waits to be added.
-pub(super) fn with_founders(plan: &Plan, id: u64) -> Settings {
+pub(super) fn with_initial_members(plan: &Plan, id: u64) -> Settings {
     let mut settings = common(plan, id);
     settings.cluster.id = uuid::Uuid::from_u128(0xCA1_0000 + u128::from(plan.seed));
     settings.cluster.founders = (1..=plan.nodes)
@@ -46,16 +46,16 @@ fn common(plan: &Plan, id: u64) -> Settings {
     settings.storage.log_cache_bytes_max = plan.log_cache_bytes;
     settings.raft.log_keep_entries = plan.log_keep_entries;
     settings.raft.log_keep_bytes = plan.log_keep_bytes;
-    if let Some(places) = plan.places {
-        settings.limits.in_flight_commands_max = places;
-        settings.limits.replays_max = places;
-        settings.limits.follows_max = places;
+    if let Some(permits) = plan.permits {
+        settings.limits.in_flight_commands_max = permits;
+        settings.limits.replays_max = permits;
+        settings.limits.follows_max = permits;
     }
     let factor = u64::from(plan.timing_factor);
     settings.raft.heartbeat_interval_ms *= factor;
     settings.raft.election_timeout_ms_min *= factor;
     settings.raft.election_timeout_ms_max *= factor;
-    if plan.trailing {
+    if plan.coalescing {
         settings.raft.trailing_ms_max = settings.raft.heartbeat_interval_ms;
     }
     settings.backup = crate::backup::settings(plan);

@@ -4,11 +4,11 @@ use cairn_machine::ShardId;
 use cairn_node::GroupStatus;
 
 use super::durable::DurableShard;
-use super::{Ballot, Known, ballot_of};
+use super::{Ballot, Observed, ballot_of};
 
 /// Progress that a shard must not fall behind.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Past {
+pub(super) struct Progress {
     pub ballot: Ballot,
     /// Whether that ballot is known to have won.
     pub is_elected: bool,
@@ -18,7 +18,7 @@ pub(super) struct Past {
     pub last: Option<u64>,
 }
 
-impl Past {
+impl Progress {
     pub fn reported(status: &GroupStatus) -> Self {
         let GroupStatus { committed, purged, last, .. } = *status;
         Self { ballot: ballot_of(status), is_elected: status.vote.is_elected, committed, purged, last }
@@ -33,7 +33,7 @@ impl Past {
 }
 
 /// Records the durable state with which a node's new incarnation starts.
-pub(super) fn begin_incarnation(known: &mut Known, node: u64) {
-    let of_node = known.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX)));
-    known.at_start.extend(of_node.map(|(key, durable)| (*key, Past::on_disk(durable))));
+pub(super) fn begin_incarnation(observed: &mut Observed, node: u64) {
+    let of_node = observed.durable.range((node, ShardId(0))..=(node, ShardId(u16::MAX)));
+    observed.at_start.extend(of_node.map(|(key, durable)| (*key, Progress::on_disk(durable))));
 }

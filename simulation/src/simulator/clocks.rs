@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_machine::Timestamp;
 use futures::future::OptionFuture;
 
-use super::{Discovery, World};
+use super::{Discovery, Simulator};
 use crate::check::invariants::InvariantChecker;
 use crate::check::times;
 use crate::gateway::Gateway;
@@ -20,15 +20,15 @@ const MARK_DEADLINE: Duration = Duration::from_millis(800);
 /// Each restore point pauses the writes.
 const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
-impl World {
+impl Simulator {
     /// Call it before the first tick. Users' closures move clocks themselves.
     pub(super) fn start_wrong_clock(&mut self) {
         self.wrong_clock = self.plan.wrong_clock().filter(|_| !self.user_clients.is_user_test());
         if self.wrong_clock.is_some() {
-            let formed = OptionFuture::from(self.discovery.as_ref().map(Discovery::formed));
+            let bootstrapped = OptionFuture::from(self.discovery.as_ref().map(Discovery::bootstrapped));
             let (plan, until, checker) = (self.plan.clone(), self.until.clone(), self.checker.clone());
             self.sim.client("marker", async move {
-                formed.await;
+                bootstrapped.await;
                 take_restore_points(&plan, &until, &checker).await;
                 Ok(())
             });
@@ -63,7 +63,7 @@ async fn take_restore_points(plan: &Plan, until: &Until, checker: &InvariantChec
             let (name, time) = (format!("a restore point of node {node}"), Timestamp(mark.unix_millis * 1_000));
             match times::restore_point(&name, time, requested) {
                 Ok(()) => checker.mark("restore point dated"),
-                Err(broken) => checker.report(broken),
+                Err(violation) => checker.report(violation),
             }
         }
         tokio::time::sleep(MARK_INTERVAL).await;

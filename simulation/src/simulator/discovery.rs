@@ -1,12 +1,12 @@
 //! Runs in which every node starts from the same peer list, and no operator changes the membership.
 //!
-//! The nodes bootstrap under faults, and then suffer the plan's [mishaps](Mishap). Unlike a [loss](super::losses), a mishap does
-//! not wait until its victim is redundant, because the victim must return under a new id. The invariant checker has D1 and D2.
+//! The nodes bootstrap under faults, and then suffer the plan's [disk faults](DiskFault). Unlike [losses](super::losses), these
+//! do not wait until the victim is redundant, because it must return under a new id. The invariant checker has D1 and D2.
 //!
 //! - D3: while a majority is corrupt, no node discards its files.
 //! - D4: in the end every machine is a voter, no former id is a member, and no old file remains.
 //!
-//! Invariant: only a minority of the machines is ever lost for good, until [`World::wipe_majority`] ends the run.
+//! Invariant: only a minority of the machines is ever permanently lost, until [`Simulator::wipe_majority`] ends the run.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::fault::{Cut, Fault, Loss, Scheduled, Who};
 use crate::faults::corruption::{self, Location};
 use crate::machine::{Backend, Machine};
 use crate::plan::Plan;
-use crate::plan::discovery::{Mishap, PlannedMishap, power_cut_in_startup};
+use crate::plan::discovery::{DiskFault, PlannedDiskFault, power_cut_in_startup};
 use crate::rng::SimRng;
 
-use super::{RESTART_MAX, Violation, World};
+use super::{RESTART_MAX, Simulator, Violation};
 
 /// Time limit for the nodes of a healed cluster to form it, or to repair it.
 const REPAIR_MAX: Duration = Duration::from_secs(60);
@@ -36,8 +36,8 @@ const WATCHED: Duration = Duration::from_secs(8);
 /// The state of a run with discovery.
 pub(crate) struct Discovery {
     rng: SimRng,
-    mishaps: VecDeque<PlannedMishap>,
-    /// The machines that have had a mishap since the cluster was last whole.
+    disk_faults: VecDeque<PlannedDiskFault>,
+    /// The machines that have had a disk fault since the cluster was last complete.
     hit: BTreeSet<u64>,
     /// The power failures that each machine has yet to suffer.
     power_cuts: BTreeMap<u64, u64>,
@@ -46,34 +46,34 @@ pub(crate) struct Discovery {
     /// The flipped bits of a corrupt majority, and when some are restored.
     majority: Option<(Vec<(Machine, Location)>, Duration)>,
     /// Each shard's last index when all machines were first seen as its only voters.
-    whole_from: Option<Vec<Option<u64>>>,
+    complete_from: Option<Vec<Option<u64>>>,
     /// Whether all nodes have applied that far.
-    is_whole: bool,
+    is_complete: bool,
     next_sample_at: Duration,
     /// Starts the clients once a majority has the cluster id. An earlier id can still be lost, and a client keeps its first.
-    has_formed: watch::Sender<bool>,
+    is_bootstrapped: watch::Sender<bool>,
 }
 
 impl Discovery {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             rng: SimRng::new(plan.seed).stream("discovery"),
-            mishaps: plan.mishaps().into(),
+            disk_faults: plan.disk_faults().into(),
             hit: BTreeSet::new(),
             power_cuts: BTreeMap::new(),
             cleanups: BTreeMap::new(),
             majority: None,
-            whole_from: None,
-            is_whole: false,
+            complete_from: None,
+            is_complete: false,
             next_sample_at: Duration::ZERO,
-            has_formed: watch::Sender::new(false),
+            is_bootstrapped: watch::Sender::new(false),
         }
     }
 
     /// Resolves when the clients may start.
-    pub(super) fn formed(&self) -> impl Future<Output = ()> + use<> {
-        let mut has_formed = self.has_formed.subscribe();
-        async move { drop(has_formed.wait_for(|has_formed| *has_formed).await) }
+    pub(super) fn bootstrapped(&self) -> impl Future<Output = ()> + use<> {
+        let mut is_bootstrapped = self.is_bootstrapped.subscribe();
+        async move { drop(is_bootstrapped.wait_for(|is_bootstrapped| *is_bootstrapped).await) }
     }
 
     /// Whether a machine is being repaired.
@@ -87,25 +87,25 @@ impl Discovery {
     }
 }
 
-impl World {
-    /// Advances the mishaps by one tick.
+impl Simulator {
+    /// Advances the disk faults by one tick.
     pub(super) fn poll_discovery(&mut self) -> Result<(), Violation> {
         let Some(mut discovery) = self.discovery.take() else { return Ok(()) };
         if self.now() >= self.plan.faults_end {
-            discovery.mishaps.clear();
+            discovery.disk_faults.clear();
             discovery.power_cuts.clear();
             discovery.cleanups.clear();
         }
-        if !*discovery.has_formed.borrow() && self.checker.node_ids().len() > self.minority() {
-            discovery.has_formed.send_replace(true);
+        if !*discovery.is_bootstrapped.borrow() && self.checker.node_ids().len() > self.minority() {
+            discovery.is_bootstrapped.send_replace(true);
         }
         if self.now() >= discovery.next_sample_at {
             discovery.next_sample_at = self.now() + SAMPLE_INTERVAL;
             self.sample_membership(&mut discovery);
         }
-        if let Some(planned) = discovery.mishaps.front().copied().filter(|planned| self.is_due(&discovery, planned)) {
-            discovery.mishaps.pop_front();
-            self.begin_mishap(&mut discovery, planned);
+        if let Some(planned) = discovery.disk_faults.front().copied().filter(|planned| self.is_due(&discovery, planned)) {
+            discovery.disk_faults.pop_front();
+            self.begin_disk_fault(&mut discovery, planned);
         }
         self.arm_power_cuts(&mut discovery);
         self.interrupt_cleanups(&mut discovery);
@@ -119,7 +119,7 @@ impl World {
         self.discovery.is_some() && !self.up_at.contains_key(&machine.id())
     }
 
-    /// Notices that the cluster is whole: on all nodes, the machines are the only members, all vote, and that is committed.
+    /// Notices that the cluster is complete: on all nodes, the machines are the only members, all vote, and that is committed.
     fn sample_membership(&self, discovery: &mut Discovery) {
         let nodes: Vec<Node> = self.machines.iter().filter_map(Machine::node).collect();
         let ids: BTreeSet<_> = nodes.iter().map(|node| node.identity().node_id).collect();
@@ -129,13 +129,13 @@ impl World {
             !members.changing && members.learners.is_empty() && voters == ids
         };
         if nodes.len() < self.machines.len() || !statuses.iter().all(has_all) {
-            (discovery.whole_from, discovery.is_whole) = (None, false);
+            (discovery.complete_from, discovery.is_complete) = (None, false);
             return;
         }
         let last_of = |shard| statuses.iter().filter(|status| status.shard.0 == shard).filter_map(|status| status.last).max();
-        let from = discovery.whole_from.get_or_insert_with(|| (0..self.plan.shards).map(last_of).collect());
-        discovery.is_whole = statuses.iter().all(|status| status.applied >= from[usize::from(status.shard.0)]);
-        if discovery.is_whole {
+        let from = discovery.complete_from.get_or_insert_with(|| (0..self.plan.shards).map(last_of).collect());
+        discovery.is_complete = statuses.iter().all(|status| status.applied >= from[usize::from(status.shard.0)]);
+        if discovery.is_complete {
             for machine in std::mem::take(&mut discovery.hit) {
                 self.note(format!("{} is repaired", self.machine(machine).host()));
                 self.checker.mark("node repaired");
@@ -143,12 +143,12 @@ impl World {
         }
     }
 
-    fn is_due(&self, discovery: &Discovery, planned: &PlannedMishap) -> bool {
+    fn is_due(&self, discovery: &Discovery, planned: &PlannedDiskFault) -> bool {
         if planned.at > self.now() || discovery.majority.is_some() {
             return false;
         }
-        match planned.mishap {
-            Mishap::Majority(_) => discovery.is_whole,
+        match planned.disk_fault {
+            DiskFault::Majority(_) => discovery.is_complete,
             _ => {
                 !self.checker.node_ids().is_empty()
                     && (discovery.is_hit(planned.machine) || discovery.hit.len() < self.minority())
@@ -156,11 +156,15 @@ impl World {
         }
     }
 
-    fn begin_mishap(&mut self, discovery: &mut Discovery, PlannedMishap { machine, mishap, power_cuts, .. }: PlannedMishap) {
-        let count = if matches!(mishap, Mishap::Majority(_)) { self.minority() + 1 } else { 1 };
+    fn begin_disk_fault(
+        &mut self,
+        discovery: &mut Discovery,
+        PlannedDiskFault { machine, disk_fault, power_cuts, .. }: PlannedDiskFault,
+    ) {
+        let count = if matches!(disk_fault, DiskFault::Majority(_)) { self.minority() + 1 } else { 1 };
         let victims: Vec<Machine> =
             self.machines.iter().cycle().skip_while(|it| it.id() != machine).take(count).cloned().collect();
-        (discovery.whole_from, discovery.is_whole) = (None, false);
+        (discovery.complete_from, discovery.is_complete) = (None, false);
         let mut flipped = Vec::new();
         for victim in victims {
             // After the power failure the remaining WAL is durable, so no later one can make a corrupt frame the last.
@@ -168,26 +172,26 @@ impl World {
             let files = victim.disk().files();
             // A second flip could undo the first.
             let location = corruption::pick_log_offset(files, &mut discovery.rng).filter(|_| self.has_intact_identity(&victim));
-            let kind = match (mishap, location) {
-                (Mishap::Wiped, _) => {
+            let kind = match (disk_fault, location) {
+                (DiskFault::Wiped, _) => {
                     self.wipe(&victim);
                     Fault::kind_of_loss(Loss::Wiped)
                 }
                 (_, None) => continue,
-                (Mishap::Majority(_), Some(location)) => {
+                (DiskFault::Majority(_), Some(location)) => {
                     corruption::flip_at(files, &location);
                     flipped.push((victim.clone(), location));
                     "corrupt in a majority"
                 }
-                (Mishap::FlippedLog, Some(location)) => {
+                (DiskFault::FlippedLog, Some(location)) => {
                     corruption::flip_at(files, &location);
                     Fault::kind_of_loss(Loss::Flipped)
                 }
-                (Mishap::TruncatedLog, Some(location)) => {
+                (DiskFault::TruncatedLog, Some(location)) => {
                     corruption::truncate_at(files, &location);
                     Fault::kind_of_loss(Loss::Truncated)
                 }
-                (Mishap::FlippedIdentity, Some(_)) => {
+                (DiskFault::FlippedIdentity, Some(_)) => {
                     // In the heading, so that the checker can still read the ids.
                     corruption::flip_at(files, &(corruption::identity_path(), 0));
                     "corrupt identity"
@@ -196,15 +200,15 @@ impl World {
             if count == 1 {
                 self.checker.lose_identity(victim.id());
             }
-            self.note(format!("{} has a mishap: {mishap:?}", victim.host()));
+            self.note(format!("{} has a disk fault: {disk_fault:?}", victim.host()));
             self.count_fault(kind);
             discovery.hit.insert(victim.id());
             discovery.power_cuts.insert(victim.id(), power_cuts);
-            if mishap != Mishap::Wiped && discovery.rng.chance(0.5) {
+            if disk_fault != DiskFault::Wiped && discovery.rng.chance(0.5) {
                 discovery.cleanups.insert(victim.id(), 0);
             }
         }
-        if let Mishap::Majority(lasts) = mishap {
+        if let DiskFault::Majority(lasts) = disk_fault {
             let lasts = if flipped.len() == count { lasts } else { Duration::ZERO };
             discovery.majority = Some((flipped, self.now() + lasts));
         }
@@ -215,10 +219,10 @@ impl World {
     }
 
     fn wipe(&mut self, machine: &Machine) {
-        let Backend::Memory(tables) = machine.tables() else { unreachable!("a run with discovery does not use fjall") };
+        let Backend::Memory(state_store) = machine.state_store() else { unreachable!("a run with discovery does not use fjall") };
         self.checker.lose_identity(machine.id());
         let _ = machine.disk().forget();
-        corruption::wipe(machine.disk().files(), tables);
+        corruption::wipe(machine.disk().files(), state_store);
         self.checker.identify(machine.id(), None);
     }
 
@@ -253,9 +257,9 @@ impl World {
     fn watch_majority(&mut self, discovery: &mut Discovery) -> Result<(), Violation> {
         let Some((flipped, ends)) = &discovery.majority else { return Ok(()) };
         for (machine, (segment, _)) in flipped {
-            let Backend::Memory(tables) = machine.tables() else { continue };
+            let Backend::Memory(state_store) = machine.state_store() else { continue };
             let has = |path| corruption::exists(machine.disk().files(), path);
-            if !has(segment) || !has(&corruption::identity_path()) || !corruption::has_keyspace(tables) {
+            if !has(segment) || !has(&corruption::identity_path()) || !corruption::has_keyspace(state_store) {
                 return Err(self.violation("D3", format!("{} discarded files while a majority was corrupt", machine.host())));
             }
         }
@@ -280,9 +284,9 @@ impl World {
     /// D4: waits until the healed nodes have formed or repaired their cluster.
     pub(crate) fn await_repair(&mut self) -> Result<(), Violation> {
         let what = "every machine is a voter, no former id is a member and no old file remains";
-        let repaired = self.step_until("D4", what, REPAIR_MAX, |world| {
+        let repaired = self.step_until("D4", what, REPAIR_MAX, |simulator| {
             let is_tidy = |machine: &Machine| corruption::old_files(machine.disk().files()) == 0;
-            world.discovery.as_ref().is_none_or(|discovery| discovery.is_whole && world.machines.iter().all(is_tidy))
+            simulator.discovery.as_ref().is_none_or(|discovery| discovery.is_complete && simulator.machines.iter().all(is_tidy))
         });
         repaired.map_err(|violation| {
             let members: Vec<_> = self.machines.iter().map(describe_members).collect();
@@ -323,7 +327,7 @@ impl World {
         }
         if let Some(discovery) = &mut self.discovery {
             discovery.hit.extend(machines.iter().map(Machine::id));
-            (discovery.whole_from, discovery.is_whole) = (None, false);
+            (discovery.complete_from, discovery.is_complete) = (None, false);
         }
     }
 }

@@ -25,12 +25,12 @@ async fn takes_writes(cluster: &Cluster) -> bool {
 }
 
 /// The node crashes in a write, after `calls_before` successful ones.
-fn dies(calls_before: u64) -> Fault {
-    Fault::DiesIn { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false }
+fn crashes_in_call(calls_before: u64) -> Fault {
+    Fault::CrashInDiskCall { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false }
 }
 
 /// Asserts that after `steps`, the node performs more than ten writes without crashing.
-fn no_death_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) {
+fn no_crash_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) {
     let report = Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(move |cluster| async move {
         steps(cluster.clone()).await;
         for _ in 0..10 {
@@ -38,13 +38,13 @@ fn no_death_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> 
         }
         Ok(())
     });
-    assert_eq!(report.faults.get(dies(0).kind()), None);
+    assert_eq!(report.faults.get(crashes_in_call(0).kind()), None);
 }
 
 #[test]
 fn ending_one_fault_does_not_undo_another() {
     let (stuck, full, mute) =
-        (Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }, Fault::LostAnswers { who: WHO });
+        (Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }, Fault::LostResponses { who: WHO });
     for (stays, passes) in [(stuck, Fault::Pause { who: WHO }), (stuck, stuck), (full, full), (mute, mute)] {
         Simulation::new(1).nodes(1).run(move |cluster| async move {
             overlap(&cluster, stays, passes).await;
@@ -107,19 +107,19 @@ fn pause_ends_when_the_process_is_killed() {
 
 #[test]
 fn crash_point_expires_while_another_is_armed() {
-    no_death_follows(|cluster| async move {
-        overlap(&cluster, dies(u64::MAX), dies(10)).await;
+    no_crash_follows(|cluster| async move {
+        overlap(&cluster, crashes_in_call(u64::MAX), crashes_in_call(10)).await;
     });
 }
 
 #[test]
 fn crash_point_does_not_survive_a_restart() {
-    no_death_follows(|cluster| async move {
-        cluster.begin(dies(10)).await;
+    no_crash_follows(|cluster| async move {
+        cluster.begin(crashes_in_call(10)).await;
         cluster.restart(cluster.crash(WHO).await).await;
         cluster.ready().await;
         // When this fault ends, it would rearm the first one if that were still active.
-        cluster.begin_for(dies(u64::MAX), SECOND).await;
+        cluster.begin_for(crashes_in_call(u64::MAX), SECOND).await;
         sleep(2 * SECOND).await;
     });
 }
@@ -133,10 +133,10 @@ fn power_cycle_clears_disk_faults_on_some_machines() {
                 cluster.restart(cluster.cut_power(WHO).await).await;
                 // A node that has just started may not have checked its disk yet.
                 sleep(2 * SECOND).await;
-                tracing::info!(target: "world", "is whole: {}", takes_writes(&cluster).await);
+                tracing::info!(target: "simulator", "is whole: {}", takes_writes(&cluster).await);
                 Ok(())
             });
-            report.chronicle.lines.iter().any(|line| line.text == "is whole: true")
+            report.log.lines.iter().any(|line| line.text == "is whole: true")
         };
         assert!((1..=20).any(is_healed), "no power cut ends {fault:?}");
         assert!(!(1..=20).all(is_healed), "every power cut ends {fault:?}");
@@ -154,10 +154,10 @@ fn stop_of_a_down_node_is_ignored_and_the_quorum_check_waits_for_a_stopping_node
         step(faults_end - SECOND / 100, stop(2)),
     ];
     let remainder = vec![Fault::Pause { who: Who::Node(3) }];
-    let plan = Plan { fjall: false, faults, faults_end, remainder, ..Plan::draw_of(1, 3) };
-    let report = crate::world::run(plan, Detail::Lines).expect("runs are deterministic");
+    let plan = Plan { fjall: false, faults, faults_end, remainder, ..Plan::generate_with_nodes(1, 3) };
+    let report = crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic");
     assert_eq!(report.violation, None);
-    let when = |text: &str| report.chronicle.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
+    let when = |text: &str| report.log.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
     assert_eq!(when("node-1 ended"), None);
     assert!(when("node-2 starts").expect("logged") <= when("Pause").expect("logged"));
 }
@@ -166,7 +166,7 @@ fn stop_of_a_down_node_is_ignored_and_the_quorum_check_waits_for_a_stopping_node
 #[should_panic = "\"death in a write\" was injected but never took effect"]
 fn script_fails_if_its_fault_never_takes_effect() {
     Simulation::new(1).nodes(1).run(|cluster| async move {
-        cluster.begin(dies(u64::MAX)).await;
+        cluster.begin(crashes_in_call(u64::MAX)).await;
         assert!(takes_writes(&cluster).await);
         Ok(())
     });
@@ -186,10 +186,10 @@ fn ready_waits_until_a_rolling_restart_has_restarted_every_node() {
     let report = Simulation::new(1).run(|cluster| async move {
         cluster.begin(Fault::RollingRestart).await;
         cluster.ready().await;
-        tracing::info!(target: "world", "is ready");
+        tracing::info!(target: "simulator", "is ready");
         Ok(())
     });
-    let before = report.chronicle.lines.iter().take_while(|line| line.text != "is ready");
+    let before = report.log.lines.iter().take_while(|line| line.text != "is ready");
     assert_eq!(before.filter(|line| line.text.ends_with(" starts")).count(), 3);
 }
 
@@ -227,12 +227,12 @@ fn two_nodes_have_no_minority() {
 }
 
 /// The node crashes in a flush, after `flushes` successful ones.
-fn dies_in_flush(flushes: u64) -> Fault {
-    Fault::DiesInFlush { who: WHO, flushes }
+fn crashes_in_flush(flushes: u64) -> Fault {
+    Fault::CrashInFlush { who: WHO, flushes }
 }
 
 /// How often the node crashed in a flush during a write, `steps`, and a shutdown, which flushes.
-fn deaths_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) -> Option<u64> {
+fn crashes_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> Steps) -> Option<u64> {
     let report = Simulation::new(1).nodes(1).tolerating_ineffective_faults().run(move |cluster| async move {
         assert!(takes_writes(&cluster).await);
         steps(cluster.clone()).await;
@@ -241,26 +241,29 @@ fn deaths_in_a_flush<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) ->
         cluster.ready().await;
         Ok(())
     });
-    report.faults.get(dies_in_flush(0).kind()).copied()
+    report.faults.get(crashes_in_flush(0).kind()).copied()
 }
 
 #[test]
 fn flush_failure_during_shutdown_is_not_a_graceful_stop() {
-    assert_eq!(deaths_in_a_flush(|cluster| async move { _ = cluster.begin(dies_in_flush(0)).await }), Some(1));
+    assert_eq!(crashes_in_a_flush(|cluster| async move { _ = cluster.begin(crashes_in_flush(0)).await }), Some(1));
 }
 
 #[test]
 fn expired_fault_does_not_fail_a_flush() {
-    assert_eq!(deaths_in_a_flush(|cluster| async move { overlap(&cluster, dies_in_flush(1_000), dies_in_flush(0)).await }), None);
+    assert_eq!(
+        crashes_in_a_flush(|cluster| async move { overlap(&cluster, crashes_in_flush(1_000), crashes_in_flush(0)).await }),
+        None
+    );
 }
 
 #[test]
 fn wal_failure_does_not_count_as_a_flush_crash() {
-    let deaths = deaths_in_a_flush(|cluster| async move {
-        cluster.begin(dies_in_flush(1_000)).await;
+    let crashes = crashes_in_a_flush(|cluster| async move {
+        cluster.begin(crashes_in_flush(1_000)).await;
         cluster.begin(Fault::DiskError { who: WHO, access: Access::Sync }).await;
         takes_writes(&cluster).await;
         cluster.ready().await;
     });
-    assert_eq!(deaths, None);
+    assert_eq!(crashes, None);
 }

@@ -22,10 +22,10 @@ use cairn_raft::{GroupStatus, Role};
 use crate::check::invariants::{Held, silent_loss};
 use crate::check::r18_corrupt_node_stays_down::wrong_to_run;
 use crate::fault::{Fault, Loss};
-use crate::faults::corruption::{self, Copy};
+use crate::faults::corruption::{self, DiskImage};
 use crate::machine::{Backend, ExitReason, Machine};
 
-use super::{Violation, World};
+use super::{Simulator, Violation};
 
 /// Time limit for the victim to become redundant. After it, the victim restarts with its files intact.
 const WAIT_MAX: Duration = Duration::from_secs(12);
@@ -35,15 +35,15 @@ const SETTLE: Duration = Duration::from_secs(1);
 const WATCHED: Duration = Duration::from_secs(4);
 
 /// Substrings of the errors with which a node reports corrupt files, an unsupported format version, or a stale copy.
-const NAMES_OF_DAMAGE: [&str; 4] = ["format version", "has the header", "is corrupt", "older copy"];
+const CORRUPTION_TEXTS: [&str; 4] = ["format version", "has the header", "is corrupt", "older copy"];
 
 /// A file loss in progress.
-pub(crate) struct Losing {
+pub(crate) struct ActiveLoss {
     loss: Loss,
     victim: u64,
-    stage: Stage,
+    phase: Phase,
     /// A copy of the victim's earlier files.
-    copy: Option<Copy>,
+    copy: Option<DiskImage>,
     /// What its WAL held before the loss.
     held: Option<Held>,
     /// Upper bound on each shard's last log index in the copy.
@@ -52,14 +52,14 @@ pub(crate) struct Losing {
     has_reported: bool,
 }
 
-impl Losing {
+impl ActiveLoss {
     /// Whether the victim has restarted with changed files.
     fn has_restarted(&self) -> bool {
-        matches!(self.stage, Stage::Watched { .. } | Stage::Replaced { .. })
+        matches!(self.phase, Phase::Watched { .. } | Phase::Replaced { .. })
     }
 }
 
-enum Stage {
+enum Phase {
     /// The victim goes down at this time.
     Before(Duration),
     /// It stays down until it is redundant.
@@ -86,23 +86,23 @@ struct LeaderProgress {
     last: Option<u64>,
 }
 
-impl World {
+impl Simulator {
     /// Starts a file loss. Returns false if it cannot start now.
     pub(super) fn begin_loss(&mut self, machine: &Machine, loss: Loss, lasts: Duration) -> bool {
-        let Backend::Memory(tables) = machine.tables() else { return false };
+        let Backend::Memory(state_store) = machine.state_store() else { return false };
         let id = machine.id();
-        let can_be_replaced = self.roster.spares_left > 0 && self.may_leave(id);
+        let can_be_replaced = self.membership.spares_left > 0 && self.may_leave(id);
         let is_possible = self.is_settled() && machine.node().is_some();
         if !is_possible || (loss.needs_replacement() && !can_be_replaced) {
             return false;
         }
         // A stale copy is taken now. For foreign files, the copy to restore is taken later, while the node is down.
-        let copy = matches!(loss, Loss::Old | Loss::OldFile).then(|| Copy::take(machine.disk().files(), tables));
+        let copy = matches!(loss, Loss::Old | Loss::OldFile).then(|| DiskImage::take(machine.disk().files(), state_store));
         let last = machine.node().iter().flat_map(Node::status).map(|status| (status.shard, status.last)).collect();
-        self.losing = Some(Losing {
+        self.losing = Some(ActiveLoss {
             loss,
             victim: id,
-            stage: Stage::Before(self.now() + lasts),
+            phase: Phase::Before(self.now() + lasts),
             copy,
             held: None,
             last,
@@ -118,7 +118,9 @@ impl World {
 
     /// Whether a machine has restarted with changed files. A lost state store does not count, because the node must recover it.
     pub(crate) fn has_other_files(&self, id: u64) -> bool {
-        self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_restarted() && losing.loss != Loss::Tables)
+        self.losing
+            .as_ref()
+            .is_some_and(|losing| losing.victim == id && losing.has_restarted() && losing.loss != Loss::StateStore)
     }
 
     /// Advances the file loss in progress, if any.
@@ -133,16 +135,16 @@ impl World {
 
     /// Cancels a loss whose files have not changed yet, and restarts the victim if it is down.
     pub(super) fn stop_losing(&mut self) {
-        let is_not_lost = |losing: &mut Losing| matches!(losing.stage, Stage::Before(_) | Stage::Waits { .. });
-        let Some(Losing { loss, victim, stage, .. }) = self.losing.take_if(is_not_lost) else { return };
+        let is_not_lost = |losing: &mut ActiveLoss| matches!(losing.phase, Phase::Before(_) | Phase::Waits { .. });
+        let Some(ActiveLoss { loss, victim, phase, .. }) = self.losing.take_if(is_not_lost) else { return };
         self.fail_script(format!("all faults were healed before node {victim} lost its files ({loss:?})"));
-        if matches!(stage, Stage::Waits { .. }) {
+        if matches!(phase, Phase::Waits { .. }) {
             self.bring_up(victim);
         }
     }
 
     /// Advances the loss by one tick. Returns false when it has finished.
-    fn advance_loss(&mut self, losing: &mut Losing) -> Result<bool, Violation> {
+    fn advance_loss(&mut self, losing: &mut ActiveLoss) -> Result<bool, Violation> {
         let (now, machine) = (self.now(), self.machine(losing.victim));
         if losing.has_restarted()
             && let Some(node) = machine.node()
@@ -152,21 +154,21 @@ impl World {
             return Err(self.violation("R18", format!("{} {wrong}", machine.host())));
         }
         if matches!(losing.loss, Loss::OldFile | Loss::Flipped | Loss::Truncated)
-            && let (Stage::Watched { .. }, false, Some(held)) = (&losing.stage, losing.has_reported, &losing.held)
+            && let (Phase::Watched { .. }, false, Some(held)) = (&losing.phase, losing.has_reported, &losing.held)
             && let Some(lost) = machine.node().and_then(|node| silent_loss(held, &node.status()))
         {
             return Err(self.violation("R13", format!("{} {lost}", machine.host())));
         }
-        match &mut losing.stage {
-            Stage::Before(until) if *until > now => Ok(true),
-            Stage::Before(_) => {
+        match &mut losing.phase {
+            Phase::Before(until) if *until > now => Ok(true),
+            Phase::Before(_) => {
                 self.take_down(&machine, true, Duration::ZERO);
                 self.up_at.remove(&losing.victim);
-                self.roster.kept_down.insert(losing.victim);
-                losing.stage = Stage::Waits { since: now, leaders: BTreeMap::new(), covered_since: None };
+                self.membership.kept_down.insert(losing.victim);
+                losing.phase = Phase::Waits { since: now, leaders: BTreeMap::new(), covered_since: None };
                 Ok(true)
             }
-            Stage::Waits { since, leaders, covered_since } => {
+            Phase::Waits { since, leaders, covered_since } => {
                 if !self.is_covered(losing.victim, leaders) {
                     *covered_since = None;
                 } else if now >= *covered_since.get_or_insert(now) + SETTLE {
@@ -184,17 +186,17 @@ impl World {
                 self.bring_up(losing.victim);
                 Ok(false)
             }
-            Stage::Watched { since, remembering, held_by_others } => {
+            Phase::Watched { since, remembering, held_by_others } => {
                 remembering.retain(|leader| self.still_remembers(leader));
-                let has_caught_up = !losing.loss.is_damage() || has_applied(&machine, held_by_others);
+                let has_caught_up = !losing.loss.is_corruption() || has_applied(&machine, held_by_others);
                 let may_end = losing.has_reported || (remembering.is_empty() && has_caught_up);
                 if now < *since + WATCHED || !may_end {
                     return Ok(true);
                 }
                 Ok(self.end_watch(losing, &machine))
             }
-            Stage::Replaced { has_started: true } => Ok(!self.roster.retired.contains(&losing.victim)),
-            Stage::Replaced { has_started } => {
+            Phase::Replaced { has_started: true } => Ok(!self.membership.retired.contains(&losing.victim)),
+            Phase::Replaced { has_started } => {
                 *has_started = self.begin_replace(losing.victim);
                 Ok(true)
             }
@@ -234,37 +236,37 @@ impl World {
     }
 
     /// Changes the redundant victim's files and restarts it. Returns false if there was nothing to change.
-    fn lose(&mut self, losing: &mut Losing, machine: &Machine, held_by_others: BTreeMap<ShardId, Option<u64>>) -> bool {
-        let Backend::Memory(tables) = machine.tables() else { return false };
+    fn lose(&mut self, losing: &mut ActiveLoss, machine: &Machine, held_by_others: BTreeMap<ShardId, Option<u64>>) -> bool {
+        let Backend::Memory(state_store) = machine.state_store() else { return false };
         let files = machine.disk().files();
         let noted_batch = corruption::noted_batch(files);
         let what = match losing.loss {
             Loss::Wiped => {
-                corruption::wipe(files, tables);
+                corruption::wipe(files, state_store);
                 Some("everything".to_owned())
             }
             Loss::Old => losing.copy.as_ref().map(|copy| {
-                copy.restore(files, tables);
+                copy.restore(files, state_store);
                 "reverted to a stale copy".to_owned()
             }),
             Loss::OldFile => losing.copy.as_ref().and_then(|copy| copy.restore_one_file(files, &mut self.rng)),
             Loss::Foreign => {
-                losing.copy = Some(Copy::take(files, tables));
+                losing.copy = Some(DiskImage::take(files, state_store));
                 let other = self.present().into_iter().find(|id| *id != losing.victim).map(|id| self.machine(id));
                 other.map(|other| {
                     corruption::put_files(other.disk().files(), files);
                     format!("swapped for those of {}", other.host())
                 })
             }
-            Loss::Tables => {
-                corruption::wipe_tables(tables);
+            Loss::StateStore => {
+                corruption::wipe_state_store(state_store);
                 Some("its state store".to_owned())
             }
             Loss::Flipped => corruption::flip(files, &mut self.rng),
             Loss::Truncated => corruption::truncate(files, &mut self.rng),
         };
-        if losing.loss == Loss::Tables {
-            machine.disk().forget_tables();
+        if losing.loss == Loss::StateStore {
+            machine.disk().forget_state_store();
         } else {
             let held = losing.held.insert(machine.disk().forget());
             if losing.loss == Loss::OldFile {
@@ -279,18 +281,18 @@ impl World {
             self.fail_script(format!("node {} had no file to which {:?} applies", losing.victim, losing.loss));
         }
         let remembering = if losing.loss == Loss::Old { self.remembering(losing) } else { Vec::new() };
-        losing.stage = Stage::Watched { since: self.now(), remembering, held_by_others };
+        losing.phase = Phase::Watched { since: self.now(), remembering, held_by_others };
         what.is_some()
     }
 
     pub(super) fn bring_up(&mut self, id: u64) {
-        self.roster.kept_down.remove(&id);
+        self.membership.kept_down.remove(&id);
         let now = self.now();
         self.up_at.insert(id, now);
     }
 
     /// The leaders to which the victim acknowledged more than it now holds.
-    fn remembering(&self, losing: &Losing) -> Vec<Remembering> {
+    fn remembering(&self, losing: &ActiveLoss) -> Vec<Remembering> {
         let by_shard = |shard| {
             let machine = self.leader(shard)?;
             let status = machine.node()?.status().into_iter().find(|status| status.shard == ShardId(shard))?;
@@ -330,20 +332,22 @@ impl World {
     }
 
     /// Ends the observation of the victim. Returns whether it must still be replaced.
-    fn end_watch(&mut self, losing: &mut Losing, machine: &Machine) -> bool {
+    fn end_watch(&mut self, losing: &mut ActiveLoss, machine: &Machine) -> bool {
         match losing.loss {
             Loss::Old if !losing.has_reported => false,
-            Loss::Tables => false,
+            Loss::StateStore => false,
             Loss::Foreign => {
                 self.take_down(machine, false, Duration::ZERO);
-                if let (Some(copy), Some(held), Backend::Memory(tables)) = (&losing.copy, losing.held.take(), machine.tables()) {
-                    copy.restore(machine.disk().files(), tables);
+                if let (Some(copy), Some(held), Backend::Memory(state_store)) =
+                    (&losing.copy, losing.held.take(), machine.state_store())
+                {
+                    copy.restore(machine.disk().files(), state_store);
                     machine.disk().remember(held);
                 }
                 false
             }
             Loss::Wiped | Loss::Old | Loss::OldFile | Loss::Flipped | Loss::Truncated => {
-                losing.stage = Stage::Replaced { has_started: false };
+                losing.phase = Phase::Replaced { has_started: false };
                 true
             }
         }
@@ -352,7 +356,7 @@ impl World {
 
 /// Whether an exit error reports corrupt or stale files.
 pub(crate) fn reports_corruption(why: &str) -> bool {
-    NAMES_OF_DAMAGE.iter().any(|name| why.contains(name))
+    CORRUPTION_TEXTS.iter().any(|name| why.contains(name))
 }
 
 /// Whether a node is running and has applied up to these indexes.
@@ -375,11 +379,11 @@ mod tests {
         let fault = Fault::Loss { who: Who::Node(3), loss: Loss::Flipped };
         let faults = vec![Scheduled { at: second(4), lasts: second(4), fault }];
         let remainder = vec![Fault::Crash { who: Who::Node(1), power_cut: false }];
-        let plan = Plan { spares: 1, fjall: false, faults, faults_end: second(5), remainder, ..Plan::draw_of(1, 3) };
-        let report = crate::world::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let plan = Plan { spares: 1, fjall: false, faults, faults_end: second(5), remainder, ..Plan::generate_with_nodes(1, 3) };
+        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
         // No fault takes effect, so the run is vacuous, but it completes.
         assert_eq!(report.violation.map(|violation| violation.property), Some("H1"));
-        let has_logged = |text: &str| report.chronicle.lines.iter().any(|line| line.text.starts_with(text));
+        let has_logged = |text: &str| report.log.lines.iter().any(|line| line.text.starts_with(text));
         assert!(has_logged("Loss") && !has_logged("node-3 starts"));
     }
 

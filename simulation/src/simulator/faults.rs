@@ -20,8 +20,8 @@ use crate::faults::disk::{CrashPoint, DiskSpeed};
 use crate::faults::partition::Links;
 use crate::machine::{Backend, ExitReason, Machine, host_name};
 
-use super::World;
-use super::operator::{Order, Outcome};
+use super::Simulator;
+use super::operator::{Command, Outcome};
 
 /// Half period of a flapping link.
 const FLAP: Duration = Duration::from_millis(500);
@@ -82,7 +82,7 @@ impl Active {
     }
 }
 
-impl World {
+impl Simulator {
     /// Starts the faults that are due.
     pub(super) fn begin_faults(&mut self) {
         while let Some(scheduled) = self.plan.faults.get(self.next_fault).copied() {
@@ -123,7 +123,7 @@ impl World {
             Fault::Remove { .. } => self.losing.is_none() && self.begin_remove(machine.id()),
             Fault::Replace { .. } => self.losing.is_none() && self.begin_replace(machine.id()),
             Fault::Loss { loss, .. } => self.begin_loss(&machine, loss, lasts),
-            Fault::DamagedLog { .. } => self.can_damage_log(&machine),
+            Fault::CorruptLog { .. } => self.can_corrupt_log(&machine),
             Fault::ClientCutOff { client } => {
                 (1..=self.plan.load.clients).contains(&client) && !self.user_clients.targets_finished_client(client)
             }
@@ -136,7 +136,7 @@ impl World {
             }
             // A node that is starting can be killed, too.
             Fault::Crash { .. } if self.user_clients.is_user_test() => {
-                !self.up_at.contains_key(&machine.id()) && !self.roster.kept_down.contains(&machine.id())
+                !self.up_at.contains_key(&machine.id()) && !self.membership.kept_down.contains(&machine.id())
             }
             _ if fault.is_instantaneous() && self.user_clients.is_user_test() => machine.node().is_some(),
             _ => true,
@@ -154,7 +154,7 @@ impl World {
             && matches!(fault, Fault::Crash { .. } | Fault::Remove { .. } | Fault::Replace { .. });
         let has_taken_effect =
             fault.who().is_none() || needs_no_node || machine.node().is_some() || self.is_discovering(&machine);
-        if has_taken_effect && !fault.lies_in_wait() && !matches!(fault, Fault::HandOver | Fault::RollingRestart) {
+        if has_taken_effect && !fault.is_deferred() && !matches!(fault, Fault::TransferLeadership | Fault::RollingRestart) {
             self.count_fault(fault.kind());
         }
         let mut hit = machine.id();
@@ -174,35 +174,35 @@ impl World {
                     self.take_down(&self.machine(*id), power_cut, lasts);
                 }
             }
-            Fault::Stop { .. } => machine.ask_to_stop(),
+            Fault::Stop { .. } => machine.request_stop(),
             Fault::DiskError { access, .. } => machine.disk().fail_next(access),
             Fault::FullDisk { bytes, .. } => machine.disk().set_free_space(Some(bytes)),
-            Fault::DamagedLog { is_cut, .. } => self.damage_log(&machine, is_cut),
+            Fault::CorruptLog { is_cut, .. } => self.corrupt_log(&machine, is_cut),
             Fault::ClockJump { micros, .. } => machine.clock().jump(micros),
-            Fault::HandOver => self.leader_transfers.push(self.operator.ask(Order::HandOver)),
+            Fault::TransferLeadership => self.leader_transfers.push(self.operator.submit(Command::TransferLeadership)),
             Fault::RollingRestart => self.rolling = Rolling { nodes: self.present().into(), has_taken_effect: false },
             Fault::Reset { bytes_sent_max, .. } => machine.network().reset_all(bytes_sent_max),
             Fault::LateDelivery { .. } => machine.network().hold_requests(),
             Fault::LateForwarding { .. } => {
                 let node = machine.node().map_or(NodeId(machine.id()), |node| node.identity().node_id);
-                drop(self.operator.ask(Order::MoveAwayAndBack(node)));
+                drop(self.operator.submit(Command::MoveAwayAndBack(node)));
             }
-            Fault::DiesIn { .. } => machine.disk().set_crash_point(crash_point_of(fault)),
-            Fault::DiesInFlush { flushes, .. } => {
-                if let Backend::Memory(tables) = machine.tables() {
-                    tables.crash_after(flushes);
+            Fault::CrashInDiskCall { .. } => machine.disk().set_crash_point(crash_point_of(fault)),
+            Fault::CrashInFlush { flushes, .. } => {
+                if let Backend::Memory(state_store) = machine.state_store() {
+                    state_store.crash_after(flushes);
                 }
             }
             Fault::Add => hit = self.machines.last()?.id(),
             Fault::Remove { .. } | Fault::Replace { .. } | Fault::Loss { .. } => {}
             // `set_state` applies these to the machine,
             Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
-            Fault::ClockRate { .. } | Fault::LostAnswers { .. } | Fault::LateAppends { .. } => {}
+            Fault::ClockRate { .. } | Fault::LostResponses { .. } | Fault::LateAppends { .. } => {}
             // and `set_links` applies these to the links.
             Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
             Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
         }
-        let waits = fault.fills_disk() || (!has_taken_effect && fault.goes_on());
+        let waits = fault.fills_disk() || (!has_taken_effect && fault.is_lasting());
         let (node, began) = (machine.id(), self.now());
         self.active.push(Active { fault, node, side: self.side_of(node, fault), waits, began, ends: began + lasts });
         self.set_state(&machine);
@@ -241,7 +241,7 @@ impl World {
         }
         self.leader_transfers.retain_mut(|outcome| match outcome.try_recv() {
             Ok(Outcome::Done) => {
-                kinds.push(Fault::HandOver.kind());
+                kinds.push(Fault::TransferLeadership.kind());
                 false
             }
             Ok(_) | Err(TryRecvError::Closed) => false,
@@ -250,9 +250,9 @@ impl World {
         kinds.into_iter().for_each(|kind| self.count_fault(kind));
     }
 
-    /// Counts a `DiesInFlush` fault if the node exited because of the injected flush failure.
+    /// Counts a `CrashInFlush` fault if the node exited because of the injected flush failure.
     pub(super) fn count_flush(&mut self, machine: &Machine, ended: &ExitReason) {
-        let takes_effect = |active: &&Active| active.node == machine.id() && matches!(active.fault, Fault::DiesInFlush { .. });
+        let takes_effect = |active: &&Active| active.node == machine.id() && matches!(active.fault, Fault::CrashInFlush { .. });
         if let (ExitReason::Failed(why), Some(active)) = (ended, self.active.iter().find(takes_effect))
             && why.contains(crate::check::exits::FAILED_FLUSH_TEXT)
         {
@@ -273,14 +273,14 @@ impl World {
         }
     }
 
-    /// Ends the faults that do not survive a node's death: its pause, its armed crashes, and disk faults that a power cycle
+    /// Ends the faults that do not survive a crash: its pause, its armed crashes, and disk faults that a power cycle
     /// clears.
-    pub(super) fn end_faults_on_death(&mut self, machine: &Machine, power_cut: bool) {
-        let (was_running, is_disk_healed) = (machine.node().is_some(), power_cut && machine.is_cured_by_power_cut());
+    pub(super) fn end_faults_on_crash(&mut self, machine: &Machine, power_cut: bool) {
+        let (was_running, is_disk_healed) = (machine.node().is_some(), power_cut && machine.recovers_on_power_cycle());
         self.end_those(|active| match active.fault {
             _ if active.node != machine.id() => false,
             Fault::Pause { .. } => was_running,
-            Fault::DiesIn { .. } | Fault::DiesInFlush { .. } => true,
+            Fault::CrashInDiskCall { .. } | Fault::CrashInFlush { .. } => true,
             Fault::StuckDisk { .. } | Fault::FullDisk { .. } => is_disk_healed,
             _ => false,
         });
@@ -301,13 +301,14 @@ impl World {
         let is_back = |id: &u64| self.machine(*id).node().is_some_and(|node| node.not_ready().is_empty());
         let Some(next) = self.rolling.nodes.front().copied() else { return };
         // Do not wait for a node that another fault keeps down.
-        let is_quiet = self.up_at.is_empty() && self.present().iter().all(|id| is_back(id) || self.roster.kept_down.contains(id));
+        let is_quiet =
+            self.up_at.is_empty() && self.present().iter().all(|id| is_back(id) || self.membership.kept_down.contains(id));
         if is_quiet {
             if !std::mem::replace(&mut self.rolling.has_taken_effect, true) {
                 self.count_fault(Fault::RollingRestart.kind());
             }
             self.rolling.nodes.pop_front();
-            self.machine(next).ask_to_stop();
+            self.machine(next).request_stop();
         }
     }
 
@@ -323,7 +324,7 @@ impl World {
         self.end_those(|active| active.is_stop_of(node));
         let now = self.now();
         self.up_at.entry(node).and_modify(|at| *at = now);
-        self.present().contains(&node) || !self.user_clients.is_scripted && self.roster.retired.contains(&node)
+        self.present().contains(&node) || !self.user_clients.is_scripted && self.membership.retired.contains(&node)
     }
 
     /// Whether a node is shutting down, or a rolling restart has nodes left.
@@ -337,7 +338,7 @@ impl World {
         self.heal_all_but(&BTreeSet::new());
     }
 
-    /// Like [`World::heal`], but keeps the faults that make only the nodes in `out` unavailable, until the next full heal.
+    /// Like [`Simulator::heal`], but keeps the faults that make only the nodes in `out` unavailable, until the next full heal.
     pub(crate) fn heal_all_but(&mut self, out: &BTreeSet<u64>) {
         self.note("heal");
         if !std::mem::take(&mut self.rolling.nodes).is_empty() {
@@ -364,23 +365,23 @@ impl World {
         let same_kind = self.faults_of(&machine).filter(|other| discriminant(other) == discriminant(&active.fault)).last();
         match active.fault {
             Fault::FullDisk { .. } => machine.disk().set_free_space(same_kind.and_then(free_space_of)),
-            Fault::DiesIn { .. } => machine.disk().set_crash_point(same_kind.and_then(crash_point_of)),
-            Fault::DiesInFlush { .. } => match (machine.tables(), same_kind) {
-                (Backend::Memory(tables), Some(Fault::DiesInFlush { flushes, .. })) => tables.crash_after(flushes),
-                (Backend::Memory(tables), _) => tables.restart(),
+            Fault::CrashInDiskCall { .. } => machine.disk().set_crash_point(same_kind.and_then(crash_point_of)),
+            Fault::CrashInFlush { .. } => match (machine.state_store(), same_kind) {
+                (Backend::Memory(state_store), Some(Fault::CrashInFlush { flushes, .. })) => state_store.crash_after(flushes),
+                (Backend::Memory(state_store), _) => state_store.restart(),
                 (Backend::Fjall(_), _) => {}
             },
             // Another fault of the same kind is still active and takes over.
             _ if same_kind.is_some() => {}
-            Fault::DamagedLog { .. } => self.repair_log(&machine),
+            Fault::CorruptLog { .. } => self.repair_log(&machine),
             Fault::LateDelivery { .. } => machine.network().deliver(),
             // These leave nothing to undo,
             Fault::Crash { .. } | Fault::CrashAll { .. } | Fault::CrashQuorum { .. } | Fault::Stop { .. } => {}
             Fault::DiskError { .. } | Fault::ClockJump { .. } | Fault::Reset { .. } | Fault::Loss { .. } => {}
-            Fault::HandOver | Fault::RollingRestart | Fault::Add | Fault::Remove { .. } | Fault::Replace { .. } => {}
+            Fault::TransferLeadership | Fault::RollingRestart | Fault::Add | Fault::Remove { .. } | Fault::Replace { .. } => {}
             // and these are recomputed from the active faults.
             Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
-            Fault::ClockRate { .. } | Fault::LostAnswers { .. } | Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
+            Fault::ClockRate { .. } | Fault::LostResponses { .. } | Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
             Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
             Fault::LateForwarding { .. } | Fault::LateAppends { .. } => {}
         }
@@ -413,7 +414,7 @@ impl World {
         } else {
             machine.time_control().resume();
         }
-        machine.network().lose_responses(self.faults_of(machine).any(|fault| matches!(fault, Fault::LostAnswers { .. })));
+        machine.network().lose_responses(self.faults_of(machine).any(|fault| matches!(fault, Fault::LostResponses { .. })));
         machine.network().delay_peer_requests(peer_delay);
         machine.network().hold_forwarded(self.faults_of(machine).any(|fault| matches!(fault, Fault::LateForwarding { .. })));
     }
@@ -442,7 +443,7 @@ impl World {
             }
         };
         // Removed nodes cannot be targeted.
-        found.filter(|machine| !self.roster.retired.contains(&machine.id()))
+        found.filter(|machine| !self.membership.retired.contains(&machine.id()))
     }
 
     /// Whether a node is down, stopping, or made useless to the others by a fault.
@@ -457,7 +458,7 @@ impl World {
     fn has_lost_most_links(&self, machine: &Machine) -> bool {
         let (host, links) = (machine.host(), self.cut_links(|_| true));
         let is_lost = |id: &u64| links.is_cut(&host, &host_name(*id)) && !self.active.iter().any(|active| active.cuts_off(*id));
-        self.roster.is_settled() && self.present().into_iter().filter(is_lost).count() > self.minority()
+        self.membership.is_settled() && self.present().into_iter().filter(is_lost).count() > self.minority()
     }
 
     /// Whether a node has no fault of its own, and has a link to every node that is not cut off.
@@ -499,7 +500,7 @@ impl World {
                 continue;
             }
             let crash_point = self.active.iter().rev().find_map(|active| match active.fault {
-                Fault::DiesIn { power_cut, .. } if active.node == machine.id() => Some((active.fault.kind(), power_cut)),
+                Fault::CrashInDiskCall { power_cut, .. } if active.node == machine.id() => Some((active.fault.kind(), power_cut)),
                 _ => None,
             });
             self.note(format!("{} crashes in a disk call", machine.host()));
@@ -537,13 +538,13 @@ impl World {
     /// open. But silencing a host in turmoil also drops its messages in flight, which could hide a premature acknowledgement. So
     /// only every second power failure is silent.
     pub(super) fn crash(&mut self, machine: &Machine, power_cut: bool) {
-        let mut silent = self.links.clone();
+        let mut cut_off = self.links.clone();
         if power_cut && self.plan.seed.wrapping_add(machine.incarnations()).is_multiple_of(2) {
-            self.each_link(machine.id(), |host, other| silent.cut(host, other));
+            self.each_link(machine.id(), |host, other| cut_off.cut(host, other));
         }
-        silent.apply(&self.links, &self.sim, self.plan.latency_max);
+        cut_off.apply(&self.links, &self.sim, self.plan.latency_max);
         self.sim.crash(machine.host().as_str());
-        self.links.apply(&silent, &self.sim, self.plan.latency_max);
+        self.links.apply(&cut_off, &self.sim, self.plan.latency_max);
     }
 
     /// Calls `change` for the link from a node to every other host.
@@ -597,7 +598,7 @@ fn free_space_of(fault: Fault) -> Option<u64> {
 
 /// The fault's crash point, if it has one.
 fn crash_point_of(fault: Fault) -> Option<CrashPoint> {
-    let Fault::DiesIn { access, moment, calls_before, .. } = fault else { return None };
+    let Fault::CrashInDiskCall { access, moment, calls_before, .. } = fault else { return None };
     Some(CrashPoint { access, moment, calls_before })
 }
 

@@ -4,18 +4,18 @@
 
 use cairn_node::{GroupStatus, Role};
 
-use super::{Checked, Known, ballot_of, broken, is_leader};
+use super::{Checked, Observed, ballot_of, is_leader, violation};
 
-pub(super) fn check_status(known: &Known, node: u64, status: &GroupStatus) -> Checked {
+pub(super) fn check_status(observed: &Observed, node: u64, status: &GroupStatus) -> Checked {
     let ballot = ballot_of(status);
     if status.role == Role::Leader && status.vote.is_elected && ballot.node != node {
-        return broken("R1", format!("node {node} leads {} with {ballot:?}, which names another node", status.shard));
+        return violation("R1", format!("node {node} leads {} with {ballot:?}, which names another node", status.shard));
     }
-    if !is_leader(node, status) || known.leaders.contains(&(status.shard, ballot)) {
+    if !is_leader(node, status) || observed.leaders.contains(&(status.shard, ballot)) {
         return Ok(());
     }
-    match known.holders(status.shard, |durable| durable.ballot() >= ballot) {
-        Some(voted) if !voted.are_a_quorum() => broken(
+    match observed.holders(status.shard, |durable| durable.ballot() >= ballot) {
+        Some(voted) if !voted.are_a_quorum() => violation(
             "R1",
             format!("node {node} leads {} with {ballot:?}, but only {voted} have durably voted for it", status.shard),
         ),

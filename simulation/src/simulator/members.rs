@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 
 use crate::machine::peer_address;
 
-use super::World;
-use super::operator::{Order, Outcome};
+use super::Simulator;
+use super::operator::{Command, Outcome};
 
 /// Minimum number of initial members that remain.
 const INITIAL_MEMBERS_MIN: usize = 2;
@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The cluster's membership.
 #[derive(Default)]
-pub(crate) struct Roster {
+pub(crate) struct Membership {
     /// Number of spares that have not been started.
     pub spares_left: u64,
     /// Nodes that were removed permanently.
@@ -37,12 +37,12 @@ pub(crate) struct Roster {
 
 /// A membership change in progress.
 struct Change {
-    order: Order,
-    answer: Option<oneshot::Receiver<Outcome>>,
+    command: Command,
+    response: Option<oneshot::Receiver<Outcome>>,
     submit_at: Duration,
 }
 
-impl Roster {
+impl Membership {
     /// The roster of a new cluster.
     pub(super) fn with_spares(spares_left: u64) -> Self {
         Self { spares_left, ..Self::default() }
@@ -54,10 +54,10 @@ impl Roster {
     }
 }
 
-impl World {
+impl Simulator {
     /// The ids of all nodes that were not removed, including one that is waiting to join.
     pub(crate) fn present(&self) -> Vec<u64> {
-        self.machines.iter().map(|machine| machine.id()).filter(|id| !self.roster.retired.contains(id)).collect()
+        self.machines.iter().map(|machine| machine.id()).filter(|id| !self.membership.retired.contains(id)).collect()
     }
 
     /// How many of those can fail without losing the quorum.
@@ -68,69 +68,69 @@ impl World {
     /// Whether a node may be removed.
     pub(super) fn may_leave(&self, id: u64) -> bool {
         let present = self.present();
-        let founders = present.iter().filter(|other| **other <= self.plan.nodes && **other != id).count();
-        present.contains(&id) && founders >= INITIAL_MEMBERS_MIN
+        let initial_members = present.iter().filter(|other| **other <= self.plan.nodes && **other != id).count();
+        present.contains(&id) && initial_members >= INITIAL_MEMBERS_MIN
     }
 
     /// Starts adding a spare. Returns false if that is not possible now.
     pub(super) fn begin_add(&mut self) -> bool {
-        if !self.roster.is_settled() || self.roster.spares_left == 0 {
+        if !self.membership.is_settled() || self.membership.spares_left == 0 {
             return false;
         }
         let id = self.start_spare();
-        self.begin_change(Order::Add(peer_address(id)), Some(id), None);
+        self.begin_change(Command::Add(peer_address(id)), Some(id), None);
         true
     }
 
     /// Starts removing a node. Returns false if that is not possible now.
     pub(super) fn begin_remove(&mut self, id: u64) -> bool {
-        let may = self.roster.is_settled() && self.may_leave(id) && self.present().len() > MEMBERS_MIN;
+        let may = self.membership.is_settled() && self.may_leave(id) && self.present().len() > MEMBERS_MIN;
         if may {
-            self.begin_change(Order::Remove(NodeId(id)), None, Some(id));
+            self.begin_change(Command::Remove(NodeId(id)), None, Some(id));
         }
         may
     }
 
     /// Starts replacing a node with a spare. Returns false if that is not possible now.
     pub(super) fn begin_replace(&mut self, id: u64) -> bool {
-        if !self.roster.is_settled() || self.roster.spares_left == 0 || !self.may_leave(id) {
+        if !self.membership.is_settled() || self.membership.spares_left == 0 || !self.may_leave(id) {
             return false;
         }
         let spare = self.start_spare();
-        self.begin_change(Order::Replace(NodeId(id), peer_address(spare)), Some(spare), Some(id));
+        self.begin_change(Command::Replace(NodeId(id), peer_address(spare)), Some(spare), Some(id));
         true
     }
 
-    fn begin_change(&mut self, order: Order, added: Option<u64>, removed: Option<u64>) {
-        self.note(format!("change: {order:?}"));
+    fn begin_change(&mut self, command: Command, added: Option<u64>, removed: Option<u64>) {
+        self.note(format!("change: {command:?}"));
         self.checker.voters_change(added, removed);
-        self.roster.change = Some(Change { order, answer: None, submit_at: self.now() });
+        self.membership.change = Some(Change { command, response: None, submit_at: self.now() });
     }
 
     /// Submits the pending change, and retries it until it completes.
     pub(super) fn poll_membership_change(&mut self) {
         let now = self.now();
-        let Some(change) = &mut self.roster.change else { return };
-        match &mut change.answer {
-            None if change.submit_at <= now => change.answer = Some(self.operator.ask(change.order.clone())),
+        let Some(change) = &mut self.membership.change else { return };
+        match &mut change.response {
+            None if change.submit_at <= now => change.response = Some(self.operator.submit(change.command.clone())),
             None => {}
-            Some(answer) => match answer.try_recv() {
+            Some(response) => match response.try_recv() {
                 Ok(Outcome::Done) => {
-                    let order = change.order.clone();
-                    self.roster.change = None;
-                    self.note(format!("changed: {order:?}"));
-                    if let Order::Remove(id) | Order::Replace(id, _) = order {
+                    let command = change.command.clone();
+                    self.membership.change = None;
+                    self.note(format!("changed: {command:?}"));
+                    if let Command::Remove(id) | Command::Replace(id, _) = command {
                         self.retire(id.0);
                     }
                 }
                 Err(oneshot::error::TryRecvError::Empty) => {}
                 Ok(Outcome::NotEmpty) => {
-                    let order = change.order.clone();
-                    self.roster.change = None;
-                    self.retry_with_fresh_spare(order);
+                    let command = change.command.clone();
+                    self.membership.change = None;
+                    self.retry_with_fresh_spare(command);
                 }
                 Ok(Outcome::Failed) | Err(oneshot::error::TryRecvError::Closed) => {
-                    change.answer = None;
+                    change.response = None;
                     change.submit_at = now + RETRY_DELAY;
                 }
             },
@@ -138,25 +138,25 @@ impl World {
     }
 
     /// Wipes a spare that was rejected as not empty, as the error advises, and retries the change with a new node id.
-    fn retry_with_fresh_spare(&mut self, order: Order) {
-        let address = match &order {
-            Order::Add(address) | Order::Replace(_, address) => address.clone(),
-            Order::Remove(_) | Order::HandOver | Order::MoveAwayAndBack(_) => return,
+    fn retry_with_fresh_spare(&mut self, command: Command) {
+        let address = match &command {
+            Command::Add(address) | Command::Replace(_, address) => address.clone(),
+            Command::Remove(_) | Command::TransferLeadership | Command::MoveAwayAndBack(_) => return,
         };
         let refused = self.present().into_iter().find(|id| peer_address(*id) == address);
         if let Some(id) = refused {
             self.retire(id);
-            self.roster.spares_left += 1;
+            self.membership.spares_left += 1;
         }
-        match order {
-            Order::Replace(old, _) => self.begin_replace(old.0),
+        match command {
+            Command::Replace(old, _) => self.begin_replace(old.0),
             _ => self.begin_add(),
         };
     }
 
     /// Shuts a machine down permanently.
     fn retire(&mut self, id: u64) {
-        self.roster.retired.insert(id);
+        self.membership.retired.insert(id);
         let machine = self.machine(id);
         self.take_down(&machine, true, Duration::ZERO);
         let _ = machine.disk().forget();

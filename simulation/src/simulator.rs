@@ -30,9 +30,9 @@ use tokio::sync::oneshot;
 use turmoil::Sim;
 
 use crate::backup::Backup;
-use crate::check::invariants::{InvariantChecker, Seen};
+use crate::check::invariants::{InvariantChecker, StatusSample};
 use crate::check::{final_reads, r12_state_store_survives};
-use crate::entropy::{self, Hold, NotDeterministic};
+use crate::entropy::{self, Interception, NotDeterministic};
 use crate::faults::partition::Links;
 use crate::fjall::FjallFiles;
 use crate::history::{History, Operation};
@@ -43,14 +43,14 @@ use crate::plan::wrong_clock::WrongClock;
 use crate::replicas;
 use crate::rng::SimRng;
 use crate::site::Site;
-use crate::trace::{Chronicled, Detail, LogCapture};
+use crate::trace::{CapturedLog, Detail, LogCapture};
 use crate::watchdog::{self, Heartbeat};
 use crate::workload::{self, Until, thin};
 
 use discovery::Discovery;
 use faults::{Active, Rolling};
-use losses::Losing;
-use members::Roster;
+use losses::ActiveLoss;
+use members::Membership;
 use operator::Operator;
 use user_clients::UserClients;
 
@@ -83,7 +83,7 @@ pub struct Report {
     /// Number of faults that took effect, by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// The last log lines and the coverage counters.
-    pub chronicle: Chronicled,
+    pub log: CapturedLog,
     /// Simulated duration.
     pub elapsed: Duration,
     /// CPU time of the simulation thread.
@@ -110,7 +110,8 @@ pub struct Violation {
 /// Serializes the runs in a process.
 static RUN_LOCK: Mutex<()> = Mutex::new(());
 
-/// Runs a plan on a new thread. Runs in the same process execute one at a time.
+/// Runs a plan on a new thread. Runs in the same process execute one at a time. With [`Plan::discovery`], the report has the
+/// adjusted plan.
 ///
 /// # Errors
 /// [`NotDeterministic`] if this program cannot run deterministically.
@@ -142,28 +143,28 @@ pub(crate) fn run_with(plan: Plan, detail: Detail, user_clients: UserTest) -> Re
 }
 
 fn run_here(plan: Plan, detail: Detail, mut user_clients: UserTest, heartbeat: Heartbeat) -> Report {
-    let chronicle = LogCapture::new(detail, std::mem::take(&mut user_clients.lines_of));
-    let mut report = chronicle.record(|| {
-        let hold = Hold::take(plan.seed);
+    let capture = LogCapture::new(detail, std::mem::take(&mut user_clients.lines_of));
+    let mut report = capture.record(|| {
+        let interception = Interception::start(plan.seed);
         entropy::align_task_ids();
-        let mut world = World::new(plan, hold, user_clients, heartbeat);
-        world.start_wrong_clock();
-        if world.plan.backup {
-            world.start_backup();
+        let mut simulator = Simulator::new(plan, interception, user_clients, heartbeat);
+        simulator.start_wrong_clock();
+        if simulator.plan.backup {
+            simulator.start_backup();
         }
-        let outcome = catch_unwind(AssertUnwindSafe(|| world.run_phases()));
+        let outcome = catch_unwind(AssertUnwindSafe(|| simulator.run_phases()));
         let violation = match outcome {
             Ok(outcome) => outcome.err(),
-            Err(panic) => Some(world.violation("panic", panics::take_first().unwrap_or_else(|| panic_text(&*panic)))),
+            Err(panic) => Some(simulator.violation("panic", panics::take_first().unwrap_or_else(|| panic_text(&*panic)))),
         };
-        let report = world.report(violation);
+        let report = simulator.report(violation);
         // Dropping a run that failed midway may panic.
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(world)));
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(simulator)));
         report
     });
-    let checker_marks = std::mem::replace(&mut report.chronicle, chronicle.take()).marks;
-    report.chronicle.marks.extend(checker_marks);
-    if let Some(what) = r12_state_store_survives::unexplained_loss(&report.chronicle.marks, &report.faults) {
+    let checker_marks = std::mem::replace(&mut report.log, capture.take()).marks;
+    report.log.marks.extend(checker_marks);
+    if let Some(what) = r12_state_store_survives::unexplained_loss(&report.log.marks, &report.faults) {
         report.violation.get_or_insert(Violation { property: "R12", at: report.elapsed, what: what.to_owned() });
     }
     report.cpu = entropy::thread_cpu();
@@ -175,10 +176,10 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     text.unwrap_or("a panic without a message").to_owned()
 }
 
-pub(crate) struct World {
+pub(crate) struct Simulator {
     pub plan: Plan,
     pub rng: SimRng,
-    hold: Hold,
+    interception: Interception,
     heartbeat: Heartbeat,
     pub sim: Sim<'static>,
     machines: Vec<Machine>,
@@ -190,8 +191,8 @@ pub(crate) struct World {
     /// Leadership transfers in progress. They count as faults once they succeed.
     leader_transfers: Vec<oneshot::Receiver<operator::Outcome>>,
     user_clients: UserClients,
-    pub roster: Roster,
-    pub losing: Option<Losing>,
+    pub membership: Membership,
+    pub losing: Option<ActiveLoss>,
     rolling: Rolling,
     /// The host of the client that probes a healed quorum while the other nodes are faulty. Faults affect it like any client.
     pub probe_host: Option<&'static str>,
@@ -210,13 +211,13 @@ pub(crate) struct World {
     next_sample_at: Duration,
 }
 
-impl World {
-    fn new(plan: Plan, hold: Hold, user_clients: UserTest, heartbeat: Heartbeat) -> Self {
+impl Simulator {
+    fn new(plan: Plan, interception: Interception, user_clients: UserTest, heartbeat: Heartbeat) -> Self {
         let rng = SimRng::new(plan.seed).stream("world");
         let discovery = plan.discovery.then(|| Discovery::new(&plan));
         let (checker, settings): (_, fn(&Plan, u64) -> Settings) = match discovery {
             Some(_) => (InvariantChecker::with_discovery(), settings::with_peers),
-            None => (InvariantChecker::default(), settings::with_founders),
+            None => (InvariantChecker::default(), settings::with_initial_members),
         };
         let mut sim = turmoil::Builder::new()
             .tick_duration(plan.tick)
@@ -238,10 +239,10 @@ impl World {
         let clients = if user_clients.is_user_test() { 0 } else { plan.load.clients };
         for client in 1..=clients {
             let (plan, history, until, ended) = (plan.clone(), history.clone(), until.clone(), ended.clone());
-            let formed = OptionFuture::from(discovery.as_ref().map(Discovery::formed));
+            let bootstrapped = OptionFuture::from(discovery.as_ref().map(Discovery::bootstrapped));
             sim.client(client_host(client), async move {
-                formed.await;
-                let site = plan.gateway_of(client).map_or(Site::World, Site::Behind);
+                bootstrapped.await;
+                let site = plan.gateway_of(client).map_or(Site::Simulated, Site::Behind);
                 let thin =
                     OptionFuture::from((client == 1 && plan.has_thin_client()).then(|| thin::run(&plan, &history, &until)));
                 futures::join!(workload::run(client, &plan, &site, history.clone(), until.clone()), thin);
@@ -254,14 +255,14 @@ impl World {
         Self {
             rng: rng.stream("course"),
             plan,
-            hold,
+            interception,
             heartbeat,
             sim,
             machines,
             up_at: BTreeMap::new(),
             active: Vec::new(),
             links: Links::default(),
-            roster: Roster::with_spares(spares_left),
+            membership: Membership::with_spares(spares_left),
             losing: None,
             rolling: Rolling::default(),
             probe_host: None,
@@ -303,20 +304,20 @@ impl World {
             return self.check_faults_took_effect();
         }
         let bound = self.plan.load.deadline + CLIENTS_END_MAX;
-        self.step_until("L3", "every operation ends by its deadline", bound, |world| world.clients_have_ended())?;
+        self.step_until("L3", "every operation ends by its deadline", bound, |simulator| simulator.clients_have_ended())?;
         self.await_recovery()?;
         let audited = Rc::new(Cell::new(false));
         let (plan, history, done) = (self.plan.clone(), self.history.clone(), audited.clone());
         let members = self.present();
         self.note("audit");
         self.sim.client("auditor", async move {
-            final_reads::run(&plan, &Site::World, &members, history).await;
+            final_reads::run(&plan, &Site::Simulated, &members, history).await;
             done.set(true);
             Ok(())
         });
         self.step_until("L1", "a healed cluster serves requests", AUDIT_MAX, |_| audited.get())?;
         self.audit_backup()?;
-        self.step_until("L3", "nothing is in flight once all clients have finished", IDLE_MAX, World::is_idle)?;
+        self.step_until("L3", "nothing is in flight once all clients have finished", IDLE_MAX, Simulator::is_idle)?;
         self.check_history(&fired)?;
         self.check_restore_points()?;
         self.converge()?;
@@ -347,12 +348,12 @@ impl World {
 
     /// Advances the simulation by one tick.
     pub(crate) fn step(&mut self) -> Result<(), Violation> {
-        self.hold.set_elapsed(self.sim.elapsed());
+        self.interception.set_elapsed(self.sim.elapsed());
         self.end_faults();
         self.poll_clocks();
         self.poll_disks();
         self.poll_machines()?;
-        self.check_damaged_logs()?;
+        self.check_corrupt_logs()?;
         self.count_deferred_faults();
         self.serve_user_clients()?;
         self.advance_rolling_restart();
@@ -369,11 +370,11 @@ impl World {
     fn check_status(&mut self) -> Result<(), Violation> {
         if self.now() >= self.next_sample_at {
             self.next_sample_at = self.now() + CHECK_INTERVAL;
-            let seen: Vec<Seen> = self.machines.iter().filter_map(Machine::seen).collect();
+            let samples: Vec<StatusSample> = self.machines.iter().filter_map(Machine::sample).collect();
             let message_commands_max =
                 if self.user_clients.is_user_test() { PIPELINE_MESSAGE_REQUESTS_MAX } else { workload::MESSAGE_COMMANDS_MAX };
-            let is_settled = self.roster.is_settled() && self.discovery.as_ref().is_none_or(Discovery::is_settled);
-            self.checker.check_status(&seen, is_settled, message_commands_max);
+            let is_settled = self.membership.is_settled() && self.discovery.as_ref().is_none_or(Discovery::is_settled);
+            self.checker.check_status(&samples, is_settled, message_commands_max);
         }
         match self.checker.take_violation() {
             Some((property, what)) => Err(self.violation(property, what)),
@@ -438,9 +439,9 @@ impl World {
     /// Kills the node immediately, and schedules its restart after `down`.
     fn take_down(&mut self, machine: &Machine, power_cut: bool, down: Duration) {
         self.crash(machine, power_cut);
-        self.end_faults_on_death(machine, power_cut);
-        machine.die(power_cut);
-        if self.roster.retired.contains(&machine.id()) || self.roster.kept_down.contains(&machine.id()) {
+        self.end_faults_on_crash(machine, power_cut);
+        machine.kill(power_cut);
+        if self.membership.retired.contains(&machine.id()) || self.membership.kept_down.contains(&machine.id()) {
             return;
         }
         let up_at = self.now() + down.max(self.stop_left(machine));
@@ -449,9 +450,9 @@ impl World {
 
     /// Starts a new machine whose node waits to join, and returns its id.
     fn start_spare(&mut self) -> u64 {
-        self.roster.spares_left -= 1;
+        self.membership.spares_left -= 1;
         let id = self.machines.len() as u64 + 1;
-        let settings = settings::with_founders(&self.plan, id);
+        let settings = settings::with_initial_members(&self.plan, id);
         let machine = machine(&self.plan, &SimRng::new(self.plan.seed).stream("spares"), id, settings, &self.checker);
         add_host(&mut self.sim, &machine);
         self.machines.push(machine);
@@ -478,8 +479,8 @@ impl World {
     }
 
     pub(crate) fn note(&self, what: impl std::fmt::Display) {
-        self.hold.set_elapsed(self.now());
-        tracing::info!(target: "world", "{what}");
+        self.interception.set_elapsed(self.now());
+        tracing::info!(target: "simulator", "{what}");
     }
 
     pub(crate) fn violation(&self, property: &'static str, what: impl Into<String>) -> Violation {
@@ -492,7 +493,7 @@ impl World {
             violation,
             history: self.history.operations(),
             faults: self.faults.clone(),
-            chronicle: Chronicled { marks: self.checker.marks(), ..Chronicled::default() },
+            log: CapturedLog { marks: self.checker.marks(), ..CapturedLog::default() },
             elapsed: self.now(),
             cpu: Duration::ZERO,
         }
@@ -505,19 +506,19 @@ fn add_host(sim: &mut Sim<'_>, machine: &Machine) {
     sim.host(machine.host(), move || {
         let machine = host.clone();
         async move {
-            machine.live().await;
+            machine.run_node().await;
             Ok(())
         }
     });
 }
 
 fn machine(plan: &Plan, rng: &SimRng, id: u64, settings: Settings, checker: &InvariantChecker) -> Machine {
-    let tables = if plan.fjall {
+    let state_store = if plan.fjall {
         Backend::Fjall(FjallFiles::new().expect("a temporary directory can be created"))
     } else {
         Backend::Memory(Default::default())
     };
-    Machine::new(id, settings, tables, rng, checker.clone(), plan)
+    Machine::new(id, settings, state_store, rng, checker.clone(), plan)
 }
 
 fn client_host(client: u16) -> String {

@@ -14,11 +14,11 @@ use std::time::Duration;
 use cairn_storage::MemoryDisk;
 use uuid::Uuid;
 
-use crate::faults::corruption::{self, Copy, Volume};
+use crate::faults::corruption::{self, DiskImage, Volume};
 use crate::machine::{Backend, ExitReason, Machine};
 use crate::rng::SimRng;
 
-use super::{Violation, World, why_not_ready};
+use super::{Simulator, Violation, why_not_ready};
 
 /// Time limit for a healed cluster to become ready, and for a node to exit.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -26,9 +26,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 4;
 /// With all three volumes of another node, a machine is that node at a new address.
 const MIXES: [&[Volume]; 5] =
-    [&[Volume::Log], &[Volume::Tables], &[Volume::Log, Volume::Tables], &[Volume::Root], &[Volume::Root, Volume::Log]];
+    [&[Volume::Log], &[Volume::StateStore], &[Volume::Log, Volume::StateStore], &[Volume::Root], &[Volume::Root, Volume::Log]];
 
-impl World {
+impl Simulator {
     pub(super) fn misplace_volumes(&mut self) -> Result<(), Violation> {
         // The simulator cannot move fjall's files.
         if self.plan.fjall {
@@ -41,22 +41,22 @@ impl World {
         let first: BTreeMap<_, _> = members.iter().map(|machine| (machine.id(), copy_of(machine))).collect();
 
         self.note("all nodes start without their volumes");
-        let founders: Vec<_> = (1..=self.plan.nodes).map(|id| self.machine(id)).collect();
-        founders.iter().for_each(|machine| self.start_on(machine, &Copy::default()));
-        if self.await_cluster(&founders)? == first_id {
+        let initial_members: Vec<_> = (1..=self.plan.nodes).map(|id| self.machine(id)).collect();
+        initial_members.iter().for_each(|machine| self.start_on(machine, &DiskImage::default()));
+        if self.await_cluster(&initial_members)? == first_id {
             return Err(self.violation("I1", format!("an empty cluster formed under the id {first_id} of an existing one")));
         }
 
         for _ in 0..ROUNDS {
-            let victim = rng.pick(&founders).clone();
-            let neighbors = founders.iter().filter(|other| other.id() != victim.id());
+            let victim = rng.pick(&initial_members).clone();
+            let neighbors = initial_members.iter().filter(|other| other.id() != victim.id());
             let (origin, donor) = match (rng.count(0, 3), neighbors.collect::<Vec<_>>()) {
-                (0, _) => ("nothing", Copy::default()),
+                (0, _) => ("nothing", DiskImage::default()),
                 (1, neighbors) if !neighbors.is_empty() => ("a neighbor", copy_of(rng.pick::<&Machine>(&neighbors))),
                 _ => ("the other cluster", first[&rng.pick(&members).id()].clone()),
             };
             self.start_with_volumes_of(&victim, origin, &donor, &mut rng)?;
-            self.await_cluster(&founders)?;
+            self.await_cluster(&initial_members)?;
         }
 
         self.note("the first cluster's volumes return");
@@ -69,13 +69,19 @@ impl World {
     }
 
     /// Checks I2 for one wrong start, while the other nodes have the quorum that a repair needs. Then starts the node properly.
-    fn start_with_volumes_of(&mut self, victim: &Machine, origin: &str, donor: &Copy, rng: &mut SimRng) -> Result<(), Violation> {
+    fn start_with_volumes_of(
+        &mut self,
+        victim: &Machine,
+        origin: &str,
+        donor: &DiskImage,
+        rng: &mut SimRng,
+    ) -> Result<(), Violation> {
         self.take_down(victim, true, Duration::ZERO);
         let (own, files) = (copy_of(victim), victim.disk().files());
         // A node rebuilds a lost state store.
-        let mixes: Vec<_> = MIXES.iter().filter(|mix| !donor.is_empty() || **mix != [Volume::Tables]).collect();
+        let mixes: Vec<_> = MIXES.iter().filter(|mix| !donor.is_empty() || **mix != [Volume::StateStore]).collect();
         let mix = **rng.pick(&mixes);
-        mix.iter().for_each(|volume| donor.mount(*volume, files, tables_of(victim)));
+        mix.iter().for_each(|volume| donor.mount(*volume, files, state_store_of(victim)));
         if !mix.contains(&Volume::Root) && rng.chance(0.3) {
             corruption::flip_at(files, &(corruption::identity_path(), 0));
         }
@@ -128,26 +134,26 @@ impl World {
         self.machines.clone().iter().for_each(|machine| self.take_down(machine, true, Duration::ZERO));
     }
 
-    fn start_on(&mut self, machine: &Machine, copy: &Copy) {
+    fn start_on(&mut self, machine: &Machine, copy: &DiskImage) {
         let _ = machine.disk().forget();
-        copy.restore(machine.disk().files(), tables_of(machine));
+        copy.restore(machine.disk().files(), state_store_of(machine));
         self.sim.bounce(machine.host().as_str());
     }
 
     /// Advances by one tick, without faults, restarts or checks.
     fn step_unchecked(&mut self) -> Result<(), Violation> {
-        self.hold.set_elapsed(self.sim.elapsed());
+        self.interception.set_elapsed(self.sim.elapsed());
         let stepped = self.sim.step();
         self.heartbeat.tick();
         stepped.map(drop).map_err(|error| self.violation("panic", error.to_string()))
     }
 }
 
-fn tables_of(machine: &Machine) -> &MemoryDisk {
-    let Backend::Memory(tables) = machine.tables() else { unreachable!("a run on fjall skips this phase") };
-    tables
+fn state_store_of(machine: &Machine) -> &MemoryDisk {
+    let Backend::Memory(state_store) = machine.state_store() else { unreachable!("a run on fjall skips this phase") };
+    state_store
 }
 
-fn copy_of(machine: &Machine) -> Copy {
-    Copy::take(machine.disk().files(), tables_of(machine))
+fn copy_of(machine: &Machine) -> DiskImage {
+    DiskImage::take(machine.disk().files(), state_store_of(machine))
 }

@@ -15,7 +15,7 @@ use crate::fault::{Fault, Scheduled};
 use crate::panics;
 use crate::plan::{FAULTS_FROM, KINDS_MIN, Plan};
 
-use super::{Violation, World, client_host};
+use super::{Simulator, Violation, client_host};
 
 /// The result of a closure.
 pub(crate) type ClientResult = Result<(), Box<dyn std::error::Error>>;
@@ -32,7 +32,7 @@ pub(crate) struct UserTest {
     /// Whether all faults are scripted by the user, so that each must find a target.
     pub is_scripted: bool,
     /// The scripted faults. The plan's other faults are generated.
-    pub written: Vec<Scheduled>,
+    pub scripted: Vec<Scheduled>,
     /// Whether a caught panic is tolerated.
     pub tolerates_panics: bool,
     /// Whether a fault that never takes effect is tolerated.
@@ -50,9 +50,9 @@ pub(super) struct UserClients {
     tolerates_panics: bool,
     /// The kinds of injected faults that must take effect. `None` if that is not required.
     due: Option<BTreeSet<&'static str>>,
-    written: Vec<Scheduled>,
+    scripted: Vec<Scheduled>,
     /// The kinds of generated faults that have started.
-    drawn: BTreeSet<&'static str>,
+    generated: BTreeSet<&'static str>,
     requests: Requests,
     /// The numbers of the closures that have returned.
     gone: Rc<RefCell<BTreeSet<u16>>>,
@@ -62,9 +62,9 @@ pub(super) struct UserClients {
 
 impl UserClients {
     pub(super) fn start(sim: &mut Sim<'_>, plan: &Plan, list: UserTest, ended: &Rc<Cell<u16>>) -> Self {
-        let UserTest { closures, time_max, is_scripted, written, tolerates_panics, tolerates_ineffective_faults, .. } = list;
+        let UserTest { closures, time_max, is_scripted, scripted, tolerates_panics, tolerates_ineffective_faults, .. } = list;
         let due = (is_scripted && !tolerates_ineffective_faults).then(BTreeSet::new);
-        let this = Self { count: closures.len(), time_max, is_scripted, tolerates_panics, due, written, ..Self::default() };
+        let this = Self { count: closures.len(), time_max, is_scripted, tolerates_panics, due, scripted, ..Self::default() };
         for (number, user_client) in (1..).zip(closures) {
             let cluster = Cluster::new(plan, number, this.requests.clone());
             let (failed, gone, ended) = (this.failed.clone(), this.gone.clone(), ended.clone());
@@ -94,8 +94,8 @@ impl UserClients {
 
     /// Records that a scheduled fault started.
     pub(super) fn note_planned(&mut self, planned: &Scheduled) {
-        if !self.written.contains(planned) {
-            self.drawn.insert(planned.fault.kind());
+        if !self.scripted.contains(planned) {
+            self.generated.insert(planned.fault.kind());
         }
     }
 
@@ -110,7 +110,7 @@ impl UserClients {
     }
 }
 
-impl World {
+impl Simulator {
     /// Fails a script because one of its scheduled faults was missed. The test would prove nothing without it.
     pub(super) fn miss(&self, Scheduled { at, fault, .. }: &Scheduled, why: &str) {
         self.fail_script(format!("{fault:?}, scheduled for {at:?}, {why}"));
@@ -161,7 +161,7 @@ impl World {
             );
             return Err(self.violation("H1", what));
         }
-        let kinds = self.faults.keys().filter(|kind| self.user_clients.drawn.contains(*kind)).count();
+        let kinds = self.faults.keys().filter(|kind| self.user_clients.generated.contains(*kind)).count();
         if self.user_clients.is_scripted || kinds >= KINDS_MIN {
             return Ok(());
         }
@@ -181,11 +181,11 @@ impl World {
             return Err(self.violation("panic", format!("{panic}; the panic was caught{hint}")));
         }
         let pending: Vec<PendingRequest> = self.user_clients.requests.lock().drain(..).collect();
-        for PendingRequest { request, answer } in pending {
+        for PendingRequest { request, response } in pending {
             match self.grant(request) {
                 // The closure may have returned meanwhile.
-                Some(granted) => drop(answer.send(granted)),
-                None => self.user_clients.requests.lock().push_back(PendingRequest { request, answer }),
+                Some(granted) => drop(response.send(granted)),
+                None => self.user_clients.requests.lock().push_back(PendingRequest { request, response }),
             }
         }
         Ok(())
@@ -217,7 +217,7 @@ impl World {
     /// Called when the closures start. Reports a scheduled fault that has already ended, because no closure can observe it.
     fn report_expired_faults(&self) {
         let is_over = |Scheduled { at, lasts, fault }: &&Scheduled| {
-            let outlasts_its_time = !fault.is_sure() || matches!(fault, Fault::ClockJump { .. } | Fault::RollingRestart);
+            let outlasts_its_time = !fault.is_guaranteed() || matches!(fault, Fault::ClockJump { .. } | Fault::RollingRestart);
             !outlasts_its_time && at.saturating_add(*lasts) <= self.now()
         };
         if let Some(planned) = self.plan.faults.iter().find(is_over).filter(|_| self.user_clients.due.is_some()) {

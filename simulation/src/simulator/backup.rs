@@ -4,11 +4,11 @@ use std::rc::Rc;
 
 use cairn_machine::ShardId;
 
-use super::{AUDIT_MAX, Violation, World};
+use super::{AUDIT_MAX, Simulator, Violation};
 use crate::backup::{Backup, HOST};
 use crate::check::backup::Writes;
 
-impl World {
+impl Simulator {
     pub(super) fn start_backup(&mut self) {
         let backup = Rc::new(Backup::new(self.plan.clone(), self.history.clone(), self.until.clone(), self.checker.clone()));
         self.backup = Some(backup.clone());
