@@ -8,16 +8,16 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::workload::payload::Stamp;
 
 /// An operation's index in the history, in order of start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct OperationId(pub usize);
 
 /// One client call and its outcome.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Operation {
     /// The client's number.
     pub client: u16,
@@ -44,7 +44,7 @@ pub fn history_lines(operations: &[Operation]) -> String {
 pub type Numbered = (u64, Stamp);
 
 /// The requested consistency of a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Fresh {
     /// Linearizable.
     Strong,
@@ -55,7 +55,7 @@ pub enum Fresh {
 }
 
 /// Inclusive bounds that select snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Bounds {
     /// Minimum and maximum sequence number.
     pub numbers: (u64, u64),
@@ -78,7 +78,7 @@ impl Bounds {
 }
 
 /// Selects the events of a shard that meet both conditions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Filter {
     /// The required tag, if any.
     pub tag: Option<String>,
@@ -87,7 +87,7 @@ pub struct Filter {
 }
 
 /// A client request.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Call {
     /// Claim the journal.
     Claim {
@@ -190,7 +190,7 @@ pub enum Call {
 }
 
 /// The outcome of a call.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Outcome {
     /// Still in flight.
     Pending,
@@ -205,7 +205,7 @@ pub enum Outcome {
 }
 
 /// The response to a call.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Response {
     /// The journal is claimed.
     Claimed {
@@ -273,7 +273,7 @@ pub enum Response {
 }
 
 /// How a replay ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Ending {
     /// It completed.
     Whole {
@@ -297,7 +297,7 @@ impl Ending {
 }
 
 /// The result of one atomic write.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Written {
     /// It is stored.
     Stored {
@@ -315,7 +315,7 @@ pub enum Written {
 }
 
 /// An event that was read back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ReadEvent {
     /// Its sequence number.
     pub number: u64,
@@ -334,7 +334,7 @@ pub struct ReadEvent {
 }
 
 /// A snapshot that was loaded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ReadSnapshot {
     /// Its sequence number.
     pub number: u64,

@@ -1,7 +1,7 @@
 //! WAL corruption while a quorum may need the log (R18). A node that reads corruption must report it and refuse to run.
 //!
 //! Unlike [`super::losses`], this fault loses nothing permanently: once it ends, the node is like one that was down for a long
-//! time. It therefore need not wait for other nodes, and may hit any number of them concurrently. With a quorum intact the cluster
+//! time. It therefore need not wait for other nodes, and may hit any number of them together. With a quorum intact the cluster
 //! must serve requests. Without one, it must not return wrong results.
 
 use std::time::Duration;

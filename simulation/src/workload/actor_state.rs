@@ -2,13 +2,13 @@
 //!
 //! An owner's snapshots hold this state, so that a snapshot plus the later events can be compared with a replay of all events.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::workload::payload::Stamp;
 
 /// The hash of a journal's events above a sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Fold {
     /// Only events above this sequence number are included. Earlier ones may have been deleted before they were folded.
     pub since: u64,

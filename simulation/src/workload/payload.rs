@@ -6,14 +6,14 @@
 use bytes::Bytes;
 use cairn_client::{NewEvent, NewSnapshot, Snapshot};
 use cairn_machine::{Event, Payload, PersistenceId, SequenceNumber};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::rng::SimRng;
 use crate::workload::actor_state::Fold;
 
 /// The unique identity of an event or snapshot in a run, from which its contents are generated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Stamp {
     /// The client that created it.
     pub client: u16,
