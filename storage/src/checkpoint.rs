@@ -33,7 +33,7 @@ use record::Record;
 
 /// A frame ends with the row that brings it to this size. It is small because both sides copy each frame on the Raft thread
 /// without yielding.
-pub const FRAME_BYTES_TARGET: usize = 256 * 1024;
+const FRAME_BYTES_TARGET: usize = 256 * 1024;
 /// Maximum rows per scan.
 const FRAME_ROWS_MAX: usize = 16 * 1024;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::engine::{Compaction, Engine, EngineError, Manner, RunRow, Scan, Table, TableView};
 
 /// A location where an engine can be opened repeatedly, with its durable state preserved.
-pub trait Reopen {
+pub(crate) trait Reopen {
     /// Opens the engine. The previous instance has been dropped.
     fn open(&self) -> Arc<dyn Engine>;
 }
@@ -16,7 +16,7 @@ pub trait Reopen {
 ///
 /// # Panics
 /// If the engine fails.
-pub fn run<R: Reopen>(place: &dyn Fn() -> R) {
+pub(crate) fn run<R: Reopen>(place: &dyn Fn() -> R) {
     scans_respect_order_and_limits(&place());
     seek_finds_the_lowest_key_across_runs(&place());
     later_run_overwrites_and_deletes(&place());

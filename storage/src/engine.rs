@@ -87,13 +87,13 @@ impl<'a> Scan<'a> {
 
     /// A descending scan.
     #[must_use]
-    pub fn descending(from: &'a [u8], to: &'a [u8], rows_max: usize, bytes_max: usize) -> Self {
+    pub(crate) fn descending(from: &'a [u8], to: &'a [u8], rows_max: usize, bytes_max: usize) -> Self {
         Self { from, to, order: Order::Descending, rows_max, bytes_max }
     }
 
     /// Whether `rows` reached a limit of this scan. If not, the range has no more rows.
     #[must_use]
-    pub fn is_full(&self, rows: &[Row]) -> bool {
+    pub(crate) fn is_full(&self, rows: &[Row]) -> bool {
         rows.len() >= self.rows_max || rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= self.bytes_max
     }
 

@@ -61,7 +61,7 @@ const JOURNAL_SUFFIX: &str = ".jnl";
 /// The file that fjall locks while the database is open.
 const LOCK_NAME: &str = "lock";
 /// The maximum number of corrupt databases kept in quarantine. Reaching it suggests a faulty disk.
-pub const ASIDE_MAX: usize = 4;
+const ASIDE_MAX: usize = 4;
 
 /// Settings of a [`FjallEngine`].
 #[derive(Clone, Debug)]
@@ -230,7 +230,7 @@ impl FjallEngine {
     ///
     /// # Errors
     /// - [`EngineError::Unopenable`] if another process has it open, its format version is unsupported, or I/O fails.
-    /// - [`EngineError::Damaged`] if it is corrupt and cannot be quarantined: [`ASIDE_MAX`] quarantined databases already exist,
+    /// - [`EngineError::Damaged`] if it is corrupt and cannot be quarantined: `ASIDE_MAX` quarantined databases already exist,
     ///   or `dir` is a symlink or a mount point.
     pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Renewed>), EngineError> {
         let (place, reason) = match Self::open(dir, settings.clone()) {

@@ -1,5 +1,8 @@
 //! Storage for a Cairn node: the write-ahead log (WAL) and the state store.
 //!
+//! This crate is internal to Cairn, and its API may change in any release. Programs use `cairn-client`, `cairn-actor` or
+//! `cairn-node`.
+//!
 //! The WAL ([`log`]) holds the Raft log entries of all shards as opaque bytes. The state store ([`store`]) holds journals and
 //! snapshots on top of a storage [`engine`]. Neither depends on the Raft implementation.
 
@@ -13,7 +16,7 @@ pub mod fjall_engine;
 pub mod fs;
 pub mod keys;
 pub mod log;
-pub mod memory_engine;
+mod memory_engine;
 mod memtable;
 pub mod read_progress;
 pub mod store;

@@ -54,7 +54,7 @@ pub use high_water_mark::LAST_NAME;
 pub use preallocator::PREPARING_ENDING;
 pub use recovery::{RecoveryReport, TornTail};
 pub use segment_files::DESCRIPTORS_MAX;
-pub use settings::{LogObserver, LogSettings, NoObserver, SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX, VOTE_BYTES_MAX};
+pub use settings::{LogObserver, LogSettings, SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX};
 pub use shard::ShardLog;
 pub use state::OnDurable;
 pub use thread::spawn_log_thread;

@@ -62,22 +62,26 @@ impl MemoryDisk {
     }
 
     /// Makes the next `count` major compactions return `outcome`.
-    pub fn leave_compactions(&self, count: usize, outcome: &Compaction) {
+    #[cfg(test)]
+    pub(crate) fn leave_compactions(&self, count: usize, outcome: &Compaction) {
         *lock(&self.0.compaction_outcomes) = vec![outcome.clone(); count];
     }
 
     /// Makes the next `count` blob GC runs return `outcome`.
-    pub fn leave_sweeps(&self, count: usize, outcome: &Compaction) {
+    #[cfg(test)]
+    pub(crate) fn leave_sweeps(&self, count: usize, outcome: &Compaction) {
         *lock(&self.0.sweep_outcomes) = vec![outcome.clone(); count];
     }
 
     /// Makes every keyspace report `runs` runs, as if background compaction were behind.
-    pub fn set_runs(&self, runs: usize) {
+    #[cfg(test)]
+    pub(crate) fn set_runs(&self, runs: usize) {
         self.0.runs.store(runs, Ordering::SeqCst);
     }
 
     /// Sets whether background compaction is reported as blocked, as it is during a major compaction.
-    pub fn hold_up_merging(&self, is_held_up: bool) {
+    #[cfg(test)]
+    pub(crate) fn hold_up_merging(&self, is_held_up: bool) {
         self.0.is_merging_held_up.store(is_held_up, Ordering::SeqCst);
     }
 
@@ -87,20 +91,20 @@ impl MemoryDisk {
     }
 
     /// The number of major compactions requested so far.
-    #[must_use]
-    pub fn compactions(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn compactions(&self) -> u64 {
         self.0.compactions.load(Ordering::SeqCst)
     }
 
     /// The number of blob GC runs requested so far.
-    #[must_use]
-    pub fn sweeps(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn sweeps(&self) -> u64 {
         self.0.sweeps.load(Ordering::SeqCst)
     }
 
     /// The number of reads so far, excluding those through views.
-    #[must_use]
-    pub fn reads(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn reads(&self) -> u64 {
         self.0.reads.load(Ordering::SeqCst)
     }
 

@@ -35,7 +35,7 @@ impl Reads {
     }
 
     /// Records one completed step of a long read.
-    pub fn note_step(&self) {
+    pub(crate) fn note_step(&self) {
         self.0.started.fetch_add(1, Ordering::AcqRel);
         self.0.ended.fetch_add(1, Ordering::AcqRel);
     }

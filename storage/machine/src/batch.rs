@@ -7,7 +7,7 @@ use crate::command::Command;
 use crate::ids::Timestamp;
 
 /// The newest state machine version that this build supports. Persisted in every entry.
-pub const RULES_VERSION: u16 = 1;
+pub(crate) const RULES_VERSION: u16 = 1;
 
 /// The commands of one Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,7 +21,7 @@ pub use wire::{Gathered, Sink, decode_varint};
 pub(crate) use wire::{bytes_field, option, signed, varint};
 
 /// The record format version that this build writes. Persisted as the first byte of each record.
-pub const FORMAT_VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// An error from decoding a batch, atomic write or record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -54,19 +54,11 @@ pub fn decide<V: View>(view: &V, command: &Command, moment: Timestamp) -> Result
     }
 }
 
-/// Decides and applies a batch's commands in order. Each sees the effects of the earlier ones.
-///
-/// # Errors
-/// Only if the store fails.
-pub fn apply_batch<S: Store>(store: &mut S, batch: &Batch) -> Result<Vec<Reply>, S::Error> {
-    apply_batch_by(store, batch, |store, command| decide(store, command, batch.moment))
-}
-
-/// Like [`apply_batch`], with a custom `decide` function, to observe decisions or to test a different state machine.
+/// Decides a batch's commands with `decide` and applies them, in order. Each sees the effects of the earlier ones.
 ///
 /// # Errors
 /// If the store or `decide` fails.
-pub fn apply_batch_by<S: Store>(
+pub fn apply_batch<S: Store>(
     store: &mut S,
     batch: &Batch,
     mut decide: impl FnMut(&S, &Command) -> Result<Decision, S::Error>,

@@ -1,6 +1,9 @@
 //! Cairn's replicated state machine: the effect of each command on the journals and snapshots of one shard.
 //!
-//! This crate is pure, total, deterministic and synchronous. The same commands in the same order produce the same replies and
+//! This crate is internal to Cairn, and its API may change in any release. Programs use `cairn-client`, `cairn-actor` or
+//! `cairn-node`.
+//!
+//! The code is pure, total, deterministic and synchronous. The same commands in the same order produce the same replies and
 //! changes on every replica and in every release. It uses no clock, randomness, hash map iteration order or I/O.
 //!
 //! Where to start: [`decide`] evaluates one [`Command`] against a [`View`], and returns a [`Reply`] and the [`Change`]s to write
@@ -28,14 +31,14 @@ mod reply;
 mod slice;
 mod view;
 
-pub use batch::{Batch, RULES_VERSION};
+pub use batch::Batch;
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
-pub use codec::{DecodeError, Events, FORMAT_VERSION, Gathered, Sink, TaggedEvent, decode_varint};
+pub use codec::{DecodeError, Events, Gathered, Sink, TaggedEvent, decode_varint};
 pub use command::{
     Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
     WithdrawUpload, Write,
 };
-pub use decide::{Store, apply_batch, apply_batch_by, decide};
+pub use decide::{Store, apply_batch, decide};
 pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event, check_size};
 pub use ids::{
     JournalId, NodeId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, ShardId, Timestamp, WriterEpoch, WriterId,

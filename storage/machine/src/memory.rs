@@ -9,7 +9,7 @@ use crate::batch::Batch;
 use crate::change::{Change, Head, ShardState, SnapshotRecord, StoredWrite};
 use crate::codec::DecodeError;
 use crate::command::Criteria;
-use crate::decide::{Store, apply_batch};
+use crate::decide::{Store, apply_batch, decide};
 use crate::event::StoredEvent;
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SequenceNumber};
 use crate::reply::Reply;
@@ -57,7 +57,7 @@ impl MemoryStore {
 
     /// Applies a batch and returns the replies to its commands.
     pub fn apply(&mut self, batch: &Batch) -> Vec<Reply> {
-        match apply_batch(self, batch) {
+        match apply_batch(self, batch, |store, command| decide(store, command, batch.moment)) {
             Ok(replies) => replies,
             Err(never) => match never {},
         }

@@ -125,7 +125,8 @@ impl MemoryFs {
     }
 
     /// Fails one write, after `count` successful ones.
-    pub fn fail_write_after(&self, count: u64) {
+    #[cfg(test)]
+    pub(crate) fn fail_write_after(&self, count: u64) {
         lock(&lock(&self.disk).faults).writes_until_failure = Some(count);
     }
 }

@@ -8,13 +8,13 @@ use super::{Family, KeyReader, name};
 
 /// The key of the journal that starts at `position`. It is also the scan start for journals that start there or later.
 #[must_use]
-pub fn key(position: Position) -> Bytes {
+pub(crate) fn key(position: Position) -> Bytes {
     super::key(Family::Beginning, &[&position.0.to_be_bytes()])
 }
 
 /// Encodes a row.
 #[must_use]
-pub fn encode(beginning: &Beginning) -> (Bytes, Bytes) {
+pub(crate) fn encode(beginning: &Beginning) -> (Bytes, Bytes) {
     (key(beginning.position), name::encode(&beginning.persistence_id))
 }
 
@@ -22,7 +22,7 @@ pub fn encode(beginning: &Beginning) -> (Bytes, Bytes) {
 ///
 /// # Errors
 /// If the row is malformed.
-pub fn decode(key: &[u8], value: &Bytes) -> Result<Beginning, DecodeError> {
+pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Beginning, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Beginning, "beginning key")?;
     let position = Position(reader.u64()?);
     reader.end()?;

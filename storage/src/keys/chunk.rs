@@ -1,6 +1,6 @@
 //! Chunks: (journal, last sequence number, flags) -> consecutive atomic writes of one journal.
 //!
-//! A chunk holds at most [`EVENTS_MAX`] events or [`BYTES_MAX`] bytes, unless its only write is larger. Its writes are immutable,
+//! A chunk holds at most `EVENTS_MAX` events or `BYTES_MAX` bytes, unless its only write is larger. Its writes are immutable,
 //! but deleted ones may be trimmed from its start. The flags are in the key so that GC can delete a chunk without tags without
 //! reading it.
 
@@ -10,9 +10,9 @@ use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrit
 use super::{Family, KeyReader, check_version, malformed, varint};
 
 /// Maximum events in a chunk with more than one write.
-pub const EVENTS_MAX: usize = 64;
+pub(crate) const EVENTS_MAX: usize = 64;
 /// Maximum body bytes in a chunk with more than one write.
-pub const BYTES_MAX: usize = 64 * 1024;
+pub(crate) const BYTES_MAX: usize = 64 * 1024;
 
 const VERSION: u8 = 1;
 const WHAT: &str = "chunk";
@@ -33,26 +33,26 @@ pub struct ChunkKey {
 
 /// The key of a chunk.
 #[must_use]
-pub fn key(chunk: ChunkKey) -> Bytes {
+pub(crate) fn key(chunk: ChunkKey) -> Bytes {
     let flags = if chunk.has_tags { HAS_TAGS } else { 0 };
     super::key(Family::Chunk, &[&chunk.journal.0.to_be_bytes(), &chunk.last.0.to_be_bytes(), &[flags]])
 }
 
 /// The scan start for chunks that hold `from` or later sequence numbers.
 #[must_use]
-pub fn from(journal: JournalId, from: SequenceNumber) -> Bytes {
+pub(crate) fn from(journal: JournalId, from: SequenceNumber) -> Bytes {
     super::key(Family::Chunk, &[&journal.0.to_be_bytes(), &from.0.to_be_bytes()])
 }
 
 /// The exclusive end key of the chunks that lie entirely at or below `to`.
 #[must_use]
-pub fn wholly_up_to(journal: JournalId, to: SequenceNumber) -> Bytes {
+pub(crate) fn wholly_up_to(journal: JournalId, to: SequenceNumber) -> Bytes {
     super::key(Family::Chunk, &[&journal.0.to_be_bytes(), &to.0.to_be_bytes(), &[u8::MAX]])
 }
 
 /// The exclusive end key of a journal's chunks.
 #[must_use]
-pub fn end(journal: JournalId) -> Bytes {
+pub(crate) fn end(journal: JournalId) -> Bytes {
     super::key(Family::Chunk, &[&journal.0.to_be_bytes(), &[u8::MAX; 9]])
 }
 
@@ -77,7 +77,7 @@ pub fn decode_key(key: &[u8]) -> Result<ChunkKey, DecodeError> {
 /// # Panics
 /// If `writes` is empty or out of order.
 #[must_use]
-pub fn encode(writes: &[StoredWrite]) -> Bytes {
+pub(crate) fn encode(writes: &[StoredWrite]) -> Bytes {
     let first = writes.first().expect("a chunk holds a write");
     let length: usize = writes.iter().map(|write| write.body.len() + 24).sum();
     let mut out = Vec::with_capacity(64 + length);
@@ -113,7 +113,7 @@ fn index_of<'a>(writers: &mut Vec<&'a WriterId>, writer: &'a WriterId) -> usize 
 ///
 /// # Errors
 /// If the value is malformed or has an unknown version.
-pub fn decode(value: &Bytes) -> Result<Vec<StoredWrite>, DecodeError> {
+pub(crate) fn decode(value: &Bytes) -> Result<Vec<StoredWrite>, DecodeError> {
     writes(value)?.collect()
 }
 
@@ -121,7 +121,7 @@ pub fn decode(value: &Bytes) -> Result<Vec<StoredWrite>, DecodeError> {
 ///
 /// # Errors
 /// See [`decode`].
-pub fn writes(value: &Bytes) -> Result<impl Iterator<Item = Result<StoredWrite, DecodeError>> + use<>, DecodeError> {
+pub(crate) fn writes(value: &Bytes) -> Result<impl Iterator<Item = Result<StoredWrite, DecodeError>> + use<>, DecodeError> {
     let mut rest = value.clone();
     check_version(&mut rest, "chunk", VERSION)?;
     let journal = JournalId(varint::take(&mut rest, WHAT)?);
@@ -190,7 +190,7 @@ impl DeltaBase {
 }
 
 /// Splits a journal's writes into chunks.
-pub fn split(writes: &[StoredWrite]) -> impl Iterator<Item = &[StoredWrite]> {
+pub(crate) fn split(writes: &[StoredWrite]) -> impl Iterator<Item = &[StoredWrite]> {
     let mut rest = writes;
     std::iter::from_fn(move || {
         if rest.is_empty() {

@@ -14,7 +14,7 @@ pub fn key(persistence_id: &PersistenceId) -> Bytes {
 
 /// The scan start for persistence ids that start with `prefix`.
 #[must_use]
-pub fn prefix(prefix: &[u8]) -> Bytes {
+pub(crate) fn prefix(prefix: &[u8]) -> Bytes {
     super::key(Family::Head, &[prefix])
 }
 
@@ -22,7 +22,7 @@ pub fn prefix(prefix: &[u8]) -> Bytes {
 ///
 /// # Errors
 /// If the key is malformed.
-pub fn decode_key(key: &Bytes) -> Result<PersistenceId, DecodeError> {
+pub(crate) fn decode_key(key: &Bytes) -> Result<PersistenceId, DecodeError> {
     PersistenceId::new(KeyReader::new(key, Family::Head, "head key")?.rest())
         .map_err(|_| malformed("persistence id in a head key"))
 }

@@ -8,7 +8,7 @@ use super::{Family, check_version, malformed, varint};
 use crate::entry::EntryId;
 
 /// The on-disk version of the keyspace layout.
-pub const LAYOUT_VERSION: u8 = 1;
+const LAYOUT_VERSION: u8 = 1;
 
 /// A shard's membership, as encoded by the Raft layer. Opaque to this crate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

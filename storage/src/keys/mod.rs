@@ -2,16 +2,16 @@
 //!
 //! | ordinal | family | key after the ordinal | value | written |
 //! |---|---|---|---|---|
-//! | 1 | [`meta`] | nothing | applied entry, membership, shard state | replaced by each flush |
-//! | 2 | [`head`] | persistence id | `Head` | replaced when it changed |
-//! | 3 | [`name`] | journal | persistence id | once |
-//! | 4 | [`chunk`] | journal, last sequence number, flags | atomic writes | once; deleted below `removed_to` |
-//! | 5 | [`position`] | last position | the write at each position | once; adjacent deleted writes are collapsed |
-//! | 6 | [`tag`] | tag, position | journal, sequence number | once; deleted with its event |
-//! | 7 | [`snapshot`] | journal, sequence number | `SnapshotRecord` | replaced, deleted |
-//! | 8 | [`snapshot_chunk`] | journal, save id, index | bytes | once; deleted with its snapshot |
-//! | 9 | [`removal`] | journal | sequence number up to which GC is pending | replaced, deleted |
-//! | 10 | [`beginning`] | position of a journal's first event | persistence id | once |
+//! | 1 | `meta` | nothing | applied entry, membership, shard state | replaced by each flush |
+//! | 2 | `head` | persistence id | `Head` | replaced when it changed |
+//! | 3 | `name` | journal | persistence id | once |
+//! | 4 | `chunk` | journal, last sequence number, flags | atomic writes | once; deleted below `removed_to` |
+//! | 5 | `position` | last position | the write at each position | once; adjacent deleted writes are collapsed |
+//! | 6 | `tag` | tag, position | journal, sequence number | once; deleted with its event |
+//! | 7 | `snapshot` | journal, sequence number | `SnapshotRecord` | replaced, deleted |
+//! | 8 | `snapshot_chunk` | journal, save id, index | bytes | once; deleted with its snapshot |
+//! | 9 | `removal` | journal | sequence number up to which GC is pending | replaced, deleted |
+//! | 10 | `beginning` | position of a journal's first event | persistence id | once |
 //!
 //! Invariants
 //! - Integers are big-endian, so keys sort numerically.
@@ -19,16 +19,16 @@
 //! - Chunks and position records are keyed by their *last* number. The record that holds number n is then the first at or above
 //!   n, so a replay is one seek and a forward scan.
 
-pub mod beginning;
+pub(crate) mod beginning;
 pub mod chunk;
 pub mod head;
 pub mod meta;
-pub mod name;
+pub(crate) mod name;
 pub mod position;
-pub mod removal;
+pub(crate) mod removal;
 pub mod snapshot;
-pub mod snapshot_chunk;
-pub mod tag;
+pub(crate) mod snapshot_chunk;
+pub(crate) mod tag;
 pub(crate) mod varint;
 
 use bytes::{Buf, Bytes};
@@ -38,31 +38,31 @@ use cairn_machine::DecodeError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Family {
-    /// [`meta`]
+    /// `meta`
     Meta = 1,
-    /// [`head`]
+    /// `head`
     Head = 2,
-    /// [`name`]
+    /// `name`
     Name = 3,
-    /// [`chunk`]
+    /// `chunk`
     Chunk = 4,
-    /// [`position`]
+    /// `position`
     Position = 5,
-    /// [`tag`]
+    /// `tag`
     Tag = 6,
-    /// [`snapshot`]
+    /// `snapshot`
     Snapshot = 7,
-    /// [`snapshot_chunk`]
+    /// `snapshot_chunk`
     SnapshotChunk = 8,
-    /// [`removal`]
+    /// `removal`
     Removal = 9,
-    /// [`beginning`]
+    /// `beginning`
     Beginning = 10,
 }
 
 impl Family {
     /// Every family, in key order.
-    pub const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Meta,
         Self::Head,
         Self::Name,

@@ -7,7 +7,7 @@ use super::{Family, KeyReader, malformed};
 
 /// The key of a journal's name.
 #[must_use]
-pub fn key(journal: JournalId) -> Bytes {
+pub(crate) fn key(journal: JournalId) -> Bytes {
     super::key(Family::Name, &[&journal.0.to_be_bytes()])
 }
 
@@ -15,7 +15,7 @@ pub fn key(journal: JournalId) -> Bytes {
 ///
 /// # Errors
 /// If the key is malformed.
-pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
+pub(crate) fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Name, "name key")?;
     let journal = JournalId(reader.u64()?);
     reader.end()?;
@@ -24,7 +24,7 @@ pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
 
 /// Encodes a value.
 #[must_use]
-pub fn encode(persistence_id: &PersistenceId) -> Bytes {
+pub(crate) fn encode(persistence_id: &PersistenceId) -> Bytes {
     Bytes::copy_from_slice(persistence_id.as_bytes())
 }
 
@@ -32,7 +32,7 @@ pub fn encode(persistence_id: &PersistenceId) -> Bytes {
 ///
 /// # Errors
 /// If the value is malformed.
-pub fn decode(value: &Bytes) -> Result<PersistenceId, DecodeError> {
+pub(crate) fn decode(value: &Bytes) -> Result<PersistenceId, DecodeError> {
     PersistenceId::new(value).map_err(|_| malformed("persistence id in a name"))
 }
 

@@ -1,6 +1,6 @@
 //! Position index: last position -> the atomic writes that occupy the positions up to it, in order.
 //!
-//! A record covers at most [`WRITES_MAX`] writes, from one or more entries. Positions are dense, so each write needs only its
+//! A record covers at most `WRITES_MAX` writes, from one or more entries. Positions are dense, so each write needs only its
 //! journal, first sequence number and event count. GC eventually collapses adjacent deleted writes into one range without a
 //! journal.
 
@@ -10,7 +10,7 @@ use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrit
 use super::{Family, KeyReader, check_version, malformed, varint};
 
 /// Maximum writes per record.
-pub const WRITES_MAX: usize = 256;
+pub(crate) const WRITES_MAX: usize = 256;
 
 const VERSION: u8 = 1;
 /// Marks a deleted range. Journal ids start at 1.
@@ -32,19 +32,19 @@ pub struct WriteRef {
 impl WriteRef {
     /// The position after its last event.
     #[must_use]
-    pub fn end(&self) -> Position {
+    pub(crate) fn end(&self) -> Position {
         Position(self.position.0 + u64::from(self.count))
     }
 
     /// The placeholder that replaces this write once it is deleted.
     #[must_use]
-    pub fn removed(self) -> Self {
+    pub(crate) fn removed(self) -> Self {
         Self { journal: NO_JOURNAL, first: SequenceNumber(0), ..self }
     }
 
     /// Whether this is a placeholder for deleted writes.
     #[must_use]
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.journal == NO_JOURNAL
     }
 }
@@ -57,7 +57,7 @@ impl From<&StoredWrite> for WriteRef {
 
 /// The key of the record that ends at `last`. It is also the scan start for records that hold `last` or later positions.
 #[must_use]
-pub fn key(last: Position) -> Bytes {
+pub(crate) fn key(last: Position) -> Bytes {
     super::key(Family::Position, &[&last.0.to_be_bytes()])
 }
 
@@ -65,7 +65,7 @@ pub fn key(last: Position) -> Bytes {
 ///
 /// # Errors
 /// If the key is malformed.
-pub fn decode_key(key: &[u8]) -> Result<Position, DecodeError> {
+pub(crate) fn decode_key(key: &[u8]) -> Result<Position, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Position, "position key")?;
     let last = Position(reader.u64()?);
     reader.end()?;
@@ -119,7 +119,7 @@ pub fn decode(key: &[u8], value: &Bytes) -> Result<Vec<WriteRef>, DecodeError> {
 ///
 /// # Errors
 /// If a row is malformed, or there is a gap between two rows.
-pub fn decode_all(rows: &[(Bytes, Bytes)]) -> Result<Vec<WriteRef>, DecodeError> {
+pub(crate) fn decode_all(rows: &[(Bytes, Bytes)]) -> Result<Vec<WriteRef>, DecodeError> {
     let mut writes = Vec::new();
     rows.iter().try_for_each(|(key, value)| decode_behind(&mut writes, key, value))?;
     Ok(writes)
@@ -129,7 +129,7 @@ pub fn decode_all(rows: &[(Bytes, Bytes)]) -> Result<Vec<WriteRef>, DecodeError>
 ///
 /// # Errors
 /// If the row is malformed, or there is a gap before it.
-pub fn decode_behind(writes: &mut Vec<WriteRef>, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+pub(crate) fn decode_behind(writes: &mut Vec<WriteRef>, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
     let more = decode(key, value)?;
     if writes.last().is_some_and(|last| last.end() != more[0].position) {
         return Err(malformed("position records: one is missing"));

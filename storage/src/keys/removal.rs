@@ -8,7 +8,7 @@ use super::{Family, KeyReader, malformed};
 
 /// The key of a journal's removal.
 #[must_use]
-pub fn key(journal: JournalId) -> Bytes {
+pub(crate) fn key(journal: JournalId) -> Bytes {
     super::key(Family::Removal, &[&journal.0.to_be_bytes()])
 }
 
@@ -16,7 +16,7 @@ pub fn key(journal: JournalId) -> Bytes {
 ///
 /// # Errors
 /// If the key is malformed.
-pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
+pub(crate) fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
     let mut reader = KeyReader::new(key, Family::Removal, "removal key")?;
     let journal = JournalId(reader.u64()?);
     reader.end()?;
@@ -25,7 +25,7 @@ pub fn decode_key(key: &[u8]) -> Result<JournalId, DecodeError> {
 
 /// Encodes a value.
 #[must_use]
-pub fn encode(to: SequenceNumber) -> Bytes {
+pub(crate) fn encode(to: SequenceNumber) -> Bytes {
     Bytes::copy_from_slice(&to.0.to_be_bytes())
 }
 
@@ -33,7 +33,7 @@ pub fn encode(to: SequenceNumber) -> Bytes {
 ///
 /// # Errors
 /// If the value is malformed.
-pub fn decode(value: &[u8]) -> Result<SequenceNumber, DecodeError> {
+pub(crate) fn decode(value: &[u8]) -> Result<SequenceNumber, DecodeError> {
     let bytes = value.try_into().map_err(|_| malformed("removal"))?;
     Ok(SequenceNumber(u64::from_be_bytes(bytes)))
 }

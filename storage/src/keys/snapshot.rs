@@ -21,7 +21,7 @@ pub fn end(journal: JournalId, to: SequenceNumber) -> Bytes {
 ///
 /// # Errors
 /// If the key is malformed.
-pub fn decode_key(key: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError> {
+pub(crate) fn decode_key(key: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError> {
     let mut reader = KeyReader::new(key, Family::Snapshot, "snapshot key")?;
     let journal = JournalId(reader.u64()?);
     let sequence_number = SequenceNumber(reader.u64()?);
@@ -31,7 +31,7 @@ pub fn decode_key(key: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError
 
 /// Encodes a value.
 #[must_use]
-pub fn encode(record: &SnapshotRecord) -> Bytes {
+pub(crate) fn encode(record: &SnapshotRecord) -> Bytes {
     let mut out = Vec::with_capacity(256);
     record.encode(&mut out);
     out.into()
@@ -41,7 +41,7 @@ pub fn encode(record: &SnapshotRecord) -> Bytes {
 ///
 /// # Errors
 /// If the value is malformed.
-pub fn decode(value: &Bytes) -> Result<SnapshotRecord, DecodeError> {
+pub(crate) fn decode(value: &Bytes) -> Result<SnapshotRecord, DecodeError> {
     SnapshotRecord::decode(value)
 }
 

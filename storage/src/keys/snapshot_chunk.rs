@@ -8,19 +8,19 @@ use super::{Family, KeyReader};
 
 /// The key of a chunk.
 #[must_use]
-pub fn key(journal: JournalId, save_id: SaveId, index: u32) -> Bytes {
+pub(crate) fn key(journal: JournalId, save_id: SaveId, index: u32) -> Bytes {
     super::key(Family::SnapshotChunk, &[&journal.0.to_be_bytes(), save_id.0.as_bytes(), &index.to_be_bytes()])
 }
 
 /// The start key of a save's chunks.
 #[must_use]
-pub fn prefix(journal: JournalId, save_id: SaveId) -> Bytes {
+pub(crate) fn prefix(journal: JournalId, save_id: SaveId) -> Bytes {
     super::key(Family::SnapshotChunk, &[&journal.0.to_be_bytes(), save_id.0.as_bytes()])
 }
 
 /// The exclusive end key of a save's chunks.
 #[must_use]
-pub fn end(journal: JournalId, save_id: SaveId) -> Bytes {
+pub(crate) fn end(journal: JournalId, save_id: SaveId) -> Bytes {
     super::key(Family::SnapshotChunk, &[&journal.0.to_be_bytes(), save_id.0.as_bytes(), &[u8::MAX; 5]])
 }
 
@@ -28,7 +28,7 @@ pub fn end(journal: JournalId, save_id: SaveId) -> Bytes {
 ///
 /// # Errors
 /// If the key is malformed.
-pub fn decode_key(key: &[u8]) -> Result<(JournalId, SaveId, u32), DecodeError> {
+pub(crate) fn decode_key(key: &[u8]) -> Result<(JournalId, SaveId, u32), DecodeError> {
     let mut reader = KeyReader::new(key, Family::SnapshotChunk, "snapshot chunk key")?;
     let journal = JournalId(reader.u64()?);
     let save_id = SaveId(Uuid::from_bytes(reader.array()?));

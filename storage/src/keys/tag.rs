@@ -10,23 +10,23 @@ use super::{Family, KeyReader, malformed};
 
 /// A decoded row of the tag index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TagRow {
+pub(crate) struct TagRow {
     /// The tag.
-    pub tag: String,
+    pub(crate) tag: String,
     /// The position of the tagged event.
-    pub position: Position,
+    pub(crate) position: Position,
     /// The event's journal.
-    pub journal: JournalId,
+    pub(crate) journal: JournalId,
     /// The event's sequence number.
-    pub sequence_number: SequenceNumber,
+    pub(crate) sequence_number: SequenceNumber,
 }
 
 /// A [`TagRow`] without its tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tagged {
-    pub position: Position,
-    pub journal: JournalId,
-    pub sequence_number: SequenceNumber,
+    pub(crate) position: Position,
+    pub(crate) journal: JournalId,
+    pub(crate) sequence_number: SequenceNumber,
 }
 
 /// Encodes the rows of one tag. Keys sort by tag first.
@@ -53,13 +53,13 @@ fn escaped(tag: &str) -> Vec<u8> {
 
 /// The key of a tagged event.
 #[must_use]
-pub fn key(tag: &str, position: Position) -> Bytes {
+pub(crate) fn key(tag: &str, position: Position) -> Bytes {
     key_of_escaped(&escaped(tag), position)
 }
 
 /// The value of a tagged event.
 #[must_use]
-pub fn encode(journal: JournalId, sequence_number: SequenceNumber) -> Bytes {
+pub(crate) fn encode(journal: JournalId, sequence_number: SequenceNumber) -> Bytes {
     let mut out = Vec::with_capacity(16);
     out.extend_from_slice(&journal.0.to_be_bytes());
     out.extend_from_slice(&sequence_number.0.to_be_bytes());
@@ -77,7 +77,7 @@ fn decode_value(value: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError
 ///
 /// # Errors
 /// If the row is malformed.
-pub fn decode(key: &[u8], value: &[u8]) -> Result<TagRow, DecodeError> {
+pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<TagRow, DecodeError> {
     let (tag, Tagged { position, journal, sequence_number }) = decode_escaped(key, value)?;
     Ok(TagRow { tag: unescaped(tag)?, position, journal, sequence_number })
 }

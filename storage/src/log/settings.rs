@@ -10,7 +10,7 @@ use super::segment_header::opening_bytes_max;
 use crate::fs::{DirLock, Fs};
 
 /// The maximum size of an encoded vote.
-pub const VOTE_BYTES_MAX: usize = 128;
+pub(super) const VOTE_BYTES_MAX: usize = 128;
 
 /// The settings of a WAL.
 #[derive(Clone)]
@@ -112,8 +112,7 @@ pub trait LogObserver: Send + Sync + 'static {
 }
 
 /// A no-op [`LogObserver`].
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NoObserver;
+struct NoObserver;
 
 impl LogObserver for NoObserver {
     fn synced(&self, _: Duration, _: usize, _: usize) {}

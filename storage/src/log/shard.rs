@@ -171,7 +171,7 @@ impl ShardLog {
     /// Saves the vote, and resolves when it is synced.
     ///
     /// # Errors
-    /// [`LogError::Misplaced`] if it exceeds [`VOTE_BYTES_MAX`] bytes. Also fails if the WAL has failed or stopped.
+    /// [`LogError::Misplaced`] if it exceeds `VOTE_BYTES_MAX` bytes. Also fails if the WAL has failed or stopped.
     pub fn save_vote(&self, vote: Bytes) -> impl Future<Output = Result<(), LogError>> + Send + use<> {
         self.submit(move |this, state| {
             if vote.len() > VOTE_BYTES_MAX {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use cairn_machine::limits::RECENT_SAVES_MAX;
 use cairn_machine::{
     Batch, Change, Command, Decision, Head, JournalId, Payload, PersistenceId, Reply, SaveId, SequenceNumber, ShardState,
-    SnapshotRecord, Store, StoredWrite, View, Write, WriterId, apply_batch_by,
+    SnapshotRecord, Store, StoredWrite, View, Write, WriterId, apply_batch,
 };
 
 use super::error::StoreError;
@@ -360,7 +360,7 @@ impl<'a> Applying<'a> {
         mut decide: impl FnMut(&Self, &Command) -> Result<Decision, StoreError>,
     ) -> Result<Vec<Reply>, StoreError> {
         let mut guesses = self.plan.guesses.iter().copied();
-        apply_batch_by(self, batch, |view, command| {
+        apply_batch(self, batch, |view, command| {
             view.guess.set(guesses.next().unwrap_or_default());
             decide(view, command)
         })

@@ -136,7 +136,7 @@ impl<Body: Borrow<Bytes>> Events<Body> {
     ///
     /// # Errors
     /// [`DecodeError::Malformed`].
-    pub fn skip_below(&mut self, from: SequenceNumber) -> Result<u32, DecodeError> {
+    pub(crate) fn skip_below(&mut self, from: SequenceNumber) -> Result<u32, DecodeError> {
         let mut skipped = 0;
         while self.left > 0 {
             let before = self.cursor();

@@ -1,6 +1,7 @@
 //! The WAL's guarantees: ordering, durability, limits and fatal errors.
 
 use super::*;
+use crate::log::settings::VOTE_BYTES_MAX;
 
 #[tokio::test]
 async fn callbacks_run_in_submission_order_across_shards() {
