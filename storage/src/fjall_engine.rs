@@ -477,7 +477,7 @@ impl Table for FjallTable {
     }
 
     fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        blob_gc::sweep::sweep(self, is_wanted)
+        blob_gc::collector::run(self, is_wanted)
     }
 
     fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {

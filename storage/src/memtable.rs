@@ -349,7 +349,7 @@ impl Memtable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::world::id;
+    use crate::store::tests::harness::id;
 
     #[test]
     fn prefetch_guess_is_nearly_always_right() {

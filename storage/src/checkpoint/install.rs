@@ -405,7 +405,7 @@ impl Builder {
 #[cfg(test)]
 mod tests {
     use crate::checkpoint::tests::{empty_store, frames};
-    use crate::store::tests::world::{Place, World, check, event, populated, small};
+    use crate::store::tests::harness::{Place, World, check, event, populated, small};
 
     #[tokio::test]
     async fn large_checkpoint_is_ingested_in_larger_runs() {

@@ -15,7 +15,7 @@ use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::{Family, position};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::store::tests::world::{Place, SHARD, World, check, delete, event, id, open, populated, small, write, writer};
+use crate::store::tests::harness::{Place, SHARD, World, check, delete, event, id, open, populated, small, write, writer};
 use crate::store::{MembershipChange, ShardStore, StoreError};
 
 pub(crate) async fn frames(checkpoint: &Checkpoint) -> Vec<Bytes> {

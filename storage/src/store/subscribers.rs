@@ -125,7 +125,7 @@ fn lock(journals: &Journals) -> MutexGuard<'_, HashMap<PersistenceId, JournalSub
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::world::id;
+    use crate::store::tests::harness::id;
 
     #[test]
     fn concurrently_dropped_subscriptions_leave_no_entry() {

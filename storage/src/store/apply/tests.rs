@@ -6,7 +6,7 @@ use uuid::Uuid;
 use super::*;
 use crate::memory_engine::MemoryDisk;
 use crate::memtable::Seeded;
-use crate::store::tests::world::{Place, World, event, id, save, small, write, writer};
+use crate::store::tests::harness::{Place, World, event, id, save, small, write, writer};
 
 /// A save with near-maximum metadata.
 fn large_save(number: u64) -> Command {

@@ -135,7 +135,7 @@ mod tests {
     use cairn_machine::{FormerWriter, SequenceNumber, WriterEpoch, WriterId};
 
     use super::*;
-    use crate::store::tests::world::id;
+    use crate::store::tests::harness::id;
 
     /// Cycles through `journals` journals ten times, and returns the hits in the last round.
     fn round_robin_hits(journals: usize, heads_max: usize) -> usize {

@@ -236,7 +236,7 @@ mod tests {
 
     use super::*;
     use crate::memory_engine::MemoryDisk;
-    use crate::store::tests::world::{Place, World, event, id, small};
+    use crate::store::tests::harness::{Place, World, event, id, small};
 
     #[tokio::test]
     async fn read_ahead_matches_direct_scan_and_shares_seeks() {

@@ -222,7 +222,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::world::{Place, World, delete, small};
+    use crate::store::tests::harness::{Place, World, delete, small};
 
     #[tokio::test]
     async fn deleted_single_event_journals_earn_more_credit_than_they_cost() {

@@ -214,7 +214,7 @@ impl Page {
 mod tests {
     use super::*;
     use crate::keys::Family;
-    use crate::store::tests::world::{Place, World, delete, event, id, replay_from, small};
+    use crate::store::tests::harness::{Place, World, delete, event, id, replay_from, small};
 
     /// The numbers of a page's events, and where the next page starts.
     async fn read(world: &World, replay: Replay) -> Result<(Vec<u64>, Option<u64>), StoreError> {

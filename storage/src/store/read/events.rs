@@ -422,7 +422,7 @@ impl<Events: ReplaySink> Page<Events> {
 mod tests {
     use super::*;
     use crate::store::StoreSettings;
-    use crate::store::tests::world::{Place, Taken, World, delete, event, id, replay_from, small};
+    use crate::store::tests::harness::{Place, Taken, World, delete, event, id, replay_from, small};
 
     #[tokio::test]
     async fn write_is_passed_raw_unless_limit_or_deletion_splits_it() {

@@ -217,7 +217,7 @@ impl Inner {
 mod tests {
     use super::*;
     use crate::keys::position::WriteRef;
-    use crate::store::tests::world::{Place, World, delete, event, positions_all, small};
+    use crate::store::tests::harness::{Place, World, delete, event, positions_all, small};
 
     #[tokio::test]
     async fn deletion_after_journal_lookup_is_not_corruption() {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_machine::{Batch, Command, Decision, Timestamp};
 
-use super::world::{Place, delete, event, id, open, populated, small, write};
+use super::harness::{Place, delete, event, id, open, populated, small, write};
 use crate::entry::EntryId;
 use crate::store::{
     AppliedEntry, AppliedObserver, Applying, CairnStateMachine, MembershipChange, StateMachine, StoreError, StoreSettings,

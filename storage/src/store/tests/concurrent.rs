@@ -10,7 +10,7 @@ use cairn_machine::{
 };
 use tokio::sync::Mutex;
 
-use super::world::{Place, SHARD, delete, event, id, replay_from, save, small, write};
+use super::harness::{Place, SHARD, delete, event, id, replay_from, save, small, write};
 use crate::blocking::{Blocking, Job, ThreadBlocking};
 use crate::engine::Engine;
 use crate::entry::EntryId;
@@ -103,7 +103,7 @@ async fn follow_positions(store: &ShardStore, tag: Option<&str>) -> u64 {
 async fn run(engine: Arc<dyn Engine>) {
     let settings =
         StoreSettings { memtable_bytes_max: 40_000, cached_heads_max: 1, reclaim_rows_max: 2, ..StoreSettings::default() };
-    let blocking = Arc::new(ThreadBlocking::start("tables", 2).expect("threads"));
+    let blocking = Arc::new(ThreadBlocking::start("store", 2).expect("threads"));
     let store = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("opens");
     let done = Arc::new(AtomicU64::new(0));
     let mut followed = store.subscribe(&id("a")).await.expect("subscribes");

@@ -14,7 +14,7 @@ use cairn_machine::{Command, SaveId, SnapshotChunk, SnapshotData};
 use futures::FutureExt;
 use uuid::Uuid;
 
-use super::world::{Place, World, check_once, delete, event, id, open, save, small};
+use super::harness::{Place, World, check_once, delete, event, id, open, save, small};
 use crate::engine::{Engine, Scan};
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 

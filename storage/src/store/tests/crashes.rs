@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_machine::MemoryStore;
 use tokio::time::{Instant, timeout};
 
-use super::world::{Place, World, check, delete, event, id, open, small, write};
+use super::harness::{Place, World, check, delete, event, id, open, small, write};
 use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
@@ -44,7 +44,7 @@ async fn crash_at_any_ingestion_recovers_consistent_state() {
                 }
             }
             let chain = cairn_machine::View::shard(&world.model).chain;
-            world.log.push(super::world::Applied { entry, batch, replies, chain });
+            world.log.push(super::harness::Applied { entry, batch, replies, chain });
             models.push(world.model.clone());
         }
         world.stop().await;
@@ -207,19 +207,19 @@ async fn flush_between_prefetch_and_decision_changes_no_reply() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let blocking = Arc::new(FlushingBlocking::default());
     let injected = Arc::clone(&blocking) as Arc<dyn crate::blocking::Blocking>;
-    let store = ShardStore::open(engine, super::world::SHARD, injected, None, small(1_000_000)).await.expect("opens");
+    let store = ShardStore::open(engine, super::harness::SHARD, injected, None, small(1_000_000)).await.expect("opens");
     let mut model = MemoryStore::new();
     let data = || cairn_machine::SnapshotData::Inline(Bytes::from_static(b"state"));
     let all = cairn_machine::Command::DeleteSnapshots(cairn_machine::DeleteSnapshots {
         persistence_id: id("a"),
         criteria: cairn_machine::Criteria::LATEST,
         saves_read: None,
-        writer: super::world::writer(""),
+        writer: super::harness::writer(""),
         epoch: None,
     });
     let entries = [
-        vec![write("a", &[event(1, &[])]), super::world::save("a", 1, 1, 0, data())],
-        vec![super::world::save("a", 1, 2, 1, data()), super::world::save("a", 2, 3, 1, data())],
+        vec![write("a", &[event(1, &[])]), super::harness::save("a", 1, 1, 0, data())],
+        vec![super::harness::save("a", 1, 2, 1, data()), super::world::save("a", 2, 3, 1, data())],
         vec![write("a", &[event(1, &[])]), all],
     ];
     for (index, commands) in (1..).zip(entries) {
@@ -248,7 +248,7 @@ impl crate::blocking::Blocking for PanickingCompaction {
 async fn compaction_panic_fails_store() {
     let disk = MemoryDisk::new();
     let (engine, blocking) = (Arc::new(MemoryEngine::open(disk.clone())), Arc::new(PanickingCompaction(disk)));
-    let store = ShardStore::open(engine, super::world::SHARD, blocking, None, small(1_000_000)).await.expect("opens");
+    let store = ShardStore::open(engine, super::harness::SHARD, blocking, None, small(1_000_000)).await.expect("opens");
     store.set_room_short(true);
     for (index, command) in (1..).zip([write("a", &[event(1, &[])]), delete("a", 1, true)]) {
         let batch = cairn_machine::Batch { moment: cairn_machine::Timestamp(1), commands: vec![command] };

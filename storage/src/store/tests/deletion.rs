@@ -7,8 +7,8 @@ use cairn_machine::{Command, Position, Refusal, Reply, SaveId, SequenceNumber, S
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
+use super::harness::{Place, World, delete, event, id, save, small, write};
 use super::reading::is_damaged;
-use super::world::{Place, World, delete, event, id, save, small, write};
 use crate::engine::{Compaction, Scan};
 use crate::keys::{Family, position};
 use crate::memory_engine::MemoryDisk;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::corruption::{files, is_journal};
-use super::world::{Place, SHARD, check, open, populated, small};
+use super::harness::{Place, SHARD, check, open, populated, small};
 use crate::engine::{Engine, RunRow, Scan};
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::Family;

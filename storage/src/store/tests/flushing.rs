@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::world::{Place, World, delete, event, small, write};
+use super::harness::{Place, World, delete, event, small, write};
 use crate::memory_engine::MemoryDisk;
 use crate::store::StoreSettings;
 use crate::store::flush::{FLUSH_PERMIT_WAIT_MAX, HEAD_CACHE_BATCH};

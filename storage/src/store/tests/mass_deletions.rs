@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::deletion::rows;
-use super::world::{Place, World, delete, event, small, write};
+use super::harness::{Place, World, delete, event, small, write};
 use crate::engine::Compaction;
 use crate::keys::Family;
 use crate::memory_engine::MemoryDisk;

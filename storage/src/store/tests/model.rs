@@ -8,7 +8,7 @@ use cairn_machine::{
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use super::world::{Place, World, event, id, open, save, small, writer};
+use super::harness::{Place, World, event, id, open, save, small, writer};
 use crate::store::StoreSettings;
 
 /// One step of a history. It is resolved against the model's state when it runs.

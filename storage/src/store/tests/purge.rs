@@ -8,7 +8,7 @@ use cairn_machine::{Command, Criteria, DeleteSnapshots, Event, Payload, SaveId, 
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::world::{Place, World, delete, event, id, save, small, writer};
+use super::harness::{Place, World, delete, event, id, save, small, writer};
 use crate::checkpoint::tests::{frames, install};
 use crate::engine::{Compaction, Scan};
 use crate::keys::Family;
@@ -156,9 +156,9 @@ async fn crash_at_any_ingestion_loses_nothing_and_the_next_purge_completes() {
         disk.restart();
         world.start().await;
         world.catch_up().await;
-        super::world::check_once(world.store(), &world.model).await;
+        super::harness::check_once(world.store(), &world.model).await;
         purge(&world).await;
-        super::world::check_once(world.store(), &world.model).await;
+        super::harness::check_once(world.store(), &world.model).await;
         let (from, to) = (Family::Meta.start(), Family::Beginning.end());
         let rows = world.store().inner.table().scan(Scan::ascending(&from, &to, usize::MAX, usize::MAX)).expect("scans");
         assert!(!rows.iter().any(|(key, value)| has_secret(key) || has_secret(value)), "after {ingestions} ingestions");

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use cairn_machine::{Criteria, Position, SnapshotData};
 
-use super::world::{Place, SHARD, World, delete, event, id, replay_from, save, small};
+use super::harness::{Place, SHARD, World, delete, event, id, replay_from, save, small};
 use crate::blocking::ThreadBlocking;
 use crate::engine::{Compaction, EngineError, Manner, Row, RunRow, Scan, Table, TableView};
 use crate::store::{PositionsRead, Replay, ShardStore, StoreError, read_meta};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cairn_machine::{Beginning, Claim, Command, Criteria, Position, SequenceNumber, Slice, SnapshotData, WriterEpoch};
 
-use super::world::{
+use super::harness::{
     Place, World, beginnings_all, delete, event, id, positions_all, replay_all, replay_from, save, small, write, writer,
 };
 use crate::engine::Scan;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::corruption::{files, flip};
-use super::world::{Applied, Place, World, delete, id, populated, replay_from, small};
+use super::harness::{Applied, Place, World, delete, id, populated, replay_from, small};
 use crate::checkpoint::CheckpointError;
 use crate::checkpoint::tests::{frames, install};
 use crate::keys::Family;

@@ -8,7 +8,7 @@ use cairn_machine::{Command, JournalId, SaveId, SnapshotChunk, SnapshotData};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use super::world::{Place, World, delete, event, id, save, small, write};
+use super::harness::{Place, World, delete, event, id, save, small, write};
 use crate::keys::snapshot_chunk;
 use crate::store::StoreSettings;
 

@@ -70,7 +70,7 @@ impl Shard {
                 // Under `target`, because the system's temporary directory is often in memory.
                 let temp_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
                 let engine = FjallEngine::open(&temp_dir.path().join("tables"), FjallSettings::default()).expect("opens");
-                let blocking = ThreadBlocking::start("tables", BLOCKING_THREADS).expect("threads");
+                let blocking = ThreadBlocking::start("store", BLOCKING_THREADS).expect("threads");
                 (Arc::new(engine), Arc::new(blocking), Some(temp_dir))
             }
         };

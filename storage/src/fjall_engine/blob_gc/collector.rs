@@ -22,7 +22,7 @@ const WRITE_AMPLIFICATION_MAX: u64 = 64;
 /// The most expensive files are skipped, up to the total stale bytes divided by this.
 const SKIPPED_DIVISOR: u64 = 32;
 
-pub(in crate::fjall_engine) fn sweep(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+pub(in crate::fjall_engine) fn run(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
     run_exclusive(table, || passes(table, is_wanted))
 }
 
