@@ -87,17 +87,17 @@ impl ShardStore {
     pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         self.flush().await?;
         let inner = Arc::clone(&self.inner);
-        let (table, generation) = {
+        let (keyspace, generation) = {
             let state = inner.state();
-            (Arc::clone(&state.table), state.generation)
+            (Arc::clone(&state.keyspace), state.generation)
         };
         let opened = inner.blocking.run(move || {
-            let disk_bytes = table.live_bytes();
-            let view: Arc<dyn TableView> = table.view().into();
+            let disk_bytes = keyspace.live_bytes();
+            let view: Arc<dyn TableView> = keyspace.view().into();
             let meta = read_meta(&*view)?.unwrap_or_default();
             Ok::<_, StoreError>((view, disk_bytes, meta))
         });
-        let (view, disk_bytes, meta) = opened.await.map_err(|error| inner.note(error))?;
+        let (view, disk_bytes, meta) = opened.await.map_err(|error| inner.record_error(error))?;
         Ok(Checkpoint { view, disk_bytes, meta, shard: self.shard(), generation, inner })
     }
 }
@@ -128,7 +128,7 @@ impl Checkpoint {
     pub async fn read(&self, cursor: CheckpointCursor) -> Result<(Bytes, Option<CheckpointCursor>), StoreError> {
         let (view, shard) = (Arc::clone(&self.view), self.shard);
         let read = self.inner.blocking.run_in_background(move || next_frame(&*view, shard, cursor));
-        read.await.map_err(|error| self.inner.note_in(self.generation, error))
+        read.await.map_err(|error| self.inner.record_error_in(self.generation, error))
     }
 }
 
@@ -137,7 +137,7 @@ impl Checkpoint {
 /// Corruption does not fail the store. Otherwise one node's repair could stop its peers, over data that no client has requested.
 fn next_rows(view: &dyn TableView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
     view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET)).map_err(|error| match error {
-        EngineError::Damaged { place, reason } => StoreError::damaged(format!("{place}: {reason}")),
+        EngineError::Damaged { place, reason } => StoreError::corrupt(format!("{place}: {reason}")),
         failure => failure.into(),
     })
 }

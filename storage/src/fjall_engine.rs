@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use bytes::Bytes;
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy};
 use fjall::{
-    AbstractTree, CompressionType, Database, Guard, Iter, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode,
-    Readable, Snapshot, UserKey, UserValue,
+    AbstractTree, CompressionType, Database, Guard, Iter, KeyspaceCreateOptions, KvSeparationOptions, PersistMode, Readable,
+    Snapshot, UserKey, UserValue,
 };
 
 use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Scrub, Table, TableView};
@@ -61,7 +61,7 @@ const JOURNAL_SUFFIX: &str = ".jnl";
 /// The file that fjall locks while the database is open.
 const LOCK_NAME: &str = "lock";
 /// The maximum number of corrupt databases kept in quarantine. Reaching it suggests a faulty disk.
-const ASIDE_MAX: usize = 4;
+const QUARANTINED_MAX: usize = 4;
 
 /// Settings of a [`FjallEngine`].
 #[derive(Clone, Debug)]
@@ -71,13 +71,13 @@ pub struct FjallSettings {
     /// A blob file is rewritten once this fraction of it is stale.
     pub staleness: f32,
     /// Target blob file size, in bytes.
-    pub value_file_bytes: u64,
+    pub blob_file_bytes: u64,
     /// A keyspace with more SST bytes than this gets its major compaction level by level, so that background compaction can
     /// continue.
     pub compacted_at_once_bytes_max: u64,
     /// The maximum blob bytes that one pass of a major compaction or blob GC relocates. Each pass rewrites all SSTs, so the limit
     /// is raised to a multiple of their size if that is larger.
-    pub moved_at_once_bytes_max: u64,
+    pub pass_relocation_bytes_max: u64,
     /// Whether new keyspaces compress their SSTs with LZ4. Compression saves space and costs CPU time.
     pub is_compressed: bool,
     /// The maximum number of cached file descriptors. At most an eighth of the open file limit is used.
@@ -89,9 +89,9 @@ impl Default for FjallSettings {
         Self {
             cache_bytes: 32 * 1024 * 1024,
             staleness: 0.25,
-            value_file_bytes: 64 * 1024 * 1024,
+            blob_file_bytes: 64 * 1024 * 1024,
             compacted_at_once_bytes_max: 256 * 1024 * 1024,
-            moved_at_once_bytes_max: 512 * 1024 * 1024,
+            pass_relocation_bytes_max: 512 * 1024 * 1024,
             is_compressed: false,
             open_files_max: 512,
         }
@@ -100,7 +100,7 @@ impl Default for FjallSettings {
 
 /// Reports that a corrupt database was quarantined and replaced by an empty one.
 #[derive(Clone, Debug)]
-pub struct Renewed {
+pub struct Quarantined {
     /// The corruption that prevented opening it.
     pub damage: EngineError,
     /// The quarantine directory that now holds it.
@@ -113,7 +113,7 @@ pub struct FjallEngine {
     settings: FjallSettings,
     shared: Arc<Shared>,
     compactor: Arc<CompactionWorker>,
-    is_renewed: bool,
+    has_quarantined: bool,
 }
 
 /// State shared by all keyspaces of an engine.
@@ -209,7 +209,7 @@ impl FjallEngine {
         });
         let compactor =
             Arc::new(compactor.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
-        Ok(Self { database, settings, shared, compactor, is_renewed: false })
+        Ok(Self { database, settings, shared, compactor, has_quarantined: false })
     }
 
     /// Whether any process has the database in `dir` open. Blocks.
@@ -230,9 +230,9 @@ impl FjallEngine {
     ///
     /// # Errors
     /// - [`EngineError::Unopenable`] if another process has it open, its format version is unsupported, or I/O fails.
-    /// - [`EngineError::Damaged`] if it is corrupt and cannot be quarantined: `ASIDE_MAX` quarantined databases already exist,
+    /// - [`EngineError::Damaged`] if it is corrupt and cannot be quarantined: `QUARANTINED_MAX` quarantined databases already exist,
     ///   or `dir` is a symlink or a mount point.
-    pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Renewed>), EngineError> {
+    pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Quarantined>), EngineError> {
         let (place, reason) = match Self::open(dir, settings.clone()) {
             Err(EngineError::Damaged { place, reason }) => (place, reason),
             opened => return opened.map(|engine| (engine, None)),
@@ -240,22 +240,22 @@ impl FjallEngine {
         let damage = |reason| EngineError::Damaged { place: place.clone(), reason };
         let aside = quarantine(dir).map_err(|error| damage(format!("{reason}; quarantining it failed: {error}")))?;
         // Opening the new database syncs the common parent directory, which also makes the rename durable.
-        let renewed = Self { is_renewed: true, ..Self::open(dir, settings)? };
-        Ok((renewed, Some(Renewed { damage: damage(reason), aside })))
+        let quarantined = Self { has_quarantined: true, ..Self::open(dir, settings)? };
+        Ok((quarantined, Some(Quarantined { damage: damage(reason), aside })))
     }
 
-    fn open_table(&self, name: &str) -> Result<FjallTable, EngineError> {
-        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open keyspace"))?;
+    fn open_keyspace(&self, name: &str) -> Result<FjallKeyspace, EngineError> {
+        let raw = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open keyspace"))?;
         // fjall syncs the contents of a keyspace's directory, but not its entry in the parent. A killed process may also have
         // left directory entries that exist only in the page cache.
-        sync_dir(&keyspace.path().join(BLOBS_DIR))?;
-        sync_dir(&keyspace.path().join(SSTS_DIR))?;
-        sync_dir(keyspace.path())?;
+        sync_dir(&raw.path().join(BLOBS_DIR))?;
+        sync_dir(&raw.path().join(SSTS_DIR))?;
+        sync_dir(raw.path())?;
         sync_dir(&self.shared.keyspaces_dir)?;
-        self.compactor.schedule(&keyspace);
+        self.compactor.schedule(&raw);
         let (database, shared, compactor) = (self.database.clone(), Arc::clone(&self.shared), Arc::clone(&self.compactor));
         let (settings, released_at_version, first_pass) = (self.settings.clone(), AtomicU64::new(0), Default::default());
-        Ok(FjallTable { database, keyspace, shared, compactor, settings, released_at_version, first_pass })
+        Ok(FjallKeyspace { database, raw, shared, compactor, settings, released_at_version, first_pass })
     }
 
     /// Options for a new keyspace. fjall persists them, so an existing keyspace keeps the options it was created with.
@@ -265,7 +265,7 @@ impl FjallEngine {
             // fjall's checksum of a compressed blob omits the uncompressed length. A bit flip there would return uninitialized
             // memory.
             .compression(CompressionType::None)
-            .file_target_size(self.settings.value_file_bytes)
+            .file_target_size(self.settings.blob_file_bytes)
             .separation_threshold(SEPARATION_BYTES)
             .staleness_threshold(NEVER_STALE);
         KeyspaceCreateOptions::default()
@@ -284,7 +284,7 @@ impl FjallEngine {
 
 /// The paths that quarantined databases may occupy. They are siblings of `dir`.
 pub fn places_aside(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    (1..=ASIDE_MAX).map(|number| dir.with_extension(format!("damaged-{number}")))
+    (1..=QUARANTINED_MAX).map(|number| dir.with_extension(format!("damaged-{number}")))
 }
 
 /// Renames the database directory. A mount point cannot be renamed. A symlink could be, but the new database would then be on a
@@ -310,7 +310,7 @@ fn free_quarantine_path(dir: &Path) -> std::io::Result<PathBuf> {
             Err(error) => return Err(error),
         }
     }
-    let text = format!("{ASIDE_MAX} quarantined databases already exist: inspect and remove them");
+    let text = format!("{QUARANTINED_MAX} quarantined databases already exist: inspect and remove them");
     Err(std::io::Error::new(std::io::ErrorKind::AlreadyExists, text))
 }
 
@@ -356,24 +356,24 @@ impl Engine for FjallEngine {
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
-        Ok(Arc::new(self.open_table(name)?))
+        Ok(Arc::new(self.open_keyspace(name)?))
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {
         if !self.database.keyspace_exists(name) {
             return Ok(());
         }
-        let keyspace = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open keyspace"))?;
-        self.compactor.forget(&keyspace);
-        self.database.delete_keyspace(keyspace.clone()).map_err(self.shared.failed("drop keyspace"))?;
-        self.shared.dropped().insert(keyspace.path().to_owned());
-        drop_keyspace::mark(&keyspace);
-        drop_keyspace::close_files(&keyspace);
+        let raw = self.database.keyspace(name, || self.options()).map_err(self.shared.failed("open keyspace"))?;
+        self.compactor.forget(&raw);
+        self.database.delete_keyspace(raw.clone()).map_err(self.shared.failed("drop keyspace"))?;
+        self.shared.dropped().insert(raw.path().to_owned());
+        drop_keyspace::mark(&raw);
+        drop_keyspace::close_files(&raw);
         Ok(())
     }
 
     fn damages(&self) -> u64 {
-        self.is_renewed.into()
+        self.has_quarantined.into()
     }
 
     fn room_bytes(&self) -> Result<u64, EngineError> {
@@ -381,9 +381,9 @@ impl Engine for FjallEngine {
     }
 }
 
-struct FjallTable {
+struct FjallKeyspace {
     database: Database,
-    keyspace: Keyspace,
+    raw: fjall::Keyspace,
     shared: Arc<Shared>,
     compactor: Arc<CompactionWorker>,
     settings: FjallSettings,
@@ -392,7 +392,7 @@ struct FjallTable {
     first_pass: compaction::major::FirstPass,
 }
 
-impl FjallTable {
+impl FjallKeyspace {
     /// Fails if a background compaction has failed, on our worker or on fjall's. Compaction stops after that, and fjall reports
     /// it only to its ordinary writes, which wait for any running ingestion.
     fn check_with_fjall(&self) -> Result<(), EngineError> {
@@ -405,31 +405,31 @@ impl FjallTable {
     }
 
     fn blobs_dir(&self) -> PathBuf {
-        self.keyspace.path().join(BLOBS_DIR)
+        self.raw.path().join(BLOBS_DIR)
     }
 }
 
-impl Drop for FjallTable {
+impl Drop for FjallKeyspace {
     fn drop(&mut self) {
-        drop_keyspace::close_files(&self.keyspace);
+        drop_keyspace::close_files(&self.raw);
     }
 }
 
-impl TableView for FjallTable {
+impl TableView for FjallKeyspace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.keyspace.get(key).map_err(self.shared.failed("get"))?.map(detached))
+        Ok(self.raw.get(key).map_err(self.shared.failed("get"))?.map(detached))
     }
 
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-        collect_rows(range(scan, |from, to| self.keyspace.range(from..to)), scan).map_err(self.shared.failed("scan"))
+        collect_rows(range(scan, |from, to| self.raw.range(from..to)), scan).map_err(self.shared.failed("scan"))
     }
 
     fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
-        collect_keys(&self.shared, range(scan, |from, to| self.keyspace.range(from..to)), scan)
+        collect_keys(&self.shared, range(scan, |from, to| self.raw.range(from..to)), scan)
     }
 }
 
-impl Table for FjallTable {
+impl Table for FjallKeyspace {
     fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         self.check_with_fjall()?;
         let mut run = run.peekable();
@@ -437,7 +437,7 @@ impl Table for FjallTable {
             return Ok(());
         }
         compaction::run_limit::enforce(self)?;
-        let mut ingestion = self.keyspace.start_ingestion().map_err(self.shared.failed("start ingestion"))?;
+        let mut ingestion = self.raw.start_ingestion().map_err(self.shared.failed("start ingestion"))?;
         let mut ascending = Ascending::default();
         let mut write_back = WriteBack::new(self.blobs_dir(), manner);
         for (key, value) in run {
@@ -455,21 +455,21 @@ impl Table for FjallTable {
         sync_dir(&self.blobs_dir())?;
         ingestion.finish().map_err(self.shared.failed("finish ingestion"))?;
         self.first_pass.record_ingestion();
-        self.compactor.schedule(&self.keyspace);
+        self.compactor.schedule(&self.raw);
         Ok(())
     }
 
     fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        raw_seek::lowest_key(&self.keyspace, from, to).map_err(self.shared.failed("seek"))
+        raw_seek::lowest_key(&self.raw, from, to).map_err(self.shared.failed("seek"))
     }
 
     fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError> {
-        Ok(self.keyspace.size_of(key).map_err(self.shared.failed("get value size"))?.map(u64::from))
+        Ok(self.raw.size_of(key).map_err(self.shared.failed("get value size"))?.map(u64::from))
     }
 
     fn view(&self) -> Box<dyn TableView> {
-        let (keyspace, shared) = (self.keyspace.clone(), Arc::clone(&self.shared));
-        Box::new(FjallView { _view_count: Arc::clone(&shared.view_count), keyspace, snapshot: self.database.snapshot(), shared })
+        let (raw, shared) = (self.raw.clone(), Arc::clone(&self.shared));
+        Box::new(FjallView { _view_count: Arc::clone(&shared.view_count), raw, snapshot: self.database.snapshot(), shared })
     }
 
     fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
@@ -485,12 +485,12 @@ impl Table for FjallTable {
     }
 
     fn compacted_bytes(&self) -> u64 {
-        let values = self.keyspace.tree.current_version().blob_files.on_disk_size();
+        let values = self.raw.tree.current_version().blob_files.on_disk_size();
         self.disk_bytes().saturating_sub(values)
     }
 
     fn rows_removed_estimate(&self) -> Result<u64, EngineError> {
-        compaction::space_check::rows_removed(&self.keyspace, self.settings.staleness)
+        compaction::space_check::rows_removed(&self.raw, self.settings.staleness)
             .map_err(self.shared.failed("estimate deleted rows"))
     }
 
@@ -498,20 +498,20 @@ impl Table for FjallTable {
         self.shared.first_failure.get().map_or(Ok(()), |(operation, failure)| Err(self.shared.classify(operation, failure)))
     }
 
-    fn scrub(&self, draw: usize) -> Scrub {
-        Box::new(integrity::scrub::Pass::over(&self.keyspace, draw))
+    fn scrub(&self, random: usize) -> Scrub {
+        Box::new(integrity::scrub::Pass::over(&self.raw, random))
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.keyspace.disk_space()
+        self.raw.disk_space()
     }
 
     fn live_bytes(&self) -> u64 {
-        self.disk_bytes().saturating_sub(self.keyspace.fragmented_blob_bytes())
+        self.disk_bytes().saturating_sub(self.raw.fragmented_blob_bytes())
     }
 
     fn runs(&self) -> usize {
-        self.keyspace.tree.l0_run_count()
+        self.raw.tree.l0_run_count()
     }
 
     fn is_merging_held_up(&self) -> bool {
@@ -522,7 +522,7 @@ impl Table for FjallTable {
 }
 
 struct FjallView {
-    keyspace: Keyspace,
+    raw: fjall::Keyspace,
     snapshot: Snapshot,
     shared: Arc<Shared>,
     /// Declared last so that it is dropped after the snapshot.
@@ -533,29 +533,29 @@ impl Drop for FjallView {
     fn drop(&mut self) {
         // Only for dropped keyspaces. On a live one this call waits for compactions, and a checkpoint drops its view on the Raft
         // thread.
-        if self.shared.dropped().contains(self.keyspace.path()) {
-            drop_keyspace::close_files(&self.keyspace);
+        if self.shared.dropped().contains(self.raw.path()) {
+            drop_keyspace::close_files(&self.raw);
         }
     }
 }
 
 impl TableView for FjallView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.snapshot.get(&self.keyspace, key).map_err(self.shared.failed("get"))?.map(detached))
+        Ok(self.snapshot.get(&self.raw, key).map_err(self.shared.failed("get"))?.map(detached))
     }
 
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
-        collect_rows(range(scan, |from, to| self.snapshot.range(&self.keyspace, from..to)), scan).map_err(|error| {
+        collect_rows(range(scan, |from, to| self.snapshot.range(&self.raw, from..to)), scan).map_err(|error| {
             // Sets no verify marker: the store is repaired online, and a quarantine would take it out of service.
             match is_corruption(&error, indicates_corruption) {
-                true => EngineError::Damaged { place: self.keyspace.path().display().to_string(), reason: error.to_string() },
+                true => EngineError::Damaged { place: self.raw.path().display().to_string(), reason: error.to_string() },
                 false => self.shared.failed("scan")(error),
             }
         })
     }
 
     fn scan_keys(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, EngineError> {
-        collect_keys(&self.shared, range(scan, |from, to| self.snapshot.range(&self.keyspace, from..to)), scan)
+        collect_keys(&self.shared, range(scan, |from, to| self.snapshot.range(&self.raw, from..to)), scan)
     }
 }
 

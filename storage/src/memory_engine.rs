@@ -20,20 +20,20 @@ pub struct MemoryDisk(Arc<Disk>);
 
 #[derive(Default)]
 struct Disk {
-    tables: Mutex<BTreeMap<String, Arc<MemoryTable>>>,
+    keyspaces: Mutex<BTreeMap<String, Arc<MemoryKeyspace>>>,
     /// The ingestion with this number and all later ones fail, as in a power loss. 0 disables this.
     crash_at_ingestion: AtomicU64,
     ingestions: AtomicU64,
     reads: AtomicU64,
     compactions: AtomicU64,
-    sweeps: AtomicU64,
+    blob_gc_runs: AtomicU64,
     /// Injected outcomes for the next major compactions.
     compaction_outcomes: Mutex<Vec<Compaction>>,
-    sweep_outcomes: Mutex<Vec<Compaction>>,
+    blob_gc_outcomes: Mutex<Vec<Compaction>>,
     /// The run count that each keyspace reports, if above 1.
     runs: AtomicUsize,
     is_merging_held_up: AtomicBool,
-    has_merge_failed: AtomicBool,
+    has_compaction_failed: AtomicBool,
     /// How many more space checks report free space. `None` is unlimited.
     space_checks_left: Mutex<Option<u64>>,
 }
@@ -63,14 +63,14 @@ impl MemoryDisk {
 
     /// Makes the next `count` major compactions return `outcome`.
     #[cfg(test)]
-    pub(crate) fn leave_compactions(&self, count: usize, outcome: &Compaction) {
+    pub(crate) fn inject_compaction_outcomes(&self, count: usize, outcome: &Compaction) {
         *lock(&self.0.compaction_outcomes) = vec![outcome.clone(); count];
     }
 
     /// Makes the next `count` blob GC runs return `outcome`.
     #[cfg(test)]
-    pub(crate) fn leave_sweeps(&self, count: usize, outcome: &Compaction) {
-        *lock(&self.0.sweep_outcomes) = vec![outcome.clone(); count];
+    pub(crate) fn inject_blob_gc_outcomes(&self, count: usize, outcome: &Compaction) {
+        *lock(&self.0.blob_gc_outcomes) = vec![outcome.clone(); count];
     }
 
     /// Makes every keyspace report `runs` runs, as if background compaction were behind.
@@ -81,13 +81,13 @@ impl MemoryDisk {
 
     /// Sets whether background compaction is reported as blocked, as it is during a major compaction.
     #[cfg(test)]
-    pub(crate) fn hold_up_merging(&self, is_held_up: bool) {
-        self.0.is_merging_held_up.store(is_held_up, Ordering::SeqCst);
+    pub(crate) fn block_compaction(&self, is_blocked: bool) {
+        self.0.is_merging_held_up.store(is_blocked, Ordering::SeqCst);
     }
 
     /// Makes every keyspace report a failed background compaction and reject ingestions.
     pub fn fail_a_merge(&self) {
-        self.0.has_merge_failed.store(true, Ordering::SeqCst);
+        self.0.has_compaction_failed.store(true, Ordering::SeqCst);
     }
 
     /// The number of major compactions requested so far.
@@ -98,8 +98,8 @@ impl MemoryDisk {
 
     /// The number of blob GC runs requested so far.
     #[cfg(test)]
-    pub(crate) fn sweeps(&self) -> u64 {
-        self.0.sweeps.load(Ordering::SeqCst)
+    pub(crate) fn blob_gc_runs(&self) -> u64 {
+        self.0.blob_gc_runs.load(Ordering::SeqCst)
     }
 
     /// The number of reads so far, excluding those through views.
@@ -131,19 +131,19 @@ impl MemoryEngine {
 
 impl Engine for MemoryEngine {
     fn tables(&self) -> Result<Vec<String>, EngineError> {
-        Ok(lock(&self.disk.0.tables).keys().cloned().collect())
+        Ok(lock(&self.disk.0.keyspaces).keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
-        let mut tables = lock(&self.disk.0.tables);
-        let table = tables
+        let mut keyspaces = lock(&self.disk.0.keyspaces);
+        let keyspace = keyspaces
             .entry(name.to_owned())
-            .or_insert_with(|| Arc::new(MemoryTable { disk: Arc::downgrade(&self.disk.0), rows: Mutex::default() }));
-        Ok(Arc::clone(table) as Arc<dyn Table>)
+            .or_insert_with(|| Arc::new(MemoryKeyspace { disk: Arc::downgrade(&self.disk.0), rows: Mutex::default() }));
+        Ok(Arc::clone(keyspace) as Arc<dyn Table>)
     }
 
     fn drop_table(&self, name: &str) -> Result<(), EngineError> {
-        lock(&self.disk.0.tables).remove(name);
+        lock(&self.disk.0.keyspaces).remove(name);
         Ok(())
     }
 
@@ -157,13 +157,13 @@ impl Engine for MemoryEngine {
     }
 }
 
-struct MemoryTable {
+struct MemoryKeyspace {
     disk: std::sync::Weak<Disk>,
     /// Copied on write while a view holds it.
     rows: Mutex<Arc<Rows>>,
 }
 
-impl MemoryTable {
+impl MemoryKeyspace {
     fn rows(&self) -> Arc<Rows> {
         Arc::clone(&lock(&self.rows))
     }
@@ -183,7 +183,7 @@ impl MemoryTable {
     }
 }
 
-impl TableView for MemoryTable {
+impl TableView for MemoryKeyspace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.read().get(key).cloned())
     }
@@ -197,7 +197,7 @@ impl TableView for MemoryTable {
     }
 }
 
-impl Table for MemoryTable {
+impl Table for MemoryKeyspace {
     fn ingest_in(&self, _: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         self.check()?;
         let mut ascending = Ascending::default();
@@ -240,8 +240,8 @@ impl Table for MemoryTable {
 
     fn sweep(&self, _: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
         let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
-        disk.sweeps.fetch_add(1, Ordering::SeqCst);
-        Ok(lock(&disk.sweep_outcomes).pop().unwrap_or(Compaction::Done))
+        disk.blob_gc_runs.fetch_add(1, Ordering::SeqCst);
+        Ok(lock(&disk.blob_gc_outcomes).pop().unwrap_or(Compaction::Done))
     }
 
     fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
@@ -258,7 +258,11 @@ impl Table for MemoryTable {
 
     fn check(&self) -> Result<(), EngineError> {
         let failed = EngineError::Failed { operation: "background compaction", reason: "injected failure".to_owned() };
-        if self.disk.upgrade().is_some_and(|disk| disk.has_merge_failed.load(Ordering::SeqCst)) { Err(failed) } else { Ok(()) }
+        if self.disk.upgrade().is_some_and(|disk| disk.has_compaction_failed.load(Ordering::SeqCst)) {
+            Err(failed)
+        } else {
+            Ok(())
+        }
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -337,8 +341,8 @@ mod tests {
     #[test]
     fn stored_value_does_not_pin_its_source_buffer() {
         let (entry, disk) = (Bytes::from(vec![7; 1000]), MemoryDisk::new());
-        let table = disk.open().open("t").expect("opens");
-        table.ingest(&mut std::iter::once((Bytes::from_static(b"a"), Some(entry.slice(..10))))).expect("ingests");
+        let keyspace = disk.open().open("t").expect("opens");
+        keyspace.ingest(&mut std::iter::once((Bytes::from_static(b"a"), Some(entry.slice(..10))))).expect("ingests");
         assert!(entry.is_unique());
     }
 
@@ -348,12 +352,12 @@ mod tests {
         let row = |key: &'static str| (Bytes::from_static(key.as_bytes()), Some(Bytes::new()));
         disk.crash_after(1);
         {
-            let table = disk.open().open("t").expect("opens");
-            table.ingest(&mut [row("a"), row("b")].into_iter()).expect("the power is on");
-            table.ingest(&mut [row("c")].into_iter()).expect_err("the power went off");
+            let keyspace = disk.open().open("t").expect("opens");
+            keyspace.ingest(&mut [row("a"), row("b")].into_iter()).expect("the power is on");
+            keyspace.ingest(&mut [row("c")].into_iter()).expect_err("the power went off");
         }
         disk.restart();
-        let table = disk.open().open("t").expect("opens");
-        assert_eq!(table.scan_keys(Scan::ascending(b"a", b"z", 9, usize::MAX)).expect("scans"), ["a", "b"]);
+        let keyspace = disk.open().open("t").expect("opens");
+        assert_eq!(keyspace.scan_keys(Scan::ascending(b"a", b"z", 9, usize::MAX)).expect("scans"), ["a", "b"]);
     }
 }

@@ -24,18 +24,18 @@ pub struct ReadsProgress {
 
 /// A guard for a read in progress. Dropping it ends the read.
 #[derive(Debug)]
-pub struct UnderWay(Reads);
+pub struct ReadGuard(Reads);
 
 impl Reads {
     /// Records the start of a read.
     #[must_use]
-    pub fn begin(&self) -> UnderWay {
+    pub fn begin(&self) -> ReadGuard {
         self.0.started.fetch_add(1, Ordering::AcqRel);
-        UnderWay(self.clone())
+        ReadGuard(self.clone())
     }
 
     /// Records one completed step of a long read.
-    pub(crate) fn note_step(&self) {
+    pub(crate) fn record_step(&self) {
         self.0.started.fetch_add(1, Ordering::AcqRel);
         self.0.ended.fetch_add(1, Ordering::AcqRel);
     }
@@ -48,7 +48,7 @@ impl Reads {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for ReadGuard {
     fn drop(&mut self) {
         self.0.0.ended.fetch_add(1, Ordering::AcqRel);
     }

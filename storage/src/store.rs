@@ -67,8 +67,8 @@ pub use apply::state_machine::{CairnStateMachine, StateMachine};
 pub use settings::StoreSettings;
 
 pub(crate) use flush::sorted_run::chunk_rows;
-pub(crate) use generations::{drop_others, make_current, read_meta};
-pub(crate) use purge::blanked;
+pub(crate) use generations::{drop_other_generations, make_current, read_meta};
+pub(crate) use purge::redacted;
 
 /// A membership change as the Raft layer encodes it. The store treats it as opaque bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ pub struct Progress {
 
 /// Statistics of a state store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TablesStatistics {
+pub struct StoreStatistics {
     /// Bytes that count toward flushing, over all memtables: their estimated memory plus rejected commands.
     pub memtable_bytes: usize,
     /// Immutable memtables waiting to be flushed.
@@ -288,8 +288,8 @@ impl ShardStore {
     /// Polls the results of background compaction. Call it periodically, because the engine sends no notifications. A failed
     /// compaction [fails the store](Self::failed), and stale data that a compaction found is scheduled for GC.
     pub async fn look_after_merges(&self) {
-        let table = self.inner.table();
-        match self.inner.blocking.run(move || table.check().map(|()| gc::scheduler::has_many_stale_blobs(&*table))).await {
+        let keyspace = self.inner.keyspace();
+        match self.inner.blocking.run(move || keyspace.check().map(|()| gc::scheduler::has_many_stale_blobs(&*keyspace))).await {
             Ok(has_many_stale_blobs) => {
                 if has_many_stale_blobs {
                     // No counter tracks overwritten values, such as old heads.
@@ -302,12 +302,12 @@ impl ShardStore {
     }
 
     /// The store's current statistics.
-    pub async fn statistics(&self) -> TablesStatistics {
-        let table = self.inner.table();
-        let (disk_bytes, runs) = self.inner.blocking.run(move || (table.disk_bytes(), table.runs())).await;
+    pub async fn statistics(&self) -> StoreStatistics {
+        let keyspace = self.inner.keyspace();
+        let (disk_bytes, runs) = self.inner.blocking.run(move || (keyspace.disk_bytes(), keyspace.runs())).await;
         let journals_to_reclaim = self.inner.reclaim().journals();
         let state = self.inner.state();
-        TablesStatistics {
+        StoreStatistics {
             memtable_bytes: state.bytes(),
             frozen_memtables: state.frozen.len(),
             cached_heads: state.cached.len(),
@@ -356,7 +356,7 @@ impl Inner {
         let newest = newest_position(&opened.meta.shard);
         let seed = Seeded(settings.hash_seed);
         let position_gc = PositionGc::new(settings.hash_seed, newest);
-        let state = State::new(opened.table, opened.generation, opened.meta, &settings);
+        let state = State::new(opened.keyspace, opened.generation, opened.meta, &settings);
         Self {
             shard,
             opened_bytes: opened.disk_bytes.into(),
@@ -398,8 +398,8 @@ impl Inner {
         self.state.write().expect("the lock is not poisoned")
     }
 
-    pub(crate) fn table(&self) -> Arc<dyn Table> {
-        Arc::clone(&self.state().table)
+    pub(crate) fn keyspace(&self) -> Arc<dyn Table> {
+        Arc::clone(&self.state().keyspace)
     }
 
     fn reclaim(&self) -> std::sync::MutexGuard<'_, gc::events::Queue> {
@@ -440,12 +440,12 @@ impl Inner {
     }
 
     /// Replaces the whole state with that of another generation. Blocks. The caller holds the apply and flush locks.
-    pub(crate) fn replace(&self, table: Arc<dyn Table>, generation: u64, meta: Meta) -> Result<(), StoreError> {
-        let removals = generations::read_removals(&*table)?;
-        self.opened_bytes.store(table.disk_bytes(), Ordering::Relaxed);
+    pub(crate) fn replace(&self, keyspace: Arc<dyn Table>, generation: u64, meta: Meta) -> Result<(), StoreError> {
+        let removals = generations::read_removals(&*keyspace)?;
+        self.opened_bytes.store(keyspace.disk_bytes(), Ordering::Relaxed);
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
         let newest = newest_position(&meta.shard);
-        let mut new = State::new(table, generation, meta, &self.settings);
+        let mut new = State::new(keyspace, generation, meta, &self.settings);
         new.cached.bytes_max = self.state().cached.bytes_max;
         let old = std::mem::replace(&mut *self.state_mut(), new);
         self.corruption.reset();
@@ -500,7 +500,7 @@ impl Inner {
         let commands = batch.map_or(&[][..], |batch| &batch.commands);
         let hashes = Seeded(self.settings.hash_seed).hashes(commands.iter().map(Command::persistence_id));
         let outcome = loop {
-            let (plan, table) = {
+            let (plan, keyspace) = {
                 let mut state = self.state_mut();
                 check_order(state.meta.applied, entry)?;
                 let plan = batch.map_or_else(Plan::default, |batch| {
@@ -512,10 +512,10 @@ impl Inner {
                 if plan.is_ready() {
                     break self.apply_planned(&mut state, entry, batch, membership, &loaded, &plan)?;
                 }
-                (plan, Arc::clone(&state.table))
+                (plan, Arc::clone(&state.keyspace))
             };
             let lookups = self.lookups.clone();
-            loaded = self.blocking.run(move || loaded.load(&*table, plan, &lookups)).await?;
+            loaded = self.blocking.run(move || loaded.load(&*keyspace, plan, &lookups)).await?;
         };
         // The state lock is released, so the observer may read the store.
         if let Some(observer) = &self.settings.applied {

@@ -7,7 +7,7 @@ use crate::command::Command;
 use crate::ids::Timestamp;
 
 /// The newest state machine version that this build supports. Persisted in every entry.
-pub(crate) const RULES_VERSION: u16 = 1;
+pub(crate) const STATE_MACHINE_VERSION: u16 = 1;
 
 /// The commands of one Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Batch {
     /// Decodes a batch without copying: the bodies of its atomic writes are slices of `bytes`.
     ///
     /// # Errors
-    /// [`DecodeError::UnknownRules`] for an unsupported version, otherwise [`DecodeError::Malformed`]. Both are fatal to the
+    /// [`DecodeError::UnknownStateMachine`] for an unsupported version, otherwise [`DecodeError::Malformed`]. Both are fatal to the
     /// node, because an accepted entry must never be skipped.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         crate::codec::decode_batch(bytes)

@@ -28,7 +28,7 @@ const FORMAT_VERSION: u8 = 1;
 pub enum DecodeError {
     /// The entry requires a state machine version that this build does not support.
     #[error("unsupported state machine version {found}: this build supports up to {known}")]
-    UnknownRules {
+    UnknownStateMachine {
         /// The version found.
         found: u16,
         /// The newest supported version.

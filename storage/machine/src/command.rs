@@ -39,7 +39,7 @@ impl Command {
             Self::Claim(claim) => &claim.persistence_id,
             Self::DeleteTo(delete) => &delete.persistence_id,
             Self::SnapshotChunk(chunk) => &chunk.persistence_id,
-            Self::WithdrawUpload(withdraw) => &withdraw.persistence_id,
+            Self::WithdrawUpload(abort) => &abort.persistence_id,
             Self::SaveSnapshot(save) => &save.persistence_id,
             Self::DeleteSnapshot(delete) => &delete.persistence_id,
             Self::DeleteSnapshots(delete) => &delete.persistence_id,

@@ -19,7 +19,7 @@ use super::{Checkpoint, next_rows};
 use crate::blocking::BlockingExt;
 use crate::entry::EntryId;
 use crate::keys::{self, Family};
-use crate::store::{ShardStore, StoreError, blanked};
+use crate::store::{ShardStore, StoreError, redacted};
 
 impl ShardStore {
     /// Returns the last applied entry and a hash of the state at that entry. It flushes and reads the whole store, so it costs as
@@ -50,8 +50,12 @@ impl Checkpoint {
                 }
                 Ok::<_, StoreError>((digest, rows.last().map(|(last, _)| keys::after(last))))
             };
-            (digest, next_key) =
-                self.inner.blocking.run_in_background(step).await.map_err(|error| self.inner.note_in(self.generation, error))?;
+            (digest, next_key) = self
+                .inner
+                .blocking
+                .run_in_background(step)
+                .await
+                .map_err(|error| self.inner.record_error_in(self.generation, error))?;
         }
         Ok(digest.hash.digest128())
     }
@@ -77,8 +81,8 @@ impl Digest {
             // Hashed one by one, because their grouping into rows depends on flush timing. GC eventually collapses deleted ones.
             Record::Positions(writes) => {
                 for write in writes {
-                    let is_gone = write.is_removed() || self.is_removed(write.journal, write.first);
-                    if !is_gone || self.straddling.contains(&(write.journal, write.first)) {
+                    let is_deleted = write.is_removed() || self.is_removed(write.journal, write.first);
+                    if !is_deleted || self.straddling.contains(&(write.journal, write.first)) {
                         self.put(&Record::Positions(vec![write]));
                     }
                 }
@@ -87,7 +91,7 @@ impl Digest {
             Record::Write(ref write) if self.is_removed(write.journal, write.first) => {
                 self.straddling.insert((write.journal, write.first));
                 // A purge may or may not have blanked its deleted events.
-                self.put(&Record::Write(blanked(write, self.removed_to[&write.journal])?));
+                self.put(&Record::Write(redacted(write, self.removed_to[&write.journal])?));
                 return Ok(());
             }
             Record::Head(_, ref head) if head.removed_to.0 > 0 => {

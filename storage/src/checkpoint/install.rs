@@ -17,7 +17,7 @@ use crate::engine::{EngineError, Manner, RunRow, Table};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
-use crate::store::{Generation, Inner, InstallLock, ShardStore, StoreError, chunk_rows, drop_others, make_current};
+use crate::store::{Generation, Inner, InstallLock, ShardStore, StoreError, chunk_rows, drop_other_generations, make_current};
 
 /// Lower bound on the size of one ingested run.
 const RUN_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -57,7 +57,7 @@ impl CheckpointError {
     /// Reports a store error to the store, which stops on an engine failure.
     fn report_to(self, inner: &Inner) -> Self {
         match self {
-            Self::Tables(error) => Self::Tables(inner.note(error)),
+            Self::Tables(error) => Self::Tables(inner.record_error(error)),
             refused => refused,
         }
     }
@@ -83,7 +83,7 @@ pub struct CheckpointInstall {
 /// A fully installed, durable checkpoint that is not yet the current generation.
 pub struct CompleteCheckpoint {
     next: NextGeneration,
-    pub(crate) table: Arc<dyn Table>,
+    pub(crate) keyspace: Arc<dyn Table>,
     pub(crate) meta: Meta,
 }
 
@@ -128,10 +128,10 @@ impl ShardStore {
         let next = NextGeneration { install_lock, generation };
         let opened = inner.blocking.run(move || {
             let _flush_lock = flush_lock;
-            drop_others(&*next.install_lock.inner.engine, current)?;
+            drop_other_generations(&*next.install_lock.inner.engine, current)?;
             check_free_space(&next.install_lock.inner, bytes)?;
-            let table = next.install_lock.inner.engine.open(&generation.table_name()).map_err(StoreError::from)?;
-            Ok::<_, CheckpointError>(Builder::new(next, table, CheckpointInstall::run_bytes(bytes)))
+            let keyspace = next.install_lock.inner.engine.open(&generation.table_name()).map_err(StoreError::from)?;
+            Ok::<_, CheckpointError>(Builder::new(next, keyspace, CheckpointInstall::run_bytes(bytes)))
         });
         let builder = Some(opened.await.map_err(|error| error.report_to(&inner))?);
         Ok(CheckpointInstall { inner, builder })
@@ -165,8 +165,8 @@ impl ShardStore {
             let (_locks, complete) = (locks, complete);
             let generation = complete.generation();
             let switched = make_current(&*inner.engine, generation)
-                .and_then(|()| inner.replace(Arc::clone(&complete.table), generation.number, meta))
-                .and_then(|()| drop_others(&*inner.engine, generation));
+                .and_then(|()| inner.replace(Arc::clone(&complete.keyspace), generation.number, meta))
+                .and_then(|()| drop_other_generations(&*inner.engine, generation));
             // Fail the store before releasing the install lock. The current generation is now unknown, so none may be deleted.
             switched.map_err(|error| inner.fail(error))
         });
@@ -217,7 +217,7 @@ pub(crate) fn check_free_space(inner: &Inner, bytes: u64) -> Result<(), Checkpoi
 /// Converts records into the rows of a new keyspace.
 struct Builder {
     next: NextGeneration,
-    table: Arc<dyn Table>,
+    keyspace: Arc<dyn Table>,
     link: Link,
     records: u64,
     is_ended: bool,
@@ -235,10 +235,10 @@ struct Builder {
 }
 
 impl Builder {
-    fn new(next: NextGeneration, table: Arc<dyn Table>, run_bytes: usize) -> Self {
+    fn new(next: NextGeneration, keyspace: Arc<dyn Table>, run_bytes: usize) -> Self {
         Self {
             next,
-            table,
+            keyspace,
             link: Link::default(),
             records: 0,
             is_ended: false,
@@ -370,7 +370,7 @@ impl Builder {
     fn ingest(&mut self) -> Result<(), CheckpointError> {
         check_free_space(&self.next.install_lock.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
         let rows = std::mem::take(&mut self.rows);
-        self.table.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(|error| self.ingest_error(error))
+        self.keyspace.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(|error| self.ingest_error(error))
     }
 
     /// Concurrent installations can each pass the space check and fill the disk together. That affects only their own
@@ -397,15 +397,15 @@ impl Builder {
         }
         // Written last: a keyspace without this row counts as empty.
         let mut row = std::iter::once((meta::key(), Some(meta::encode(&meta))));
-        self.table.ingest(&mut row).map_err(|error| self.ingest_error(error))?;
-        Ok(CompleteCheckpoint { next: self.next, table: self.table, meta })
+        self.keyspace.ingest(&mut row).map_err(|error| self.ingest_error(error))?;
+        Ok(CompleteCheckpoint { next: self.next, keyspace: self.keyspace, meta })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::checkpoint::tests::{empty_store, frames};
-    use crate::store::tests::harness::{Place, World, check, event, populated, small};
+    use crate::store::tests::harness::{Backend, Harness, check, event, populated, small};
 
     #[tokio::test]
     async fn large_checkpoint_is_ingested_in_larger_runs() {
@@ -419,29 +419,29 @@ mod tests {
     #[tokio::test]
     async fn checkpoint_of_many_runs_installs_with_bounded_buffering() {
         const RUN_BYTES: usize = 500;
-        let world = populated(Place::memory(), small(4_000)).await;
+        let harness = populated(Backend::memory(), small(4_000)).await;
         let (_engine, store) = empty_store().await;
         let mut install = store.begin_install(0).await.expect("begins");
         install.builder.as_mut().expect("it is idle").run_bytes = RUN_BYTES;
-        for frame in frames(&world.store().checkpoint().await.expect("is created")).await {
+        for frame in frames(&harness.store().checkpoint().await.expect("is created")).await {
             install.write(frame).await.expect("is the next frame");
             assert!(install.builder.as_ref().is_some_and(|builder| builder.rows_bytes < RUN_BYTES));
         }
         store.switch(install.finish().await.expect("is complete")).await.expect("switches");
-        check(&store, &world.model).await;
+        check(&store, &harness.model).await;
     }
 
     #[tokio::test]
     async fn at_most_one_large_write_is_buffered() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for number in 1..=8 {
             let mut large = event(number, &[]);
             large.payload.bytes = vec![7; 600_000].into();
-            world.write("a", &[large]).await;
+            harness.write("a", &[large]).await;
         }
         let (_engine, store) = empty_store().await;
         let mut install = store.begin_install(0).await.expect("begins");
-        for frame in frames(&world.store().checkpoint().await.expect("is created")).await {
+        for frame in frames(&harness.store().checkpoint().await.expect("is created")).await {
             install.write(frame).await.expect("is the next frame");
             let buffered = install.builder.as_ref().map_or(0, |builder| builder.writes.len());
             assert!(buffered <= 1, "{buffered} writes are buffered");

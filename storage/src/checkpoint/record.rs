@@ -87,7 +87,7 @@ impl Record {
         };
         let kind_at = out.len();
         out.push(0);
-        out[kind_at] = varint::put_written(out, length_expected, |out| self.encode_content(out));
+        out[kind_at] = varint::put_in_place(out, length_expected, |out| self.encode_content(out));
     }
 
     fn encode_content(&self, out: &mut Vec<u8>) -> u8 {

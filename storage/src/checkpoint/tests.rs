@@ -15,7 +15,7 @@ use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::{Family, position};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::store::tests::harness::{Place, SHARD, World, check, delete, event, id, open, populated, small, write, writer};
+use crate::store::tests::harness::{Backend, Harness, SHARD, check, delete, event, id, open, populated, small, write, writer};
 use crate::store::{MembershipChange, ShardStore, StoreError};
 
 pub(crate) async fn frames(checkpoint: &Checkpoint) -> Vec<Bytes> {
@@ -49,13 +49,13 @@ pub(super) async fn empty_store() -> (Arc<dyn Engine>, ShardStore) {
 
 #[tokio::test]
 async fn installed_checkpoint_equals_its_source() {
-    for place in [Place::memory(), Place::fjall()] {
-        let world = populated(place, small(4_000)).await;
+    for backend in [Backend::memory(), Backend::fjall()] {
+        let harness = populated(backend, small(4_000)).await;
         let change = MembershipChange { membership: Bytes::from_static(b"three"), seen_nodes: Bytes::from_static(b"four") };
-        let entry = EntryId { term: 2, leader: 3, index: world.applied_index() + 1 };
-        world.store().apply(entry, None, Some(change)).await.expect("applies");
-        world.durable.send_replace(Some(entry.index));
-        let checkpoint = world.store().checkpoint().await.expect("is created");
+        let entry = EntryId { term: 2, leader: 3, index: harness.applied_index() + 1 };
+        harness.store().apply(entry, None, Some(change)).await.expect("applies");
+        harness.durable.send_replace(Some(entry.index));
+        let checkpoint = harness.store().checkpoint().await.expect("is created");
         assert_eq!(checkpoint.applied(), Some(entry));
 
         let (engine, mut store) = empty_store().await;
@@ -63,15 +63,15 @@ async fn installed_checkpoint_equals_its_source() {
         assert_eq!(store.applied(), None, "not current before the switch");
         assert_eq!(store.switch(complete).await.expect("switches"), Some(entry));
         for _ in 0..2 {
-            assert_eq!(store.state_hash(), world.store().state_hash());
+            assert_eq!(store.state_hash(), harness.store().state_hash());
             assert_eq!((store.applied(), store.flushed()), (Some(entry), Some(entry)));
-            assert_eq!(store.membership(), world.store().membership());
+            assert_eq!(store.membership(), harness.store().membership());
             assert_eq!(
                 store.membership().map(|found| (found.entry, found.bytes)),
                 Some((Some(entry), Bytes::from_static(b"three")))
             );
             assert_eq!(store.seen_nodes(), Bytes::from_static(b"four"));
-            check(&store, &world.model).await;
+            check(&store, &harness.model).await;
             store = open(&engine, &small(4_000), None).await.expect("opens");
         }
     }
@@ -79,8 +79,8 @@ async fn installed_checkpoint_equals_its_source() {
 
 #[tokio::test]
 async fn modified_missing_or_repeated_frame_is_rejected() {
-    let world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     assert!(all_frames.len() >= 2);
     let (_engine, store) = empty_store().await;
     let first = &all_frames[0];
@@ -109,12 +109,12 @@ async fn modified_missing_or_repeated_frame_is_rejected() {
     assert!(is_refused(install(&store, &[]).await));
     let complete = install(&store, &all_frames).await.expect("rejected installs leave the store intact");
     store.switch(complete).await.expect("switches");
-    check(&store, &world.model).await;
+    check(&store, &harness.model).await;
 }
 
 #[tokio::test]
 async fn frames_are_bounded_when_records_are_much_larger_than_rows() {
-    let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+    let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
     let empty = |number| AtomicWrite::new(&[Event { sequence_number: SequenceNumber(number), ..Event::default() }]);
     for entry in 0..20 {
         let written = Write {
@@ -124,21 +124,21 @@ async fn frames_are_bounded_when_records_are_much_larger_than_rows() {
             after: None,
             atomic_writes: (1..=1_000).map(|number| empty(entry * 1_000 + number).expect("valid")).collect(),
         };
-        world.apply(vec![Command::Write(written)]).await;
+        harness.apply(vec![Command::Write(written)]).await;
     }
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let sizes: Vec<usize> = all_frames.iter().map(Bytes::len).collect();
     assert!(sizes.iter().sum::<usize>() > 3 * FRAME_BYTES_TARGET / 2, "one frame would be too large: {sizes:?}");
     assert!(sizes.iter().all(|size| *size < 5 * FRAME_BYTES_TARGET / 4), "{sizes:?}");
     let (_engine, store) = empty_store().await;
     let complete = install(&store, &all_frames).await.expect("nothing is missing between frames");
     store.switch(complete).await.expect("switches");
-    assert_eq!(store.digest().await.expect("hashes"), world.store().digest().await.expect("hashes"));
+    assert_eq!(store.digest().await.expect("hashes"), harness.store().digest().await.expect("hashes"));
 }
 
 #[tokio::test]
 async fn frames_of_two_checkpoints_cannot_be_mixed() {
-    let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+    let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
     // More than one frame of records.
     let large = |number| {
         let mut event = event(number, &[]);
@@ -146,11 +146,11 @@ async fn frames_of_two_checkpoints_cannot_be_mixed() {
         event
     };
     for number in 1..=4 {
-        world.write("a", &[large(number)]).await;
+        harness.write("a", &[large(number)]).await;
     }
-    let one = frames(&world.store().checkpoint().await.expect("is created")).await;
-    world.write("a", &[large(5)]).await;
-    let other = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let one = frames(&harness.store().checkpoint().await.expect("is created")).await;
+    harness.write("a", &[large(5)]).await;
+    let other = frames(&harness.store().checkpoint().await.expect("is created")).await;
     assert!(one.len() >= 3 && other.len() >= 3, "{} and {}", one.len(), other.len());
     let (_engine, store) = empty_store().await;
     let mixed: Vec<Bytes> = one[..1].iter().chain(&other[1..]).cloned().collect();
@@ -160,22 +160,22 @@ async fn frames_of_two_checkpoints_cannot_be_mixed() {
 
 #[tokio::test]
 async fn checkpoint_of_another_shard_or_not_newer_is_rejected() {
-    let world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let foreign =
         ShardStore::open(engine, ShardId(SHARD.0 + 1), Arc::new(InlineBlocking), None, small(4_000)).await.expect("opens");
     assert!(is_refused(install(&foreign, &all_frames).await));
 
-    let complete = install(world.store(), &all_frames).await.expect("is complete");
-    assert!(is_refused(world.store().switch(complete).await), "the checkpoint is not newer than its source");
-    world.check().await;
+    let complete = install(harness.store(), &all_frames).await.expect("is complete");
+    assert!(is_refused(harness.store().switch(complete).await), "the checkpoint is not newer than its source");
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn installs_are_exclusive_and_an_abandoned_one_is_cleaned_up() {
-    let world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let (engine, store) = empty_store().await;
     let mut first = store.begin_install(0).await.expect("begins");
     first.write(all_frames[0].clone()).await.expect("is the first frame");
@@ -231,10 +231,10 @@ async fn abandoned_install_is_cleaned_up_when_the_next_one_is_canceled_before_it
 
 #[tokio::test]
 async fn crash_at_any_ingestion_of_an_install_leaves_the_old_or_the_new_state() {
-    let world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
-    let applied = world.store().applied();
-    let mut old = World::new(Place::memory(), small(4_000)).await;
+    let harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
+    let applied = harness.store().applied();
+    let mut old = Harness::new(Backend::memory(), small(4_000)).await;
     old.append("a", 5).await;
     let older = frames(&old.store().checkpoint().await.expect("is created")).await;
     let mut outcomes = Vec::new();
@@ -254,7 +254,7 @@ async fn crash_at_any_ingestion_of_an_install_leaves_the_old_or_the_new_state() 
         assert!(is_done || store.begin_install(0).await.is_err(), "a failed store drops nothing");
         let store = open(&engine, &small(4_000), None).await.expect("opens");
         let is_new = store.applied() == applied;
-        check(&store, if is_new { &world.model } else { &old.model }).await;
+        check(&store, if is_new { &harness.model } else { &old.model }).await;
         assert!(!is_done || is_new, "an acknowledged switch is durable");
         assert_eq!(engine.tables().expect("lists").len(), 2);
         outcomes.push(is_new);
@@ -264,8 +264,8 @@ async fn crash_at_any_ingestion_of_an_install_leaves_the_old_or_the_new_state() 
 
 #[tokio::test]
 async fn store_applies_entries_after_an_installed_checkpoint() {
-    let mut world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let mut harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let (_engine, store) = empty_store().await;
     let mut subscription = store.subscribe(&id("a")).await.expect("subscribes");
     let complete = install(&store, &all_frames).await.expect("is complete");
@@ -273,45 +273,45 @@ async fn store_applies_entries_after_an_installed_checkpoint() {
     assert!(subscription.wait_above(SequenceNumber(39)).await, "subscribers are notified of the installed events");
     assert!(store.opened_bytes() >= store.statistics().await.disk_bytes, "the store can only have shrunk since");
 
-    let from = world.applied_index();
+    let from = harness.applied_index();
     for number in 41..=60 {
-        world.apply(vec![write("a", &[event(number, &["red"])]), delete("b", 40, true)]).await;
+        harness.apply(vec![write("a", &[event(number, &["red"])]), delete("b", 40, true)]).await;
     }
-    for applied in world.log.iter().filter(|applied| applied.entry.index > from) {
+    for applied in harness.log.iter().filter(|applied| applied.entry.index > from) {
         let replies = store.apply(applied.entry, Some(&applied.batch), None).await.expect("applies");
         assert_eq!(replies, applied.replies);
     }
-    assert_eq!(store.state_hash(), world.store().state_hash());
-    check(&store, &world.model).await;
+    assert_eq!(store.state_hash(), harness.store().state_hash());
+    check(&store, &harness.model).await;
     store.flush().await.expect("flushes");
-    check(&store, &world.model).await;
+    check(&store, &harness.model).await;
 }
 
 /// This is how a divergent replica is repaired, without the divergence being detected.
 #[tokio::test]
 async fn install_invalidates_read_caches_of_a_divergent_store() {
-    let mut divergent = World::new(Place::memory(), small(usize::MAX)).await;
+    let mut divergent = Harness::new(Backend::memory(), small(usize::MAX)).await;
     for name in ["x", "y", "z"] {
         divergent.append(name, 1).await;
     }
     divergent.flush().await;
     divergent.check().await;
-    let world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let store = divergent.store();
     store.switch(install(store, &all_frames).await.expect("is complete")).await.expect("switches");
-    check(store, &world.model).await;
+    check(store, &harness.model).await;
 }
 
 #[tokio::test]
 async fn install_lowers_the_newest_position_and_sequence_numbers_of_a_divergent_store() {
-    let (mut divergent, mut world) =
-        (World::new(Place::memory(), small(4_000)).await, World::new(Place::memory(), small(4_000)).await);
+    let (mut divergent, mut harness) =
+        (Harness::new(Backend::memory(), small(4_000)).await, Harness::new(Backend::memory(), small(4_000)).await);
     divergent.write("a", &Vec::from_iter((1..=10).map(|number| event(number, &[])))).await;
     for _ in 0..3 {
-        world.append("a", 1).await;
+        harness.append("a", 1).await;
     }
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let store = divergent.store();
     let subscription = store.subscribe(&id("a")).await.expect("subscribes");
     store.switch(install(store, &all_frames).await.expect("is complete")).await.expect("switches");
@@ -323,55 +323,55 @@ const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/checkpoint-
 
 #[tokio::test]
 async fn version_1_fixture_installs_and_matches_the_current_encoding() {
-    let world = populated(Place::memory(), small(10_000_000)).await;
-    let made = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let harness = populated(Backend::memory(), small(10_000_000)).await;
+    let made = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let made: Vec<Vec<Bytes>> = made.into_iter().map(|frame| vec![frame]).collect();
     let kept = crate::store::tests::fixture::compare(FIXTURE, &made);
     let kept: Vec<Bytes> = kept.into_iter().flatten().collect();
     let (_engine, store) = empty_store().await;
     let complete = install(&store, &kept).await.expect("is complete");
     store.switch(complete).await.expect("switches");
-    check(&store, &world.model).await;
+    check(&store, &harness.model).await;
 }
 
 #[tokio::test]
 async fn digest_ignores_flushes_gc_and_installs_but_detects_a_new_event() {
-    let mut reference = populated(Place::memory(), small(usize::MAX)).await;
+    let mut reference = populated(Backend::memory(), small(usize::MAX)).await;
     // Replicas that have already flushed these rows delete them from the engine.
     reference.apply(vec![delete("a", 20, true), delete("b", 40, true)]).await;
     let digest = reference.store().digest().await.expect("hashes");
     assert_eq!(digest.0.map(|entry| entry.index), Some(reference.applied_index()));
     for memtable_bytes_max in [1_000, 4_000, 20_000] {
-        let mut world = populated(Place::memory(), small(memtable_bytes_max)).await;
-        world.flush().await;
-        world.apply(vec![delete("a", 20, true), delete("b", 40, true)]).await;
-        assert_eq!(world.store().digest().await.expect("hashes"), digest, "flushed every {memtable_bytes_max} bytes");
-        world.reclaimed().await;
-        world.collapse_positions();
-        assert_eq!(world.store().digest().await.expect("hashes"), digest, "after GC");
+        let mut harness = populated(Backend::memory(), small(memtable_bytes_max)).await;
+        harness.flush().await;
+        harness.apply(vec![delete("a", 20, true), delete("b", 40, true)]).await;
+        assert_eq!(harness.store().digest().await.expect("hashes"), digest, "flushed every {memtable_bytes_max} bytes");
+        harness.reclaimed().await;
+        harness.collapse_positions();
+        assert_eq!(harness.store().digest().await.expect("hashes"), digest, "after GC");
         let (_engine, store) = empty_store().await;
-        let checkpoint = world.store().checkpoint().await.expect("is created");
+        let checkpoint = harness.store().checkpoint().await.expect("is created");
         let complete = install(&store, &frames(&checkpoint).await).await.expect("is complete");
         store.switch(complete).await.expect("switches");
         assert_eq!(store.digest().await.expect("hashes"), digest, "installed");
-        world.append("a", 1).await;
-        assert_ne!(world.store().digest().await.expect("hashes").1, digest.1, "after one more event");
+        harness.append("a", 1).await;
+        assert_ne!(harness.store().digest().await.expect("hashes").1, digest.1, "after one more event");
     }
 }
 
 #[tokio::test]
 async fn digest_covers_the_positions_of_a_write_that_straddles_a_deletion() {
-    let mut world = World::new(Place::memory(), small(1 << 20)).await;
-    world.write("a", &[event(1, &[]), event(2, &[])]).await;
-    world.apply(vec![delete("a", 1, true)]).await;
-    let digest = world.store().digest().await.expect("hashes");
-    let table = world.store().inner.table();
+    let mut harness = Harness::new(Backend::memory(), small(1 << 20)).await;
+    harness.write("a", &[event(1, &[]), event(2, &[])]).await;
+    harness.apply(vec![delete("a", 1, true)]).await;
+    let digest = harness.store().digest().await.expect("hashes");
+    let keyspace = harness.store().inner.keyspace();
     let key = position::key(Position(2));
-    let value = table.get(&key).expect("reads").expect("was flushed");
+    let value = keyspace.get(&key).expect("reads").expect("was flushed");
     let writes = position::decode(&key, &value).expect("was encoded");
     let (key, value) = position::encode(&[writes[0].removed()]);
-    table.ingest(&mut std::iter::once((key, Some(value)))).expect("ingests");
-    assert_ne!(world.store().digest().await.expect("hashes"), digest);
+    keyspace.ingest(&mut std::iter::once((key, Some(value)))).expect("ingests");
+    assert_ne!(harness.store().digest().await.expect("hashes"), digest);
 }
 
 #[tokio::test]
@@ -383,13 +383,13 @@ async fn checkpoint_of_a_store_that_lost_a_row_is_rejected() {
         (Family::Position, 2, "its positions end early"),
     ];
     for (family, which, why) in cases {
-        let mut world = World::new(Place::memory(), small(1 << 20)).await;
+        let mut harness = Harness::new(Backend::memory(), small(1 << 20)).await;
         for _ in 0..3 {
-            world.append("a", 5).await;
-            world.flush().await;
+            harness.append("a", 5).await;
+            harness.flush().await;
         }
-        world.lose_row(family, which);
-        let sent = frames(&world.store().checkpoint().await.expect("is created")).await;
+        harness.lose_row(family, which);
+        let sent = frames(&harness.store().checkpoint().await.expect("is created")).await;
         let (_engine, store) = empty_store().await;
         let refusal = install(&store, &sent).await.err().map(|error| error.to_string());
         assert!(refusal.as_ref().is_some_and(|refusal| refusal.contains(why)), "{family:?} {which}: {refusal:?}");
@@ -398,40 +398,40 @@ async fn checkpoint_of_a_store_that_lost_a_row_is_rejected() {
 
 #[tokio::test]
 async fn removal_does_not_explain_a_gap_that_extends_beyond_it() {
-    let mut world = World::new(Place::memory(), small(1 << 20)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1 << 20)).await;
     for _ in 0..3 {
-        world.append("a", 5).await;
-        world.flush().await;
+        harness.append("a", 5).await;
+        harness.flush().await;
     }
-    world.lose_row(Family::Chunk, 1);
-    world.apply(vec![delete("a", 3, true)]).await;
-    let sent = frames(&world.store().checkpoint().await.expect("is created")).await;
+    harness.lose_row(Family::Chunk, 1);
+    harness.apply(vec![delete("a", 3, true)]).await;
+    let sent = frames(&harness.store().checkpoint().await.expect("is created")).await;
     assert!(is_refused(install(&empty_store().await.1, &sent).await));
 }
 
 #[tokio::test]
 async fn checkpoint_is_valid_after_deleting_unflushed_writes() {
-    let mut world = World::new(Place::memory(), small(1 << 20)).await;
-    world.append("a", 40).await;
-    world.flush().await;
-    world.append("a", 5).await;
-    world.apply(vec![delete("a", 43, true)]).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let mut harness = Harness::new(Backend::memory(), small(1 << 20)).await;
+    harness.append("a", 40).await;
+    harness.flush().await;
+    harness.append("a", 5).await;
+    harness.apply(vec![delete("a", 43, true)]).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let (_engine, store) = empty_store().await;
     let complete = install(&store, &all_frames).await.expect("only deleted writes are missing");
     store.switch(complete).await.expect("switches");
-    check(&store, &world.model).await;
+    check(&store, &harness.model).await;
 }
 
 #[tokio::test]
 async fn pending_removal_in_a_checkpoint_trims_the_installed_chunk() {
-    let mut world = World::new(Place::memory(), small(1 << 20)).await;
-    world.append("a", 1).await;
-    world.flush().await;
-    world.append("a", 1).await;
-    world.apply(vec![delete("a", 1, true)]).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
-    let receiver = World::new(Place::memory(), small(1 << 20)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1 << 20)).await;
+    harness.append("a", 1).await;
+    harness.flush().await;
+    harness.append("a", 1).await;
+    harness.apply(vec![delete("a", 1, true)]).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
+    let receiver = Harness::new(Backend::memory(), small(1 << 20)).await;
     let store = receiver.store();
     store.switch(install(store, &all_frames).await.expect("is complete")).await.expect("switches");
     receiver.reclaimed().await;
@@ -440,8 +440,8 @@ async fn pending_removal_in_a_checkpoint_trims_the_installed_chunk() {
 
 #[tokio::test]
 async fn disk_filling_up_during_an_install_does_not_fail_the_store() {
-    let world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let disk = MemoryDisk::new();
     // The two space checks that pass: at the start, and before the only run.
     disk.fill_up_after(2);
@@ -467,8 +467,8 @@ async fn install_without_enough_space_is_rejected_and_does_not_fail_the_store() 
 
 #[tokio::test]
 async fn install_that_runs_out_of_space_is_cleaned_up() {
-    let world = populated(Place::memory(), small(4_000)).await;
-    let all_frames = frames(&world.store().checkpoint().await.expect("is created")).await;
+    let harness = populated(Backend::memory(), small(4_000)).await;
+    let all_frames = frames(&harness.store().checkpoint().await.expect("is created")).await;
     let dir = tempfile::tempdir().expect("a directory");
     let free = Arc::new(AtomicU64::new(u64::MAX));
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");

@@ -10,37 +10,37 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 
 /// The marker file in the directory of a dropped keyspace.
 const MARKER: &str = "dropped";
 
 /// Evicts a keyspace's files from fjall's descriptor cache. Call it when releasing a handle. A keyspace still in use reopens
 /// them.
-pub(super) fn close_files(table: &Keyspace) {
-    let Some(descriptors) = &table.tree.tree_config().descriptor_table else { return };
-    let (tree, version) = (table.tree.id(), table.tree.current_version());
+pub(super) fn close_files(keyspace: &fjall::Keyspace) {
+    let Some(descriptors) = &keyspace.tree.tree_config().descriptor_table else { return };
+    let (tree, version) = (keyspace.tree.id(), keyspace.tree.current_version());
     version.iter_tables().for_each(|run| descriptors.remove_for_table(&(tree, run.id()).into()));
     version.blob_files.list_ids().for_each(|file| descriptors.remove_for_blob_file(&(tree, *file).into()));
 }
 
 /// Marks a dropped keyspace's directory. Best effort, because a full disk may be the reason for the drop.
-pub(super) fn mark(table: &Keyspace) {
-    if let Err(error) = File::create(table.path().join(MARKER)).and_then(|_| File::open(table.path())?.sync_all()) {
+pub(super) fn mark(keyspace: &fjall::Keyspace) {
+    if let Err(error) = File::create(keyspace.path().join(MARKER)).and_then(|_| File::open(keyspace.path())?.sync_all()) {
         tracing::debug!(%error, "failed to mark a keyspace as dropped");
     }
 }
 
-pub(super) fn is_marked(table: &Path) -> bool {
-    table.join(MARKER).exists()
+pub(super) fn is_marked(keyspace: &Path) -> bool {
+    keyspace.join(MARKER).exists()
 }
 
 /// Deletes `current` from a marked directory, so that it no longer counts as a keyspace. fjall then deletes the other files in
 /// arbitrary order.
-pub(super) fn invalidate_if_marked(table: &Path, current: &Path) -> io::Result<()> {
-    if is_marked(table) && current.exists() {
+pub(super) fn invalidate_if_marked(keyspace: &Path, current: &Path) -> io::Result<()> {
+    if is_marked(keyspace) && current.exists() {
         fs::remove_file(current)?;
-        File::open(table)?.sync_all()?;
+        File::open(keyspace)?.sync_all()?;
     }
     Ok(())
 }
@@ -53,8 +53,8 @@ mod tests {
     use crate::engine::{Engine, Table};
     use crate::fjall_engine::{BLOBS_DIR, CURRENT_NAME, FjallEngine, FjallSettings, KEYSPACES_DIR};
 
-    fn fill(table: &dyn Table) {
-        table.ingest(&mut std::iter::once((Bytes::from("key"), Some(Bytes::from(vec![7; 4096]))))).expect("ingests");
+    fn fill(keyspace: &dyn Table) {
+        keyspace.ingest(&mut std::iter::once((Bytes::from("key"), Some(Bytes::from(vec![7; 4096]))))).expect("ingests");
     }
 
     #[cfg(target_os = "linux")]
@@ -63,30 +63,30 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let settings = FjallSettings { cache_bytes: 0, ..FjallSettings::default() };
         let engine = FjallEngine::open(dir.path(), settings).expect("opens");
-        for last in ["nobody", "table", "view"] {
-            let table = engine.open(last).expect("opens");
-            fill(&*table);
-            let (view, table) = ((last == "view").then(|| table.view()), Some(table).filter(|_| last == "table"));
+        for last in ["none", "handle", "view"] {
+            let keyspace = engine.open(last).expect("opens");
+            fill(&*keyspace);
+            let (view, keyspace) = ((last == "view").then(|| keyspace.view()), Some(keyspace).filter(|_| last == "handle"));
             engine.drop_table(last).expect("is dropped");
-            assert!(table.into_iter().all(|table| table.get(b"key").is_ok_and(|value| value.is_some())));
+            assert!(keyspace.into_iter().all(|keyspace| keyspace.get(b"key").is_ok_and(|value| value.is_some())));
             assert!(view.into_iter().all(|view| view.get(b"key").is_ok_and(|value| value.is_some())));
         }
         // Keyspace 0 is fjall's internal list of keyspaces.
         let tables = dir.path().join(KEYSPACES_DIR);
-        let is_of_ours = |file: &Path| file.starts_with(&tables) && !file.starts_with(tables.join("0"));
+        let is_ours = |file: &Path| file.starts_with(&tables) && !file.starts_with(tables.join("0"));
         let open = fs::read_dir("/proc/self/fd").expect("lists").filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-        assert_eq!(open.filter(|file| is_of_ours(file)).collect::<Vec<_>>(), Vec::<std::path::PathBuf>::new());
+        assert_eq!(open.filter(|file| is_ours(file)).collect::<Vec<_>>(), Vec::<std::path::PathBuf>::new());
     }
 
     #[test]
     fn dropping_view_of_live_keyspace_does_not_wait_for_compaction() {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
-        let (table, keyspace) =
+        let (keyspace, raw) =
             (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()).expect("opens"));
-        let (view, (dropped, ended)) = (table.view(), std::sync::mpsc::channel());
+        let (view, (dropped, ended)) = (keyspace.view(), std::sync::mpsc::channel());
         let ended = std::thread::scope(|scope| {
-            let _held_by_compaction = keyspace.tree.get_version_history_lock();
+            let _held_by_compaction = raw.tree.get_version_history_lock();
             scope.spawn(move || {
                 drop(view);
                 dropped.send(())

@@ -10,7 +10,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 use lsm_tree::SeqNo;
 
 use super::compaction::major::{
@@ -19,37 +19,37 @@ use super::compaction::major::{
 use super::compaction::picker::LEVELS;
 use super::compaction::space_check::stale_files;
 use super::integrity::foreign_files::entries;
-use super::{BLOBS_DIR, FjallTable, SSTS_DIR};
+use super::{BLOBS_DIR, FjallKeyspace, SSTS_DIR};
 use crate::engine::{Compaction, EngineError};
 
-pub(super) fn purge(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-    run_exclusive(table, || passes(table, is_wanted))
+pub(super) fn purge(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    run_exclusive(keyspace, || passes(keyspace, is_wanted))
 }
 
-fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
-    let start = table.database.supervisor.snapshot_tracker.get();
-    if let ControlFlow::Break(ended) = pass_within_free_space(table, &[])? {
+fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+    let start = keyspace.database.supervisor.snapshot_tracker.get();
+    if let ControlFlow::Break(ended) = pass_within_free_space(keyspace, &[])? {
         return Ok(ended);
     }
-    if !is_compacted_below(&table.keyspace, start)? {
+    if !is_compacted_below(&keyspace.raw, start)? {
         return Ok(postponed("a concurrent compaction left deleted rows behind"));
     }
-    let stale = stale_files(&table.keyspace)?;
-    let emptied = empty(table, &stale, is_wanted)?;
+    let stale = stale_files(&keyspace.raw)?;
+    let emptied = empty(keyspace, &stale, is_wanted)?;
     if emptied != Compaction::Done {
         return Ok(emptied);
     }
-    if is_dropped(table) {
+    if is_dropped(keyspace) {
         return Ok(Compaction::NotItsTurn);
     }
-    if let Some(file) = stale.iter().find(|file| table.keyspace.tree.current_version().blob_files.get(file.number).is_some()) {
+    if let Some(file) = stale.iter().find(|file| keyspace.raw.tree.current_version().blob_files.get(file.number).is_some()) {
         return Ok(postponed(&format!("blob file {} is still in use", file.number)));
     }
-    delete_unlisted(table)
+    delete_unlisted(keyspace)
 }
 
 /// Whether the rows written before `start` are all in one run of the last level, without tombstones or older versions.
-fn is_compacted_below(keyspace: &Keyspace, start: SeqNo) -> lsm_tree::Result<bool> {
+fn is_compacted_below(keyspace: &fjall::Keyspace, start: SeqNo) -> lsm_tree::Result<bool> {
     let version = keyspace.tree.current_version();
     let runs = version.iter_levels().enumerate().flat_map(|(level, runs)| runs.iter().map(move |run| (level, run)));
     let mut has_old_run = false;
@@ -73,30 +73,30 @@ fn is_compacted_below(keyspace: &Keyspace, start: SeqNo) -> lsm_tree::Result<boo
 }
 
 /// Deletes the files that the keyspace no longer lists, and checks that they and all dropped keyspaces are durably gone.
-fn delete_unlisted(table: &FjallTable) -> fjall::Result<Compaction> {
-    let before = unlisted_files(&table.keyspace)?;
-    if !before.is_empty() && !release_obsolete_files(table)? {
+fn delete_unlisted(keyspace: &FjallKeyspace) -> fjall::Result<Compaction> {
+    let before = unlisted_files(&keyspace.raw)?;
+    if !before.is_empty() && !release_obsolete_files(keyspace)? {
         return Ok(pinned_by_reader());
     }
     // The release also waited for the running flush and compaction, whose output was not listed yet.
-    if let Some(file) = unlisted_files(&table.keyspace)?.intersection(&before).next() {
+    if let Some(file) = unlisted_files(&keyspace.raw)?.intersection(&before).next() {
         let file = file.display();
         return Ok(postponed(&format!("{file} is still in use, or was left by a failed compaction: restart the node")));
     }
-    let dropped = table.shared.dropped().clone();
+    let dropped = keyspace.shared.dropped().clone();
     for dir in dropped {
         if dir.try_exists()? {
             return Ok(postponed(&format!("the replaced state store {} is still in use: restart the node", dir.display())));
         }
     }
-    for dir in [table.keyspace.path().join(SSTS_DIR), table.blobs_dir(), table.shared.keyspaces_dir.clone()] {
+    for dir in [keyspace.raw.path().join(SSTS_DIR), keyspace.blobs_dir(), keyspace.shared.keyspaces_dir.clone()] {
         File::open(dir)?.sync_all()?;
     }
     Ok(Compaction::Done)
 }
 
 /// The SSTs and blob files on disk that are not in the current version: obsolete ones, and those still being written.
-fn unlisted_files(keyspace: &Keyspace) -> io::Result<BTreeSet<PathBuf>> {
+fn unlisted_files(keyspace: &fjall::Keyspace) -> io::Result<BTreeSet<PathBuf>> {
     let (ssts, blobs) = (entries(&keyspace.path().join(SSTS_DIR))?, entries(&keyspace.path().join(BLOBS_DIR))?);
     let version = keyspace.tree.current_version();
     let listed_ssts: BTreeSet<u64> = version.iter_tables().map(lsm_tree::Table::id).collect();

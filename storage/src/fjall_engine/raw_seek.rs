@@ -6,15 +6,15 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use fjall::{AbstractTree, Keyspace, UserKey};
+use fjall::{AbstractTree, UserKey};
 
 /// Seeks once in each sorted run.
-pub(super) fn lowest_key(table: &Keyspace, from: &[u8], to: &[u8]) -> fjall::Result<Option<Bytes>> {
+pub(super) fn lowest_key(keyspace: &fjall::Keyspace, from: &[u8], to: &[u8]) -> fjall::Result<Option<Bytes>> {
     if from >= to {
         return Ok(None);
     }
     let (bounds, keys) = ((Bound::Included(from), Bound::Excluded(to)), UserKey::from(from)..UserKey::from(to));
-    let version = table.tree.current_version();
+    let version = keyspace.tree.current_version();
     let mut firsts = Vec::new();
     for run in version.iter_levels().flat_map(|level| level.iter()) {
         let mut files = run.iter().filter(|file| file.metadata.key_range.overlaps_with_bounds(&bounds));

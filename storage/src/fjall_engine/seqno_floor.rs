@@ -30,7 +30,7 @@ pub(super) fn raise_seqno(database: &Database, keyspaces_dir: &Path) -> io::Resu
 }
 
 /// The number of the current manifest in a keyspace's directory.
-pub(super) fn version_on_disk(table: &Path) -> io::Result<u64> {
-    let current = std::fs::read(table.join(CURRENT_NAME))?;
+pub(super) fn version_on_disk(keyspace: &Path) -> io::Result<u64> {
+    let current = std::fs::read(keyspace.join(CURRENT_NAME))?;
     Ok(Fields(&current).number().ok_or(io::ErrorKind::UnexpectedEof)?)
 }

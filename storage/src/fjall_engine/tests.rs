@@ -42,13 +42,13 @@ fn only_inline_values_are_compressed_and_keyspace_keeps_its_options() {
         let disk_bytes = |made_with: FjallSettings, opened_with: FjallSettings| {
             let dir = tempfile::tempdir().expect("a directory");
             drop(FjallEngine::open(dir.path(), made_with).expect("opens").open("t").expect("opens"));
-            let table = FjallEngine::open(dir.path(), opened_with).expect("opens").open("t").expect("opens");
-            table.ingest(&mut (0..2_000).map(row).map(|(key, value)| (key, Some(value)))).expect("ingests");
-            table.ingest(&mut (0..1_000).map(|number| (row(number).0, None))).expect("ingests");
-            assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
-            let rows = table.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
+            let keyspace = FjallEngine::open(dir.path(), opened_with).expect("opens").open("t").expect("opens");
+            keyspace.ingest(&mut (0..2_000).map(row).map(|(key, value)| (key, Some(value)))).expect("ingests");
+            keyspace.ingest(&mut (0..1_000).map(|number| (row(number).0, None))).expect("ingests");
+            assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+            let rows = keyspace.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
             assert!(rows.into_iter().eq((1_000..2_000).map(row)));
-            table.disk_bytes() as usize
+            keyspace.disk_bytes() as usize
         };
         assert_eq!(disk_bytes(compressing(), FjallSettings::default()) < 1_000 * value_bytes / 4, is_compressed);
         assert!(disk_bytes(FjallSettings::default(), compressing()) > 1_000 * value_bytes);
@@ -61,45 +61,44 @@ fn major_compaction_merges_many_small_blob_files() {
     let open = || FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let row = |number: u32| (compaction::major::tests::key(number), Bytes::from(number.to_be_bytes().repeat(256)));
     let engine = open();
-    let (table, keyspace) =
-        (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()).expect("opens"));
+    let (keyspace, raw) = (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()).expect("opens"));
     for (numbers, files) in [(0..200, 200), (200..300, 1)] {
         for (key, value) in numbers.map(row) {
-            table.ingest(&mut std::iter::once((key, Some(value)))).expect("ingests");
+            keyspace.ingest(&mut std::iter::once((key, Some(value)))).expect("ingests");
         }
-        assert_eq!((table.compact(&|| true).expect("compacts"), keyspace.blob_file_count()), (Compaction::Done, files));
+        assert_eq!((keyspace.compact(&|| true).expect("compacts"), raw.blob_file_count()), (Compaction::Done, files));
     }
-    drop((table, keyspace, engine));
-    let rows = open().open("t").and_then(|table| table.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)));
+    drop((keyspace, raw, engine));
+    let rows = open().open("t").and_then(|keyspace| keyspace.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)));
     assert_eq!(rows.expect("reads"), (0..300).map(row).collect::<Vec<_>>());
 }
 
 #[test]
 fn inline_value_does_not_pin_its_block() {
     let dir = tempfile::tempdir().expect("a directory");
-    let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
+    let keyspace = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
     let run = ["a", "b"].map(|key| (Bytes::from_static(key.as_bytes()), Some(Bytes::from_static(b"value"))));
-    table.ingest(&mut run.into_iter()).expect("ingests");
-    let view = table.view();
+    keyspace.ingest(&mut run.into_iter()).expect("ingests");
+    let view = keyspace.view();
     // Slices of the same cached block would have the same address.
-    let got = [&*table as &dyn TableView, &*view].map(|table| {
-        let scanned = table.scan(Scan::ascending(b"a", b"b", 1, usize::MAX)).expect("reads").remove(0).1;
-        [table.get(b"a").expect("reads").expect("is there"), scanned]
+    let got = [&*keyspace as &dyn TableView, &*view].map(|keyspace| {
+        let scanned = keyspace.scan(Scan::ascending(b"a", b"b", 1, usize::MAX)).expect("reads").remove(0).1;
+        [keyspace.get(b"a").expect("reads").expect("is there"), scanned]
     });
-    let places: BTreeSet<_> = got.iter().flatten().map(|value| value.as_ptr()).collect();
-    assert_eq!(places.len(), 4);
+    let addresses: BTreeSet<_> = got.iter().flatten().map(|value| value.as_ptr()).collect();
+    assert_eq!(addresses.len(), 4);
 }
 
 #[test]
 fn seek_stops_at_tombstone_until_compacted() {
     let dir = tempfile::tempdir().expect("a directory");
-    let table = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
+    let keyspace = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
     let [removed, kept] = ["b", "c"].map(|key| Bytes::from_static(key.as_bytes()));
-    table.ingest(&mut [&removed, &kept].map(|key| (key.clone(), Some(Bytes::new()))).into_iter()).expect("ingests");
-    table.ingest(&mut std::iter::once((removed.clone(), None))).expect("ingests");
-    assert_eq!(table.seek(b"a", b"z"), Ok(Some(removed)));
-    assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
-    assert_eq!(table.seek(b"a", b"z"), Ok(Some(kept)));
+    keyspace.ingest(&mut [&removed, &kept].map(|key| (key.clone(), Some(Bytes::new()))).into_iter()).expect("ingests");
+    keyspace.ingest(&mut std::iter::once((removed.clone(), None))).expect("ingests");
+    assert_eq!(keyspace.seek(b"a", b"z"), Ok(Some(removed)));
+    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.seek(b"a", b"z"), Ok(Some(kept)));
 }
 
 #[test]
@@ -117,8 +116,8 @@ fn directory_cannot_be_opened_twice() {
 
 #[test]
 fn corrupt_database_is_quarantined_and_recreated() {
-    type Damage = fn(&Path) -> std::io::Result<()>;
-    let damages: [(&str, Damage); 4] = [
+    type Corrupter = fn(&Path) -> std::io::Result<()>;
+    let corrupters: [(&str, Corrupter); 4] = [
         ("`current` is truncated", |dir| File::create(dir.join(KEYSPACES_DIR).join("0").join("current")).map(drop)),
         ("`version` is missing", |dir| std::fs::remove_file(dir.join("version"))),
         ("only the directories remain", |dir| {
@@ -129,26 +128,27 @@ fn corrupt_database_is_quarantined_and_recreated() {
             std::fs::remove_dir_all(dir.join(KEYSPACES_DIR))
         }),
     ];
-    for (what, damage) in damages {
+    for (what, damage) in corrupters {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = parent.path().join("tables");
-        let break_it = || {
+        let corrupt = || {
             let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
             engine.open("t").expect("opens");
             drop(engine);
             damage(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
         };
-        for number in 1..=ASIDE_MAX {
-            break_it();
+        for number in 1..=QUARANTINED_MAX {
+            corrupt();
             let opened = FjallEngine::open(&dir, FjallSettings::default());
             assert!(matches!(opened, Err(EngineError::Damaged { .. })), "{what}: {:?}", opened.err());
-            let (engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("recreates the database");
-            let renewed = renewed.unwrap_or_else(|| panic!("{what}: no quarantine was reported"));
-            assert!(matches!(renewed.damage, EngineError::Damaged { .. }), "{what}");
-            assert_eq!(renewed.aside, parent.path().join(format!("tables.damaged-{number}")), "{what}");
-            assert!(engine.tables().expect("lists").is_empty() && renewed.aside.exists(), "{what}");
+            let (engine, quarantined) =
+                FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("recreates the database");
+            let quarantined = quarantined.unwrap_or_else(|| panic!("{what}: no quarantine was reported"));
+            assert!(matches!(quarantined.damage, EngineError::Damaged { .. }), "{what}");
+            assert_eq!(quarantined.aside, parent.path().join(format!("tables.damaged-{number}")), "{what}");
+            assert!(engine.tables().expect("lists").is_empty() && quarantined.aside.exists(), "{what}");
         }
-        break_it();
+        corrupt();
         let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default());
         assert!(
             matches!(refused, Err(EngineError::Damaged { reason, .. }) if reason.contains("quarantined databases already exist")),
@@ -174,13 +174,13 @@ fn corrupt_database_behind_symlink_must_be_moved_manually() {
 
 #[test]
 fn next_format_version_is_not_corruption() {
-    let (_parent, dir) = with_a_row();
+    let (_parent, dir) = database_with_one_row();
     let marker = std::fs::read(dir.join("version")).expect("reads");
     std::fs::write(dir.join("version"), b"FJL\x04").expect("writes");
     let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err();
     assert!(matches!(&refused, Some(EngineError::Unopenable { reason, .. }) if reason.contains("newer version")), "{refused:?}");
     std::fs::write(dir.join("version"), marker).expect("writes");
-    assert!(has_its_row(&dir));
+    assert!(has_row(&dir));
 }
 
 #[test]
@@ -244,25 +244,25 @@ fn lookup_in_large_sst_reads_few_blocks() {
     };
     let dir = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(dir.path(), FjallSettings { cache_bytes: 0, ..FjallSettings::default() }).expect("opens");
-    let (table, key) = (engine.open("t").expect("opens"), compaction::major::tests::key);
-    table.ingest(&mut (0..100_000).map(|number| (key(number), Some(Bytes::from_static(&[7; 100]))))).expect("ingests");
+    let (keyspace, key) = (engine.open("t").expect("opens"), compaction::major::tests::key);
+    keyspace.ingest(&mut (0..100_000).map(|number| (key(number), Some(Bytes::from_static(&[7; 100]))))).expect("ingests");
     let before = read_bytes();
-    assert!(table.get(&key(777)).expect("reads").is_some());
+    assert!(keyspace.get(&key(777)).expect("reads").is_some());
     let read = read_bytes() - before;
     assert!(read < 32 * 1024, "{read} bytes");
 }
 
 /// Creates a closed database with one keyspace and one row, inside a temporary parent directory.
-pub(super) fn with_a_row() -> (tempfile::TempDir, PathBuf) {
+pub(super) fn database_with_one_row() -> (tempfile::TempDir, PathBuf) {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("tables");
     let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
     let row = (Bytes::from("key"), Some(Bytes::from("value")));
-    engine.open("t").and_then(|table| table.ingest(&mut std::iter::once(row))).expect("ingests");
+    engine.open("t").and_then(|keyspace| keyspace.ingest(&mut std::iter::once(row))).expect("ingests");
     (parent, dir)
 }
 
-pub(super) fn has_its_row(dir: &Path) -> bool {
+pub(super) fn has_row(dir: &Path) -> bool {
     let engine = FjallEngine::open(dir, FjallSettings::default()).expect("opens");
-    engine.open("t").and_then(|table| table.get(b"key")).expect("reads").is_some()
+    engine.open("t").and_then(|keyspace| keyspace.get(b"key")).expect("reads").is_some()
 }

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 use lsm_tree::AnyTree;
 
 use super::{SEPARATION_BYTES, SSTS_DIR};
@@ -26,10 +26,10 @@ const SST_FULL_BYTES: u64 = 64_000_000;
 
 /// Blob bytes per write-back call. A WAL fsync waits for the piece ahead of it, which measured 2.6 ms for 1 MB. With
 /// [`Manner::Gentle`], only one piece (or one larger value) is in flight, and written pages are evicted from the page cache.
-const PIECE_BYTES: usize = 256 * 1024;
+const STEP_BYTES: usize = 256 * 1024;
 
 /// SST rows per write-back call. That is at most 1 MiB because larger values are in blob files, and usually far less.
-const PIECE_ROWS: usize = 1024 * 1024 / SEPARATION_BYTES as usize;
+const STEP_ROWS: usize = 1024 * 1024 / SEPARATION_BYTES as usize;
 
 /// Write-back for the blob files of one ingestion or compaction.
 pub(super) struct WriteBack {
@@ -49,12 +49,12 @@ impl WriteBack {
     /// Records that a value of `bytes` bytes was written. May block.
     pub(super) fn wrote(&mut self, bytes: usize) {
         self.pending_bytes += bytes;
-        if self.pending_bytes < PIECE_BYTES {
+        if self.pending_bytes < STEP_BYTES {
             return;
         }
         self.pending_bytes = 0;
         if let Some(file) = self.newest() {
-            start_early(&file, self.manner);
+            start_write_back(&file, self.manner);
         }
     }
 
@@ -86,15 +86,15 @@ pub(super) struct SstWriteBack {
 
 impl SstWriteBack {
     /// Call this just before the compaction starts.
-    pub(super) fn new(table: &Keyspace) -> Self {
-        let (tree, dir) = (table.tree.clone(), table.path().join(SSTS_DIR));
+    pub(super) fn new(keyspace: &fjall::Keyspace) -> Self {
+        let (tree, dir) = (keyspace.tree.clone(), keyspace.path().join(SSTS_DIR));
         Self { next: tree.next_table_id(), tree, dir, watched: Vec::new(), rows: 0 }
     }
 
     /// Records that a row was written. May block.
     pub(super) fn wrote(&mut self) {
         self.rows += 1;
-        if self.rows.is_multiple_of(PIECE_ROWS) {
+        if self.rows.is_multiple_of(STEP_ROWS) {
             self.start();
         }
     }
@@ -106,14 +106,14 @@ impl SstWriteBack {
         let version = self.tree.current_version();
         self.watched.retain(|number| {
             let Ok(file) = File::open(self.dir.join(number.to_string())) else { return false };
-            start_early(&file, Manner::Eager);
+            start_write_back(&file, Manner::Eager);
             let is_full = file.metadata().is_ok_and(|file| file.len() >= SST_FULL_BYTES);
             !is_full && version.iter_tables().all(|run| run.id() != *number)
         });
     }
 }
 
-fn start_early(file: &File, manner: Manner) {
+fn start_write_back(file: &File, manner: Manner) {
     if let Err(error) = start_whole_pages(file, manner) {
         tracing::debug!(%error, "failed to start early write-back");
     }
@@ -158,18 +158,18 @@ mod tests {
     fn only_unfinished_ssts_are_watched() {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
-        let table = engine.database.keyspace("t", || engine.options()).expect("opens");
-        let mut write_back = SstWriteBack::new(&table);
+        let keyspace = engine.database.keyspace("t", || engine.options()).expect("opens");
+        let mut write_back = SstWriteBack::new(&keyspace);
         let (dir, first) = (write_back.dir.clone(), write_back.next);
         let mut watched = || {
             write_back.start();
             write_back.watched.clone()
         };
-        let mut ingestion = table.start_ingestion().expect("begins");
+        let mut ingestion = keyspace.start_ingestion().expect("begins");
         ingestion.write("key", "value").expect("writes");
         assert_eq!(watched(), [first]);
         ingestion.finish().expect("ingests");
-        let _next = table.start_ingestion().expect("begins");
+        let _next = keyspace.start_ingestion().expect("begins");
         assert_eq!(watched(), [first + 1], "the first SST is committed");
         let next = File::options().write(true).open(dir.join((first + 1).to_string())).expect("is there");
         next.set_len(SST_FULL_BYTES).expect("grows");
@@ -184,7 +184,7 @@ mod tests {
             for name in made {
                 File::create(dir.path().join(name)).expect("is made");
             }
-            write_back.wrote(PIECE_BYTES);
+            write_back.wrote(STEP_BYTES);
             write_back.newest
         };
         assert_eq!(newest_beside(&[]), None);

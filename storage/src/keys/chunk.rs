@@ -46,7 +46,7 @@ pub(crate) fn from(journal: JournalId, from: SequenceNumber) -> Bytes {
 
 /// The exclusive end key of the chunks that lie entirely at or below `to`.
 #[must_use]
-pub(crate) fn wholly_up_to(journal: JournalId, to: SequenceNumber) -> Bytes {
+pub(crate) fn end_up_to(journal: JournalId, to: SequenceNumber) -> Bytes {
     super::key(Family::Chunk, &[&journal.0.to_be_bytes(), &to.0.to_be_bytes(), &[u8::MAX]])
 }
 
@@ -245,7 +245,7 @@ mod tests {
             let (journal, last, number) = (JournalId(journal), SequenceNumber(last), SequenceNumber(number));
             let chunk = key(ChunkKey { journal, last, has_tags });
             prop_assert_eq!(from(journal, number) <= chunk, number <= last);
-            prop_assert_eq!(chunk < wholly_up_to(journal, number), last <= number);
+            prop_assert_eq!(chunk < end_up_to(journal, number), last <= number);
             prop_assert!(chunk < end(journal));
             prop_assert!(end(journal) < from(JournalId(journal.0 + 1), SequenceNumber(0)));
         }

@@ -121,7 +121,7 @@ pub fn decode(key: &[u8], value: &Bytes) -> Result<Vec<WriteRef>, DecodeError> {
 /// If a row is malformed, or there is a gap between two rows.
 pub(crate) fn decode_all(rows: &[(Bytes, Bytes)]) -> Result<Vec<WriteRef>, DecodeError> {
     let mut writes = Vec::new();
-    rows.iter().try_for_each(|(key, value)| decode_behind(&mut writes, key, value))?;
+    rows.iter().try_for_each(|(key, value)| decode_appending(&mut writes, key, value))?;
     Ok(writes)
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn decode_all(rows: &[(Bytes, Bytes)]) -> Result<Vec<WriteRef>, Decod
 ///
 /// # Errors
 /// If the row is malformed, or there is a gap before it.
-pub(crate) fn decode_behind(writes: &mut Vec<WriteRef>, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+pub(crate) fn decode_appending(writes: &mut Vec<WriteRef>, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
     let more = decode(key, value)?;
     if writes.last().is_some_and(|last| last.end() != more[0].position) {
         return Err(malformed("position records: one is missing"));

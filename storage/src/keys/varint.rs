@@ -12,7 +12,7 @@ pub(crate) fn put(out: &mut Vec<u8>, number: u64) {
 
 /// Like [`put_bytes`], but `content` writes in place. No bytes are moved if the actual length has the same varint width as
 /// `length_expected`.
-pub(crate) fn put_written<T>(out: &mut Vec<u8>, length_expected: usize, content: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+pub(crate) fn put_in_place<T>(out: &mut Vec<u8>, length_expected: usize, content: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     let length_at = out.len();
     put(out, length_expected as u64);
     let content_at = out.len();
@@ -63,9 +63,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn put_written_equals_put_bytes_for_any_expected_length(length in 0..400usize, expected in 0..20_000usize) {
+        fn put_in_place_equals_put_bytes_for_any_expected_length(length in 0..400usize, expected in 0..20_000usize) {
             let (content, mut in_place, mut whole) = (vec![7; length], vec![1], vec![1]);
-            put_written(&mut in_place, expected, |out| out.extend_from_slice(&content));
+            put_in_place(&mut in_place, expected, |out| out.extend_from_slice(&content));
             put_bytes(&mut whole, &content);
             prop_assert_eq!(in_place, whole);
         }

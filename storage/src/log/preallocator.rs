@@ -34,10 +34,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// The WAL counts as busy for this long after it needed a segment.
 pub(super) const BUSY_TIME: Duration = Duration::from_secs(3);
 /// The maximum number of freed segments that a busy WAL retains for recycling.
-pub(super) const FREED_KEPT_MAX: usize = 8;
+pub(super) const RETAINED_MAX: usize = 8;
 /// The same limit in bytes. It is half the gap between the node's two disk space thresholds, so that retained segments do not
 /// make it flap.
-const FREED_KEPT_BYTES_MAX: usize = 128 << 20;
+const RETAINED_BYTES_MAX: usize = 128 << 20;
 const SEGMENT_SUFFIX: &str = ".segment";
 /// The suffix of a segment file that is still being preallocated. Recovery deletes such files.
 pub const PREPARING_ENDING: &str = ".preparing";
@@ -133,7 +133,7 @@ impl Preallocator {
             return Task::Stop;
         }
         let is_retired = state.freed.front().is_some_and(|(oldest, _)| *oldest < state.retired_below);
-        if (is_retired || state.freed.len() > self.freed_kept_max(&state))
+        if (is_retired || state.freed.len() > self.retained_max(&state))
             && let Some((freed, files)) = state.freed.pop_front()
         {
             return Task::Remove { freed, files };
@@ -159,14 +159,14 @@ impl Preallocator {
     }
 
     /// At least one freed segment is retained as the next spare, unless the WAL has a spare and was asked to shrink.
-    fn freed_kept_max(&self, state: &State) -> usize {
+    fn retained_max(&self, state: &State) -> usize {
         if state.shrunk_at == Some(state.current) && state.spare.is_some() {
             return 0;
         }
         if state.disk_full || Instant::now() >= self.busy_until {
             return 1;
         }
-        (FREED_KEPT_BYTES_MAX / self.shared.settings.segment_bytes as usize).clamp(1, FREED_KEPT_MAX)
+        (RETAINED_BYTES_MAX / self.shared.settings.segment_bytes as usize).clamp(1, RETAINED_MAX)
     }
 
     /// Requeues a task that failed on a full disk.

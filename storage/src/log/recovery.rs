@@ -50,7 +50,7 @@ pub struct TornTail {
     /// The offset at which the WAL now ends.
     pub offset: u64,
     /// The number of bytes truncated, up to the last nonzero byte.
-    pub bytes_cut: u64,
+    pub truncated_bytes: u64,
     /// The number of the torn batch.
     pub batch: u64,
 }
@@ -320,7 +320,7 @@ impl Scan<'_> {
         }
         self.rebuild.check_complete().map_err(|what| self.corruption_at_end(None, what))?;
         for (shard, committed) in &mark.committed {
-            let reaches = self.rebuild.check_reaches(*shard, Some(*committed));
+            let reaches = self.rebuild.check_covers_commit(*shard, Some(*committed));
             reaches.map_err(|what| self.corruption_at_end(None, what))?;
         }
         Ok(())
@@ -421,9 +421,9 @@ impl Scan<'_> {
         self.sync(files).await
     }
 
-    fn torn_tail(&self, files: &SegmentFiles, offset: usize, bytes_cut: usize) -> TornTail {
-        let (offset, bytes_cut) = (offset as u64, bytes_cut as u64);
-        TornTail { segment: files.path.clone(), offset, bytes_cut, batch: self.next_batch.unwrap_or(1) }
+    fn torn_tail(&self, files: &SegmentFiles, offset: usize, truncated_bytes: usize) -> TornTail {
+        let (offset, truncated_bytes) = (offset as u64, truncated_bytes as u64);
+        TornTail { segment: files.path.clone(), offset, truncated_bytes, batch: self.next_batch.unwrap_or(1) }
     }
 
     /// Rewrites and syncs the last frame, and the zeros after it that mark the end.

@@ -91,13 +91,13 @@ impl Rebuild {
             if let Some(index) = missing {
                 return Err(format!("shard {shard}: entry {index} is missing"));
             }
-            self.check_reaches(*shard, rebuilt.written.committed.map(|committed| committed.index))?;
+            self.check_covers_commit(*shard, rebuilt.written.committed.map(|committed| committed.index))?;
         }
         Ok(())
     }
 
     /// A log that ends below its saved commit index has lost its tail.
-    pub fn check_reaches(&self, shard: ShardId, committed: Option<u64>) -> Result<(), String> {
+    pub fn check_covers_commit(&self, shard: ShardId, committed: Option<u64>) -> Result<(), String> {
         let last = self.shards.get(&shard).and_then(|rebuilt| rebuilt.written.last).map(|last| last.index);
         if last < committed {
             return Err(format!("shard {shard}: the log ends at index {last:?}, below the commit index {committed:?}"));

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use super::error::LogError;
-use super::preallocator::FREED_KEPT_MAX;
+use super::preallocator::RETAINED_MAX;
 use super::settings::LogSettings;
 use crate::fs::{File, Fs, OpenMode};
 
@@ -17,7 +17,7 @@ pub(super) const OPEN_SEGMENTS_MAX: u32 = 8;
 
 /// The file descriptors that a WAL keeps open: two for each of the newest segments, the freed ones, the spare and the one in
 /// preparation, and one each for `LAST` and a directory sync.
-pub const DESCRIPTORS_MAX: usize = 2 * (OPEN_SEGMENTS_MAX as usize + FREED_KEPT_MAX + 2) + 2;
+pub const DESCRIPTORS_MAX: usize = 2 * (OPEN_SEGMENTS_MAX as usize + RETAINED_MAX + 2) + 2;
 
 /// A segment's file, which may be closed.
 pub(super) struct SegmentFiles {

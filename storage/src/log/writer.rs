@@ -27,7 +27,7 @@ const MARK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The WAL's two loops: the writer and the preallocator. No operation is written or completed until they run.
 pub struct LogWriter {
-    writing: WritingLoop,
+    writing: WriterLoop,
     preallocator: Preallocator,
 }
 
@@ -60,7 +60,7 @@ impl LogWriter {
     pub(super) fn new(shared: Arc<Shared>, position: Position, written: BTreeMap<ShardId, WrittenShard>, last: LastFile) -> Self {
         shared.lock().bytes_left = position.bytes_left().unwrap_or(0);
         let preallocator = Preallocator::new(shared.clone(), last);
-        let writing = WritingLoop {
+        let writing = WriterLoop {
             shared,
             position,
             written,
@@ -82,7 +82,7 @@ impl LogWriter {
         tokio::join!(biased; writing.run(), preallocator.run());
     }
 
-    pub(super) fn split(self) -> (WritingLoop, Preallocator) {
+    pub(super) fn split(self) -> (WriterLoop, Preallocator) {
         (self.writing, self.preallocator)
     }
 }
@@ -93,7 +93,7 @@ impl std::fmt::Debug for LogWriter {
     }
 }
 
-pub(super) struct WritingLoop {
+pub(super) struct WriterLoop {
     shared: Arc<Shared>,
     position: Position,
     /// Each shard's state on disk, including the batch being written.
@@ -138,7 +138,7 @@ struct Batch {
     records: u32,
 }
 
-impl WritingLoop {
+impl WriterLoop {
     /// Runs until the WAL stops or fails.
     pub async fn run(mut self) {
         let error = self.work().await.err().unwrap_or(LogError::Stopped);
@@ -473,7 +473,7 @@ impl WritingLoop {
     }
 }
 
-impl Drop for WritingLoop {
+impl Drop for WriterLoop {
     fn drop(&mut self) {
         // Releases the waiters if the loop never ran or was canceled. This is a no-op after a normal exit.
         self.end(LogError::of_dropped_loop());

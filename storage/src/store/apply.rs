@@ -105,29 +105,29 @@ pub(crate) struct Plan {
 
 impl Loaded {
     /// Reads the plan's missing rows and counts each lookup. Blocks.
-    pub(crate) fn load(mut self, table: &dyn TableView, mut plan: Plan, lookups: &Reads) -> Result<Self, StoreError> {
+    pub(crate) fn load(mut self, keyspace: &dyn TableView, mut plan: Plan, lookups: &Reads) -> Result<Self, StoreError> {
         let mut chunk = Vec::new();
         for wanted in plan.missing {
-            lookups.note_step();
+            lookups.record_step();
             match wanted {
                 Lookup::Head(persistence_id) => {
-                    let head = read_head(table, &persistence_id)?;
+                    let head = read_head(keyspace, &persistence_id)?;
                     self.heads.insert(persistence_id, head);
                 }
                 Lookup::Write(journal, first, body_bytes) => {
-                    let write = read_write(table, journal, first, &mut chunk)?.map(|write| comparable(write, body_bytes));
+                    let write = read_write(keyspace, journal, first, &mut chunk)?.map(|write| comparable(write, body_bytes));
                     self.writes.insert((journal, first, body_bytes), write);
                 }
                 Lookup::Snapshot(journal, number) => {
-                    self.snapshot_at.insert((journal, number), read_snapshot(table, journal, number)?);
+                    self.snapshot_at.insert((journal, number), read_snapshot(keyspace, journal, number)?);
                 }
                 Lookup::Snapshots(journal, read) => {
                     let overlay = plan.overlays.remove(&journal).unwrap_or_default();
-                    let found = read_snapshots(table, journal, read, overlay)?;
+                    let found = read_snapshots(keyspace, journal, read, overlay)?;
                     self.snapshots.insert(journal, (read.from..=read.to, found));
                 }
                 Lookup::Chunks(journal, save_id) => {
-                    self.chunks.insert((journal, save_id), read_has_chunks(table, journal, save_id)?);
+                    self.chunks.insert((journal, save_id), read_has_chunks(keyspace, journal, save_id)?);
                 }
             }
         }
@@ -156,48 +156,48 @@ impl Loaded {
 }
 
 /// Reads a journal's head from the engine. Blocks.
-pub(crate) fn read_head(table: &dyn TableView, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
-    let value = table.get(&head::key(persistence_id))?;
+pub(crate) fn read_head(keyspace: &dyn TableView, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
+    let value = keyspace.get(&head::key(persistence_id))?;
     Ok(value.as_ref().map(head::decode).transpose()?)
 }
 
 /// Reads the first chunk that contains `from` or a later sequence number. Blocks.
 pub(crate) fn read_chunk(
-    table: &dyn TableView,
+    keyspace: &dyn TableView,
     journal: JournalId,
     from: SequenceNumber,
 ) -> Result<Option<Vec<StoredWrite>>, StoreError> {
     let (from, end) = (chunk::from(journal, from), chunk::end(journal));
-    let rows = table.scan(Scan::ascending(&from, &end, 1, usize::MAX))?;
+    let rows = keyspace.scan(Scan::ascending(&from, &end, 1, usize::MAX))?;
     Ok(rows.first().map(|(_, value)| chunk::decode(value)).transpose()?)
 }
 
 /// Reads the write that starts at `first`. `chunk` caches the last chunk read, which nearly always contains the next write too.
 fn read_write(
-    table: &dyn TableView,
+    keyspace: &dyn TableView,
     journal: JournalId,
     first: SequenceNumber,
     chunk: &mut Vec<StoredWrite>,
 ) -> Result<Option<StoredWrite>, StoreError> {
-    let is_there = chunk.first().is_some_and(|write| write.journal == journal && write.previous < first)
+    let is_present = chunk.first().is_some_and(|write| write.journal == journal && write.previous < first)
         && chunk.last().is_some_and(|write| first <= write.last);
-    if !is_there {
-        *chunk = read_chunk(table, journal, first)?.unwrap_or_default();
+    if !is_present {
+        *chunk = read_chunk(keyspace, journal, first)?.unwrap_or_default();
     }
     Ok(chunk.iter().find(|write| write.first == first).cloned())
 }
 
 fn read_snapshot(
-    table: &dyn TableView,
+    keyspace: &dyn TableView,
     journal: JournalId,
     sequence_number: SequenceNumber,
 ) -> Result<Option<SnapshotRecord>, StoreError> {
-    let value = table.get(&snapshot::key(journal, sequence_number))?;
+    let value = keyspace.get(&snapshot::key(journal, sequence_number))?;
     Ok(value.as_ref().map(snapshot::decode).transpose()?.as_ref().map(stripped))
 }
 
-fn read_has_chunks(table: &dyn TableView, journal: JournalId, save_id: SaveId) -> Result<bool, StoreError> {
-    Ok(table.get(&snapshot_chunk::key(journal, save_id, 0))?.is_some())
+fn read_has_chunks(keyspace: &dyn TableView, journal: JournalId, save_id: SaveId) -> Result<bool, StoreError> {
+    Ok(keyspace.get(&snapshot_chunk::key(journal, save_id, 0))?.is_some())
 }
 
 /// Reads a journal's snapshots in an inclusive range, with `overlay` taking precedence over the engine. Blocks.
@@ -205,7 +205,7 @@ fn read_has_chunks(table: &dyn TableView, journal: JournalId, save_id: SaveId) -
 /// Scans from the newest down and stops at `count_max`. Below the oldest snapshot, the scan would have to skip every tombstone
 /// that retention has written since the last major compaction, and larger keyspaces have more of them.
 fn read_snapshots(
-    table: &dyn TableView,
+    keyspace: &dyn TableView,
     journal: JournalId,
     SnapshotsRead { from, to, count_max }: SnapshotsRead,
     overlay: Overlay,
@@ -220,7 +220,7 @@ fn read_snapshots(
     while found.len() < count_max {
         let rows_max = if scans < EXACT_SCANS_MAX { SNAPSHOT_ROWS.min(count_max - found.len()) } else { SNAPSHOT_ROWS };
         let scan = Scan::descending(&start, &end, rows_max, SNAPSHOT_BYTES);
-        let rows = table.scan(scan)?;
+        let rows = keyspace.scan(scan)?;
         for (key, value) in &rows {
             let (_, number) = snapshot::decode_key(key)?;
             let record = stripped(&snapshot::decode(value)?);
@@ -260,7 +260,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
     let mut deleted = Deleted::default();
     for (index, command) in batch.commands.iter().enumerate() {
         let persistence_id = command.persistence_id();
-        let head = match state.head_by(persistence_id, guesses.get(index).copied().unwrap_or_default()) {
+        let head = match state.head_with_hint(persistence_id, guesses.get(index).copied().unwrap_or_default()) {
             Some(head) => head,
             None => match loaded.heads.get(persistence_id) {
                 Some(Some(head)) => head,
@@ -378,7 +378,7 @@ impl<'a> Applying<'a> {
 
     fn unplanned_read(&self) -> &dyn TableView {
         self.unplanned.set(self.unplanned.get() + 1);
-        table_view(self.state)
+        keyspace_view(self.state)
     }
 
     fn is_new(&self, journal: JournalId) -> bool {
@@ -391,7 +391,7 @@ impl<'a> Applying<'a> {
 
     fn put_head(&mut self, persistence_id: PersistenceId, head: Head) {
         if head.removed_to.0 > 0 {
-            let known = self.state.head_by(&persistence_id, self.guess.get());
+            let known = self.state.head_with_hint(&persistence_id, self.guess.get());
             let known = known.or_else(|| self.loaded.heads.get(&persistence_id)?.as_ref());
             let removed_before = known.map_or(SequenceNumber(0), |known| known.removed_to);
             self.state.active.remove(head.journal, removed_before, head.removed_to);
@@ -404,8 +404,8 @@ impl<'a> Applying<'a> {
     }
 }
 
-fn table_view(state: &State) -> &dyn TableView {
-    &*state.table
+fn keyspace_view(state: &State) -> &dyn TableView {
+    &*state.keyspace
 }
 
 impl View for Applying<'_> {
@@ -416,7 +416,7 @@ impl View for Applying<'_> {
     }
 
     fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
-        if let Some(head) = self.state.head_by(persistence_id, self.guess.get()) {
+        if let Some(head) = self.state.head_with_hint(persistence_id, self.guess.get()) {
             return Ok(Some(head.clone()));
         }
         match self.loaded.heads.get(persistence_id) {

@@ -66,7 +66,7 @@ impl ShardStore {
 
 impl Inner {
     /// Records a read error. Corruption marks the store, and an engine failure fails it.
-    pub(crate) fn note(&self, error: StoreError) -> StoreError {
+    pub(crate) fn record_error(&self, error: StoreError) -> StoreError {
         match &error {
             StoreError::Damaged { what } => self.mark_corrupt(Corruption::Row, what),
             StoreError::Broken { .. } => return self.fail(error),
@@ -75,10 +75,10 @@ impl Inner {
         error
     }
 
-    /// Like [`Self::note`], for a long read. Corruption in a generation that has since been replaced no longer matters.
-    pub(crate) fn note_in(&self, generation: u64, error: StoreError) -> StoreError {
+    /// Like [`Self::record_error`], for a long read. Corruption in a generation that has since been replaced no longer matters.
+    pub(crate) fn record_error_in(&self, generation: u64, error: StoreError) -> StoreError {
         let is_replaced = self.state().generation != generation;
-        if is_replaced && matches!(error, StoreError::Damaged { .. }) { error } else { self.note(error) }
+        if is_replaced && matches!(error, StoreError::Damaged { .. }) { error } else { self.record_error(error) }
     }
 
     pub(super) fn mark_corrupt(&self, corruption: Corruption, what: &str) {

@@ -41,7 +41,7 @@ impl StoreError {
         Self::Broken { reason: reason.into() }
     }
 
-    pub(crate) fn damaged(what: impl Into<String>) -> Self {
+    pub(crate) fn corrupt(what: impl Into<String>) -> Self {
         Self::Damaged { what: what.into() }
     }
 }
@@ -56,8 +56,8 @@ impl From<DecodeError> for StoreError {
     fn from(error: DecodeError) -> Self {
         match error {
             // A newer version can read this row. Reporting corruption would wrongly suggest data loss or a faulty disk.
-            DecodeError::UnknownFormat { .. } | DecodeError::UnknownRules { .. } => Self::broken(error.to_string()),
-            DecodeError::Malformed { .. } => Self::damaged(error.to_string()),
+            DecodeError::UnknownFormat { .. } | DecodeError::UnknownStateMachine { .. } => Self::broken(error.to_string()),
+            DecodeError::Malformed { .. } => Self::corrupt(error.to_string()),
         }
     }
 }

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::error::StoreError;
 use super::gc::events::{self, Workload};
-use super::gc::scheduler::compact_if_worth_it;
+use super::gc::scheduler::compact_if_due;
 use super::state::Frozen;
-use super::{Generation, Inner, ShardStore, drop_others};
+use super::{Generation, Inner, ShardStore, drop_other_generations};
 use crate::blocking::BlockingExt;
 use crate::entry::EntryId;
 use sorted_run::Run;
@@ -156,12 +156,12 @@ async fn work(weak: &Weak<Inner>) -> bool {
                 inner.fail(StoreError::broken("the log stopped before the entries to be flushed became durable"));
                 return false;
             }
-            pause_for_merges(&inner).await;
+            stall_for_compaction(&inner).await;
             inner.flush_oldest(index).await
         }
         None => {
             if inner.reclaim().journals() == 0 {
-                compact_if_worth_it(&inner).await;
+                compact_if_due(&inner).await;
                 // Merging position records uses space before it reclaims any, so skip it on a nearly full disk.
                 if inner.is_room_short.load(Ordering::Acquire) || !inner.reclaim().position_gc.is_due() {
                     return false;
@@ -190,12 +190,12 @@ async fn wait_durable(durable: Option<tokio::sync::watch::Receiver<Option<u64>>>
 ///
 /// A higher limit applies while a major compaction blocks background compaction, or one shard would stall all others. It is still
 /// well below the engine's own limit, which would block a thread that reads need.
-pub(super) async fn pause_for_merges(inner: &Inner) {
+pub(super) async fn stall_for_compaction(inner: &Inner) {
     for _ in 0..STALL_POLLS_MAX {
-        let table = inner.table();
-        let proceeds = move || match table.runs() {
+        let keyspace = inner.keyspace();
+        let proceeds = move || match keyspace.runs() {
             runs if runs <= RUNS_MAX => true,
-            runs => runs < RUNS_BLOCKED_MAX && table.is_merging_held_up(),
+            runs => runs < RUNS_BLOCKED_MAX && keyspace.is_merging_held_up(),
         };
         if inner.blocking.run(proceeds).await {
             return;
@@ -205,25 +205,25 @@ pub(super) async fn pause_for_merges(inner: &Inner) {
 }
 
 async fn has_many_runs(inner: &Inner) -> bool {
-    let table = inner.table();
-    inner.blocking.run(move || table.runs()).await > RUNS_MAX
+    let keyspace = inner.keyspace();
+    inner.blocking.run(move || keyspace.runs()).await > RUNS_MAX
 }
 
 impl Inner {
     /// Flushes the oldest frozen memtable if it still ends at `index`. Returns false if the store has failed.
     pub(super) async fn flush_oldest(self: Arc<Self>, index: Option<u64>) -> bool {
         let _permit = self.flush_lock.acquire().await.expect("the semaphore is never closed");
-        let (frozen, table) = {
+        let (frozen, keyspace) = {
             let state = self.state();
             let Some(frozen) = state.frozen.front() else { return true };
             if frozen.meta.applied.map(|entry| entry.index) != index {
                 return true;
             }
-            (Arc::clone(frozen), Arc::clone(&state.table))
+            (Arc::clone(frozen), Arc::clone(&state.keyspace))
         };
         let permit = self.node_flush_permit().await;
         let flushed = Arc::clone(&frozen);
-        let outcome = self.blocking.run_in_background(move || write(&flushed, &*table)).await;
+        let outcome = self.blocking.run_in_background(move || write(&flushed, &*keyspace)).await;
         drop(permit);
         match outcome {
             Ok(written) => {
@@ -284,7 +284,7 @@ impl Inner {
         let (engine, kept) = (Arc::clone(&self.engine), Generation { shard: self.shard, number: self.state().generation });
         let dropped = self.blocking.run_in_background(move || {
             let _permit = permit;
-            drop_others(&*engine, kept)
+            drop_other_generations(&*engine, kept)
         });
         if let Err(error) = dropped.await {
             self.fail(error);
@@ -293,9 +293,9 @@ impl Inner {
 
     /// Whether ingestion is blocked by a failed compaction. GC then pauses, and leaves failing the store to
     /// [`ShardStore::look_after_merges`]. That keeps a node without a quorum readable as long as possible.
-    pub(super) async fn has_merge_failed(&self) -> bool {
-        let table = self.table();
-        self.blocking.run(move || table.check().is_err()).await
+    pub(super) async fn has_compaction_failed(&self) -> bool {
+        let keyspace = self.keyspace();
+        self.blocking.run(move || keyspace.check().is_err()).await
     }
 
     /// Runs one step of tombstone GC. Returns false if GC cannot continue.
@@ -306,17 +306,17 @@ impl Inner {
         if removals.is_empty() {
             return self.collapse_positions().await;
         }
-        let (table, rows_max) = (self.table(), self.settings.reclaim_rows_max);
+        let (keyspace, rows_max) = (self.keyspace(), self.settings.reclaim_rows_max);
         // Trimming uses space before it reclaims any, so skip it on a nearly full disk.
         let is_inherited = self.reclaim().has_inherited();
         let trims = (is_inherited || self.mass_deletion().is_sudden()) && !self.is_room_short.load(Ordering::Acquire);
         let workload = if trims { Workload::MassDeletion } else { Workload::Steady };
-        match self.blocking.run_in_background(move || events::step(&*table, removals, rows_max, workload)).await {
+        match self.blocking.run_in_background(move || events::step(&*keyspace, removals, rows_max, workload)).await {
             Ok(step) => {
                 self.reclaim().done(&step);
                 true
             }
-            Err(_) if self.has_merge_failed().await => false,
+            Err(_) if self.has_compaction_failed().await => false,
             Err(error) => {
                 self.fail(error);
                 false
@@ -332,10 +332,10 @@ struct Written {
     next_position: Position,
 }
 
-fn write(frozen: &Frozen, table: &dyn crate::engine::Table) -> Result<Written, StoreError> {
-    let run = Run::new(frozen, table)?;
-    let rows_removed = run.rows_removed(table);
-    table.ingest(&mut run.rows())?;
+fn write(frozen: &Frozen, keyspace: &dyn crate::engine::Table) -> Result<Written, StoreError> {
+    let run = Run::new(frozen, keyspace)?;
+    let rows_removed = run.rows_removed(keyspace);
+    keyspace.ingest(&mut run.rows())?;
     let (numbers_removed, next_position) = (frozen.memtable.numbers_removed, frozen.meta.shard.next_position);
     Ok(Written { removals: run.removals(), rows_removed, numbers_removed, next_position })
 }

@@ -51,7 +51,7 @@ impl Generation {
 
 /// The state loaded when a store is opened.
 pub(crate) struct Opened {
-    pub(crate) table: Arc<dyn Table>,
+    pub(crate) keyspace: Arc<dyn Table>,
     pub(crate) generation: u64,
     pub(crate) meta: Meta,
     pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
@@ -64,8 +64,8 @@ pub(crate) struct Opened {
 
 impl Opened {
     /// A generation without work for GC.
-    pub(crate) fn new(table: Arc<dyn Table>, generation: u64, meta: Meta) -> Self {
-        Self { table, generation, meta, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, corruption: None }
+    pub(crate) fn new(keyspace: Arc<dyn Table>, generation: u64, meta: Meta) -> Self {
+        Self { keyspace, generation, meta, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, corruption: None }
     }
 }
 
@@ -73,40 +73,50 @@ impl Opened {
 pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened, StoreError> {
     let pointers = engine.open(POINTERS)?;
     let pointed = current(&*pointers, shard)?;
-    let there: Vec<_> = engine.tables()?.into_iter().filter(|name| is_of(name, shard)).collect();
-    if !there.is_empty() && pointed.is_none_or(|pointed| !there.contains(&pointed.table_name())) {
+    let existing: Vec<_> = engine.tables()?.into_iter().filter(|name| is_of(name, shard)).collect();
+    if !existing.is_empty() && pointed.is_none_or(|pointed| !existing.contains(&pointed.table_name())) {
         let what =
             pointed.map_or("is missing".to_owned(), |pointed| format!("names the missing keyspace {}", pointed.table_name()));
-        let there = there.join(" and ");
-        return Err(StoreError::damaged(format!("the generation pointer of shard {shard} {what}, but the engine has {there}")));
+        let existing = existing.join(" and ");
+        return Err(StoreError::corrupt(format!(
+            "the generation pointer of shard {shard} {what}, but the engine has {existing}"
+        )));
     }
     let generation = pointed.unwrap_or(Generation { shard, number: 1 });
     if pointed.is_none() {
         make_current(engine, generation)?;
     }
-    drop_others(engine, generation)?;
-    let table = engine.open(&generation.table_name())?;
-    let meta = read_meta(&*table)?.unwrap_or_default();
-    let removals = read_removals(&*table)?;
-    let rows_removed = table.rows_removed_estimate()?;
+    drop_other_generations(engine, generation)?;
+    let keyspace = engine.open(&generation.table_name())?;
+    let meta = read_meta(&*keyspace)?.unwrap_or_default();
+    let removals = read_removals(&*keyspace)?;
+    let rows_removed = keyspace.rows_removed_estimate()?;
     let mark = pointers.get(&mark_key(shard))?;
     let corruption = [Corruption::File, Corruption::Row].into_iter().find(|kind| mark == Some(mark_value(generation, *kind)));
-    Ok(Opened { disk_bytes: table.disk_bytes(), table, generation: generation.number, meta, removals, rows_removed, corruption })
+    Ok(Opened {
+        disk_bytes: keyspace.disk_bytes(),
+        keyspace,
+        generation: generation.number,
+        meta,
+        removals,
+        rows_removed,
+        corruption,
+    })
 }
 
 /// Reads a keyspace's meta row. An empty keyspace has none. Blocks.
-pub(crate) fn read_meta(table: &dyn TableView) -> Result<Option<Meta>, StoreError> {
-    let value = table.get(&meta::key())?;
+pub(crate) fn read_meta(keyspace: &dyn TableView) -> Result<Option<Meta>, StoreError> {
+    let value = keyspace.get(&meta::key())?;
     Ok(value.as_ref().map(meta::decode).transpose()?)
 }
 
 /// Reads the deletions that GC has not processed yet. Blocks.
-pub(crate) fn read_removals(table: &dyn TableView) -> Result<BTreeMap<JournalId, SequenceNumber>, StoreError> {
+pub(crate) fn read_removals(keyspace: &dyn TableView) -> Result<BTreeMap<JournalId, SequenceNumber>, StoreError> {
     let mut removals = BTreeMap::new();
     let mut start: Bytes = Bytes::copy_from_slice(&Family::Removal.start());
     let end = Family::Removal.end();
     loop {
-        let rows = table.scan(Scan::ascending(&start, &end, REMOVAL_ROWS, usize::MAX))?;
+        let rows = keyspace.scan(Scan::ascending(&start, &end, REMOVAL_ROWS, usize::MAX))?;
         let Some((last, _)) = rows.last() else { return Ok(removals) };
         start = keys::after(last);
         for (key, value) in &rows {
@@ -141,7 +151,7 @@ pub(super) fn set_corrupt(engine: &dyn Engine, generation: Generation, corruptio
 
 fn current(pointers: &dyn Table, shard: ShardId) -> Result<Option<Generation>, StoreError> {
     let Some(value) = pointers.get(&pointer_key(shard))? else { return Ok(None) };
-    let number = value.as_ref().try_into().map_err(|_| StoreError::damaged("malformed generation pointer"))?;
+    let number = value.as_ref().try_into().map_err(|_| StoreError::corrupt("malformed generation pointer"))?;
     Ok(Some(Generation { shard, number: u64::from_be_bytes(number) }))
 }
 
@@ -152,7 +162,7 @@ pub(crate) fn make_current(engine: &dyn Engine, generation: Generation) -> Resul
 }
 
 /// Drops all generations of the shard except `kept`. Blocks.
-pub(crate) fn drop_others(engine: &dyn Engine, kept: Generation) -> Result<(), StoreError> {
+pub(crate) fn drop_other_generations(engine: &dyn Engine, kept: Generation) -> Result<(), StoreError> {
     for name in engine.tables()? {
         if Generation::parse(&name).is_some_and(|found| found.shard == kept.shard && found != kept) {
             engine.drop_table(&name)?;

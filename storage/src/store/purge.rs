@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - The logical state does not change: no read, reply, state hash or digest differs afterwards.
-//! - No reader sees a [`blanked`] event. Rows change only up to a durable watermark, and only after the reads that may have
+//! - No reader sees a [`redacted`] event. Rows change only up to a durable watermark, and only after the reads that may have
 //!   seen an older one have ended.
 
 use std::sync::atomic::Ordering;
@@ -16,9 +16,9 @@ use bytes::Bytes;
 use cairn_machine::{AtomicWrite, Event, JournalId, PersistenceId, SaveId, SequenceNumber, StoredWrite, Upload};
 use tokio::time::{Instant, sleep};
 
-use super::flush::pause_for_merges;
+use super::flush::stall_for_compaction;
 use super::gc::events::{self, Queue, Workload};
-use super::{Generation, Inner, ShardStore, StoreError, drop_others};
+use super::{Generation, Inner, ShardStore, StoreError, drop_other_generations};
 use crate::blocking::BlockingExt;
 use crate::engine::{Compaction, Scan, Table};
 use crate::keys::{self, Family, head, name};
@@ -40,7 +40,7 @@ impl ShardStore {
     /// [`StoreError`]
     pub async fn purge_rows(&self) -> Result<Compaction, StoreError> {
         self.flush().await?;
-        self.inner.purge_rows().await.map_err(|error| self.inner.note(error))
+        self.inner.purge_rows().await.map_err(|error| self.inner.record_error(error))
     }
 
     /// Rewrites or deletes every file that holds a row deleted or replaced by an earlier flush or by [`Self::purge_rows`], and
@@ -56,16 +56,16 @@ impl ShardStore {
         if self.installs().is_none() {
             return Ok(Compaction::NotItsTurn);
         }
-        let (engine, table) = (Arc::clone(&inner.engine), inner.table());
+        let (engine, keyspace) = (Arc::clone(&inner.engine), inner.keyspace());
         let current = Generation { shard: inner.shard, number: inner.state().generation };
         let caller = Arc::new(());
         let waiting = Arc::downgrade(&caller);
         let dropped = inner.blocking.run(move || {
             let _flush_lock = flush_lock;
-            drop_others(&*engine, current)
+            drop_other_generations(&*engine, current)
         });
         dropped.await.map_err(|error| inner.fail(error))?;
-        let purged = inner.blocking.run_in_background(move || table.purge(&|| waiting.strong_count() > 0));
+        let purged = inner.blocking.run_in_background(move || keyspace.purge(&|| waiting.strong_count() > 0));
         purged.await.map_err(|error| inner.fail(error.into()))
     }
 
@@ -82,30 +82,30 @@ impl ShardStore {
     /// # Errors
     /// [`StoreError`]
     pub async fn uploads(&self) -> Result<Vec<(PersistenceId, SaveId, Upload)>, StoreError> {
-        let (uploads, table) = {
+        let (uploads, keyspace) = {
             let state = self.inner.state();
             let named = |(save_id, upload): (&SaveId, &Upload)| {
                 (state.journal(upload.journal).map(|(name, _)| name.clone()), *save_id, upload.clone())
             };
-            (state.shard().uploads.iter().map(named).collect::<Vec<_>>(), Arc::clone(&state.table))
+            (state.shard().uploads.iter().map(named).collect::<Vec<_>>(), Arc::clone(&state.keyspace))
         };
         let named = self.inner.blocking.run(move || {
             let named = uploads.into_iter().map(|(in_memory, save_id, upload)| {
-                Ok((in_memory.map_or_else(|| read_name(&*table, upload.journal), Ok)?, save_id, upload))
+                Ok((in_memory.map_or_else(|| read_name(&*keyspace, upload.journal), Ok)?, save_id, upload))
             });
             named.collect::<Result<_, StoreError>>()
         });
-        named.await.map_err(|error| self.inner.note(error))
+        named.await.map_err(|error| self.inner.record_error(error))
     }
 }
 
 impl Inner {
     /// Visits every head, because GC keeps no record of the chunks that it left partly deleted.
     async fn purge_rows(&self) -> Result<Compaction, StoreError> {
-        let table = self.table();
+        let keyspace = self.keyspace();
         let mut next = Some(Bytes::copy_from_slice(&Family::Head.start()));
         while let Some(from) = next {
-            let (heads, mut queue) = (Arc::clone(&table), Queue::default());
+            let (heads, mut queue) = (Arc::clone(&keyspace), Queue::default());
             let removals;
             (removals, next) = self.blocking.run_in_background(move || read_watermarks(&*heads, &from)).await?;
             queue.add(removals);
@@ -113,7 +113,7 @@ impl Inner {
                 return Ok(Compaction::NotItsTurn);
             }
             while queue.journals() > 0 {
-                if let Some(ended) = self.purge_step(&table, &mut queue).await? {
+                if let Some(ended) = self.purge_step(&keyspace, &mut queue).await? {
                     return Ok(ended);
                 }
             }
@@ -122,7 +122,7 @@ impl Inner {
     }
 
     /// Returns the outcome of the purge if it cannot continue.
-    async fn purge_step(&self, table: &Arc<dyn Table>, queue: &mut Queue) -> Result<Option<Compaction>, StoreError> {
+    async fn purge_step(&self, keyspace: &Arc<dyn Table>, queue: &mut Queue) -> Result<Option<Compaction>, StoreError> {
         let engine = Arc::clone(&self.engine);
         let (free_bytes, free_bytes_min) =
             (self.blocking.run(move || engine.room_bytes()).await?, self.settings.install_free_bytes_min);
@@ -130,16 +130,17 @@ impl Inner {
             let reason = format!("not enough disk space: it needs {free_bytes_min} bytes, but only {free_bytes} bytes are free");
             return Ok(Some(Compaction::Postponed { reason }));
         }
-        pause_for_merges(self).await;
+        stall_for_compaction(self).await;
         let flush_lock = self.flush_lock().await;
         self.check()?;
-        if !Arc::ptr_eq(table, &self.table()) {
+        if !Arc::ptr_eq(keyspace, &self.keyspace()) {
             return Ok(Some(Compaction::NotItsTurn));
         }
-        let (table, removals, rows_max) = (Arc::clone(table), queue.next(STEP_JOURNALS_MAX), self.settings.reclaim_rows_max);
+        let (keyspace, removals, rows_max) =
+            (Arc::clone(keyspace), queue.next(STEP_JOURNALS_MAX), self.settings.reclaim_rows_max);
         let step = self.blocking.run_in_background(move || {
             let _flush_lock = flush_lock;
-            events::step(&*table, removals, rows_max, Workload::Purge)
+            events::step(&*keyspace, removals, rows_max, Workload::Purge)
         });
         queue.done(&step.await?);
         Ok(None)
@@ -150,8 +151,8 @@ impl Inner {
 type Watermarks = (Vec<(JournalId, Removal)>, Option<Bytes>);
 
 /// Reads the next heads from `from`. Blocks.
-fn read_watermarks(table: &dyn Table, from: &[u8]) -> Result<Watermarks, StoreError> {
-    let rows = table.scan(Scan::ascending(from, &Family::Head.end(), HEAD_ROWS, HEAD_BYTES))?;
+fn read_watermarks(keyspace: &dyn Table, from: &[u8]) -> Result<Watermarks, StoreError> {
+    let rows = keyspace.scan(Scan::ascending(from, &Family::Head.end(), HEAD_ROWS, HEAD_BYTES))?;
     let mut removals = Vec::new();
     for (_, value) in &rows {
         let head = head::decode(value)?;
@@ -162,19 +163,19 @@ fn read_watermarks(table: &dyn Table, from: &[u8]) -> Result<Watermarks, StoreEr
     Ok((removals, rows.last().map(|(last, _)| keys::after(last))))
 }
 
-fn read_name(table: &dyn Table, journal: JournalId) -> Result<PersistenceId, StoreError> {
-    let value = table.get(&name::key(journal))?;
-    Ok(name::decode(&value.ok_or_else(|| StoreError::damaged(format!("the name of journal {journal} is missing")))?)?)
+fn read_name(keyspace: &dyn Table, journal: JournalId) -> Result<PersistenceId, StoreError> {
+    let value = keyspace.get(&name::key(journal))?;
+    Ok(name::decode(&value.ok_or_else(|| StoreError::corrupt(format!("the name of journal {journal} is missing")))?)?)
 }
 
 /// A write whose events up to `to` have nothing but their sequence numbers. Dropping those events instead would change the
 /// write's first sequence number and position, which readers see and position records refer to.
-pub(crate) fn blanked(write: &StoredWrite, to: SequenceNumber) -> Result<StoredWrite, StoreError> {
+pub(crate) fn redacted(write: &StoredWrite, to: SequenceNumber) -> Result<StoredWrite, StoreError> {
     let mut events = AtomicWrite::decode_events(write.first, write.count, &write.body)?;
     for event in events.iter_mut().take_while(|event| event.sequence_number <= to) {
         *event = Event { sequence_number: event.sequence_number, ..Event::default() };
     }
-    let invalid = |error| StoreError::damaged(format!("write {} of journal {}: {error}", write.first, write.journal));
+    let invalid = |error| StoreError::corrupt(format!("write {} of journal {}: {error}", write.first, write.journal));
     Ok(StoredWrite { body: AtomicWrite::new(&events).map_err(invalid)?.body().clone(), ..write.clone() })
 }
 

@@ -39,7 +39,7 @@ impl ShardStore {
     /// # Errors
     /// [`StoreError::Broken`] or [`StoreError::Damaged`].
     pub async fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
-        self.inner.head(persistence_id).await.map_err(|error| self.inner.note(error))
+        self.inner.head(persistence_id).await.map_err(|error| self.inner.record_error(error))
     }
 
     /// A journal's snapshot count, or `None` if its head is not in memory.
@@ -100,7 +100,7 @@ impl ShardStore {
 impl Inner {
     /// Retries `read` if a checkpoint is installed while it runs. An install replaces the memtables under the read, and a journal
     /// id may mean another journal in a different history. Each retry requires another install.
-    async fn of_one_generation<T, Read>(&self, read: impl Fn() -> Read) -> Result<T, StoreError>
+    async fn within_one_generation<T, Read>(&self, read: impl Fn() -> Read) -> Result<T, StoreError>
     where
         Read: Future<Output = Result<T, StoreError>>,
     {
@@ -114,15 +114,15 @@ impl Inner {
     }
 
     pub(crate) async fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
-        let table = {
+        let keyspace = {
             let state = self.state();
             if let Some(head) = state.head(persistence_id) {
                 return Ok(Some(head.clone()));
             }
-            Arc::clone(&state.table)
+            Arc::clone(&state.keyspace)
         };
         let persistence_id = persistence_id.clone();
-        self.reads.run(Size::Small, move || read_head(&*table, &persistence_id)).await
+        self.reads.run(Size::Small, move || read_head(&*keyspace, &persistence_id)).await
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use cairn_machine::Batch;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::flush::pause_for_merges;
+use super::flush::stall_for_compaction;
 use super::generations::Opened;
 use super::scrubber::Pass;
 use super::{Inner, MembershipChange, ShardStore, StoreError, StoreSettings};
@@ -40,7 +40,7 @@ impl ShardStore {
     /// [`CheckpointError::Refused`] if one of its files fails its checksum.
     pub async fn begin_replacement(&self, complete: CompleteCheckpoint) -> Result<Replacement, CheckpointError> {
         let Inner { engine, shard, blocking, settings, .. } = &*self.inner;
-        let opened = Opened::new(Arc::clone(&complete.table), complete.generation().number, complete.meta.clone());
+        let opened = Opened::new(Arc::clone(&complete.keyspace), complete.generation().number, complete.meta.clone());
         let settings = StoreSettings { applied: None, ..settings.clone() };
         let inner = Inner::new(Arc::clone(engine), *shard, Arc::clone(blocking), None, settings, opened);
         let copy = Self { inner: Arc::new(inner) };
@@ -101,7 +101,7 @@ impl Replacement {
     ) -> Result<(), CheckpointError> {
         self.copy.apply(entry, batch, membership).await?;
         if !self.copy.inner.state().frozen.is_empty() {
-            pause_for_merges(&self.copy.inner).await;
+            stall_for_compaction(&self.copy.inner).await;
             self.flush().await?;
         }
         Ok(())

@@ -12,12 +12,12 @@ use crate::engine::Scrub;
 const STEP_BYTES_MIN: u64 = 64 * 1024;
 
 impl ShardStore {
-    /// Verifies every file against its checksum, starting at the file chosen by the random number `draw`. Returns the bytes read.
+    /// Verifies every file against its checksum, starting at the file chosen by the random number `random`. Returns the bytes read.
     /// A mismatch marks the store as [corrupt](Self::corruption), and it keeps running.
-    pub async fn scrub(&self, draw: usize, bytes_per_second: NonZeroU64) -> u64 {
+    pub async fn scrub(&self, random: usize, bytes_per_second: NonZeroU64) -> u64 {
         let (inner, mut bytes_read) = (&*self.inner, 0);
         let (generation, damages) = (inner.state().generation, inner.damages.load(Ordering::Relaxed));
-        let mut pass = Pass::start(inner, draw).await;
+        let mut pass = Pass::start(inner, random).await;
         while let Some(step) = pass.next().await {
             if inner.state().generation != generation {
                 return bytes_read;
@@ -44,9 +44,9 @@ pub(super) struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    pub(super) async fn start(inner: &'a Inner, draw: usize) -> Self {
-        let table = inner.table();
-        Self { inner, steps: Some(inner.blocking.run_in_background(move || table.scrub(draw)).await) }
+    pub(super) async fn start(inner: &'a Inner, random: usize) -> Self {
+        let keyspace = inner.keyspace();
+        Self { inner, steps: Some(inner.blocking.run_in_background(move || keyspace.scrub(random)).await) }
     }
 
     pub(super) async fn next(&mut self) -> Option<Result<u64, String>> {

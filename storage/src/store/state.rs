@@ -34,9 +34,9 @@ pub(crate) struct Frozen {
 
 /// The memtables, caches and keyspace of the current generation.
 pub(crate) struct State {
-    pub(crate) table: Arc<dyn Table>,
+    pub(crate) keyspace: Arc<dyn Table>,
     pub(crate) generation: u64,
-    /// The caches that belong to `table`. Readers take both together.
+    /// The caches that belong to `keyspace`. Readers take both together.
     pub(crate) caches: Arc<Caches>,
     seed: Seeded,
     pub(crate) active: Memtable,
@@ -52,12 +52,12 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(table: Arc<dyn Table>, generation: u64, meta: Meta, settings: &StoreSettings) -> Self {
+    pub(crate) fn new(keyspace: Arc<dyn Table>, generation: u64, meta: Meta, settings: &StoreSettings) -> Self {
         let (seed, flushed) = (Seeded(settings.hash_seed), meta.applied);
         let caches = Arc::new(Caches::new(seed, settings.chunk_cache_bytes_max));
         let active = Memtable::new(seed);
         let (frozen, cached) = (VecDeque::new(), HeadCache::new(seed, settings.cached_heads_max));
-        Self { table, generation, caches, seed, active, random: seed.0, frozen, cached, meta, flushed, removals: None }
+        Self { keyspace, generation, caches, seed, active, random: seed.0, frozen, cached, meta, flushed, removals: None }
     }
 
     /// The last entry that is flushed or frozen.
@@ -97,7 +97,7 @@ impl State {
     }
 
     /// Like [`Self::head`], but faster if the hint is right.
-    pub(crate) fn head_by(&self, persistence_id: &PersistenceId, guess: Guess) -> Option<&Head> {
+    pub(crate) fn head_with_hint(&self, persistence_id: &PersistenceId, guess: Guess) -> Option<&Head> {
         let guessed = self.active.guessed(persistence_id, guess);
         guessed.map(|slot| &self.active.parts[slot].head).or_else(|| self.head(persistence_id))
     }
@@ -206,9 +206,9 @@ mod tests {
     fn replicas_rarely_flush_at_the_same_entry() {
         const BYTES_MAX: usize = 1_000;
         let full_at = |seed| {
-            let table = MemoryEngine::open(MemoryDisk::new()).open("t").expect("opens");
+            let keyspace = MemoryEngine::open(MemoryDisk::new()).open("t").expect("opens");
             let mut state = State::new(
-                table,
+                keyspace,
                 1,
                 Meta::default(),
                 &StoreSettings { hash_seed: seed, cached_heads_max: 1, ..StoreSettings::default() },

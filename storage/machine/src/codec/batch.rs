@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::DecodeError;
 use super::record::{payload, put_payload};
 use super::wire::{Gathered, Length, Reader, Sink, bytes_field, option, signed, varint};
-use crate::batch::{Batch, RULES_VERSION};
+use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::command::{
     Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
     WithdrawUpload, Write,
@@ -25,7 +25,7 @@ const SNAPSHOT_CHUNK: u8 = 4;
 const SAVE_SNAPSHOT: u8 = 5;
 const DELETE_SNAPSHOT: u8 = 6;
 const DELETE_SNAPSHOTS: u8 = 7;
-const WITHDRAW_UPLOAD: u8 = 8;
+const ABORT_UPLOAD: u8 = 8;
 
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
@@ -39,7 +39,7 @@ pub(crate) fn encode_batch(header: &[u8], batch: &Batch) -> Bytes {
     let length: usize = batch.commands.iter().map(command_len).sum();
     let mut bytes = Vec::with_capacity(header.len() + HEADER_BYTES_MAX + length);
     bytes.extend_from_slice(header);
-    bytes.extend_from_slice(&RULES_VERSION.to_le_bytes());
+    bytes.extend_from_slice(&STATE_MACHINE_VERSION.to_le_bytes());
     bytes.extend_from_slice(&batch.moment.0.to_le_bytes());
     varint(&mut bytes, batch.commands.len() as u64);
     for command in &batch.commands {
@@ -63,8 +63,8 @@ pub(crate) fn command_len(command: &Command) -> usize {
 pub(crate) fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
     let mut reader = Reader::new(bytes, "batch");
     let found = u16::from_le_bytes(reader.fixed()?);
-    if found == 0 || found > RULES_VERSION {
-        return Err(DecodeError::UnknownRules { found, known: RULES_VERSION });
+    if found == 0 || found > STATE_MACHINE_VERSION {
+        return Err(DecodeError::UnknownStateMachine { found, known: STATE_MACHINE_VERSION });
     }
     let moment = Timestamp(i64::from_le_bytes(reader.fixed()?));
     let count = reader.count()?;
@@ -89,7 +89,7 @@ fn kind(command: &Command) -> u8 {
         Command::Claim(_) => CLAIM,
         Command::DeleteTo(_) => DELETE_TO,
         Command::SnapshotChunk(_) => SNAPSHOT_CHUNK,
-        Command::WithdrawUpload(_) => WITHDRAW_UPLOAD,
+        Command::WithdrawUpload(_) => ABORT_UPLOAD,
         Command::SaveSnapshot(_) => SAVE_SNAPSHOT,
         Command::DeleteSnapshot(_) => DELETE_SNAPSHOT,
         Command::DeleteSnapshots(_) => DELETE_SNAPSHOTS,
@@ -116,9 +116,9 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
             varint(sink, u64::from(chunk.index));
             bytes_field(sink, &chunk.bytes);
         }
-        Command::WithdrawUpload(withdraw) => {
-            bytes_field(sink, withdraw.persistence_id.as_bytes());
-            sink.put(withdraw.save_id.0.as_bytes());
+        Command::WithdrawUpload(abort) => {
+            bytes_field(sink, abort.persistence_id.as_bytes());
+            sink.put(abort.save_id.0.as_bytes());
         }
         Command::SaveSnapshot(save) => put_save(sink, save),
         Command::DeleteSnapshot(delete) => {
@@ -165,7 +165,7 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
             index: reader.varint_u32()?,
             bytes: reader.bytes()?,
         }),
-        WITHDRAW_UPLOAD => {
+        ABORT_UPLOAD => {
             Command::WithdrawUpload(WithdrawUpload { persistence_id: reader.persistence_id()?, save_id: save_id(reader)? })
         }
         SAVE_SNAPSHOT => Command::SaveSnapshot(Box::new(save(reader)?)),

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
-use crate::batch::{Batch, RULES_VERSION};
+use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::command::{
     Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
@@ -114,7 +114,7 @@ fn command() -> impl Strategy<Value = Command> {
     let chunk = (persistence_id(), save_id(), any::<u32>(), bytes()).prop_map(|(persistence_id, save_id, index, bytes)| {
         Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id, index, bytes })
     });
-    let withdraw = (persistence_id(), save_id())
+    let abort = (persistence_id(), save_id())
         .prop_map(|(persistence_id, save_id)| Command::WithdrawUpload(WithdrawUpload { persistence_id, save_id }));
     let saves_read = || option::of(any_u64().prop_map(SaveNumber));
     let delete_one = (sender(), sequence_number(), option::of(any::<i64>()), saves_read()).prop_map(
@@ -127,7 +127,7 @@ fn command() -> impl Strategy<Value = Command> {
             Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, saves_read, writer, epoch })
         });
     let save = save_snapshot().prop_map(|save| Command::SaveSnapshot(Box::new(save)));
-    prop_oneof![write, claim, delete, chunk, withdraw, save, delete_one, delete_matching]
+    prop_oneof![write, claim, delete, chunk, abort, save, delete_one, delete_matching]
 }
 
 /// Overwrites the given offsets with the given values.
@@ -400,7 +400,7 @@ proptest! {
     #[test]
     fn decoding_arbitrary_bytes_does_not_panic(bytes in vec(any::<u8>(), 0..200), first in any::<u64>(), count in any::<u32>()) {
         let bytes = Bytes::from(bytes);
-        let mut versioned = RULES_VERSION.to_le_bytes().to_vec();
+        let mut versioned = STATE_MACHINE_VERSION.to_le_bytes().to_vec();
         versioned.extend_from_slice(&bytes);
         let _ = (Batch::decode(&bytes), Batch::decode(&Bytes::from(versioned)));
         let mut record = vec![FORMAT_VERSION];
@@ -425,7 +425,7 @@ proptest! {
 #[test]
 fn corrupt_counts_do_not_cause_large_allocations() {
     // A batch that declares 2^63 commands, and a body that declares `u32::MAX` events.
-    let mut batch = RULES_VERSION.to_le_bytes().to_vec();
+    let mut batch = STATE_MACHINE_VERSION.to_le_bytes().to_vec();
     batch.extend_from_slice(&[0; 8]);
     varint(&mut batch, 1 << 63);
     assert_eq!(Batch::decode(&Bytes::from(batch)), Err(DecodeError::Malformed { what: "batch" }));
@@ -436,10 +436,10 @@ fn corrupt_counts_do_not_cause_large_allocations() {
 
 #[test]
 fn unsupported_state_machine_version_is_reported() {
-    for found in [0, RULES_VERSION + 1, u16::MAX] {
+    for found in [0, STATE_MACHINE_VERSION + 1, u16::MAX] {
         let mut bytes = Batch { moment: Timestamp(1), commands: Vec::new() }.encode().to_vec();
         bytes[..2].copy_from_slice(&found.to_le_bytes());
-        let expected = DecodeError::UnknownRules { found, known: RULES_VERSION };
+        let expected = DecodeError::UnknownStateMachine { found, known: STATE_MACHINE_VERSION };
         assert_eq!(Batch::decode(&Bytes::from(bytes)), Err(expected));
     }
 }

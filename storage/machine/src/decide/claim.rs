@@ -72,14 +72,14 @@ mod tests {
         let writer = |name: &str| WriterId::new(name).expect("a name");
         let mut head = Head::default();
         supersede(&mut head, &writer("first"));
-        let follow = |head: &Head, epoch| head.epoch_to_claim(&writer("second"), Some(WriterEpoch(epoch)));
-        assert_eq!(follow(&head, 1), Ok(WriterEpoch(1)));
+        let claim_after = |head: &Head, epoch| head.epoch_to_claim(&writer("second"), Some(WriterEpoch(epoch)));
+        assert_eq!(claim_after(&head, 1), Ok(WriterEpoch(1)));
         assert_eq!(
-            follow(&head, 2),
+            claim_after(&head, 2),
             Ok(WriterEpoch(2)),
             "a stale head must not reject; the state machine checks the current one"
         );
         supersede(&mut head, &writer("another"));
-        assert_eq!(follow(&head, 1), Err(fenced(&head)));
+        assert_eq!(claim_after(&head, 1), Err(fenced(&head)));
     }
 }

@@ -53,7 +53,7 @@ fn continue_upload(upload: &Upload, chunk: &SnapshotChunk, moment: Timestamp) ->
     }
     let bytes_total = upload.bytes_total.saturating_add(chunk.bytes.len() as u64);
     if bytes_total > SNAPSHOT_BYTES_MAX {
-        return refuse_chunk(Refusal::TooMany { what: TooMany::SnapshotBytes });
+        return reject_chunk(Refusal::TooMany { what: TooMany::SnapshotBytes });
     }
     let chunks = upload.chunks.saturating_add(1);
     let upload = Upload { journal: upload.journal, chunks, bytes_total, timestamp: upload.timestamp.max(moment) };
@@ -62,7 +62,7 @@ fn continue_upload(upload: &Upload, chunk: &SnapshotChunk, moment: Timestamp) ->
 
 fn begin_upload<V: View>(view: &V, known: Option<Head>, chunk: &SnapshotChunk, moment: Timestamp) -> Decision {
     if !view.shard().takes_upload(chunk.save_id, moment) {
-        return refuse_chunk(Refusal::TooMany { what: TooMany::Uploads });
+        return reject_chunk(Refusal::TooMany { what: TooMany::Uploads });
     }
     let mut changes = Vec::new();
     let journal = known.as_ref().map_or(view.shard().next_journal, |head| head.journal);
@@ -76,10 +76,10 @@ fn begin_upload<V: View>(view: &V, known: Option<Head>, chunk: &SnapshotChunk, m
 }
 
 /// Aborts an upload of this journal. A save ends its upload, so this can never drop the chunks of a saved snapshot.
-pub(super) fn decide_abort_upload<V: View>(view: &V, withdraw: &WithdrawUpload) -> Result<Decision, V::Error> {
-    let journal = view.head(&withdraw.persistence_id)?.map(|head| head.journal);
-    let upload = view.shard().uploads.get(&withdraw.save_id).filter(|upload| Some(upload.journal) == journal);
-    let changes = upload.into_iter().flat_map(|upload| drop_upload(withdraw.save_id, upload)).collect();
+pub(super) fn decide_abort_upload<V: View>(view: &V, abort: &WithdrawUpload) -> Result<Decision, V::Error> {
+    let journal = view.head(&abort.persistence_id)?.map(|head| head.journal);
+    let upload = view.shard().uploads.get(&abort.save_id).filter(|upload| Some(upload.journal) == journal);
+    let changes = upload.into_iter().flat_map(|upload| drop_upload(abort.save_id, upload)).collect();
     Ok(Decision { reply: Reply::WithdrawUpload, changes })
 }
 
@@ -128,10 +128,10 @@ fn drop_upload(save_id: SaveId, upload: &Upload) -> [Change; 2] {
 }
 
 fn incomplete(chunks: u32) -> Decision {
-    refuse_chunk(Refusal::UploadIncomplete { chunks })
+    reject_chunk(Refusal::UploadIncomplete { chunks })
 }
 
-fn refuse_chunk(refusal: Refusal) -> Decision {
+fn reject_chunk(refusal: Refusal) -> Decision {
     unchanged(Reply::SnapshotChunk(Err(refusal)))
 }
 

@@ -131,7 +131,7 @@ impl Replicas {
                 .iter()
                 .map(|journal| describe::head(journal.persistence_id.as_str(), &journal.head))
                 .collect(),
-            // Replicas on different builds compare this hash, so it may only change with `RULES_VERSION`.
+            // Replicas on different builds compare this hash, so it may only change with `STATE_MACHINE_VERSION`.
             Query::Chain => vec![format!("{:032x}", store.shard().chain)],
             Query::Uploads => {
                 let uploads = store.shard().uploads.iter();

@@ -17,7 +17,7 @@ use std::io;
 use std::sync::mpsc::{Sender, channel};
 
 use bytes::Bytes;
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
@@ -52,16 +52,16 @@ thread_local! {
 }
 
 /// Runs one compaction of a keyspace on this thread, with the relocation filter installed.
-pub(in crate::fjall_engine) fn merge<E: From<io::Error>>(
-    table: &Keyspace,
+pub(in crate::fjall_engine) fn run<E: From<io::Error>>(
+    keyspace: &fjall::Keyspace,
     relocation: Relocation,
-    run_merge: impl FnOnce() -> Result<(), E>,
+    run_compaction: impl FnOnce() -> Result<(), E>,
 ) -> Result<(), E> {
-    let (dir, (synced, outcome)) = (table.path().join(BLOBS_DIR), channel());
-    let (tree, blobs_dir) = (table.tree.clone(), File::open(&dir)?);
-    let (write_back, sst_write_back) = (WriteBack::new(dir, Manner::Eager), SstWriteBack::new(table));
+    let (dir, (synced, outcome)) = (keyspace.path().join(BLOBS_DIR), channel());
+    let (tree, blobs_dir) = (keyspace.tree.clone(), File::open(&dir)?);
+    let (write_back, sst_write_back) = (WriteBack::new(dir, Manner::Eager), SstWriteBack::new(keyspace));
     READY.set(Some(RelocationFilter { tree, relocation, write_back, sst_write_back, blobs_dir, synced }));
-    let result = run_merge();
+    let result = run_compaction();
     // fjall does not take the filter if there was nothing to compact.
     READY.set(None);
     result?;
@@ -116,8 +116,8 @@ impl RelocationFilter {
 impl CompactionFilter for RelocationFilter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         self.sst_write_back.wrote();
-        let may_move = !self.relocation.emptied.is_empty() && item.is_indirection();
-        if !may_move || !self.file_of(item.key())?.is_some_and(|file| self.relocation.emptied.contains(&file)) {
+        let may_relocate = !self.relocation.emptied.is_empty() && item.is_indirection();
+        if !may_relocate || !self.file_of(item.key())?.is_some_and(|file| self.relocation.emptied.contains(&file)) {
             return Ok(Verdict::Keep);
         }
         let value = match item.value() {

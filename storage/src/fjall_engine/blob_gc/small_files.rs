@@ -5,13 +5,13 @@
 //! levels, so the next background compactions can empty it cheaply. A major compaction of a large keyspace would come far too
 //! late.
 //!
-//! Invariant: a compaction relocates at most [`MOVED_BYTES_MAX`], and looks up at most [`LOOKUPS_PER_FILE_MAX`] keys per file
+//! Invariant: a compaction relocates at most [`RELOCATED_BYTES_MAX`], and looks up at most [`LOOKUPS_PER_FILE_MAX`] keys per file
 //! saved.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 
 use super::relocate::Files;
 use crate::fjall_engine::compaction::space_check::{Referenced, referenced_by};
@@ -19,7 +19,7 @@ use crate::fjall_engine::compaction::space_check::{Referenced, referenced_by};
 /// A blob file is small if its live bytes are less than the target file size divided by this.
 const SMALL_FILE_DIVISOR: u64 = 64;
 /// The maximum blob bytes that one compaction relocates.
-const MOVED_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const RELOCATED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// A compaction that relocates any value looks up the file of every value. This many lookups take about as long as the flush that
 /// created a file.
 const LOOKUPS_PER_FILE_MAX: u64 = 128;
@@ -32,15 +32,18 @@ pub(in crate::fjall_engine) struct Selection {
 }
 
 /// The live size below which a blob file is small.
-pub(in crate::fjall_engine) fn small_file_bytes(table: &Keyspace) -> u64 {
-    table.tree.tree_config().kv_separation_opts.as_ref().map_or(0, |values| values.file_target_size / SMALL_FILE_DIVISOR)
+pub(in crate::fjall_engine) fn small_file_bytes(keyspace: &fjall::Keyspace) -> u64 {
+    keyspace.tree.tree_config().kv_separation_opts.as_ref().map_or(0, |values| values.file_target_size / SMALL_FILE_DIVISOR)
 }
 
 /// Picks the files that a compaction of `levels` should merge.
-pub(in crate::fjall_engine) fn pick_small_files(table: &Keyspace, levels: RangeInclusive<usize>) -> lsm_tree::Result<Selection> {
-    let version = table.tree.current_version();
+pub(in crate::fjall_engine) fn pick_small_files(
+    keyspace: &fjall::Keyspace,
+    levels: RangeInclusive<usize>,
+) -> lsm_tree::Result<Selection> {
+    let version = keyspace.tree.current_version();
     let runs = levels.filter_map(|level| version.level(level)).flat_map(|level| level.iter());
-    Ok(pick_smallest(&referenced_by(runs.flat_map(|run| run.iter()))?, small_file_bytes(table)))
+    Ok(pick_smallest(&referenced_by(runs.flat_map(|run| run.iter()))?, small_file_bytes(keyspace)))
 }
 
 /// Picks the smallest files up to the byte limit, or none if the lookups would cost more than they save.
@@ -51,7 +54,7 @@ fn pick_smallest(files: &BTreeMap<u64, Referenced>, small_bytes: u64) -> Selecti
     small.sort_by_key(|(_, bytes)| *bytes);
     let mut selection = Selection::default();
     for (file, bytes) in small {
-        if selection.bytes + bytes <= MOVED_BYTES_MAX {
+        if selection.bytes + bytes <= RELOCATED_BYTES_MAX {
             selection.files.insert(file);
             selection.bytes += bytes;
         }
@@ -71,7 +74,7 @@ mod tests {
             |bytes: &[u64]| pick_smallest(&(0..).zip(bytes.iter().map(|&bytes| Referenced { rows: 1, bytes })).collect(), MIB);
         assert_eq!(of(&[7, MIB, 5]), Selection { files: [0, 2].into(), bytes: 12 });
         assert_eq!(of(&[7, MIB, MIB]), Selection::default());
-        assert_eq!(of(&[MIB / 2; 100]), Selection { files: (0..32).collect(), bytes: MOVED_BYTES_MAX });
+        assert_eq!(of(&[MIB / 2; 100]), Selection { files: (0..32).collect(), bytes: RELOCATED_BYTES_MAX });
     }
 
     #[test]

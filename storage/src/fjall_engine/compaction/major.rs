@@ -29,7 +29,7 @@ use crate::fjall_engine::blob_gc::relocate::{self, Files, Relocation};
 use crate::fjall_engine::blob_gc::small_files::small_file_bytes;
 use crate::fjall_engine::integrity::verify_marker::Failure;
 use crate::fjall_engine::seqno_floor::version_on_disk;
-use crate::fjall_engine::{DUMMY_KEY, FjallTable, is_corruption, system_error};
+use crate::fjall_engine::{DUMMY_KEY, FjallKeyspace, is_corruption, system_error};
 use crate::fs;
 
 /// A pass may always relocate this multiple of the SST bytes that it writes.
@@ -55,8 +55,11 @@ impl FirstPass {
     }
 }
 
-pub(in crate::fjall_engine) fn compact(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-    run_exclusive(table, || passes(table, is_wanted))
+pub(in crate::fjall_engine) fn compact(
+    keyspace: &FjallKeyspace,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Compaction, EngineError> {
+    run_exclusive(keyspace, || passes(keyspace, is_wanted))
 }
 
 /// Runs `passes` unless another major compaction or blob GC is running. They are exclusive because each checks free space only
@@ -66,34 +69,34 @@ pub(in crate::fjall_engine) fn compact(table: &FjallTable, is_wanted: &dyn Fn() 
 /// stays readable as long as possible. An I/O error on a read is returned as an error, because fjall does not distinguish it from
 /// a failed sync.
 pub(in crate::fjall_engine) fn run_exclusive(
-    table: &FjallTable,
+    keyspace: &FjallKeyspace,
     passes: impl FnOnce() -> fjall::Result<Compaction>,
 ) -> Result<Compaction, EngineError> {
-    if let Err(failure) = table.check_with_fjall() {
+    if let Err(failure) = keyspace.check_with_fjall() {
         return Ok(postponed(&failure.to_string()));
     }
-    let _guard = match table.shared.compacting.try_lock() {
+    let _guard = match keyspace.shared.compacting.try_lock() {
         Ok(guard) => guard,
         Err(TryLockError::WouldBlock) => return Ok(Compaction::NotItsTurn),
         // The lock guards no data, so poisoning is harmless.
         Err(TryLockError::Poisoned(guard)) => guard.into_inner(),
     };
-    if table.shared.has_open_view() {
+    if keyspace.shared.has_open_view() {
         return Ok(Compaction::NotItsTurn);
     }
     match passes() {
-        Err(error) if is_full_disk(&error) && !is_ahead_on_disk(table) => {
+        Err(error) if is_full_disk(&error) && !is_ahead_on_disk(keyspace) => {
             tracing::warn!(%error, "major compaction ran out of disk space; its partial output remains until the next restart");
             Ok(postponed(&format!("the disk is full: {error}")))
         }
         Err(error) if is_corruption(&error, is_unexpected_eof) => {
             tracing::error!(%error, "major compaction found corruption");
-            let damage = Failure::from(error);
-            table.shared.first_failure.record("compact", damage.clone());
+            let corruption = Failure::from(error);
+            keyspace.shared.first_failure.record("compact", corruption.clone());
             // Sets the verify marker even if this is not the first failure.
-            Ok(postponed(&table.shared.classify("compact", damage).to_string()))
+            Ok(postponed(&keyspace.shared.classify("compact", corruption).to_string()))
         }
-        outcome => outcome.map_err(table.shared.failed("compact")),
+        outcome => outcome.map_err(keyspace.shared.failed("compact")),
     }
 }
 
@@ -104,20 +107,20 @@ fn is_unexpected_eof(error: &std::io::Error) -> bool {
 
 /// Whether the current manifest on disk is one that fjall considers unwritten, for example because a sync failed after the
 /// pointer was updated. fjall's next change would overwrite that manifest, and on a full disk would leave it half written.
-fn is_ahead_on_disk(table: &FjallTable) -> bool {
+fn is_ahead_on_disk(keyspace: &FjallKeyspace) -> bool {
     // Read the disk first: `current_version` waits for any change in progress.
-    let on_disk = version_on_disk(table.keyspace.path());
-    !on_disk.is_ok_and(|on_disk| on_disk <= table.keyspace.tree.current_version().id())
+    let on_disk = version_on_disk(keyspace.raw.path());
+    !on_disk.is_ok_and(|on_disk| on_disk <= keyspace.raw.tree.current_version().id())
 }
 
-fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
-    let FirstPass { ingestions, ran_at } = &table.first_pass;
+fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+    let FirstPass { ingestions, ran_at } = &keyspace.first_pass;
     let (ingested, mut ran_at) = (ingestions.load(Ordering::Acquire), ran_at.lock().unwrap_or_else(PoisonError::into_inner));
-    let is_first_pass_done = ran_at.take() == Some(ingested) && has_released_files(table);
-    if !is_first_pass_done && let ControlFlow::Break(ended) = pass_within_free_space(table, &[])? {
+    let is_first_pass_done = ran_at.take() == Some(ingested) && has_released_files(keyspace);
+    if !is_first_pass_done && let ControlFlow::Break(ended) = pass_within_free_space(keyspace, &[])? {
         return Ok(ended);
     }
-    let ended = further_passes(table, is_wanted)?;
+    let ended = further_passes(keyspace, is_wanted)?;
     if ended != Compaction::Done {
         *ran_at = Some(ingested);
     }
@@ -125,34 +128,34 @@ fn passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Com
 }
 
 /// Empties the blob files that are worth rewriting.
-fn further_passes(table: &FjallTable, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
-    let mut stale = stale_files(&table.keyspace)?;
-    stale.retain(|file| file.is_stale_by(table.settings.staleness));
+fn further_passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+    let mut stale = stale_files(&keyspace.raw)?;
+    stale.retain(|file| file.is_stale_by(keyspace.settings.staleness));
     let stale_bytes: u64 = stale.iter().map(|file| file.stale_bytes).sum();
-    let small = small_files(&table.keyspace, small_file_bytes(&table.keyspace))?;
+    let small = small_files(&keyspace.raw, small_file_bytes(&keyspace.raw))?;
     if small.len() >= SMALL_FILES_MAX {
         let chosen: Files = stale.iter().map(|file| file.number).collect();
         stale.extend(small.into_iter().filter(|file| !chosen.contains(&file.number)));
-    } else if stale_bytes * STALE_BYTES_DIVISOR <= table.compacted_bytes() {
+    } else if stale_bytes * STALE_BYTES_DIVISOR <= keyspace.compacted_bytes() {
         return Ok(Compaction::Done);
     }
-    empty(table, &stale, is_wanted)
+    empty(keyspace, &stale, is_wanted)
 }
 
 /// Relocates the live values of `files` in order, over as many passes as needed.
 pub(in crate::fjall_engine) fn empty(
-    table: &FjallTable,
+    keyspace: &FjallKeyspace,
     files: &[StaleFile],
     is_wanted: &dyn Fn() -> bool,
 ) -> fjall::Result<Compaction> {
     let mut left = files.to_vec();
     let next_pass = |files: &[StaleFile]| {
-        if is_dropped(table) {
+        if is_dropped(keyspace) {
             Ok(ControlFlow::Break(Compaction::Done))
         } else if !is_wanted() {
             Ok(ControlFlow::Break(Compaction::NotItsTurn))
         } else {
-            pass_within_free_space(table, files)
+            pass_within_free_space(keyspace, files)
         }
     };
     while !left.is_empty() {
@@ -163,27 +166,28 @@ pub(in crate::fjall_engine) fn empty(
     }
     // A value whose row was deleted or overwritten during the pass was not relocated. It pins its file until another pass finds
     // it stale.
-    let has_stayed = |file: &StaleFile| table.keyspace.tree.current_version().blob_files.get(file.number).is_some();
-    let ended = if files.iter().any(has_stayed) { next_pass(&[])?.break_value() } else { None };
+    let is_pinned = |file: &StaleFile| keyspace.raw.tree.current_version().blob_files.get(file.number).is_some();
+    let ended = if files.iter().any(is_pinned) { next_pass(&[])?.break_value() } else { None };
     Ok(ended.unwrap_or(Compaction::Done))
 }
 
 /// Whether a checkpoint has replaced the keyspace, in which case all its files get deleted anyway.
-pub(in crate::fjall_engine) fn is_dropped(table: &FjallTable) -> bool {
-    !table.database.keyspace_exists(table.keyspace.name())
+pub(in crate::fjall_engine) fn is_dropped(keyspace: &FjallKeyspace) -> bool {
+    !keyspace.database.keyspace_exists(keyspace.raw.name())
 }
 
 /// Runs one pass that empties as many of `files` as fit, and at least one if there are any. Returns the emptied files, or the
 /// reason to postpone.
 pub(in crate::fjall_engine) fn pass_within_free_space(
-    table: &FjallTable,
+    keyspace: &FjallKeyspace,
     files: &[StaleFile],
 ) -> fjall::Result<ControlFlow<Compaction, Files>> {
     let least_bytes = files.iter().map(|file| file.live_bytes).min().unwrap_or(0);
-    let bytes_max = table.settings.moved_at_once_bytes_max.max(table.compacted_bytes() * RELOCATED_PER_SST_BYTE).max(least_bytes);
-    let mut may_go_level_by_level = has_idle_strategy(&table.keyspace);
+    let bytes_max =
+        keyspace.settings.pass_relocation_bytes_max.max(keyspace.compacted_bytes() * RELOCATED_PER_SST_BYTE).max(least_bytes);
+    let mut may_go_level_by_level = has_idle_strategy(&keyspace.raw);
     loop {
-        let space = estimate_after_release(table)?;
+        let space = estimate_after_release(keyspace)?;
         if !space.suffices_with(least_bytes) {
             let need_bytes = space.need_bytes + least_bytes;
             return Ok(ControlFlow::Break(postponed(&format!(
@@ -193,11 +197,11 @@ pub(in crate::fjall_engine) fn pass_within_free_space(
             ))));
         }
         let emptied = files_that_fit(files, |bytes| bytes <= bytes_max && space.suffices_with(bytes));
-        let takes_long = !files.is_empty() || space.need_bytes > table.settings.compacted_at_once_bytes_max;
-        let has_space = space.suffices_with(emptied.live_bytes + levels_of(&table.keyspace).intermediate_bytes());
+        let is_long = !files.is_empty() || space.need_bytes > keyspace.settings.compacted_at_once_bytes_max;
+        let has_space = space.suffices_with(emptied.live_bytes + levels_of(&keyspace.raw).intermediate_bytes());
         match pass(
-            table,
-            if may_go_level_by_level && takes_long && has_space { Mode::LevelByLevel } else { Mode::OneStep },
+            keyspace,
+            if may_go_level_by_level && is_long && has_space { Mode::LevelByLevel } else { Mode::OneStep },
             &emptied,
         )? {
             PassOutcome::Complete => return Ok(ControlFlow::Continue(emptied.files)),
@@ -218,23 +222,23 @@ fn files_that_fit(files: &[StaleFile], fits: impl Fn(u64) -> bool) -> Emptied {
     emptied
 }
 
-fn estimate_after_release(table: &FjallTable) -> fjall::Result<Estimate> {
-    let space = table.shared.space.for_compaction(&table.keyspace);
+fn estimate_after_release(keyspace: &FjallKeyspace) -> fjall::Result<Estimate> {
+    let space = keyspace.shared.space.for_compaction(&keyspace.raw);
     // Releasing files adds an L0 run, so do not repeat it on an unchanged keyspace.
-    if space.suffices_with(0) || has_released_files(table) {
+    if space.suffices_with(0) || has_released_files(keyspace) {
         return Ok(space);
     }
-    release_obsolete_files(table)?;
-    Ok(table.shared.space.for_compaction(&table.keyspace))
+    release_obsolete_files(keyspace)?;
+    Ok(keyspace.shared.space.for_compaction(&keyspace.raw))
 }
 
 /// Whether the keyspace is unchanged since its obsolete files were last deleted.
-pub(in crate::fjall_engine) fn has_released_files(table: &FjallTable) -> bool {
-    table.released_at_version.load(Ordering::Relaxed) == version(table)
+pub(in crate::fjall_engine) fn has_released_files(keyspace: &FjallKeyspace) -> bool {
+    keyspace.released_at_version.load(Ordering::Relaxed) == version(keyspace)
 }
 
-fn version(table: &FjallTable) -> u64 {
-    table.keyspace.tree.current_version().id()
+fn version(keyspace: &FjallKeyspace) -> u64 {
+    keyspace.raw.tree.current_version().id()
 }
 
 /// How a pass rewrites the SSTs.
@@ -262,17 +266,20 @@ enum PassOutcome {
 }
 
 /// Rewrites the SSTs and deletes the files that become obsolete.
-fn pass(table: &FjallTable, mode: Mode, emptied: &Emptied) -> fjall::Result<PassOutcome> {
-    if !advance_gc_watermark(table)? {
+fn pass(keyspace: &FjallKeyspace, mode: Mode, emptied: &Emptied) -> fjall::Result<PassOutcome> {
+    if !advance_gc_watermark(keyspace)? {
         return Ok(PassOutcome::PinnedByReader);
     }
-    let has_space = || table.shared.space.for_compaction(&table.keyspace).suffices_with(emptied.live_bytes);
+    let has_space = || keyspace.shared.space.for_compaction(&keyspace.raw).suffices_with(emptied.live_bytes);
     let is_complete = match mode {
-        Mode::OneStep => relocate::merge(&table.keyspace, Relocation::out_of(&emptied.files), || table.keyspace.major_compact())
-            .map(|()| true)?,
-        Mode::LevelByLevel => table.compactor.merge_down(&table.database, &table.keyspace, &emptied.files, has_space)?,
+        Mode::OneStep => {
+            relocate::run(&keyspace.raw, Relocation::out_of(&emptied.files), || keyspace.raw.major_compact()).map(|()| true)?
+        }
+        Mode::LevelByLevel => {
+            keyspace.compactor.compact_to_last_level(&keyspace.database, &keyspace.raw, &emptied.files, has_space)?
+        }
     };
-    if !release_obsolete_files(table)? {
+    if !release_obsolete_files(keyspace)? {
         return Ok(PassOutcome::PinnedByReader);
     }
     Ok(if is_complete { PassOutcome::Complete } else { PassOutcome::OutOfSpace })
@@ -280,40 +287,40 @@ fn pass(table: &FjallTable, mode: Mode, emptied: &Emptied) -> fjall::Result<Pass
 
 /// Deletes obsolete files. They would otherwise remain until the next compaction, which never comes on an idle keyspace. Returns
 /// false if a reader pins them.
-pub(in crate::fjall_engine) fn release_obsolete_files(table: &FjallTable) -> fjall::Result<bool> {
+pub(in crate::fjall_engine) fn release_obsolete_files(keyspace: &FjallKeyspace) -> fjall::Result<bool> {
     let release_old_versions = || {
-        let has_advanced = advance_gc_watermark(table)?;
+        let has_advanced = advance_gc_watermark(keyspace)?;
         if has_advanced {
-            table.compactor.release_old_versions(&table.database, &table.keyspace)?;
+            keyspace.compactor.release_old_versions(&keyspace.database, &keyspace.raw)?;
         }
         Ok::<_, Error>(has_advanced)
     };
-    let before = table.keyspace.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
-    let has_all_files = || before.iter().all(|file| table.keyspace.tree.current_version().blob_files.get(*file).is_some());
+    let before = keyspace.raw.tree.current_version().blob_files.list_ids().copied().collect::<Vec<_>>();
+    let has_all_files = || before.iter().all(|file| keyspace.raw.tree.current_version().blob_files.get(*file).is_some());
     // If the first round dropped fully stale blob files, it created another obsolete version, so a second round is needed.
     let are_gone = release_old_versions()? && (has_all_files() || release_old_versions()?);
     if are_gone {
-        table.released_at_version.store(version(table), Ordering::Relaxed);
+        keyspace.released_at_version.store(version(keyspace), Ordering::Relaxed);
     }
     Ok(are_gone)
 }
 
 /// Advances fjall's GC watermark by ingesting a dummy tombstone. fjall drops deleted rows and obsolete files only after a later
 /// ingestion that finishes with no reader on the older state. Returns false if such a reader remains.
-fn advance_gc_watermark(table: &FjallTable) -> fjall::Result<bool> {
-    let readers = &table.database.supervisor.snapshot_tracker;
+fn advance_gc_watermark(keyspace: &FjallKeyspace) -> fjall::Result<bool> {
+    let readers = &keyspace.database.supervisor.snapshot_tracker;
     let before = readers.get();
-    for pause_ms in READER_BACKOFF_MS.into_iter().take_while(|_| !table.shared.has_open_view()) {
+    for pause_ms in READER_BACKOFF_MS.into_iter().take_while(|_| !keyspace.shared.has_open_view()) {
         #[expect(clippy::disallowed_methods, reason = "waits for reads on other threads, which the simulation does not have")]
         std::thread::sleep(Duration::from_millis(pause_ms));
-        let mut ingestion = table.keyspace.start_ingestion()?;
+        let mut ingestion = keyspace.raw.start_ingestion()?;
         ingestion.write_tombstone(Bytes::from_static(&DUMMY_KEY))?;
         ingestion.finish()?;
         if readers.get_seqno_safe_to_gc() >= before {
             return Ok(true);
         }
         // Schedule a background compaction, since there may be no pass to merge this run.
-        table.compactor.schedule(&table.keyspace);
+        keyspace.compactor.schedule(&keyspace.raw);
     }
     Ok(false)
 }

@@ -37,7 +37,7 @@ const LARGE_BYTES: u64 = 32 * FILE_BYTES;
 const BYTES_MIN: u64 = 64 * 1024;
 /// Two levels larger than this in total are compacted file by file. A compaction needs free space for its output, and blocks all
 /// others while it runs.
-const WHOLE_BYTES_MAX: u64 = 4 * FILE_BYTES;
+const FULL_BYTES_MAX: u64 = 4 * FILE_BYTES;
 
 /// The pretend size of a reserved level. It is so large that no input qualifies for the level or fits with it.
 const RESERVED_LEVEL_BYTES: u64 = u64::MAX / (2 * RATIO_MAX);
@@ -55,31 +55,31 @@ pub(in crate::fjall_engine) struct Levels {
 
 /// One background compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::fjall_engine) enum Merge {
+pub(in crate::fjall_engine) enum Task {
     /// Merges all levels from `from` to `into`, inclusive.
-    Whole { from: usize, into: usize },
+    Full { from: usize, into: usize },
     /// Merges one SST of a level below the top with the overlapping SSTs of the next level.
-    Part { from: usize },
+    Partial { from: usize },
 }
 
-impl Merge {
+impl Task {
     /// The levels involved, from source to destination.
     pub fn levels(self) -> RangeInclusive<usize> {
         match self {
-            Self::Whole { from, into } => from..=into,
-            Self::Part { from } => from..=from + 1,
+            Self::Full { from, into } => from..=into,
+            Self::Partial { from } => from..=from + 1,
         }
     }
 }
 
 impl Levels {
-    /// The SST bytes that `merge` writes. This is an estimate for a partial compaction, where fjall picks the smallest candidate.
-    pub fn written_bytes(&self, merge: Merge) -> u64 {
-        let bytes: u64 = self.bytes[merge.levels()].iter().sum();
-        match merge {
-            Merge::Whole { .. } => bytes,
+    /// The SST bytes that `task` writes. This is an estimate for a partial compaction, where fjall picks the smallest candidate.
+    pub fn written_bytes(&self, task: Task) -> u64 {
+        let bytes: u64 = self.bytes[task.levels()].iter().sum();
+        match task {
+            Task::Full { .. } => bytes,
             // One SST, its share of the lower level, and one more SST at each end.
-            Merge::Part { .. } => bytes.min((1 + RATIO_MAX + 2) * FILE_BYTES),
+            Task::Partial { .. } => bytes.min((1 + RATIO_MAX + 2) * FILE_BYTES),
         }
     }
 
@@ -89,22 +89,22 @@ impl Levels {
     }
 
     /// The compactions that are due, most urgent first. Running any of them invalidates the rest.
-    pub fn due(&self) -> impl Iterator<Item = Merge> {
+    pub fn due(&self) -> impl Iterator<Item = Task> {
         let below_the_top = self.top().map_or(LEVELS, |top| top + 1)..LEVELS;
-        let parts = below_the_top.filter(|from| self.bytes[*from] >= 2 * FILE_BYTES && self.worth_merging(*from).is_some());
-        let parts = parts.filter(|from| self.below(*from) == Some(from + 1)).map(|from| Merge::Part { from });
-        let stacked_merge = self.stacked.map(|level| Merge::Whole { from: level, into: level });
+        let parts = below_the_top.filter(|from| self.bytes[*from] >= 2 * FILE_BYTES && self.target_level(*from).is_some());
+        let parts = parts.filter(|from| self.below(*from) == Some(from + 1)).map(|from| Task::Partial { from });
+        let stacked_task = self.stacked.map(|level| Task::Full { from: level, into: level });
         // The top level goes before L0. Once L0 has started a new level above it, it is no longer the top.
-        let whole = stacked_merge.or_else(|| self.gap_merge()).or_else(|| self.top_merge()).or_else(|| self.l0_merge());
-        whole.into_iter().chain(parts.filter(move |_| stacked_merge.is_none()))
+        let full = stacked_task.or_else(|| self.gap_task()).or_else(|| self.top_task()).or_else(|| self.l0_task());
+        full.into_iter().chain(parts.filter(move |_| stacked_task.is_none()))
     }
 
     /// The compactions that are due when level `reserved` and those below it are excluded. [`LEVELS`] excludes none.
-    pub fn due_above(&self, reserved: usize) -> Vec<Merge> {
+    pub fn due_above(&self, reserved: usize) -> Vec<Task> {
         let mut above = *self;
         above.bytes[reserved..].fill(RESERVED_LEVEL_BYTES);
         above.stacked = self.stacked.filter(|level| *level < reserved);
-        above.due().filter(|merge| *merge.levels().end() < reserved).collect()
+        above.due().filter(|task| *task.levels().end() < reserved).collect()
     }
 
     /// The levels that a level-by-level major compaction passes through, from L0 down. Each is merged whole into the next. L0
@@ -120,22 +120,22 @@ impl Levels {
         path[1..path.len() - 1].iter().map(|level| self.bytes[..=*level].iter().sum::<u64>()).sum()
     }
 
-    fn gap_merge(&self) -> Option<Merge> {
+    fn gap_task(&self) -> Option<Task> {
         let from = (1..LEVELS - 1).rfind(|level| self.bytes[*level] > 0 && self.bytes[level + 1] == 0)?;
-        Some(Merge::Whole { from, into: self.below(from).unwrap_or(LEVELS) - 1 })
+        Some(Task::Full { from, into: self.below(from).unwrap_or(LEVELS) - 1 })
     }
 
-    fn top_merge(&self) -> Option<Merge> {
+    fn top_task(&self) -> Option<Task> {
         let from = self.top()?;
         // No new level can start above L1, so L1 stays the top and would never be compacted file by file.
-        let into = self.reach(from).or_else(|| self.worth_merging(from).filter(|_| from == 1))?;
-        Some(Merge::Whole { from, into })
+        let into = self.reach(from).or_else(|| self.target_level(from).filter(|_| from == 1))?;
+        Some(Task::Full { from, into })
     }
 
-    fn l0_merge(&self) -> Option<Merge> {
+    fn l0_task(&self) -> Option<Task> {
         let into = self.reach(0).unwrap_or_else(|| self.above_the_top());
         let are_heavy = self.bytes[0] >= HEAVY_RUN_BYTES * self.runs as u64;
-        (self.runs >= if are_heavy { HEAVY_L0_TRIGGER } else { L0_TRIGGER }).then_some(Merge::Whole { from: 0, into })
+        (self.runs >= if are_heavy { HEAVY_L0_TRIGGER } else { L0_TRIGGER }).then_some(Task::Full { from: 0, into })
     }
 
     /// The next level to start, or the top level if there is no empty level above it.
@@ -149,8 +149,8 @@ impl Levels {
     }
 
     /// The next non-empty level, if `level` is large enough to justify rewriting it.
-    fn worth_merging(&self, level: usize) -> Option<usize> {
-        self.below(level).filter(|below| self.is_worth(self.bytes[level], *below))
+    fn target_level(&self, level: usize) -> Option<usize> {
+        self.below(level).filter(|below| self.justifies_rewrite(self.bytes[level], *below))
     }
 
     /// The lowest level that `from` can be merged into whole. Each level on the way must qualify for all the data above it, and
@@ -159,12 +159,12 @@ impl Levels {
         let held = (from + 1..LEVELS).filter(|level| self.bytes[*level] > 0);
         let is_taken = |level: &usize| {
             let above_bytes = self.bytes[from..*level].iter().sum();
-            self.is_worth(above_bytes, *level) && above_bytes + self.bytes[*level] <= WHOLE_BYTES_MAX
+            self.justifies_rewrite(above_bytes, *level) && above_bytes + self.bytes[*level] <= FULL_BYTES_MAX
         };
         held.take_while(is_taken).last()
     }
 
-    fn is_worth(&self, bytes: u64, level: usize) -> bool {
+    fn justifies_rewrite(&self, bytes: u64, level: usize) -> bool {
         bytes.max(BYTES_MIN) * self.ratio(level) >= self.bytes[level]
     }
 
@@ -193,7 +193,7 @@ mod tests {
         levels: Levels,
         reserved: Option<usize>,
         written_bytes: u64,
-        largest_merge_bytes: u64,
+        largest_task_bytes: u64,
     }
 
     impl Model {
@@ -211,22 +211,22 @@ mod tests {
             for _ in 0..runs {
                 self.levels.runs += 1;
                 self.levels.bytes[0] += run_bytes;
-                while let Some(merge) = self.levels.due_above(self.reserved.unwrap_or(LEVELS)).first() {
-                    self.run_merge(*merge);
+                while let Some(task) = self.levels.due_above(self.reserved.unwrap_or(LEVELS)).first() {
+                    self.run_compaction(*task);
                 }
                 let l0_trigger = if run_bytes < HEAVY_RUN_BYTES { L0_TRIGGER } else { HEAVY_L0_TRIGGER };
                 assert!(self.levels.runs < l0_trigger, "{:?}", self.levels);
             }
         }
 
-        fn run_merge(&mut self, merge: Merge) {
+        fn run_compaction(&mut self, task: Task) {
             let Levels { runs, bytes, .. } = &mut self.levels;
-            if let Merge::Whole { from, into } = merge {
+            if let Task::Full { from, into } = task {
                 bytes[from] += bytes[from + 1..into].iter_mut().map(std::mem::take).sum::<u64>();
             }
-            let (from, into, moved) = match merge {
-                Merge::Whole { from, into } => (from, into, bytes[from]),
-                Merge::Part { from } => (from, from + 1, FILE_BYTES),
+            let (from, into, moved) = match task {
+                Task::Full { from, into } => (from, into, bytes[from]),
+                Task::Partial { from } => (from, from + 1, FILE_BYTES),
             };
             let overlapped = u128::from(bytes[into]) * u128::from(moved) / u128::from(bytes[from]);
             let written = moved + u64::try_from(overlapped).expect("at most one level's size");
@@ -236,7 +236,7 @@ mod tests {
                 *runs = 0;
             }
             self.written_bytes += written;
-            self.largest_merge_bytes = self.largest_merge_bytes.max(written);
+            self.largest_task_bytes = self.largest_task_bytes.max(written);
         }
     }
 
@@ -255,9 +255,9 @@ mod tests {
             let times = model.written_bytes / (runs * run_bytes);
             assert!(times <= times_max, "{times} times with {runs} runs of {run_bytes} bytes: {:?}", model.levels);
             assert!(
-                model.largest_merge_bytes <= (RATIO_MAX + 1) * FILE_BYTES,
+                model.largest_task_bytes <= (RATIO_MAX + 1) * FILE_BYTES,
                 "{} bytes in one compaction",
-                model.largest_merge_bytes
+                model.largest_task_bytes
             );
         }
     }
@@ -266,7 +266,7 @@ mod tests {
     fn gap_left_by_major_compaction_does_not_exhaust_levels() {
         let model = Model::from_levels([0, 100 * KIB, 0, 0, 0, 0, 4096 * MIB], 40_000, 25 * KIB);
         assert!(model.written_bytes / (40_000 * 25 * KIB) <= 50, "{} bytes", model.written_bytes);
-        assert!(model.largest_merge_bytes < 4096 * MIB, "one compaction rewrote the whole keyspace");
+        assert!(model.largest_task_bytes < 4096 * MIB, "one compaction rewrote the whole keyspace");
     }
 
     #[test]
@@ -303,29 +303,29 @@ mod tests {
     #[test]
     fn l0_starts_new_level_above_much_larger_one() {
         let due = |bytes| with_runs(bytes).due().collect::<Vec<_>>();
-        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 2 * MIB]), [Merge::Whole { from: 0, into: 6 }]);
-        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 3 * MIB]), [Merge::Whole { from: 0, into: 5 }]);
-        assert_eq!(due([MIB, 0, 0, 0, 0, 2 * MIB, 4 * MIB]), [Merge::Whole { from: 5, into: 6 }], "the top goes first");
-        assert_eq!(due([KIB, MIB, 9 * MIB, MIB, MIB, MIB, MIB]), [Merge::Whole { from: 0, into: 1 }], "no empty level above");
+        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 2 * MIB]), [Task::Full { from: 0, into: 6 }]);
+        assert_eq!(due([MIB, 0, 0, 0, 0, 0, 3 * MIB]), [Task::Full { from: 0, into: 5 }]);
+        assert_eq!(due([MIB, 0, 0, 0, 0, 2 * MIB, 4 * MIB]), [Task::Full { from: 5, into: 6 }], "the top goes first");
+        assert_eq!(due([KIB, MIB, 9 * MIB, MIB, MIB, MIB, MIB]), [Task::Full { from: 0, into: 1 }], "no empty level above");
     }
 
     #[test]
     fn compaction_includes_qualifying_lower_levels_that_fit_and_are_unreserved() {
         let first = |bytes, reserved| with_runs(bytes).due_above(reserved)[0];
         let levels = |last_bytes| [3 * MIB, 0, 0, 0, 2 * MIB, 7 * MIB, last_bytes];
-        assert_eq!(first(levels(24 * MIB), LEVELS), Merge::Whole { from: 0, into: 6 });
-        assert_eq!(first(levels(25 * MIB), LEVELS), Merge::Whole { from: 0, into: 5 });
-        assert_eq!(first(levels(24 * MIB), LEVELS - 1), Merge::Whole { from: 0, into: 5 });
+        assert_eq!(first(levels(24 * MIB), LEVELS), Task::Full { from: 0, into: 6 });
+        assert_eq!(first(levels(25 * MIB), LEVELS), Task::Full { from: 0, into: 5 });
+        assert_eq!(first(levels(24 * MIB), LEVELS - 1), Task::Full { from: 0, into: 5 });
         let large = Levels { runs: HEAVY_L0_TRIGGER, ..with_runs([60 * MIB, 0, 0, 0, 0, 70 * MIB, 150 * MIB]) };
-        assert_eq!(large.due().next(), Some(Merge::Whole { from: 0, into: 5 }));
+        assert_eq!(large.due().next(), Some(Task::Full { from: 0, into: 5 }));
     }
 
     #[test]
     fn multi_run_level_is_merged_with_itself_first() {
         let levels = Levels { stacked: Some(5), ..with_runs([MIB, 0, 0, 0, 100 * MIB, 400 * MIB, 400 * MIB]) };
-        assert!(Levels { stacked: None, ..levels }.due().any(|merge| merge == Merge::Part { from: 5 }));
-        assert_eq!(levels.due().collect::<Vec<_>>(), [Merge::Whole { from: 5, into: 5 }]);
-        assert_eq!(levels.due_above(5), [Merge::Whole { from: 0, into: 3 }]);
+        assert!(Levels { stacked: None, ..levels }.due().any(|task| task == Task::Partial { from: 5 }));
+        assert_eq!(levels.due().collect::<Vec<_>>(), [Task::Full { from: 5, into: 5 }]);
+        assert_eq!(levels.due_above(5), [Task::Full { from: 0, into: 3 }]);
     }
 
     #[test]

@@ -14,9 +14,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 
-use super::picker::Merge;
+use super::picker::Task;
 use super::worker::levels_of;
 use crate::fjall_engine::BLOBS_DIR;
 use crate::fs;
@@ -72,29 +72,29 @@ impl FreeSpace {
         self.known_free_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn for_compaction(&self, table: &Keyspace) -> Estimate {
-        self.for_writing(table, levels_of(table).bytes.iter().sum())
+    pub fn for_compaction(&self, keyspace: &fjall::Keyspace) -> Estimate {
+        self.for_writing(keyspace, levels_of(keyspace).bytes.iter().sum())
     }
 
-    pub fn for_writing(&self, table: &Keyspace, need_bytes: u64) -> Estimate {
-        Estimate { need_bytes, free_bytes: self.free_bytes(table.path()) }
+    pub fn for_writing(&self, keyspace: &fjall::Keyspace, need_bytes: u64) -> Estimate {
+        Estimate { need_bytes, free_bytes: self.free_bytes(keyspace.path()) }
     }
 
     /// A small compaction only has to leave as much free as it writes, because deletions on a nearly full disk wait for their
     /// runs to be compacted.
-    pub fn suffices_for(&self, table: &Keyspace, merge: Merge) -> bool {
-        let run_bytes = levels_of(table).written_bytes(merge);
+    pub fn suffices_for(&self, keyspace: &fjall::Keyspace, task: Task) -> bool {
+        let run_bytes = levels_of(keyspace).written_bytes(task);
         // There is no level above L1 that the L0 runs could go to instead.
-        let left_bytes_min = if merge == (Merge::Whole { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
-        run_bytes == 0 || fits(run_bytes, run_bytes.min(left_bytes_min), self.free_bytes(table.path()))
+        let left_bytes_min = if task == (Task::Full { from: 0, into: 1 }) { 0 } else { FREE_BYTES_MIN };
+        run_bytes == 0 || fits(run_bytes, run_bytes.min(left_bytes_min), self.free_bytes(keyspace.path()))
     }
 }
 
 /// The number of deleted rows that a major compaction would reclaim: the remaining tombstones, plus the stale values in blob
 /// files that are stale by at least the fraction `staleness`.
-pub(in crate::fjall_engine) fn rows_removed(table: &Keyspace, staleness: f32) -> fjall::Result<u64> {
-    let stale: u64 = stale_files(table)?.iter().filter(|file| file.is_stale_by(staleness)).map(|file| file.stale_rows).sum();
-    Ok(table.tree.tombstone_count() + stale)
+pub(in crate::fjall_engine) fn rows_removed(keyspace: &fjall::Keyspace, staleness: f32) -> fjall::Result<u64> {
+    let stale: u64 = stale_files(keyspace)?.iter().filter(|file| file.is_stale_by(staleness)).map(|file| file.stale_rows).sum();
+    Ok(keyspace.tree.tombstone_count() + stale)
 }
 
 fn fits(need_bytes: u64, left_bytes_min: u64, free_bytes: u64) -> bool {
@@ -118,20 +118,20 @@ impl StaleFile {
 }
 
 /// All blob files that have stale values. The sizes are estimates.
-pub(in crate::fjall_engine) fn stale_files(table: &Keyspace) -> fjall::Result<Vec<StaleFile>> {
-    measured(table, |values| values.live.rows < values.rows)
+pub(in crate::fjall_engine) fn stale_files(keyspace: &fjall::Keyspace) -> fjall::Result<Vec<StaleFile>> {
+    measured(keyspace, |values| values.live.rows < values.rows)
 }
 
 /// The blob files with fewer than `bytes` live bytes, stale or not.
-pub(in crate::fjall_engine) fn small_files(table: &Keyspace, bytes: u64) -> fjall::Result<Vec<StaleFile>> {
-    measured(table, |values| values.live.bytes < bytes)
+pub(in crate::fjall_engine) fn small_files(keyspace: &fjall::Keyspace, bytes: u64) -> fjall::Result<Vec<StaleFile>> {
+    measured(keyspace, |values| values.live.bytes < bytes)
 }
 
-fn measured(table: &Keyspace, is_wanted: impl Fn(&Values) -> bool) -> fjall::Result<Vec<StaleFile>> {
-    let files = blob_file_stats(table)?.into_iter().filter(|(_, values)| is_wanted(values));
+fn measured(keyspace: &fjall::Keyspace, is_wanted: impl Fn(&Values) -> bool) -> fjall::Result<Vec<StaleFile>> {
+    let files = blob_file_stats(keyspace)?.into_iter().filter(|(_, values)| is_wanted(values));
     let measured = files.map(|(number, values)| {
         let live_bytes = values.live.bytes + values.live.rows * BLOB_OVERHEAD_BYTES;
-        let stale_bytes = bytes_of(table, number)?.saturating_sub(live_bytes);
+        let stale_bytes = bytes_of(keyspace, number)?.saturating_sub(live_bytes);
         Ok(StaleFile { number, live_bytes, stale_bytes, stale_rows: values.rows - values.live.rows })
     });
     measured.collect()
@@ -144,8 +144,8 @@ struct Values {
 }
 
 /// Keyed by blob file id.
-fn blob_file_stats(table: &Keyspace) -> fjall::Result<BTreeMap<u64, Values>> {
-    let version = table.tree.current_version();
+fn blob_file_stats(keyspace: &fjall::Keyspace) -> fjall::Result<BTreeMap<u64, Values>> {
+    let version = keyspace.tree.current_version();
     let referenced = referenced_by(version.iter_tables())?;
     let live = |file| referenced.get(&file).copied().unwrap_or_default();
     Ok(version.blob_files.iter().map(|file| (file.id(), Values { rows: file.len(), live: live(file.id()) })).collect())
@@ -179,8 +179,8 @@ fn is_stale(all: u64, live: u64, staleness: f32) -> bool {
 }
 
 /// The size of a blob file, or 0 if a compaction has just deleted it.
-fn bytes_of(table: &Keyspace, file: u64) -> io::Result<u64> {
-    match std::fs::metadata(table.path().join(BLOBS_DIR).join(file.to_string())) {
+fn bytes_of(keyspace: &fjall::Keyspace, file: u64) -> io::Result<u64> {
+    match std::fs::metadata(keyspace.path().join(BLOBS_DIR).join(file.to_string())) {
         Ok(metadata) => Ok(metadata.len()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),

@@ -27,10 +27,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use fjall::{AbstractTree, Database, Keyspace};
+use fjall::{AbstractTree, Database};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
-use super::picker::{FILE_BYTES, LEVELS, Levels, Merge};
+use super::picker::{FILE_BYTES, LEVELS, Levels, Task};
 use super::space_check::FreeSpace;
 use crate::fjall_engine::BACKGROUND_COMPACTION;
 use crate::fjall_engine::blob_gc::relocate::{self, Files, Relocation};
@@ -49,19 +49,19 @@ pub(in crate::fjall_engine) fn idle_strategy() -> Leveled {
 }
 
 /// Whether the keyspace was created with [`idle_strategy`], by any Cairn version. Its unreachable L0 threshold identifies it.
-pub(in crate::fjall_engine) fn has_idle_strategy(table: &Keyspace) -> bool {
-    let settings = table.config.compaction_strategy.get_config();
+pub(in crate::fjall_engine) fn has_idle_strategy(keyspace: &fjall::Keyspace) -> bool {
+    let settings = keyspace.config.compaction_strategy.get_config();
     settings.iter().any(|(name, value)| **name == *b"leveled_l0_threshold" && **value == [u8::MAX])
 }
 
-/// fjall's leveled strategy, configured so that L0 is never full and only the level `full_below_the_top` below the top can be.
+/// fjall's leveled strategy, configured so that L0 is never full and only the level `full_depth` below the top can be.
 #[expect(clippy::cast_precision_loss, reason = "an approximate size is enough")]
-fn strategy_for(full_below_the_top: Option<usize>) -> Leveled {
+fn strategy_for(full_depth: Option<usize>) -> Leveled {
     let file_bytes = FILE_BYTES as f32;
     // fjall sizes the top level as the L0 threshold times the SST size, and each lower level as a multiple of the one above.
     let mut above = file_bytes * f32::from(u8::MAX);
     let ratios = (1..LEVELS).map(|depth| {
-        let bytes = if Some(depth) == full_below_the_top { file_bytes } else { NEVER_BYTES };
+        let bytes = if Some(depth) == full_depth { file_bytes } else { NEVER_BYTES };
         bytes / std::mem::replace(&mut above, bytes)
     });
     Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(FILE_BYTES).with_level_ratio_policy(ratios.collect())
@@ -82,20 +82,20 @@ struct Queue {
 #[derive(Default)]
 struct State {
     /// Contains each keyspace at most once.
-    waiting: VecDeque<Keyspace>,
+    waiting: VecDeque<fjall::Keyspace>,
     /// Keyspaces whose compaction lacked free space.
-    postponed: Vec<Keyspace>,
+    postponed: Vec<fjall::Keyspace>,
     /// The keyspace that the thread is working on.
-    merged: Option<PathBuf>,
+    running: Option<PathBuf>,
     /// The keyspace and highest level of the current [`Reservation`].
     reserved: Option<(PathBuf, usize)>,
     is_stopped: bool,
 }
 
 impl State {
-    fn add_waiting(&mut self, table: &Keyspace) {
-        if self.waiting.iter().all(|waiting| waiting.path() != table.path()) {
-            self.waiting.push_back(table.clone());
+    fn add_waiting(&mut self, keyspace: &fjall::Keyspace) {
+        if self.waiting.iter().all(|waiting| waiting.path() != keyspace.path()) {
+            self.waiting.push_back(keyspace.clone());
         }
     }
 }
@@ -103,28 +103,28 @@ impl State {
 /// Keeps the worker away from a keyspace's levels, from a given level down, until dropped.
 struct Reservation<'a> {
     queue: &'a Queue,
-    table: &'a Keyspace,
+    keyspace: &'a fjall::Keyspace,
 }
 
 impl<'a> Reservation<'a> {
     /// Waits until the worker is not working on this keyspace.
-    fn of_all_levels(queue: &'a Queue, table: &'a Keyspace) -> Self {
+    fn of_all_levels(queue: &'a Queue, keyspace: &'a fjall::Keyspace) -> Self {
         let mut state = queue.lock();
-        state.reserved = Some((table.path().to_owned(), 0));
-        drop(queue.changed.wait_while(state, |state| state.merged.as_deref() == Some(table.path())));
-        Self { queue, table }
+        state.reserved = Some((keyspace.path().to_owned(), 0));
+        drop(queue.changed.wait_while(state, |state| state.running.as_deref() == Some(keyspace.path())));
+        Self { queue, keyspace }
     }
 
     fn release_above(&self, level: usize) {
-        self.queue.lock().reserved = Some((self.table.path().to_owned(), level));
-        self.queue.schedule(self.table);
+        self.queue.lock().reserved = Some((self.keyspace.path().to_owned(), level));
+        self.queue.schedule(self.keyspace);
     }
 }
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         self.queue.lock().reserved = None;
-        self.queue.schedule(self.table);
+        self.queue.schedule(self.keyspace);
     }
 }
 
@@ -143,8 +143,8 @@ impl CompactionWorker {
     }
 
     /// Queues the keyspace if a compaction is due.
-    pub(in crate::fjall_engine) fn schedule(&self, table: &Keyspace) {
-        self.queue.schedule(table);
+    pub(in crate::fjall_engine) fn schedule(&self, keyspace: &fjall::Keyspace) {
+        self.queue.schedule(keyspace);
     }
 
     /// Merges the keyspace's current contents into its last level, on the caller's thread. Concurrent ingestions are compacted
@@ -152,15 +152,15 @@ impl CompactionWorker {
     ///
     /// Checks `may_continue` before each step but the first, and returns false if that stopped it. Call it for one keyspace at a
     /// time, and only if the keyspace [uses the idle strategy](has_idle_strategy).
-    pub(in crate::fjall_engine) fn merge_down(
+    pub(in crate::fjall_engine) fn compact_to_last_level(
         &self,
         database: &Database,
-        table: &Keyspace,
+        keyspace: &fjall::Keyspace,
         emptied: &Files,
         may_continue: impl Fn() -> bool,
     ) -> lsm_tree::Result<bool> {
-        let reservation = Reservation::of_all_levels(&self.queue, table);
-        for step in levels_of(table).major_path().windows(2) {
+        let reservation = Reservation::of_all_levels(&self.queue, keyspace);
+        for step in levels_of(keyspace).major_path().windows(2) {
             let (from, into) = (step[0], step[1]);
             reservation.release_above(from);
             if from > 0 && !may_continue() {
@@ -168,9 +168,9 @@ impl CompactionWorker {
             }
             // Always rewrite the last level, because that is where tombstones are dropped.
             if into == LEVELS - 1 {
-                compact_and_relocate(database, table, whole(from, into), Relocation::out_of(emptied))?;
-            } else if levels_of(table).bytes[from] > 0 {
-                run_merge(database, table, whole(from, into))?;
+                compact_and_relocate(database, keyspace, full(from, into), Relocation::out_of(emptied))?;
+            } else if levels_of(keyspace).bytes[from] > 0 {
+                run_compaction(database, keyspace, full(from, into))?;
             }
         }
         Ok(true)
@@ -178,20 +178,24 @@ impl CompactionWorker {
 
     /// Makes fjall delete the files of versions that have no readers. fjall detects fully stale blob files only during a
     /// compaction, so this merges L1 with itself, which skips no level and is usually empty. Call it for one keyspace at a time.
-    pub(in crate::fjall_engine) fn release_old_versions(&self, database: &Database, table: &Keyspace) -> lsm_tree::Result<()> {
-        let _reservation = Reservation::of_all_levels(&self.queue, table);
-        if self.queue.space.suffices_for(table, Merge::Whole { from: 1, into: 1 }) {
-            run_merge(database, table, whole(1, 1))
+    pub(in crate::fjall_engine) fn release_old_versions(
+        &self,
+        database: &Database,
+        keyspace: &fjall::Keyspace,
+    ) -> lsm_tree::Result<()> {
+        let _reservation = Reservation::of_all_levels(&self.queue, keyspace);
+        if self.queue.space.suffices_for(keyspace, Task::Full { from: 1, into: 1 }) {
+            run_compaction(database, keyspace, full(1, 1))
         } else {
-            delete_obsolete_files(database, table)
+            delete_obsolete_files(database, keyspace)
         }
     }
 
     /// Releases the handles to a dropped keyspace. Its files remain as long as any handle exists.
-    pub(in crate::fjall_engine) fn forget(&self, table: &Keyspace) {
+    pub(in crate::fjall_engine) fn forget(&self, keyspace: &fjall::Keyspace) {
         let mut state = self.queue.lock();
-        state.waiting.retain(|waiting| waiting.path() != table.path());
-        state.postponed.retain(|postponed| postponed.path() != table.path());
+        state.waiting.retain(|waiting| waiting.path() != keyspace.path());
+        state.postponed.retain(|postponed| postponed.path() != keyspace.path());
     }
 
     /// Prevents further compactions from starting.
@@ -213,47 +217,47 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn schedule(&self, table: &Keyspace) {
-        if levels_of(table).due().next().is_none() || !has_idle_strategy(table) {
+    fn schedule(&self, keyspace: &fjall::Keyspace) {
+        if levels_of(keyspace).due().next().is_none() || !has_idle_strategy(keyspace) {
             return;
         }
-        self.lock().add_waiting(table);
+        self.lock().add_waiting(keyspace);
         self.changed.notify_all();
     }
 
     /// Waits for the next keyspace and returns it with its highest reserved level. Returns `None` once stopped.
-    fn next(&self) -> Option<(Keyspace, usize)> {
+    fn next(&self) -> Option<(fjall::Keyspace, usize)> {
         let is_idle = |state: &mut State| state.waiting.is_empty() && !state.is_stopped;
         let mut state = self.lock();
         if state.waiting.is_empty() && !state.postponed.is_empty() {
             state =
                 self.changed.wait_timeout_while(state, SPACE_RETRY_INTERVAL, is_idle).unwrap_or_else(PoisonError::into_inner).0;
             // Requeue these even if another keyspace ended the wait early, or they could starve.
-            for table in std::mem::take(&mut state.postponed) {
-                state.add_waiting(&table);
+            for keyspace in std::mem::take(&mut state.postponed) {
+                state.add_waiting(&keyspace);
             }
         }
         let mut state = self.changed.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner);
-        let table = if state.is_stopped { None } else { state.waiting.pop_front() }?;
-        state.postponed.retain(|postponed| postponed.path() != table.path());
-        state.merged = Some(table.path().to_owned());
-        let reserved = state.reserved.as_ref().filter(|(path, _)| path == table.path()).map_or(LEVELS, |(_, level)| *level);
-        Some((table, reserved))
+        let keyspace = if state.is_stopped { None } else { state.waiting.pop_front() }?;
+        state.postponed.retain(|postponed| postponed.path() != keyspace.path());
+        state.running = Some(keyspace.path().to_owned());
+        let reserved = state.reserved.as_ref().filter(|(path, _)| path == keyspace.path()).map_or(LEVELS, |(_, level)| *level);
+        Some((keyspace, reserved))
     }
 
     fn finish_keyspace(&self) {
-        self.lock().merged = None;
+        self.lock().running = None;
         self.changed.notify_all();
     }
 
     fn serve(&self, database: &Database, first_failure: &FirstFailure) {
         let served = catch_unwind(AssertUnwindSafe(|| {
-            while let Some((table, reserved)) = self.next() {
-                match merge_once(database, &self.space, &table, reserved)? {
-                    _ if !database.keyspace_exists(table.name()) => close_files(&table),
-                    Merged::One => self.schedule(&table),
-                    Merged::NoSpace => self.lock().postponed.push(table),
-                    Merged::NoneDue => {}
+            while let Some((keyspace, reserved)) = self.next() {
+                match compact_once(database, &self.space, &keyspace, reserved)? {
+                    _ if !database.keyspace_exists(keyspace.name()) => close_files(&keyspace),
+                    TaskOutcome::One => self.schedule(&keyspace),
+                    TaskOutcome::NoSpace => self.lock().postponed.push(keyspace),
+                    TaskOutcome::NoneDue => {}
                 }
                 self.finish_keyspace();
             }
@@ -272,71 +276,81 @@ impl Queue {
     }
 }
 
-pub(in crate::fjall_engine) fn levels_of(table: &Keyspace) -> Levels {
-    let version = table.tree.current_version();
+pub(in crate::fjall_engine) fn levels_of(keyspace: &fjall::Keyspace) -> Levels {
+    let version = keyspace.tree.current_version();
     let bytes = std::array::from_fn(|level| version.level(level).map_or(0, |level| level.size()));
     let stacked = (1..LEVELS).find(|level| version.level(*level).is_some_and(|level| level.run_count() > 1));
     Levels { runs: version.l0().run_count(), stacked, bytes }
 }
 
-enum Merged {
+enum TaskOutcome {
     One,
     NoSpace,
     NoneDue,
 }
 
 /// Runs the first due compaction above the reserved levels that has enough free space and for which fjall finds input files.
-fn merge_once(database: &Database, space: &FreeSpace, table: &Keyspace, reserved: usize) -> lsm_tree::Result<Merged> {
-    let before = levels_of(table);
-    for merge in before.due_above(reserved) {
-        if !space.suffices_for(table, merge) {
-            tracing::debug!(table = &**table.name(), ?merge, "background compaction is waiting for free space");
-            delete_obsolete_files(database, table)?;
-            let above = merge_once(database, space, table, *merge.levels().end())?;
-            return Ok(if matches!(above, Merged::One) { above } else { Merged::NoSpace });
+fn compact_once(
+    database: &Database,
+    space: &FreeSpace,
+    keyspace: &fjall::Keyspace,
+    reserved: usize,
+) -> lsm_tree::Result<TaskOutcome> {
+    let before = levels_of(keyspace);
+    for task in before.due_above(reserved) {
+        if !space.suffices_for(keyspace, task) {
+            tracing::debug!(keyspace = &**keyspace.name(), ?task, "background compaction is waiting for free space");
+            delete_obsolete_files(database, keyspace)?;
+            let above = compact_once(database, space, keyspace, *task.levels().end())?;
+            return Ok(if matches!(above, TaskOutcome::One) { above } else { TaskOutcome::NoSpace });
         }
-        match merge {
-            Merge::Whole { from, into } => {
-                let selection = pick_small_files(table, from..=into)?;
-                let has_space = space.for_writing(table, before.written_bytes(merge)).suffices_with(selection.bytes);
+        match task {
+            Task::Full { from, into } => {
+                let selection = pick_small_files(keyspace, from..=into)?;
+                let has_space = space.for_writing(keyspace, before.written_bytes(task)).suffices_with(selection.bytes);
                 let emptied = if has_space { selection.files } else { Files::new() };
-                compact_levels(database, table, from..=into, Relocation { emptied, is_best_effort: true })?;
+                compact_levels(database, keyspace, from..=into, Relocation { emptied, is_best_effort: true })?;
             }
-            Merge::Part { from } => run_merge(database, table, Arc::new(strategy_for(before.top().map(|top| from - top))))?,
+            Task::Partial { from } => {
+                run_compaction(database, keyspace, Arc::new(strategy_for(before.top().map(|top| from - top))))?
+            }
         }
-        if levels_of(table) != before {
-            return Ok(Merged::One);
+        if levels_of(keyspace) != before {
+            return Ok(TaskOutcome::One);
         }
     }
-    Ok(Merged::NoneDue)
+    Ok(TaskOutcome::NoneDue)
 }
 
 /// Deletes obsolete files that have had no reader since before the last ingestion, as fjall does after each compaction.
-fn delete_obsolete_files(database: &Database, table: &Keyspace) -> lsm_tree::Result<()> {
-    table.tree.get_version_history_lock().maintenance(table.path(), database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
+fn delete_obsolete_files(database: &Database, keyspace: &fjall::Keyspace) -> lsm_tree::Result<()> {
+    keyspace
+        .tree
+        .get_version_history_lock()
+        .maintenance(keyspace.path(), database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
 }
 
 /// fjall merges only two levels at a time, but any number of runs within them. The levels in between are therefore first stacked
 /// onto the destination.
 fn compact_levels(
     database: &Database,
-    table: &Keyspace,
+    keyspace: &fjall::Keyspace,
     levels: RangeInclusive<usize>,
     relocation: Relocation,
 ) -> lsm_tree::Result<()> {
     let (from, into) = levels.into_inner();
-    if stack_onto(database, table, from + 1..into, into)? {
-        compact_and_relocate(database, table, whole(from, into), relocation)?;
+    if stack_onto(database, keyspace, from + 1..into, into)? {
+        compact_and_relocate(database, keyspace, full(from, into), relocation)?;
     }
     Ok(())
 }
 
 /// Moves `levels` into `lower` as its newest runs, oldest first, without rewriting rows. Returns false if a level is not empty
 /// afterwards. The levels between them and `lower` must be empty.
-fn stack_onto(database: &Database, table: &Keyspace, levels: Range<usize>, lower: usize) -> lsm_tree::Result<bool> {
-    let is_empty = |level: usize| levels_of(table).bytes[level] == 0;
+fn stack_onto(database: &Database, keyspace: &fjall::Keyspace, levels: Range<usize>, lower: usize) -> lsm_tree::Result<bool> {
+    let is_empty = |level: usize| levels_of(keyspace).bytes[level] == 0;
     for level in levels.rev().filter(|level| !is_empty(*level)) {
-        run_merge(database, table, Arc::new(MoveDown(narrow(level), narrow(lower))))?;
+        run_compaction(database, keyspace, Arc::new(MoveDown(narrow(level), narrow(lower))))?;
         if !is_empty(level) {
             return Ok(false);
         }
@@ -345,7 +359,7 @@ fn stack_onto(database: &Database, table: &Keyspace, levels: Range<usize>, lower
 }
 
 /// Merges all of `from` with all of `into`. The levels between them must be empty.
-fn whole(from: usize, into: usize) -> Arc<dyn CompactionStrategy> {
+fn full(from: usize, into: usize) -> Arc<dyn CompactionStrategy> {
     Arc::new(PullDown(narrow(from), narrow(into)))
 }
 
@@ -353,17 +367,23 @@ fn narrow(level: usize) -> u8 {
     u8::try_from(level).expect("a level number fits in a u8")
 }
 
-fn run_merge(database: &Database, table: &Keyspace, merge: Arc<dyn CompactionStrategy>) -> lsm_tree::Result<()> {
-    compact_and_relocate(database, table, merge, Relocation::default())
+fn run_compaction(
+    database: &Database,
+    keyspace: &fjall::Keyspace,
+    strategy: Arc<dyn CompactionStrategy>,
+) -> lsm_tree::Result<()> {
+    compact_and_relocate(database, keyspace, strategy, Relocation::default())
 }
 
 fn compact_and_relocate(
     database: &Database,
-    table: &Keyspace,
-    merge: Arc<dyn CompactionStrategy>,
+    keyspace: &fjall::Keyspace,
+    strategy: Arc<dyn CompactionStrategy>,
     relocation: Relocation,
 ) -> lsm_tree::Result<()> {
-    relocate::merge(table, relocation, || table.tree.compact(merge, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()))
+    relocate::run(keyspace, relocation, || {
+        keyspace.tree.compact(strategy, database.supervisor.snapshot_tracker.get_seqno_safe_to_gc())
+    })
 }
 
 #[cfg(test)]

@@ -36,16 +36,16 @@ impl Contents {
         if !begins || start.checked_add(length) != Some(end) {
             return Ok(None);
         }
-        let mut table = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-        file.read_exact_at(&mut table, start)?;
-        if xxh3_128(&table) != u128::from_le_bytes(checksum) {
+        let mut keyspace = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+        file.read_exact_at(&mut keyspace, start)?;
+        if xxh3_128(&keyspace) != u128::from_le_bytes(checksum) {
             return Ok(None);
         }
-        Ok(Self::parse(&table))
+        Ok(Self::parse(&keyspace))
     }
 
-    fn parse(table: &[u8]) -> Option<Self> {
-        let mut fields = Fields(table);
+    fn parse(keyspace: &[u8]) -> Option<Self> {
+        let mut fields = Fields(keyspace);
         let begins = fields.take()?;
         let count = u32::from_le_bytes(fields.take()?);
         let mut sections = BTreeMap::new();

@@ -20,15 +20,15 @@ pub(in crate::fjall_engine) fn find(dir: &Path) -> io::Result<Option<PathBuf>> {
             return Ok(Some(entry.path()));
         }
     }
-    for table in entries(&dir.join(KEYSPACES_DIR))? {
-        if !table.file_type()?.is_file() && !is_number(&table.file_name().to_string_lossy()) {
-            return Ok(Some(table.path()));
+    for keyspace in entries(&dir.join(KEYSPACES_DIR))? {
+        if !keyspace.file_type()?.is_file() && !is_number(&keyspace.file_name().to_string_lossy()) {
+            return Ok(Some(keyspace.path()));
         }
         // fjall deletes such a directory without reading it.
-        if is_marked(&table.path()) || !table.path().join(CURRENT_NAME).exists() {
+        if is_marked(&keyspace.path()) || !keyspace.path().join(CURRENT_NAME).exists() {
             continue;
         }
-        let files = [entries(&table.path().join(SSTS_DIR))?, entries(&table.path().join(BLOBS_DIR))?];
+        let files = [entries(&keyspace.path().join(SSTS_DIR))?, entries(&keyspace.path().join(BLOBS_DIR))?];
         if let Some(foreign) = files.iter().flatten().find(|file| is_foreign_file(file)) {
             return Ok(Some(foreign.path()));
         }
@@ -58,7 +58,7 @@ pub(in crate::fjall_engine) fn entries(dir: &Path) -> io::Result<Vec<DirEntry>> 
 mod tests {
     use super::*;
     use crate::engine::EngineError;
-    use crate::fjall_engine::tests::{has_its_row, with_a_row};
+    use crate::fjall_engine::tests::{database_with_one_row, has_row};
     use crate::fjall_engine::{FjallEngine, FjallSettings, LOCK_NAME};
 
     fn leave(dir: &Path, foreign: &str) -> PathBuf {
@@ -69,9 +69,9 @@ mod tests {
 
     #[test]
     fn foreign_file_is_reported_without_quarantine() {
-        let in_tables = ["keyspaces/1.bak/", "keyspaces/1/tables/7~", "keyspaces/1/blobs/.nfs01", "keyspaces/0/tables/77/"];
-        for foreign in ["._0.jnl", "0 copy.JNL", "5.jnl/"].into_iter().chain(in_tables) {
-            let (_parent, dir) = with_a_row();
+        let in_keyspaces = ["keyspaces/1.bak/", "keyspaces/1/tables/7~", "keyspaces/1/blobs/.nfs01", "keyspaces/0/tables/77/"];
+        for foreign in ["._0.jnl", "0 copy.JNL", "5.jnl/"].into_iter().chain(in_keyspaces) {
+            let (_parent, dir) = database_with_one_row();
             let path = leave(&dir, foreign);
             let refusal = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err();
             let is_named = |reason: &str| reason.contains(&path.display().to_string());
@@ -80,22 +80,22 @@ mod tests {
                 "{foreign}: {refusal:?}"
             );
             fs::rename(&path, dir.with_file_name("elsewhere")).expect("is moved");
-            assert!(has_its_row(&dir), "{foreign}");
+            assert!(has_row(&dir), "{foreign}");
         }
     }
 
     #[test]
     fn harmless_files_are_ignored_and_missing_lock_file_is_recreated() {
-        let (_parent, dir) = with_a_row();
+        let (_parent, dir) = database_with_one_row();
         for harmless in
             ["lost+found/", "keyspaces/notes", "keyspaces/1/notes", "keyspaces/1/tables/._1", "keyspaces/1/blobs/.DS_Store"]
         {
             leave(&dir, harmless);
         }
-        for of_a_dropped_table in ["keyspaces/9/", "keyspaces/9/tables/", "keyspaces/9/tables/.nfs01"] {
-            leave(&dir, of_a_dropped_table);
+        for in_dropped_keyspace in ["keyspaces/9/", "keyspaces/9/tables/", "keyspaces/9/tables/.nfs01"] {
+            leave(&dir, in_dropped_keyspace);
         }
         fs::remove_file(dir.join(LOCK_NAME)).expect("is there");
-        assert!(has_its_row(&dir));
+        assert!(has_row(&dir));
     }
 }

@@ -17,25 +17,25 @@ use crate::fjall_engine::{CURRENT_NAME, KEYSPACE_LIST_DIR, SSTS_DIR, indicates_c
 const NAME_KEY: u8 = b'n';
 
 /// Returns the missing file, if any, that would make fjall delete this keyspace although it has rows and was not dropped.
-pub(in crate::fjall_engine) fn lost_file(table: &Path) -> io::Result<Option<PathBuf>> {
-    if is_marked(table) || !has_ssts(table)? {
+pub(in crate::fjall_engine) fn lost_file(keyspace: &Path) -> io::Result<Option<PathBuf>> {
+    if is_marked(keyspace) || !has_ssts(keyspace)? {
         return Ok(None);
     }
-    let list = table.with_file_name(KEYSPACE_LIST_DIR);
-    let (of_list, own) = (list.join(CURRENT_NAME), table.join(CURRENT_NAME));
+    let list = keyspace.with_file_name(KEYSPACE_LIST_DIR);
+    let (of_list, own) = (list.join(CURRENT_NAME), keyspace.join(CURRENT_NAME));
     if !of_list.try_exists()? {
         return Ok(Some(of_list));
     }
     // A dropped keyspace's marker may have been deleted before its other files.
-    Ok((!own.try_exists()? && is_listed(&list, table)?).then_some(own))
+    Ok((!own.try_exists()? && is_listed(&list, keyspace)?).then_some(own))
 }
 
-fn has_ssts(table: &Path) -> io::Result<bool> {
-    Ok(!entries(&table.join(SSTS_DIR))?.is_empty())
+fn has_ssts(keyspace: &Path) -> io::Result<bool> {
+    Ok(!entries(&keyspace.join(SSTS_DIR))?.is_empty())
 }
 
-fn is_listed(list: &Path, table: &Path) -> io::Result<bool> {
-    let Some(number) = table.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()) else { return Ok(false) };
+fn is_listed(list: &Path, keyspace: &Path) -> io::Result<bool> {
+    let Some(number) = keyspace.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()) else { return Ok(false) };
     let key = [&[NAME_KEY][..], &number.to_be_bytes()].concat();
     let list = Config::new(list, SequenceNumberCounter::default(), SequenceNumberCounter::default()).open();
     match list.and_then(|list| list.contains_key(key, SeqNo::MAX)) {
@@ -51,7 +51,7 @@ mod tests {
 
     use super::*;
     use crate::engine::EngineError;
-    use crate::fjall_engine::tests::with_a_row;
+    use crate::fjall_engine::tests::database_with_one_row;
     use crate::fjall_engine::{FjallEngine, FjallSettings, KEYSPACES_DIR};
 
     #[test]
@@ -66,12 +66,15 @@ mod tests {
             ("0/current", |keyspaces| fs::remove_dir_all(keyspaces.join("0"))),
         ];
         for (named, lose) in losses {
-            let (_parent, dir) = with_a_row();
+            let (_parent, dir) = database_with_one_row();
             lose(&dir.join(KEYSPACES_DIR)).expect("is there");
-            let (_engine, renewed) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
-            let renewed = renewed.unwrap_or_else(|| panic!("{named}: no corruption was reported"));
-            assert!(matches!(&renewed.damage, EngineError::Damaged { reason, .. } if reason.contains(named)), "{renewed:?}");
-            assert!(has_ssts(&renewed.aside.join(KEYSPACES_DIR).join("1")).expect("lists"), "{named}");
+            let (_engine, quarantined) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
+            let quarantined = quarantined.unwrap_or_else(|| panic!("{named}: no corruption was reported"));
+            assert!(
+                matches!(&quarantined.damage, EngineError::Damaged { reason, .. } if reason.contains(named)),
+                "{quarantined:?}"
+            );
+            assert!(has_ssts(&quarantined.aside.join(KEYSPACES_DIR).join("1")).expect("lists"), "{named}");
         }
     }
 }

@@ -118,19 +118,19 @@ pub(in crate::fjall_engine) fn find_corruption(dir: &Path, verify_all: bool) -> 
         return Err(corrupt(&dir.join("0.jnl"), "fjall's journal file is missing"));
     }
     let keyspaces: Vec<_> = entries(&dir.join(KEYSPACES_DIR))?.iter().map(DirEntry::path).collect();
-    keyspaces.iter().try_for_each(|table| check_table(table, verify_all))?;
+    keyspaces.iter().try_for_each(|keyspace| check_keyspace(keyspace, verify_all))?;
     // This comes second because it may read fjall's keyspace list, which the checks above validate.
-    for table in &keyspaces {
-        if let Some(file) = lost_file(table)? {
+    for keyspace in &keyspaces {
+        if let Some(file) = lost_file(keyspace)? {
             return Err(corrupt(&file, MISSING));
         }
     }
     Ok(())
 }
 
-fn check_table(table: &Path, verify_all: bool) -> Result<(), OpenCheckError> {
-    let file = table.join(CURRENT_NAME);
-    invalidate_if_marked(table, &file)?;
+fn check_keyspace(keyspace: &Path, verify_all: bool) -> Result<(), OpenCheckError> {
+    let file = keyspace.join(CURRENT_NAME);
+    invalidate_if_marked(keyspace, &file)?;
     // An interrupted creation or drop leaves no `current` file, and fjall deletes the remains.
     let Some(current) = read(&file)? else { return Ok(()) };
     let parts: Result<[u8; CURRENT_BYTES], _> = current.try_into();
@@ -142,14 +142,14 @@ fn check_table(table: &Path, verify_all: bool) -> Result<(), OpenCheckError> {
     }
     let number = u64::from_le_bytes(number.try_into().expect("split at 8 bytes"));
     let checksum = u128::from_le_bytes(checksum.try_into().expect("split at 16 bytes"));
-    let file = table.join(format!("v{number}"));
+    let file = keyspace.join(format!("v{number}"));
     // fjall reports a missing manifest itself.
     let Some(manifest) = read(&file)? else { return Ok(()) };
     if xxh3_128(&manifest) != checksum {
         return Err(corrupt(&file, CHECKSUM_MISMATCH));
     }
     match ManifestFiles::read(&file).map_err(read_error(&file))? {
-        Some(listed) => check_files(table, &listed, verify_all),
+        Some(listed) => check_files(keyspace, &listed, verify_all),
         // The checksum matches, so this is another format. fjall will reject it.
         None => Ok(()),
     }
@@ -200,11 +200,11 @@ fn parse_file(fields: &mut Fields<'_>) -> Option<(u64, u128)> {
     Some((number, u128::from_le_bytes(fields.take()?)))
 }
 
-fn check_files(table: &Path, listed: &ManifestFiles, verify_all: bool) -> Result<(), OpenCheckError> {
+fn check_files(keyspace: &Path, listed: &ManifestFiles, verify_all: bool) -> Result<(), OpenCheckError> {
     let ssts = listed.ssts.iter().map(|(number, checksum)| (SSTS_DIR, number, checksum));
     let blobs = listed.blobs.iter().map(|(number, checksum)| (BLOBS_DIR, number, checksum));
     for (dir, number, checksum) in ssts.chain(blobs) {
-        let path = table.join(dir).join(number.to_string());
+        let path = keyspace.join(dir).join(number.to_string());
         let whole = verify_all.then_some(*checksum);
         if let Some(what) = check_file(&path, listed, whole).map_err(read_error(&path))? {
             return Err(corrupt(&path, what));
@@ -287,23 +287,23 @@ mod tests {
     /// Creates a database in which rows were overwritten.
     fn replaced(dir: &Path) {
         let engine = open(dir).expect("opens");
-        let table = engine.open("t").expect("opens");
+        let keyspace = engine.open("t").expect("opens");
         for value in ["old", "new"] {
             // One blob value and one inline value.
             let large = Bytes::from(value.repeat(1_000));
             let rows = [(&b"key"[..], Bytes::from_static(value.as_bytes())), (b"large", large)];
             let rows = rows.map(|(key, value)| (Bytes::from_static(key), Some(value)));
-            table.ingest(&mut rows.into_iter()).expect("ingests");
+            keyspace.ingest(&mut rows.into_iter()).expect("ingests");
         }
     }
 
     /// Each keyspace's `current` file and the manifest that it points to.
     fn manifests(dir: &Path) -> Vec<PathBuf> {
-        let keyspaces = fs::read_dir(dir.join(KEYSPACES_DIR)).expect("lists").map(|table| table.expect("lists").path());
-        let both = keyspaces.flat_map(|table| {
-            let current = table.join("current");
+        let keyspaces = fs::read_dir(dir.join(KEYSPACES_DIR)).expect("lists").map(|keyspace| keyspace.expect("lists").path());
+        let both = keyspaces.flat_map(|keyspace| {
+            let current = keyspace.join("current");
             let number = fs::read(&current).expect("reads")[0];
-            [current, table.join(format!("v{number}"))]
+            [current, keyspace.join(format!("v{number}"))]
         });
         both.collect()
     }
@@ -331,16 +331,17 @@ mod tests {
             }
             fs::write(&file, whole).expect("writes");
         }
-        let table = open(dir.path()).expect("the files are restored").open("t").expect("opens");
-        assert_eq!(table.get(b"key").expect("reads"), Some(Bytes::from_static(b"new")));
+        let keyspace = open(dir.path()).expect("the files are restored").open("t").expect("opens");
+        assert_eq!(keyspace.get(b"key").expect("reads"), Some(Bytes::from_static(b"new")));
     }
 
     #[test]
     fn any_bit_flip_in_table_of_contents_is_reported_with_file_name() {
         let dir = tempfile::tempdir().expect("a directory");
         replaced(dir.path());
-        let keyspaces = fs::read_dir(dir.path().join(KEYSPACES_DIR)).expect("lists").map(|table| table.expect("lists").path());
-        let dirs = keyspaces.flat_map(|table| [table.join(SSTS_DIR), table.join(BLOBS_DIR)]).filter(|dir| dir.exists());
+        let keyspaces =
+            fs::read_dir(dir.path().join(KEYSPACES_DIR)).expect("lists").map(|keyspace| keyspace.expect("lists").path());
+        let dirs = keyspaces.flat_map(|keyspace| [keyspace.join(SSTS_DIR), keyspace.join(BLOBS_DIR)]).filter(|dir| dir.exists());
         let files: Vec<_> =
             dirs.flat_map(|dir| fs::read_dir(dir).expect("lists")).map(|file| file.expect("lists").path()).collect();
         assert!(files.iter().any(|file| file.parent().is_some_and(|dir| dir.ends_with(BLOBS_DIR))), "{files:?}");
@@ -363,8 +364,8 @@ mod tests {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = parent.path().join("tables");
         replaced(&dir);
-        let table = dir.join(KEYSPACES_DIR).join("1");
-        for path in [SSTS_DIR, BLOBS_DIR].iter().flat_map(|files| fs::read_dir(table.join(files)).expect("lists")) {
+        let keyspace = dir.join(KEYSPACES_DIR).join("1");
+        for path in [SSTS_DIR, BLOBS_DIR].iter().flat_map(|files| fs::read_dir(keyspace.join(files)).expect("lists")) {
             let path = path.expect("lists").path();
             let whole = fs::read(&path).expect("reads");
             for at in (0..whole.len()).step_by(7) {
@@ -378,8 +379,8 @@ mod tests {
         VerifyMarker::of(&dir).set();
         let engine = open(&dir).expect("the files are restored");
         assert!(!VerifyMarker::of(&dir).is_set(), "verification clears the marker");
-        let table = engine.open("t").expect("opens");
-        assert_eq!(table.get(b"key").expect("reads"), Some(Bytes::from_static(b"new")));
+        let keyspace = engine.open("t").expect("opens");
+        assert_eq!(keyspace.get(b"key").expect("reads"), Some(Bytes::from_static(b"new")));
     }
 
     /// On Linux, reading the first page of a process's memory fails with `EIO`, like a bad sector.

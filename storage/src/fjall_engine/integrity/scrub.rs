@@ -10,13 +10,13 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use fjall::{AbstractTree, Keyspace};
+use fjall::AbstractTree;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::open_checks::{CHECKSUM_MISMATCH, MISSING};
 
 /// Bytes read per step. Steps are short because flushes use the same threads.
-const PIECE_BYTES: u64 = 1024 * 1024;
+const STEP_BYTES: u64 = 1024 * 1024;
 
 /// One pass: see [`crate::engine::Table::scrub`].
 pub(in crate::fjall_engine) struct Pass {
@@ -31,20 +31,20 @@ pub(in crate::fjall_engine) struct Pass {
 
 impl Pass {
     /// Starts a pass over the keyspace's current files.
-    pub fn over(table: &Keyspace, draw: usize) -> Self {
-        let version = table.tree.current_version();
+    pub fn over(keyspace: &fjall::Keyspace, random: usize) -> Self {
+        let version = keyspace.tree.current_version();
         let ssts = version.iter_tables().map(|run| (run.path.to_path_buf(), run.checksum().into_u128()));
         let blobs = version.blob_files.iter().map(|file| (file.path().to_owned(), file.checksum().into_u128()));
         // No compaction deletes a file while `version` is held.
         let (missing, mut files): (Vec<_>, Vec<_>) =
             ssts.chain(blobs).partition(|(path, _)| matches!(path.try_exists(), Ok(false)));
-        let first = draw.checked_rem(files.len()).unwrap_or(0);
+        let first = random.checked_rem(files.len()).unwrap_or(0);
         files.rotate_left(first);
         Self { files, missing: missing.into_iter().map(|(path, _)| path).collect(), reading: None, piece: Vec::new() }
     }
 
     /// Reads the next piece of a file. Returns the file's checksum after the last piece.
-    fn read_piece(&mut self, path: &Path) -> io::Result<Option<u128>> {
+    fn read_step(&mut self, path: &Path) -> io::Result<Option<u128>> {
         if self.reading.is_none() {
             let file = File::open(path)?;
             #[cfg(target_os = "linux")]
@@ -52,9 +52,9 @@ impl Pass {
             self.reading = Some((file, Box::default()));
         }
         let (file, hasher) = self.reading.as_mut().expect("opened just now");
-        let bytes = file.take(PIECE_BYTES).read_to_end(&mut self.piece)?;
+        let bytes = file.take(STEP_BYTES).read_to_end(&mut self.piece)?;
         hasher.update(&self.piece);
-        Ok((bytes < PIECE_BYTES as usize).then(|| hasher.digest128()))
+        Ok((bytes < STEP_BYTES as usize).then(|| hasher.digest128()))
     }
 }
 
@@ -67,10 +67,10 @@ impl Iterator for Pass {
         }
         let (path, checksum) = self.files.pop()?;
         self.piece.clear();
-        let problem = match self.read_piece(&path) {
+        let problem = match self.read_step(&path) {
             Ok(None) => {
                 self.files.push((path, checksum));
-                return Some(Ok(PIECE_BYTES));
+                return Some(Ok(STEP_BYTES));
             }
             Ok(Some(found)) => (found != checksum).then(|| CHECKSUM_MISMATCH.to_owned()),
             // A compaction deleted it.
@@ -99,50 +99,50 @@ mod tests {
     use crate::fjall_engine::{BLOBS_DIR, FjallEngine, FjallSettings, KEYSPACES_DIR, SSTS_DIR};
 
     /// Creates a keyspace with one SST and one blob file of several pieces, and returns their paths too.
-    fn table_in(dir: &Path) -> (FjallEngine, Arc<dyn Table>, [std::path::PathBuf; 2]) {
+    fn keyspace_in(dir: &Path) -> (FjallEngine, Arc<dyn Table>, [std::path::PathBuf; 2]) {
         let engine = FjallEngine::open(dir, FjallSettings::default()).expect("opens");
-        let table = engine.open("t").expect("opens");
+        let keyspace = engine.open("t").expect("opens");
         let rows = (1..=40).map(|key| (Bytes::from(vec![key]), Some(Bytes::from(vec![key; 64 * 1024]))));
-        table.ingest(&mut rows.into_iter()).expect("ingests");
+        keyspace.ingest(&mut rows.into_iter()).expect("ingests");
         let only_file = |kind| {
             let mut files = std::fs::read_dir(dir.join(KEYSPACES_DIR).join("1").join(kind)).expect("lists");
             files.next().expect("the directory has a file").expect("lists").path()
         };
-        (engine, table, [SSTS_DIR, BLOBS_DIR].map(only_file))
+        (engine, keyspace, [SSTS_DIR, BLOBS_DIR].map(only_file))
     }
 
     #[test]
     fn pass_reads_every_byte_from_any_start_and_reports_each_corrupt_file() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (_engine, table, files) = table_in(dir.path());
+        let (_engine, keyspace, files) = keyspace_in(dir.path());
         let lengths = files.each_ref().map(|file| std::fs::metadata(file).expect("is there").len());
-        for draw in 0..3 {
-            assert_eq!(table.scrub(draw).sum::<Result<u64, _>>(), Ok(lengths.iter().sum()));
+        for random in 0..3 {
+            assert_eq!(keyspace.scrub(random).sum::<Result<u64, _>>(), Ok(lengths.iter().sum()));
         }
-        for (damaged, (file, length)) in (1..).zip(files.iter().zip(lengths)) {
+        for (corrupt, (file, length)) in (1..).zip(files.iter().zip(lengths)) {
             let opened = std::fs::File::options().write(true).open(file).expect("opens");
             opened.write_all_at(b"damage", length / 2).expect("is written");
-            let found: Vec<_> = table.scrub(0).filter_map(Result::err).collect();
-            assert!(found.len() == damaged && found.concat().contains(&*file.to_string_lossy()), "{found:?}");
+            let found: Vec<_> = keyspace.scrub(0).filter_map(Result::err).collect();
+            assert!(found.len() == corrupt && found.concat().contains(&*file.to_string_lossy()), "{found:?}");
         }
     }
 
     #[test]
     fn file_that_is_missing_from_a_live_keyspace_is_corruption() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (_engine, table, [_, blob]) = table_in(dir.path());
+        let (_engine, keyspace, [_, blob]) = keyspace_in(dir.path());
         std::fs::remove_file(&blob).expect("is there");
-        let found: Vec<_> = table.scrub(0).filter_map(Result::err).collect();
+        let found: Vec<_> = keyspace.scrub(0).filter_map(Result::err).collect();
         assert_eq!(found, [format!("{}: file is missing", blob.display())]);
     }
 
     #[test]
     fn files_deleted_during_pass_are_not_corruption() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (engine, table, files) = table_in(dir.path());
-        let mut pass = table.scrub(0);
+        let (engine, keyspace, files) = keyspace_in(dir.path());
+        let mut pass = keyspace.scrub(0);
         assert!(pass.next().is_some_and(|piece| piece.is_ok()));
-        drop(table);
+        drop(keyspace);
         engine.drop_table("t").expect("is dropped");
         files.iter().for_each(|file| drop(std::fs::remove_file(file)));
         assert!(pass.all(|piece| piece.is_ok()));

@@ -98,7 +98,7 @@ async fn torn_tail_is_truncated_durably() {
     });
     let (log, _writer, report) = open(&fs, small()).await.expect("open");
     let torn = report.torn_tail.expect("it is reported");
-    assert!(torn.bytes_cut > 500 && torn.batch == 3, "{torn:?}");
+    assert!(torn.truncated_bytes > 500 && torn.batch == 3, "{torn:?}");
     assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..3, 100));
     // The truncation was synced, so another power loss does not undo it.
     fs.crash(|| false);
@@ -129,7 +129,7 @@ async fn recovery_syncs_the_name_of_a_just_renamed_spare() {
     let running = start(&fs, small()).await;
     append(&running.log.shard(A), entries(1, 0..1, 100)).await.expect("append");
     let (dir, named) = (Path::new(DIR), Path::new(DIR).join("0000000002.segment"));
-    until("the spare is there", || fs.exists(&named).now_or_never().is_some_and(|is_there| is_there.expect("exists"))).await;
+    until("the spare is there", || fs.exists(&named).now_or_never().is_some_and(|is_present| is_present.expect("exists"))).await;
     running.kill().await;
     let preparing = named.with_extension("preparing");
     fs.rename(&named, &preparing).await.expect("rename");
@@ -155,15 +155,15 @@ async fn power_loss_after_a_kill_leaves_one_valid_slot_in_last() {
         }
         running.shut_down().await;
     }
-    let die_in_sync_of_last = async || {
+    let kill_during_sync_of_last = async || {
         let (mut last, mark) = LastFile::open(&fs, Path::new(DIR)).await.expect("one slot is valid");
         fs.hold_syncs(true);
         assert!(last.write(&mark).now_or_never().is_none());
         fs.hold_syncs(false);
     };
-    die_in_sync_of_last().await;
+    kill_during_sync_of_last().await;
     drop(open(&fs, settings()).await.expect("open"));
-    die_in_sync_of_last().await;
+    kill_during_sync_of_last().await;
     let mut sector = 0;
     fs.crash(|| {
         sector += 1;

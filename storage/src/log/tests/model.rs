@@ -53,7 +53,7 @@ enum Step {
     },
     /// Idles until the last batch is closed.
     Idle,
-    Settle,
+    Quiesce,
     ShutDown,
     Kill,
     /// Fails one disk call, after `after` successful ones.
@@ -116,13 +116,13 @@ impl Driver {
                 self.expect(completion);
             }
             Step::Committed { shard, back } => self.save_committed(shard, back),
-            // A WAL failure is detected by the next `settle`.
+            // A WAL failure is detected by the next `quiesce`.
             Step::CopyForward { shard } => drop(self.log().copy_forward(shard_id(shard)).await),
             Step::DuringCopy { shard, sync, back, forward } => self.call_during_copy(shard, sync, back, forward).await,
             Step::Idle => tokio::time::sleep(2 * settings().idle_close_after).await,
-            Step::Settle => self.settle().await,
+            Step::Quiesce => self.quiesce().await,
             Step::ShutDown => {
-                self.settle().await;
+                self.quiesce().await;
                 let running = self.running.take().expect("the WAL is running");
                 if running.log.shutdown().await.is_ok() {
                     running.writer.await.expect("the writer ends");
@@ -271,7 +271,7 @@ impl Driver {
     }
 
     /// Waits until everything is durable and compares with the model. If the WAL has failed, simulates a power loss.
-    async fn settle(&mut self) {
+    async fn quiesce(&mut self) {
         // The WAL can fail without failing an operation, for example during preallocation.
         if self.await_completions().await || self.log().shared.failed.borrow().is_some() {
             return self.crash(7, None).await;
@@ -356,7 +356,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => (shard, any::<bool>(), 0..9_u8, proptest::option::of(0..12_u8))
             .prop_map(|(shard, sync, back, forward)| Step::DuringCopy { shard, sync, back, forward }),
         2 => Just(Step::Idle),
-        4 => Just(Step::Settle),
+        4 => Just(Step::Quiesce),
         1 => Just(Step::ShutDown),
         1 => Just(Step::Kill),
         3 => (any::<bool>(), 0..8_u8).prop_map(|(sync, after)| Step::Fault { sync, after }),
@@ -371,7 +371,7 @@ fn run_steps(steps: &[Step]) {
         for step in steps {
             driver.step(step).await;
         }
-        driver.settle().await;
+        driver.quiesce().await;
     });
 }
 

@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 
 use super::*;
-use crate::log::preallocator::{BUSY_TIME, FREED_KEPT_MAX};
+use crate::log::preallocator::{BUSY_TIME, RETAINED_MAX};
 
 async fn segment_names(fs: &MemoryFs) -> Vec<String> {
     let mut names = Fs::list(fs, Path::new(DIR)).await.expect("list");
@@ -12,7 +12,7 @@ async fn segment_names(fs: &MemoryFs) -> Vec<String> {
 }
 
 /// The current segment, the spare, and one freed segment retained for recycling.
-const SEGMENTS_AT_REST: usize = 3;
+const IDLE_SEGMENTS: usize = 3;
 
 #[tokio::test]
 async fn segments_are_freed_when_shards_advance_at_different_rates() {
@@ -40,7 +40,7 @@ async fn segments_are_freed_when_shards_advance_at_different_rates() {
 
 /// Fills more segments than are retained, one entry each, and frees them all together. Returns the next index.
 async fn free_in_a_burst(shard: &ShardLog) -> u64 {
-    let end = 2 * FREED_KEPT_MAX as u64;
+    let end = 2 * RETAINED_MAX as u64;
     append(shard, entries(1, 0..end, 3_000)).await.expect("append");
     shard.purge(id(1, end - 1)).await.expect("purge");
     tokio::time::sleep(BUSY_TIME / 2).await;
@@ -53,7 +53,7 @@ async fn busy_log_recycles_freed_segments_and_deletes_the_rest_when_idle() {
     let running = start(&fs, small()).await;
     let (a, freed) = (running.log.shard(A), || running.log.shared.lock().freed.len());
     let next = free_in_a_burst(&a).await;
-    assert_eq!(freed(), FREED_KEPT_MAX);
+    assert_eq!(freed(), RETAINED_MAX);
     let files = segment_names(&fs).await.len();
     for index in next..next + 5 {
         append(&a, entries(1, index..index + 1, 3_000)).await.expect("append");
@@ -78,7 +78,7 @@ async fn shrink_retains_no_freed_segment_until_the_next_segment_starts() {
     append(&a, entries(1, next..next + 3, 3_000)).await.expect("append");
     a.purge(id(1, next + 2)).await.expect("purge");
     tokio::time::sleep(2 * BUSY_TIME).await;
-    assert_eq!(segment_names(&fs).await.len(), SEGMENTS_AT_REST);
+    assert_eq!(segment_names(&fs).await.len(), IDLE_SEGMENTS);
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +93,7 @@ async fn retained_segments_do_not_resurrect_entries_after_power_loss() {
     let running = start(&fs, small()).await;
     assert_eq!(content(&running.log, A).await.expect("read").entries, live);
     tokio::time::sleep(2 * BUSY_TIME).await;
-    assert!(segment_names(&fs).await.len() <= live.len() + SEGMENTS_AT_REST, "{:?}", segment_names(&fs).await);
+    assert!(segment_names(&fs).await.len() <= live.len() + IDLE_SEGMENTS, "{:?}", segment_names(&fs).await);
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn copy_forward_frees_the_segments_that_a_slow_shard_pins() {
     assert_eq!(running.log.copy_forward(B).await.expect("copy"), 4, "entries 5 to 8; 9 is in the current segment");
     until("the old segments are freed", || running.log.segment_count() <= 2).await;
     until("their files are deleted", || running.log.shared.lock().freed.len() <= 1).await;
-    assert!(segment_names(&fs).await.len() <= SEGMENTS_AT_REST + 1);
+    assert!(segment_names(&fs).await.len() <= IDLE_SEGMENTS + 1);
     append(&slow, entries(1, 10..12, 100)).await.expect("append");
     let expected = content(&running.log, B).await.expect("read");
     assert_eq!(expected.entries, entries(1, 5..12, 100));

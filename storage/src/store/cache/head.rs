@@ -17,7 +17,7 @@ use indexmap::map::raw_entry_v1::{RawEntryApiV1, RawEntryMut};
 use crate::memtable::Seeded;
 
 /// Up to this many heads (about 1 MB) stay in the CPU cache without prefetching.
-const UNFETCHED_HEADS_MAX: usize = 4096;
+const NO_PREFETCH_HEADS_MAX: usize = 4096;
 /// A map that grows copies all its entries. For one map of a million heads, that would stall the Raft runtime for longer than an
 /// election timeout.
 const SEGMENTS: usize = 64;
@@ -55,7 +55,7 @@ impl HeadCache {
 
     /// Prefetches the entries with these [hashes](Seeded::hashes) into the CPU cache.
     pub(crate) fn prefetch(&self, hashes: &[u64]) {
-        if self.len <= UNFETCHED_HEADS_MAX {
+        if self.len <= NO_PREFETCH_HEADS_MAX {
             return;
         }
         // Comparing the keys would stall on each cache miss.
@@ -91,8 +91,8 @@ impl HeadCache {
         if let RawEntryMut::Occupied(mut known) = known {
             self.bytes = self.bytes - bytes_of(persistence_id, known.get()) + bytes;
             known.get_mut().clone_from(head);
-            self.make_room(hash, 0, 0);
-        } else if self.make_room(hash, 1, bytes) {
+            self.evict_to_fit(hash, 0, 0);
+        } else if self.evict_to_fit(hash, 1, bytes) {
             self.segments[segment_of(hash)].insert(persistence_id.clone(), head.clone());
             (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
         }
@@ -100,7 +100,7 @@ impl HeadCache {
 
     /// Evicts until this much more fits. Returns false if it does not fit into an empty cache. It starts with the segment of
     /// `hash`, so that the segments keep their sizes.
-    fn make_room(&mut self, hash: u64, heads: usize, bytes: usize) -> bool {
+    fn evict_to_fit(&mut self, hash: u64, heads: usize, bytes: usize) -> bool {
         while self.len + heads > self.heads_max || self.bytes + bytes > self.bytes_max {
             self.evictions += 1;
             let random = self.seed.hash_one(self.evictions.to_be_bytes());

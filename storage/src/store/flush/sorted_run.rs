@@ -35,13 +35,13 @@ pub(crate) struct Run<'a> {
 
 impl<'a> Run<'a> {
     /// Sorts the memtable's contents. Blocks, because it may look up deleted snapshot chunks in the engine.
-    pub(crate) fn new(frozen: &'a Frozen, table: &dyn TableView) -> Result<Self, StoreError> {
+    pub(crate) fn new(frozen: &'a Frozen, keyspace: &dyn TableView) -> Result<Self, StoreError> {
         let memtable = &frozen.memtable;
         let mut by_name: Vec<_> = memtable.parts.iter().collect();
         let mut by_journal = by_name.clone();
         by_name.sort_unstable_by_key(|(persistence_id, _)| *persistence_id);
         by_journal.sort_by_cached_key(|(_, part)| part.head.journal);
-        Ok(Self { frozen, by_name, by_journal, snapshot_chunks: snapshot_chunks(memtable, table)? })
+        Ok(Self { frozen, by_name, by_journal, snapshot_chunks: snapshot_chunks(memtable, keyspace)? })
     }
 
     /// Journals with deletions that may cover previously flushed events.
@@ -54,10 +54,10 @@ impl<'a> Run<'a> {
 
     /// The number of rows that this run deletes, with large values weighted as several rows. Blocks. Call it before the
     /// ingestion.
-    pub(crate) fn rows_removed(&self, table: &dyn Table) -> u64 {
+    pub(crate) fn rows_removed(&self, keyspace: &dyn Table) -> u64 {
         let chunks = self.snapshot_chunks.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key);
         let snapshots = self.frozen.memtable.snapshots.values().filter(|value| value.is_none()).count();
-        (chunks.clone().count() + snapshots) as u64 + rows_for_large_values(table, chunks)
+        (chunks.clone().count() + snapshots) as u64 + rows_for_large_values(keyspace, chunks)
     }
 
     pub(crate) fn rows(&self) -> impl Iterator<Item = RunRow> + '_ {
@@ -143,7 +143,7 @@ fn tag_rows(memtable: &Memtable) -> impl Iterator<Item = RunRow> + '_ {
     rows.map(|(key, value)| (key, Some(value)))
 }
 
-fn snapshot_chunks(memtable: &Memtable, table: &dyn TableView) -> Result<BTreeMap<Bytes, Option<Bytes>>, StoreError> {
+fn snapshot_chunks(memtable: &Memtable, keyspace: &dyn TableView) -> Result<BTreeMap<Bytes, Option<Bytes>>, StoreError> {
     let mut rows = BTreeMap::new();
     for ((journal, save_id), chunks) in &memtable.dropped_saves {
         if *chunks <= BLIND_REMOVALS_MAX {
@@ -153,10 +153,10 @@ fn snapshot_chunks(memtable: &Memtable, table: &dyn TableView) -> Result<BTreeMa
         let end = snapshot_chunk::end(*journal, *save_id);
         let mut start = snapshot_chunk::prefix(*journal, *save_id);
         loop {
-            let there = table.scan_keys(Scan::ascending(&start, &end, CHUNK_KEYS, usize::MAX))?;
-            let Some(last) = there.last() else { break };
+            let existing = keyspace.scan_keys(Scan::ascending(&start, &end, CHUNK_KEYS, usize::MAX))?;
+            let Some(last) = existing.last() else { break };
             start = keys::after(last);
-            rows.extend(there.into_iter().map(|key| (key, None)));
+            rows.extend(existing.into_iter().map(|key| (key, None)));
         }
     }
     for ((journal, save_id, index), bytes) in &memtable.snapshot_chunks {

@@ -19,9 +19,9 @@ use crate::engine::{Scan, Table};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::{self, Family, chunk, removal, tag};
 use crate::memtable::Removal;
-use crate::store::blanked;
 use crate::store::error::StoreError;
 use crate::store::flush::sorted_run::chunk_rows;
+use crate::store::redacted;
 
 /// The maximum chunk bytes that one step reads for trimming or for finding tags. Flushes wait while a step runs.
 const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -95,8 +95,8 @@ impl Queue {
             self.inherited.remove(journal);
             self.cursor = JournalId(journal.0 + 1);
         }
-        if let Some((journal, gone_to)) = step.unfinished {
-            self.waiting.entry(journal).and_modify(|removal| removal.after = gone_to);
+        if let Some((journal, deleted_to)) = step.unfinished {
+            self.waiting.entry(journal).and_modify(|removal| removal.after = deleted_to);
             self.cursor = JournalId(journal.0 + 1);
         }
         self.rows_removed += step.rows_removed;
@@ -115,7 +115,7 @@ pub(crate) struct Step {
 /// Writes tombstones for the journals' chunks and tags, up to `rows_max` rows. A chunk is never split, so its tags may exceed the
 /// limit. The next step resumes an unfinished journal. Blocks.
 pub(crate) fn step(
-    table: &dyn Table,
+    keyspace: &dyn Table,
     removals: Vec<(JournalId, Removal)>,
     rows_max: usize,
     workload: Workload,
@@ -124,14 +124,14 @@ pub(crate) fn step(
     let (mut rows, mut read_bytes) = (Rows::new(), 0);
     // Removal rows are short-lived, so they do not count as removed.
     let mut removal_rows = 0;
-    let mut chunks = ChunkKeys::new(table, workload);
+    let mut chunks = ChunkKeys::new(keyspace, workload);
     for (journal, Removal { after, to }) in removals {
         let left = rows_max.saturating_sub(rows.len());
         if left == 0 || read_bytes >= READ_BYTES_MAX {
             break;
         }
         // Scanning from the start of the journal would skip over all earlier tombstones again.
-        let keys = chunks.first_within(journal, &(chunk::from(journal, after)..chunk::wholly_up_to(journal, to)), left)?;
+        let keys = chunks.first_within(journal, &(chunk::from(journal, after)..chunk::end_up_to(journal, to)), left)?;
         let mut is_finished = keys.len() < left;
         for key in keys {
             if rows.len() >= rows_max || read_bytes >= READ_BYTES_MAX {
@@ -139,7 +139,7 @@ pub(crate) fn step(
                 break;
             }
             let ChunkKey { last, has_tags, .. } = chunk::decode_key(&key)?;
-            if has_tags && let Some(value) = table.get(&key)? {
+            if has_tags && let Some(value) = keyspace.get(&key)? {
                 read_bytes += value.len();
                 remove_tags(&chunk::decode(&value)?, &mut rows)?;
             }
@@ -161,15 +161,15 @@ pub(crate) fn step(
         step.unfinished = None;
     }
     let removed_chunks = rows.iter().filter(|(key, value)| value.is_none() && key.starts_with(&Family::Chunk.start()));
-    step.rows_removed = (rows.len() - removal_rows) as u64 + rows_for_large_values(table, removed_chunks.map(|(key, _)| key));
-    table.ingest(&mut rows.into_iter())?;
+    step.rows_removed = (rows.len() - removal_rows) as u64 + rows_for_large_values(keyspace, removed_chunks.map(|(key, _)| key));
+    keyspace.ingest(&mut rows.into_iter())?;
     Ok(step)
 }
 
 /// Chunk key lookup with read-ahead, valid only while nothing is ingested. Each seek touches every run, so small journals share
 /// one.
 struct ChunkKeys<'a> {
-    table: &'a dyn Table,
+    keyspace: &'a dyn Table,
     workload: Workload,
     /// The range within which `keys` is complete.
     known: Range<Bytes>,
@@ -177,13 +177,13 @@ struct ChunkKeys<'a> {
 }
 
 impl<'a> ChunkKeys<'a> {
-    fn new(table: &'a dyn Table, workload: Workload) -> Self {
-        Self { table, workload, known: Range::default(), keys: Vec::new() }
+    fn new(keyspace: &'a dyn Table, workload: Workload) -> Self {
+        Self { keyspace, workload, known: Range::default(), keys: Vec::new() }
     }
 
     /// The first `keys_max` keys in a range of `journal`.
     fn first_within(&mut self, journal: JournalId, range: &Range<Bytes>, keys_max: usize) -> Result<Vec<Bytes>, StoreError> {
-        let scan = |end: &[u8], keys_max| self.table.scan_keys(Scan::ascending(&range.start, end, keys_max, usize::MAX));
+        let scan = |end: &[u8], keys_max| self.keyspace.scan_keys(Scan::ascending(&range.start, end, keys_max, usize::MAX));
         if self.workload != Workload::Steady && !self.known.contains(&range.start) {
             let end = chunk::end(JournalId(journal.0.saturating_add(KEYS_AHEAD as u64)));
             self.keys = scan(&end, KEYS_AHEAD)?;
@@ -197,12 +197,12 @@ impl<'a> ChunkKeys<'a> {
 
 /// Rewrites the chunk that straddles `to`, if it starts with deleted data that the workload removes. Returns the bytes read.
 fn trim(chunks: &mut ChunkKeys<'_>, journal: JournalId, to: SequenceNumber, rows: &mut Rows) -> Result<usize, StoreError> {
-    let beyond = chunk::wholly_up_to(journal, to)..chunk::end(journal);
+    let beyond = chunk::end_up_to(journal, to)..chunk::end(journal);
     let Some(key) = chunks.first_within(journal, &beyond, 1)?.pop() else { return Ok(0) };
-    let Some(value) = chunks.table.get(&key)? else { return Ok(0) };
+    let Some(value) = chunks.keyspace.get(&key)? else { return Ok(0) };
     let mut writes = chunk::decode(&value)?;
-    let gone_len = writes.partition_point(|write| write.last <= to);
-    let (gone, kept) = writes.split_at_mut(gone_len);
+    let deleted_len = writes.partition_point(|write| write.last <= to);
+    let (gone, kept) = writes.split_at_mut(deleted_len);
     let mut is_changed = !gone.is_empty();
     if let Some(split) = kept.first_mut().filter(|write| chunks.workload == Workload::Purge && write.first <= to) {
         split.visit_tags(|name, event| {
@@ -210,9 +210,9 @@ fn trim(chunks: &mut ChunkKeys<'_>, journal: JournalId, to: SequenceNumber, rows
                 rows.insert(tag::key(name, event.position), None);
             }
         })?;
-        let blanked = blanked(split, to)?;
-        is_changed |= blanked != *split;
-        *split = blanked;
+        let redacted = redacted(split, to)?;
+        is_changed |= redacted != *split;
+        *split = redacted;
     }
     if is_changed {
         remove_tags(gone, rows)?;
@@ -236,21 +236,21 @@ mod tests {
 
     use super::*;
     use crate::memory_engine::MemoryDisk;
-    use crate::store::tests::harness::{Place, World, event, id, small};
+    use crate::store::tests::harness::{Backend, Harness, event, id, small};
 
     #[tokio::test]
     async fn read_ahead_matches_direct_scan_and_shares_seeks() {
         let disk = MemoryDisk::new();
-        let world = World::new(Place::Memory(disk.clone()), small(1_000_000)).await;
-        let table = world.store().inner.table();
+        let harness = Harness::new(Backend::Memory(disk.clone()), small(1_000_000)).await;
+        let keyspace = harness.store().inner.keyspace();
         let of_journal = |journal: u64| {
             let key =
                 move |last| chunk::key(ChunkKey { journal: JournalId(journal), last: SequenceNumber(last), has_tags: false });
             (1..=if journal == 300 { 300 } else { journal % 4 }).map(key)
         };
-        table.ingest(&mut (0..600).flat_map(of_journal).map(|key| (key, Some(Bytes::new())))).expect("ingests");
+        keyspace.ingest(&mut (0..600).flat_map(of_journal).map(|key| (key, Some(Bytes::new())))).expect("ingests");
         for keys_max in [1, 2, 200, 1_000] {
-            let mut chunks = ChunkKeys::new(&*table, Workload::MassDeletion);
+            let mut chunks = ChunkKeys::new(&*keyspace, Workload::MassDeletion);
             let reads = disk.reads();
             for journal in (200..600).chain(0..200).map(JournalId) {
                 let found =
@@ -264,15 +264,15 @@ mod tests {
     #[tokio::test]
     async fn step_limit_includes_tags_and_steps_finish_all_journals() {
         const TAGS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
-        let mut world = World::new(Place::memory(), small(1_000_000)).await;
+        let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
         for name in ["one", "two"] {
             for number in 1..=20 {
-                world.write(name, &[event(number, &TAGS)]).await;
-                world.flush().await;
+                harness.write(name, &[event(number, &TAGS)]).await;
+                harness.flush().await;
             }
         }
-        let table = world.store().inner.table();
-        let journal = |name| world.model.head(&id(name)).expect("reads").expect("was written").journal;
+        let keyspace = harness.store().inner.keyspace();
+        let journal = |name| harness.model.head(&id(name)).expect("reads").expect("was written").journal;
         let mut queue = Queue::default();
         for (after, to) in [(0, 10), (10, 20)] {
             let removal = Removal { after: SequenceNumber(after), to: SequenceNumber(to) };
@@ -282,32 +282,32 @@ mod tests {
         while queue.journals() > 0 {
             let removals = queue.next(10);
             steps.push(removals[0].1.after.0);
-            let step = step(&*table, removals, 30, Workload::Steady).expect("removes");
+            let step = step(&*keyspace, removals, 30, Workload::Steady).expect("removes");
             assert!(step.rows_removed <= 30 + TAGS.len() as u64, "only one chunk's tags may exceed the limit: {step:?}");
             queue.done(&step);
         }
         assert_eq!(steps, [0, 0, 4, 4, 8, 8, 12, 12, 16, 16], "the journals alternate, and each resumes where it stopped");
         for family in [Family::Chunk, Family::Tag] {
             let (start, end) = (family.start(), family.end());
-            let left = table.scan_keys(Scan::ascending(&start, &end, usize::MAX, usize::MAX));
+            let left = keyspace.scan_keys(Scan::ascending(&start, &end, usize::MAX, usize::MAX));
             assert_eq!(left.expect("scans"), Vec::<Bytes>::new(), "{family:?}");
         }
     }
 
     #[tokio::test]
     async fn step_bounds_bytes_read_for_tags() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for number in 1..=10 {
             let mut large = event(number, &["a"]);
             large.payload.bytes = vec![7; READ_BYTES_MAX / 8].into();
-            world.write("one", &[large]).await;
+            harness.write("one", &[large]).await;
         }
-        world.flush().await;
-        let (table, journal) =
-            (world.store().inner.table(), world.model.head(&id("one")).expect("reads").expect("was written").journal);
+        harness.flush().await;
+        let (keyspace, journal) =
+            (harness.store().inner.keyspace(), harness.model.head(&id("one")).expect("reads").expect("was written").journal);
         let step_behind = |after| {
             let removal = Removal { after: SequenceNumber(after), to: SequenceNumber(10) };
-            step(&*table, vec![(journal, removal)], usize::MAX, Workload::Steady).expect("removes")
+            step(&*keyspace, vec![(journal, removal)], usize::MAX, Workload::Steady).expect("removes")
         };
         assert_eq!(step_behind(0).unfinished, Some((journal, SequenceNumber(8))));
         assert_eq!(step_behind(8).finished, [journal]);

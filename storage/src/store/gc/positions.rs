@@ -99,10 +99,10 @@ impl PositionGc {
     ///
     /// # Errors
     /// [`StoreError::Damaged`]. The examined records stay unchanged, and the next step continues after them.
-    pub(crate) fn step(&mut self, table: &dyn Table) -> Result<u64, StoreError> {
+    pub(crate) fn step(&mut self, keyspace: &dyn Table) -> Result<u64, StoreError> {
         let start = position::key(Position(0)).max(self.next.clone());
         let end = self.end.map_or_else(|| Bytes::copy_from_slice(&Family::Position.end()), position::key);
-        let mut rows = table.scan(Scan::ascending(&start, &end, usize::MAX, STEP_BYTES))?;
+        let mut rows = keyspace.scan(Scan::ascending(&start, &end, usize::MAX, STEP_BYTES))?;
         if rows.is_empty() {
             let (removed, paid) = (self.removed, self.paid.max(self.removed_before));
             *self = Self { removed, paid, removed_before: removed, ..Self::default() };
@@ -119,8 +119,8 @@ impl PositionGc {
             self.next = keys::after(key);
             self.paid += ((key.len() + value.len()) as u64 * DELETIONS_PER_STEP).div_ceil(STEP_BYTES as u64);
             let known = writes.len();
-            position::decode_behind(&mut writes, key, value)?;
-            read_bytes += self.lookup_all(table, &writes[known..])?;
+            position::decode_appending(&mut writes, key, value)?;
+            read_bytes += self.lookup_all(keyspace, &writes[known..])?;
             rows_known += 1;
         }
         rows.truncate(rows_known);
@@ -135,12 +135,12 @@ impl PositionGc {
             }));
         }
         let rows_removed = run.values().filter(|value| value.is_none()).count();
-        table.ingest(&mut run.into_iter())?;
+        keyspace.ingest(&mut run.into_iter())?;
         Ok(rows_removed as u64)
     }
 
     /// Looks up the journals of `writes` where needed and charges for it. Returns the bytes read.
-    fn lookup_all(&mut self, table: &dyn Table, writes: &[WriteRef]) -> Result<usize, StoreError> {
+    fn lookup_all(&mut self, keyspace: &dyn Table, writes: &[WriteRef]) -> Result<usize, StoreError> {
         let (mut read_bytes, mut lookups) = (0, 0);
         for write in writes.iter().filter(|write| !write.is_removed()) {
             if self.kept.get(&write.journal).is_some_and(|kept| kept.decides(write)) {
@@ -148,7 +148,7 @@ impl PositionGc {
             }
             // If the lookup finds corruption, this entry remains, so the error is reported once per round.
             self.kept.insert(write.journal, LiveBoundary::ALL);
-            let (kept, chunk_bytes) = lookup(table, write)?;
+            let (kept, chunk_bytes) = lookup(keyspace, write)?;
             self.kept.insert(write.journal, kept);
             let bytes = chunk_bytes.max(LOOKUP_BYTES);
             let price = if write.first < kept.from { 1 } else { LIVE_LOOKUP_COST };
@@ -179,21 +179,21 @@ impl PositionGc {
 
 /// Returns the live boundary of a write's journal, as precisely as that write requires, and the chunk bytes read. The head and
 /// the chunk are read together, because more may be deleted between two steps.
-fn lookup(table: &dyn TableView, write: &WriteRef) -> Result<(LiveBoundary, usize), StoreError> {
+fn lookup(keyspace: &dyn TableView, write: &WriteRef) -> Result<(LiveBoundary, usize), StoreError> {
     let journal = write.journal;
-    let Some(name) = table.get(&name::key(journal))? else { return Ok((LiveBoundary::ALL, 0)) };
-    let Some(head) = read_head(table, &name::decode(&name)?)? else { return Ok((LiveBoundary::ALL, 0)) };
+    let Some(name) = keyspace.get(&name::key(journal))? else { return Ok((LiveBoundary::ALL, 0)) };
+    let Some(head) = read_head(keyspace, &name::decode(&name)?)? else { return Ok((LiveBoundary::ALL, 0)) };
     let first_live = SequenceNumber(head.removed_to.0 + 1);
     let from_head = LiveBoundary { from: first_live, is_between_writes: false };
     if from_head.decides(write) {
         return Ok((from_head, 0));
     }
     // The write that contains the last deleted sequence number may extend beyond it.
-    let chunk = read_chunk(table, journal, first_live)?.unwrap_or_default();
+    let chunk = read_chunk(keyspace, journal, first_live)?.unwrap_or_default();
     let kept = chunk.iter().find(|write| write.last >= first_live);
-    let gone_to = kept.map_or(head.highest, |write| write.previous);
-    if gone_to > head.removed_to {
-        return Err(StoreError::damaged(format!("event {gone_to} of journal {journal} is missing")));
+    let deleted_to = kept.map_or(head.highest, |write| write.previous);
+    if deleted_to > head.removed_to {
+        return Err(StoreError::corrupt(format!("event {deleted_to} of journal {journal} is missing")));
     }
     let from = kept.map_or(first_live, |write| write.first.min(first_live));
     Ok((LiveBoundary { from, is_between_writes: true }, bytes_of(&chunk)))
@@ -202,18 +202,18 @@ fn lookup(table: &dyn TableView, write: &WriteRef) -> Result<(LiveBoundary, usiz
 impl Inner {
     /// Runs the next step. Returns false if GC cannot continue. The caller holds the flush lock.
     pub(in crate::store) async fn collapse_positions(&self) -> bool {
-        let (table, mut position_gc) = (self.table(), std::mem::take(&mut self.reclaim().position_gc));
+        let (keyspace, mut position_gc) = (self.keyspace(), std::mem::take(&mut self.reclaim().position_gc));
         let step = move || {
-            let outcome = position_gc.step(&*table);
+            let outcome = position_gc.step(&*keyspace);
             (position_gc, outcome)
         };
         let (position_gc, outcome) = self.blocking.run_in_background(step).await;
         self.reclaim().position_gc = position_gc;
         match outcome {
             Ok(rows_removed) => self.reclaim().rows_removed += rows_removed,
-            Err(_) if self.has_merge_failed().await => return false,
+            Err(_) if self.has_compaction_failed().await => return false,
             // GC reports corruption but does not repair it.
-            Err(error) => drop(self.note(error)),
+            Err(error) => drop(self.record_error(error)),
         }
         true
     }
@@ -222,18 +222,18 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::harness::{Place, World, delete, small};
+    use crate::store::tests::harness::{Backend, Harness, delete, small};
 
     #[tokio::test]
     async fn deleted_single_event_journals_earn_more_credit_than_they_cost() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for name in (0..100).map(|journal| journal.to_string()) {
-            world.append(&name, 1).await;
-            world.apply(vec![delete(&name, 1, true)]).await;
+            harness.append(&name, 1).await;
+            harness.apply(vec![delete(&name, 1, true)]).await;
         }
-        world.flush().await;
+        harness.flush().await;
         let mut position_gc = PositionGc::default();
-        position_gc.step(&*world.store().inner.table()).expect("collapses");
+        position_gc.step(&*harness.store().inner.keyspace()).expect("collapses");
         assert!((50..=70).contains(&position_gc.paid), "100 events cost {}", position_gc.paid);
     }
 }

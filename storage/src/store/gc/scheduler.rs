@@ -48,7 +48,7 @@ impl Inner {
     }
 
     /// The mass deletion, if any, whose tombstones are all written but whose space is not reclaimed yet.
-    fn mass_deletion_over(&self) -> Option<Span> {
+    fn finished_mass_deletion(&self) -> Option<Span> {
         let uncounted = self.state().numbers_removed();
         let over = self.mass_deletion().over(uncounted, Instant::now());
         over.filter(|_| self.reclaim().journals() == 0)
@@ -57,18 +57,18 @@ impl Inner {
     /// Whether to cut the cooldown short. On a nearly full disk, writes may be rejected until the next compaction, so retry
     /// regardless of the last outcome: space may have been freed, or more data deleted. A mass deletion does not shorten the
     /// backoff of a postponed compaction.
-    fn is_space_awaited(&self) -> bool {
+    fn is_waiting_for_space(&self) -> bool {
         let is_urgent = |span: Span| span.events / URGENT_MASS_DELETION_FACTOR >= self.settings.mass_deletion_events_min;
         self.is_room_short.load(Ordering::Acquire)
-            || self.compactions_postponed.load(Ordering::Relaxed) == 0 && self.mass_deletion_over().is_some_and(is_urgent)
+            || self.compactions_postponed.load(Ordering::Relaxed) == 0 && self.finished_mass_deletion().is_some_and(is_urgent)
     }
 }
 
 /// The extra rows to count for deleted values that exceed the chunk size, since no background compaction may ever discover their
 /// size. Samples if there are many keys. Blocks. Call it before the rows are deleted.
-pub(in crate::store) fn rows_for_large_values<'a>(table: &dyn Table, keys: impl Iterator<Item = &'a Bytes> + Clone) -> u64 {
+pub(in crate::store) fn rows_for_large_values<'a>(keyspace: &dyn Table, keys: impl Iterator<Item = &'a Bytes> + Clone) -> u64 {
     let stride = keys.clone().count().div_ceil(SAMPLED_ROWS_MAX).max(1);
-    let beyond = |key: &Bytes| Ok(table.value_bytes(key)?.unwrap_or(0).saturating_sub(chunk::BYTES_MAX as u64));
+    let beyond = |key: &Bytes| Ok(keyspace.value_bytes(key)?.unwrap_or(0).saturating_sub(chunk::BYTES_MAX as u64));
     let bytes = keys.step_by(stride).map(beyond).sum::<Result<u64, EngineError>>().unwrap_or_else(|error| {
         // A failed estimate must not stop a node that may hold the last readable replica.
         tracing::error!(%error, "failed to read the size of a deleted row");
@@ -78,13 +78,13 @@ pub(in crate::store) fn rows_for_large_values<'a>(table: &dyn Table, keys: impl 
 }
 
 /// If enough rows were deleted, starts a task that reclaims their space once the store is idle.
-pub(in crate::store) async fn compact_if_worth_it(inner: &Arc<Inner>) {
+pub(in crate::store) async fn compact_if_due(inner: &Arc<Inner>) {
     if inner.is_compacting.load(Ordering::Acquire) {
         return;
     }
     // Nothing wakes the flush task when a mass deletion ends, so this task polls for it.
     let is_pending = inner.mass_deletion().is_pending() || inner.is_blob_gc_pending.load(Ordering::Acquire);
-    if !is_pending && !is_compaction_worth_it(inner, None).await {
+    if !is_pending && !is_compaction_due(inner, None).await {
         return;
     }
     if inner.is_compacting.swap(true, Ordering::AcqRel) {
@@ -95,7 +95,7 @@ pub(in crate::store) async fn compact_if_worth_it(inner: &Arc<Inner>) {
     tokio::spawn(async move {
         let _guard = FailOnPanic(Weak::clone(&weak));
         for _ in 0..COMPACT_WAITS_MAX {
-            if weak.upgrade().is_some_and(|inner| inner.mass_deletion_over().is_some()) {
+            if weak.upgrade().is_some_and(|inner| inner.finished_mass_deletion().is_some()) {
                 break;
             }
             progress.mark_unchanged();
@@ -119,14 +119,14 @@ async fn cool_down(weak: &Weak<Inner>, mut cooldown: Duration, step: Duration) {
     while cooldown > step && !step.is_zero() {
         sleep(step).await;
         cooldown -= step;
-        if weak.upgrade().is_none_or(|inner| inner.is_space_awaited()) {
+        if weak.upgrade().is_none_or(|inner| inner.is_waiting_for_space()) {
             return;
         }
     }
     sleep(cooldown).await;
 }
 
-async fn is_compaction_worth_it(inner: &Inner, mass_deletion: Option<Span>) -> bool {
+async fn is_compaction_due(inner: &Inner, mass_deletion: Option<Span>) -> bool {
     let removed = inner.reclaim().rows_removed;
     if inner.is_room_short.load(Ordering::Acquire) {
         // On a full disk the user is waiting for the space, and there are no writes to compete with.
@@ -140,13 +140,17 @@ async fn is_compaction_worth_it(inner: &Inner, mass_deletion: Option<Span>) -> b
         Some(span) => Some(span.events.saturating_mul(REWRITE_BYTES_PER_EVENT_MAX).max(for_rows)),
         None => (removed >= inner.settings.compact_after_rows_removed).then_some(for_rows),
     };
-    let table = inner.table();
-    inner.blocking.run(move || bytes_max.is_some_and(|max| table.compacted_bytes() <= max) || has_many_stale_blobs(&*table)).await
+    let keyspace = inner.keyspace();
+    inner
+        .blocking
+        .run(move || bytes_max.is_some_and(|max| keyspace.compacted_bytes() <= max) || has_many_stale_blobs(&*keyspace))
+        .await
 }
 
-pub(in crate::store) fn has_many_stale_blobs(table: &dyn Table) -> bool {
-    let all_bytes = table.disk_bytes();
-    all_bytes.saturating_sub(table.live_bytes()) >= (all_bytes / STALE_DIVISOR).max(STALE_BYTES_MIN).max(table.compacted_bytes())
+pub(in crate::store) fn has_many_stale_blobs(keyspace: &dyn Table) -> bool {
+    let all_bytes = keyspace.disk_bytes();
+    all_bytes.saturating_sub(keyspace.live_bytes())
+        >= (all_bytes / STALE_DIVISOR).max(STALE_BYTES_MIN).max(keyspace.compacted_bytes())
 }
 
 /// Returns a check for whether anything but this task still holds the store.
@@ -157,34 +161,34 @@ fn is_held(inner: &Arc<Inner>) -> impl Fn() -> bool + use<> {
 
 /// Runs a major compaction and blob GC, each if it is due. Returns the cooldown, or `None` on failure.
 async fn reclaim_space(inner: &Arc<Inner>) -> Option<Duration> {
-    let mass_deletion = inner.mass_deletion_over();
-    let compacts = is_compaction_worth_it(inner, mass_deletion).await;
+    let mass_deletion = inner.finished_mass_deletion();
+    let compacts = is_compaction_due(inner, mass_deletion).await;
     inner.is_blob_gc_pending.fetch_or(compacts && inner.is_room_short.load(Ordering::Acquire), Ordering::AcqRel);
-    let sweeps = mass_deletion.is_some() || inner.is_blob_gc_pending.load(Ordering::Acquire);
-    if !compacts && !sweeps {
+    let blob_gc_runs = mass_deletion.is_some() || inner.is_blob_gc_pending.load(Ordering::Acquire);
+    if !compacts && !blob_gc_runs {
         return Some(Duration::ZERO);
     }
     let started = Instant::now();
     let mut outcome = if compacts { compact(inner).await } else { Ok(Compaction::Done) };
-    if sweeps && outcome == Ok(Compaction::Done) {
-        outcome = sweep(inner, mass_deletion).await;
+    if blob_gc_runs && outcome == Ok(Compaction::Done) {
+        outcome = run_blob_gc(inner, mass_deletion).await;
     }
     cooldown_after(inner, outcome, started.elapsed())
 }
 
 async fn compact(inner: &Arc<Inner>) -> Result<Compaction, EngineError> {
-    let (table, is_held) = (inner.table(), is_held(inner));
+    let (keyspace, is_held) = (inner.keyspace(), is_held(inner));
     let removed = std::mem::take(&mut inner.reclaim().rows_removed);
-    let compaction = inner.blocking.run_in_background(move || table.compact(&is_held)).await?;
+    let compaction = inner.blocking.run_in_background(move || keyspace.compact(&is_held)).await?;
     if compaction != Compaction::Done {
         inner.reclaim().rows_removed += removed;
     }
     Ok(compaction)
 }
 
-async fn sweep(inner: &Arc<Inner>, mass_deletion: Option<Span>) -> Result<Compaction, EngineError> {
-    let (table, is_held) = (inner.table(), is_held(inner));
-    let compaction = inner.blocking.run_in_background(move || table.sweep(&is_held)).await?;
+async fn run_blob_gc(inner: &Arc<Inner>, mass_deletion: Option<Span>) -> Result<Compaction, EngineError> {
+    let (keyspace, is_held) = (inner.keyspace(), is_held(inner));
+    let compaction = inner.blocking.run_in_background(move || keyspace.sweep(&is_held)).await?;
     inner.is_blob_gc_pending.store(compaction != Compaction::Done, Ordering::Release);
     if let (Compaction::Done, Some(span)) = (&compaction, mass_deletion) {
         inner.mass_deletion().mark_reclaimed(span);
@@ -230,12 +234,12 @@ mod tests {
     fn large_values_are_sampled_and_normal_chunks_add_no_weight() {
         const ROWS: u16 = 4 * SAMPLED_ROWS_MAX as u16;
         for (more_rows, disk) in [0, 3].map(|more_rows| (more_rows, MemoryDisk::new())) {
-            let table = MemoryEngine::open(disk.clone()).open("t").expect("opens");
+            let keyspace = MemoryEngine::open(disk.clone()).open("t").expect("opens");
             let value = Bytes::from(vec![7; chunk::BYTES_MAX + (more_rows * REWRITE_BYTES_PER_ROW_MAX) as usize]);
             let keys = Vec::from_iter((0..ROWS).map(|row| Bytes::copy_from_slice(&row.to_be_bytes())));
-            table.ingest(&mut keys.iter().map(|key| (key.clone(), Some(value.clone())))).expect("ingests");
+            keyspace.ingest(&mut keys.iter().map(|key| (key.clone(), Some(value.clone())))).expect("ingests");
             let reads = disk.reads();
-            assert_eq!(rows_for_large_values(&*table, keys.iter()), u64::from(ROWS) * more_rows);
+            assert_eq!(rows_for_large_values(&*keyspace, keys.iter()), u64::from(ROWS) * more_rows);
             assert_eq!(disk.reads() - reads, SAMPLED_ROWS_MAX as u64);
         }
     }

@@ -28,9 +28,9 @@ impl ShardStore {
             let mut removed_to = SequenceNumber(0);
             let what = match inner.read_backward(persistence_id, replay, &mut removed_to).await {
                 Err(StoreError::Damaged { what }) => what,
-                outcome => return outcome.map_err(|error| inner.note(error)),
+                outcome => return outcome.map_err(|error| inner.record_error(error)),
             };
-            inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.note(error))?;
+            inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.record_error(error))?;
         }
     }
 }
@@ -57,8 +57,8 @@ impl Inner {
         page.extend(&memory.writes)?;
         // If the limits truncated the in-memory part, the next page continues in memory.
         if !page.is_done() && memory.previous.is_none_or(|engine_to| page.wanted <= engine_to) {
-            let (table, journal) = (memory.table, head.journal);
-            page = self.reads.run(page.size(), move || scan(&*table, journal, &mut page).map(|()| page)).await?;
+            let (keyspace, journal) = (memory.keyspace, head.journal);
+            page = self.reads.run(page.size(), move || scan(&*keyspace, journal, &mut page).map(|()| page)).await?;
         }
         Ok(page.finish())
     }
@@ -67,7 +67,7 @@ impl Inner {
     fn backward_memory(&self, persistence_id: &PersistenceId, replay: Replay) -> Memory {
         let state = self.state();
         let head = state.head(persistence_id).cloned();
-        let mut memory = Memory { head, writes: Vec::new(), previous: None, table: Arc::clone(&state.table) };
+        let mut memory = Memory { head, writes: Vec::new(), previous: None, keyspace: Arc::clone(&state.keyspace) };
         let Some(head) = &memory.head else { return memory };
         memory.previous = state.previous(head.journal);
         let to = replay.to.min(replay.captured.map_or(head.highest, |captured| captured.highest));
@@ -87,15 +87,15 @@ impl Inner {
 }
 
 /// Fills the page from the engine.
-fn scan(table: &dyn Table, journal: JournalId, page: &mut Page) -> Result<(), StoreError> {
+fn scan(keyspace: &dyn Table, journal: JournalId, page: &mut Page) -> Result<(), StoreError> {
     // The first chunk may end above the wanted number. Each further one ends with it.
-    page.extend(read_chunk(table, journal, page.wanted)?.ok_or_else(|| page.missing())?.iter().rev())?;
+    page.extend(read_chunk(keyspace, journal, page.wanted)?.ok_or_else(|| page.missing())?.iter().rev())?;
     // Starting here avoids the tombstones of deleted chunks.
     let start = chunk::from(journal, page.stored_from);
     while !page.is_done() {
-        let (wanted, end) = (page.wanted, chunk::wholly_up_to(journal, page.wanted));
+        let (wanted, end) = (page.wanted, chunk::end_up_to(journal, page.wanted));
         let rows_max = CHUNK_ROWS.min(page.events_left());
-        for (_, value) in table.scan(Scan::descending(&start, &end, rows_max, CHUNK_BYTES.min(page.bytes_left())))? {
+        for (_, value) in keyspace.scan(Scan::descending(&start, &end, rows_max, CHUNK_BYTES.min(page.bytes_left())))? {
             page.extend(chunk::decode(&value)?.iter().rev())?;
         }
         if page.wanted == wanted && !page.is_done() {
@@ -147,7 +147,7 @@ impl Page {
     }
 
     fn missing(&self) -> StoreError {
-        StoreError::damaged(format!("the write at or before {} is missing", self.wanted))
+        StoreError::corrupt(format!("the write at or before {} is missing", self.wanted))
     }
 
     /// Adds writes, given newest first, until the page is done.
@@ -214,68 +214,68 @@ impl Page {
 mod tests {
     use super::*;
     use crate::keys::Family;
-    use crate::store::tests::harness::{Place, World, delete, event, id, replay_from, small};
+    use crate::store::tests::harness::{Backend, Harness, delete, event, id, replay_from, small};
 
     /// The numbers of a page's events, and where the next page starts.
-    async fn read(world: &World, replay: Replay) -> Result<(Vec<u64>, Option<u64>), StoreError> {
-        let page = world.store().read_events_backward(&id("a"), replay).await?;
+    async fn read(harness: &Harness, replay: Replay) -> Result<(Vec<u64>, Option<u64>), StoreError> {
+        let page = harness.store().read_events_backward(&id("a"), replay).await?;
         Ok((page.events.iter().map(|stored| stored.event.sequence_number.0).collect(), page.next.map(|next| next.0)))
     }
 
     /// Four chunks of five events, and five events in memory.
-    async fn world_of_chunks(place: Place) -> World {
-        let mut world = World::new(place, small(usize::MAX)).await;
+    async fn with_chunks(backend: Backend) -> Harness {
+        let mut harness = Harness::new(backend, small(usize::MAX)).await;
         for _ in 0..4 {
-            world.append("a", 5).await;
-            world.flush().await;
+            harness.append("a", 5).await;
+            harness.flush().await;
         }
-        world.append("a", 5).await;
-        world
+        harness.append("a", 5).await;
+        harness
     }
 
     #[tokio::test]
     async fn missing_chunk_is_corruption_only_for_reads_that_reach_it() {
         for which in 0..4 {
-            let world = world_of_chunks(Place::memory()).await;
-            world.lose_row(Family::Chunk, which);
+            let harness = with_chunks(Backend::memory()).await;
+            harness.lose_row(Family::Chunk, which);
             let lost_to = 5 * (which as u64 + 1);
             for to in [lost_to - 2, lost_to, lost_to + 1, 25] {
-                let outcome = read(&world, Replay { to: SequenceNumber(to), ..replay_from(1) }).await;
+                let outcome = read(&harness, Replay { to: SequenceNumber(to), ..replay_from(1) }).await;
                 assert!(matches!(outcome, Err(StoreError::Damaged { .. })), "chunk {which}, to {to}: {outcome:?}");
             }
-            let newer = read(&world, Replay { events_max: 25 - lost_to as usize, ..replay_from(1) }).await;
+            let newer = read(&harness, Replay { events_max: 25 - lost_to as usize, ..replay_from(1) }).await;
             assert_eq!(newer, Ok(((lost_to + 1..=25).rev().collect(), Some(lost_to))));
         }
     }
 
     #[tokio::test]
     async fn permanent_deletion_fails_the_read_when_it_is_reached() {
-        let mut world = world_of_chunks(Place::fjall()).await;
-        let captured = Some(world.store().read_events_backward(&id("a"), replay_from(1)).await.expect("reads").watermarks);
-        world.apply(vec![delete("a", 12, true)]).await;
+        let mut harness = with_chunks(Backend::fjall()).await;
+        let captured = Some(harness.store().read_events_backward(&id("a"), replay_from(1)).await.expect("reads").watermarks);
+        harness.apply(vec![delete("a", 12, true)]).await;
         for _before_and_after_gc in 0..2 {
             let replay = Replay { captured, ..replay_from(1) };
-            assert_eq!(read(&world, replay).await, Ok(((13..=25).rev().collect(), Some(12))));
+            assert_eq!(read(&harness, replay).await, Ok(((13..=25).rev().collect(), Some(12))));
             let gone = StoreError::Gone { removed_to: SequenceNumber(12) };
-            assert_eq!(read(&world, Replay { to: SequenceNumber(12), ..replay }).await, Err(gone));
-            assert_eq!(read(&world, replay_from(1)).await, Ok(((13..=25).rev().collect(), None)));
-            world.flush().await;
-            world.reclaimed().await;
+            assert_eq!(read(&harness, Replay { to: SequenceNumber(12), ..replay }).await, Err(gone));
+            assert_eq!(read(&harness, replay_from(1)).await, Ok(((13..=25).rev().collect(), None)));
+            harness.flush().await;
+            harness.reclaimed().await;
         }
     }
 
     #[tokio::test]
     async fn long_write_with_gaps_is_split_into_pages() {
         const GAP: u64 = 1 << 50;
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
-        world.append("a", 1).await;
-        world.write("a", &Vec::from_iter((1..=100).map(|number| event(number * GAP, &[])))).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
+        harness.append("a", 1).await;
+        harness.write("a", &Vec::from_iter((1..=100).map(|number| event(number * GAP, &[])))).await;
         for _in_memory_and_in_the_engine in 0..2 {
             let replay = |to, events_max, bytes_max| Replay { to: SequenceNumber(to), events_max, bytes_max, ..replay_from(1) };
-            assert_eq!(read(&world, replay(50 * GAP + 7, 2, 1_000)).await, Ok((vec![50 * GAP, 49 * GAP], Some(48 * GAP))));
-            assert_eq!(read(&world, replay(50 * GAP, 9, 1)).await, Ok((vec![50 * GAP], Some(49 * GAP))));
-            assert_eq!(read(&world, replay(GAP - 1, 9, 1_000_000)).await, Ok((vec![1], None)));
-            world.flush().await;
+            assert_eq!(read(&harness, replay(50 * GAP + 7, 2, 1_000)).await, Ok((vec![50 * GAP, 49 * GAP], Some(48 * GAP))));
+            assert_eq!(read(&harness, replay(50 * GAP, 9, 1)).await, Ok((vec![50 * GAP], Some(49 * GAP))));
+            assert_eq!(read(&harness, replay(GAP - 1, 9, 1_000_000)).await, Ok((vec![1], None)));
+            harness.flush().await;
         }
     }
 }

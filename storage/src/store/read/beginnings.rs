@@ -28,24 +28,24 @@ impl ShardStore {
     /// [`StoreError::Broken`] or [`StoreError::Damaged`].
     pub async fn read_beginnings(&self, from: Position, max: usize, bytes_max: usize) -> Result<BeginningsPage, StoreError> {
         let page = self.inner.read_beginnings(from, max.max(1), bytes_max.max(1)).await;
-        page.map_err(|error| self.inner.note(error))
+        page.map_err(|error| self.inner.record_error(error))
     }
 }
 
 impl Inner {
     /// Captures memory and the keyspace under one lock, so they stay consistent despite a concurrent flush or install.
     async fn read_beginnings(&self, from: Position, max: usize, bytes_max: usize) -> Result<BeginningsPage, StoreError> {
-        let (memory, memory_from, end, table) = {
+        let (memory, memory_from, end, keyspace) = {
             let state = self.state();
             let memory = state.memtables().rev().flat_map(|memtable| memtable.beginnings_from(from)).take(max);
             let memory: Vec<Beginning> = memory.cloned().collect();
-            (memory, state.first_position(), state.shard().next_position, Arc::clone(&state.table))
+            (memory, state.first_position(), state.shard().next_position, Arc::clone(&state.keyspace))
         };
         // Most subscribers are within the memtables and need no blocking thread.
         let mut rows = Vec::new();
         if from < memory_from {
             let (start, end) = (beginning::key(from), beginning::key(memory_from));
-            rows = self.reads.run(Size::ByPosition, move || table.scan(Scan::ascending(&start, &end, max, bytes_max))).await?;
+            rows = self.reads.run(Size::ByPosition, move || keyspace.scan(Scan::ascending(&start, &end, max, bytes_max))).await?;
         }
         let (mut beginnings, mut bytes) = (Vec::new(), 0);
         for (key, value) in rows.into_iter().chain(memory.iter().map(beginning::encode)) {

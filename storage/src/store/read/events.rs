@@ -112,9 +112,9 @@ impl ShardStore {
             let memory = inner.replay_memory(persistence_id, replay);
             let what = match inner.read_events(memory, persistence_id, replay, expecting, &mut removed_to).await {
                 Err(StoreError::Damaged { what }) => what,
-                outcome => return outcome.map_err(|error| inner.note(error)),
+                outcome => return outcome.map_err(|error| inner.record_error(error)),
             };
-            inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.note(error))?;
+            inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.record_error(error))?;
         }
     }
 }
@@ -125,7 +125,7 @@ pub(super) struct Memory {
     pub writes: Vec<StoredWrite>,
     /// Sequence numbers up to this one are in the engine. `None` means that all are.
     pub previous: Option<SequenceNumber>,
-    pub table: Arc<dyn Table>,
+    pub keyspace: Arc<dyn Table>,
 }
 
 impl Inner {
@@ -139,7 +139,7 @@ impl Inner {
     ) -> Result<(), StoreError> {
         match self.head(persistence_id).await? {
             Some(head) if head.removed_to > removed_to => Ok(()),
-            _ => Err(StoreError::damaged(format!("journal {persistence_id:?}: {what}"))),
+            _ => Err(StoreError::corrupt(format!("journal {persistence_id:?}: {what}"))),
         }
     }
 
@@ -154,8 +154,8 @@ impl Inner {
             Some(head) => Some(head),
             // Read the head from the engine. Memory may have received newer writes by now, which `memory` does not contain.
             None => {
-                let (table, persistence_id) = (Arc::clone(&memory.table), persistence_id.clone());
-                self.reads.run(Size::Small, move || read_head(&*table, &persistence_id)).await?
+                let (keyspace, persistence_id) = (Arc::clone(&memory.keyspace), persistence_id.clone());
+                self.reads.run(Size::Small, move || read_head(&*keyspace, &persistence_id)).await?
             }
         };
         if replay.captured.is_some_and(|captured| captured.highest > head.as_ref().map(|head| head.highest).unwrap_or_default()) {
@@ -188,11 +188,11 @@ impl Inner {
         }
         let engine_to = memory.previous.unwrap_or(SequenceNumber::MAX);
         if page.start <= engine_to {
-            let (table, journal) = (memory.table, head.journal);
+            let (keyspace, journal) = (memory.keyspace, head.journal);
             page = self
                 .reads
                 .run(page.size(), move || {
-                    scan(&*table, journal, engine_to, &mut page)?;
+                    scan(&*keyspace, journal, engine_to, &mut page)?;
                     Ok::<_, StoreError>(page)
                 })
                 .await?;
@@ -208,7 +208,7 @@ impl Inner {
     fn replay_memory(&self, persistence_id: &PersistenceId, replay: Replay) -> Memory {
         let state = self.state();
         let head = state.head(persistence_id).cloned();
-        let mut memory = Memory { head, writes: Vec::new(), previous: None, table: Arc::clone(&state.table) };
+        let mut memory = Memory { head, writes: Vec::new(), previous: None, keyspace: Arc::clone(&state.keyspace) };
         let Some(head) = &memory.head else { return memory };
         memory.previous = state.previous(head.journal);
         let start = start(replay, replay.captured.unwrap_or_else(|| Watermarks::from(head)));
@@ -230,7 +230,7 @@ impl Inner {
 
 /// Fills the page from the engine with the writes up to `to`.
 fn scan(
-    table: &dyn Table,
+    keyspace: &dyn Table,
     journal: cairn_machine::JournalId,
     to: SequenceNumber,
     page: &mut Page<impl ReplaySink>,
@@ -239,7 +239,7 @@ fn scan(
     let mut from = page.start;
     loop {
         let start = chunk::from(journal, from);
-        let rows = table.scan(Scan::ascending(&start, &end, CHUNK_ROWS, CHUNK_BYTES.min(page.bytes_left())))?;
+        let rows = keyspace.scan(Scan::ascending(&start, &end, CHUNK_ROWS, CHUNK_BYTES.min(page.bytes_left())))?;
         let Some((last, _)) = rows.last() else { return Ok(()) };
         from = after(chunk::decode_key(last)?.last);
         for (_, value) in &rows {
@@ -329,7 +329,7 @@ impl<Events: ReplaySink> Page<Events> {
         };
         if !is_linked {
             let before = self.linked_to.unwrap_or(self.start);
-            return Err(StoreError::damaged(format!("a write between {before} and {} is missing", write.first)));
+            return Err(StoreError::corrupt(format!("a write between {before} and {} is missing", write.first)));
         }
         self.linked_to = Some(write.last);
         if write.first > self.end {
@@ -347,8 +347,8 @@ impl<Events: ReplaySink> Page<Events> {
 
     /// Whether `write` could be passed through raw by a page with capacity for `events_max` more events.
     fn fits_raw(&self, write: &StoredWrite, events_max: usize) -> bool {
-        let is_asked_for = write.first >= self.start && write.last <= self.end && write.first > self.watermarks.deleted_to;
-        is_asked_for && write.count as usize <= events_max && write.body.len() <= self.replay.bytes_max
+        let is_requested = write.first >= self.start && write.last <= self.end && write.first > self.watermarks.deleted_to;
+        is_requested && write.count as usize <= events_max && write.body.len() <= self.replay.bytes_max
     }
 
     /// Whether to end a page of raw writes before `write`. Splitting it would force both halves to be decoded, whereas the next
@@ -413,7 +413,7 @@ impl<Events: ReplaySink> Page<Events> {
         // The limits may have truncated the in-memory part. The writes so far are linked, and the next page continues after them.
         match self.linked_to {
             Some(linked_to) if self.count > 0 => Ok(self.into_page(Some(after(linked_to)))),
-            _ => Err(StoreError::damaged(format!("the writes from {} to {} are missing", self.start, self.end))),
+            _ => Err(StoreError::corrupt(format!("the writes from {} to {} are missing", self.start, self.end))),
         }
     }
 }
@@ -422,19 +422,19 @@ impl<Events: ReplaySink> Page<Events> {
 mod tests {
     use super::*;
     use crate::store::StoreSettings;
-    use crate::store::tests::harness::{Place, Taken, World, delete, event, id, replay_from, small};
+    use crate::store::tests::harness::{Backend, Harness, RawWriteSink, delete, event, id, replay_from, small};
 
     #[tokio::test]
     async fn write_is_passed_raw_unless_limit_or_deletion_splits_it() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for first in [1, 11, 21] {
-            world.write("a", &Vec::from_iter((first..first + 10).map(|number| event(number, &[])))).await;
+            harness.write("a", &Vec::from_iter((first..first + 10).map(|number| event(number, &[])))).await;
         }
-        world.flush().await;
-        world.apply(vec![delete("a", 1, false)]).await;
+        harness.flush().await;
+        harness.apply(vec![delete("a", 1, false)]).await;
         let read = async |replay| {
-            let page = world.store().read_events_into(&id("a"), replay, Taken::expecting).await.expect("reads");
-            (page.events.events.len(), page.events.whole_writes, page.next.map(|next| next.0))
+            let page = harness.store().read_events_into(&id("a"), replay, RawWriteSink::expecting).await.expect("reads");
+            (page.events.events.len(), page.events.raw_writes, page.next.map(|next| next.0))
         };
         assert_eq!(read(replay_from(11)).await, (20, 2, None));
         assert_eq!(read(replay_from(12)).await, (19, 1, None));
@@ -453,50 +453,50 @@ mod tests {
 
     #[tokio::test]
     async fn page_reports_ending_inside_a_write() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for first in [1, 4] {
-            world.write("a", &Vec::from_iter((first..first + 3).map(|number| event(number, &[])))).await;
+            harness.write("a", &Vec::from_iter((first..first + 3).map(|number| event(number, &[])))).await;
         }
         for (events_max, is_cut) in [(1, true), (2, true), (3, false), (4, true), (6, false)] {
-            let page = world.store().read_events(&id("a"), Replay { events_max, ..replay_from(1) }).await.expect("reads");
+            let page = harness.store().read_events(&id("a"), Replay { events_max, ..replay_from(1) }).await.expect("reads");
             assert_eq!(page.is_cut, is_cut, "after {events_max}");
         }
     }
 
     #[tokio::test]
     async fn page_does_not_pin_log_entry_memory() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
-        world.append("a", 1).await;
-        let entry = world.store().inner.replay_memory(&id("a"), replay_from(1)).writes[0].body.clone();
-        let page = world.store().read_events(&id("a"), replay_from(1)).await.expect("reads");
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
+        harness.append("a", 1).await;
+        let entry = harness.store().inner.replay_memory(&id("a"), replay_from(1)).writes[0].body.clone();
+        let page = harness.store().read_events(&id("a"), replay_from(1)).await.expect("reads");
         let payload = &page.events[0].event.payload.bytes;
         assert!(!payload.is_empty() && !entry.as_ptr_range().contains(&payload.as_ptr()));
     }
 
     #[tokio::test]
     async fn malformed_raw_write_is_corruption() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
-        world.append("a", 3).await;
-        let (inner, replay) = (&world.store().inner, replay_from(1));
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
+        harness.append("a", 3).await;
+        let (inner, replay) = (&harness.store().inner, replay_from(1));
         let body = inner.replay_memory(&id("a"), replay).writes[0].body.clone();
-        let manifest_is_no_text = body.iter().map(|byte| if *byte == b'm' { 0xff } else { *byte }).collect();
-        for malformed in [body.slice(..body.len() - 1), manifest_is_no_text] {
+        let non_utf8_manifest = body.iter().map(|byte| if *byte == b'm' { 0xff } else { *byte }).collect();
+        for malformed in [body.slice(..body.len() - 1), non_utf8_manifest] {
             let mut memory = inner.replay_memory(&id("a"), replay);
             memory.writes[0].body = malformed;
-            let page = inner.read_events(memory, &id("a"), replay, Taken::expecting, &mut SequenceNumber(0)).await;
+            let page = inner.read_events(memory, &id("a"), replay, RawWriteSink::expecting, &mut SequenceNumber(0)).await;
             assert!(matches!(page, Err(StoreError::Damaged { .. })), "{page:?}");
         }
     }
 
     #[tokio::test]
     async fn write_applied_during_replay_start_is_not_a_gap() {
-        let mut world = World::new(Place::memory(), StoreSettings { cached_heads_max: 0, ..small(1_000_000) }).await;
-        world.append("a", 3).await;
-        world.flush().await;
-        let (inner, replay) = (world.store().inner.clone(), replay_from(4));
+        let mut harness = Harness::new(Backend::memory(), StoreSettings { cached_heads_max: 0, ..small(1_000_000) }).await;
+        harness.append("a", 3).await;
+        harness.flush().await;
+        let (inner, replay) = (harness.store().inner.clone(), replay_from(4));
         let memory = inner.replay_memory(&id("a"), replay);
         assert!(memory.head.is_none(), "the head must come from the engine");
-        world.append("a", 2).await;
+        harness.append("a", 2).await;
         let page = inner.read_events(memory, &id("a"), replay, Vec::with_capacity, &mut SequenceNumber(0)).await;
         let page = page.expect("nothing is missing");
         assert_eq!((page.events, page.next, page.watermarks.highest), (Vec::new(), None, SequenceNumber(3)));

@@ -49,7 +49,7 @@ impl ShardStore {
         limit: usize,
     ) -> Result<JournalsPage, StoreError> {
         let page = self.inner.list_journals(prefixes, after, limit).await;
-        page.map_err(|error| self.inner.note(error))
+        page.map_err(|error| self.inner.record_error(error))
     }
 }
 
@@ -60,7 +60,7 @@ impl Inner {
         after: Option<&PersistenceId>,
         limit: usize,
     ) -> Result<JournalsPage, StoreError> {
-        let (memory, table) = {
+        let (memory, keyspace) = {
             let state = self.state();
             let changed = state.memtables().rev().flat_map(|memtable| &memtable.parts);
             let has_prefix = |id: &str| from_id(&prefixes, id).first().is_some_and(|prefix| id.starts_with(prefix.as_str()));
@@ -77,10 +77,10 @@ impl Inner {
                 }
             }
             let memory = first.into_iter().map(|(name, head)| (name.clone(), head.clone()));
-            (memory.collect::<BTreeMap<_, _>>(), Arc::clone(&state.table))
+            (memory.collect::<BTreeMap<_, _>>(), Arc::clone(&state.keyspace))
         };
         let after = after.cloned();
-        let read = move || scan_heads(|scan| table.scan(scan), &prefixes, after.as_ref(), limit);
+        let read = move || scan_heads(|scan| keyspace.scan(scan), &prefixes, after.as_ref(), limit);
         let (is_cut, rows) = self.reads.run(Size::Large, read).await?;
         merge(&rows, is_cut, memory, limit)
     }

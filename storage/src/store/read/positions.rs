@@ -144,14 +144,16 @@ impl ShardStore {
         prefix: &str,
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, StoreError> {
-        if let Some(page) = self.inner.read_newest(Index::of(tag), prefix, read).map_err(|error| self.inner.note(error))? {
+        if let Some(page) =
+            self.inner.read_newest(Index::of(tag), prefix, read).map_err(|error| self.inner.record_error(error))?
+        {
             return Ok(page);
         }
-        let older = self.inner.of_one_generation(|| {
+        let older = self.inner.within_one_generation(|| {
             let (inner, tag, prefix) = (Arc::clone(&self.inner), tag.map(str::to_owned), prefix.to_owned());
             self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), &prefix, read))
         });
-        older.await.map_err(|error| self.inner.note(error))
+        older.await.map_err(|error| self.inner.record_error(error))
     }
 }
 
@@ -189,15 +191,15 @@ impl Inner {
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, StoreError> {
         let _reader = self.readers.enter();
-        let (table, caches, end, generation) = {
+        let (keyspace, caches, end, generation) = {
             let state = self.state();
-            (Arc::clone(&state.table), Arc::clone(&state.caches), state.shard().next_position, state.generation)
+            (Arc::clone(&state.keyspace), Arc::clone(&state.caches), state.shard().next_position, state.generation)
         };
         let mut page = Page::new(index, read, end);
-        let mut finder = Finder::new(self, &*table, &caches, index, read.include_deleted);
+        let mut finder = Finder::new(self, &*keyspace, &caches, index, read.include_deleted);
         let (from, mut examined) = (page.next(), 0);
         while !page.is_done() && examined < EXAMINED_MAX && page.next().0 - from.0 < STEP_POSITIONS {
-            let mut step = index.step(self, &*table, page.next())?;
+            let mut step = index.step(self, &*keyspace, page.next())?;
             examined += step.wanted.len();
             step.wanted.retain(|wanted| !wanted.is_removed());
             let name_of = |journal| finder.name(journal).inspect(|_| self.reads.record_lookup());
@@ -217,76 +219,76 @@ impl Inner {
 mod tests {
     use super::*;
     use crate::keys::position::WriteRef;
-    use crate::store::tests::harness::{Place, World, delete, event, positions_all, small};
+    use crate::store::tests::harness::{Backend, Harness, delete, event, positions_all, small};
 
     #[tokio::test]
     async fn deletion_after_journal_lookup_is_not_corruption() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for _ in 0..3 {
-            world.append("a", 1).await;
-            world.flush().await;
+            harness.append("a", 1).await;
+            harness.flush().await;
         }
-        let inner = Arc::clone(&world.store().inner);
-        let table = inner.table();
-        let wanted = Index::Positions.step(&inner, &*table, Position(1)).expect("reads").wanted;
+        let inner = Arc::clone(&harness.store().inner);
+        let keyspace = inner.keyspace();
+        let wanted = Index::Positions.step(&inner, &*keyspace, Position(1)).expect("reads").wanted;
         let caches = Arc::clone(&inner.state().caches);
-        let mut finder = Finder::new(&inner, &*table, &caches, Index::Positions, false);
+        let mut finder = Finder::new(&inner, &*keyspace, &caches, Index::Positions, false);
         assert!(finder.find(&wanted[0]).expect("reads").is_some());
-        world.apply(vec![delete("a", 2, true)]).await;
-        world.flush().await;
-        world.reclaimed().await;
+        harness.apply(vec![delete("a", 2, true)]).await;
+        harness.flush().await;
+        harness.reclaimed().await;
         assert!(finder.find(&wanted[1]).expect("no corruption is reported").is_none());
     }
 
     #[tokio::test]
     async fn each_page_lookup_counts_as_disk_progress() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for journal in 0..20 {
-            world.append(&format!("journal {journal}"), 1).await;
+            harness.append(&format!("journal {journal}"), 1).await;
         }
-        world.flush().await;
-        let ended = || world.store().reads().iter().map(|reads| reads.ended).sum::<u64>();
+        harness.flush().await;
+        let ended = || harness.store().reads().iter().map(|reads| reads.ended).sum::<u64>();
         // The slice range is empty, so only persistence ids are looked up.
         for slices in [None, Some((1, 0))] {
             let before = ended();
-            world.store().read_positions(PositionsRead { slices, ..PositionsRead::ALL }).await.expect("reads");
+            harness.store().read_positions(PositionsRead { slices, ..PositionsRead::ALL }).await.expect("reads");
             assert!(ended() - before >= 20, "{slices:?}");
         }
     }
 
     /// Stores 1 MiB writes, each with one small tagged event.
-    async fn world_of_large_writes(count: u64) -> World {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+    async fn with_large_writes(count: u64) -> Harness {
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for number in 1..=count {
             let mut large = event(2 * number - 1, &[]);
             large.payload.bytes = vec![7; 1 << 20].into();
-            world.write("a", &[large, event(2 * number, &["small"])]).await;
+            harness.write("a", &[large, event(2 * number, &["small"])]).await;
         }
-        world
+        harness
     }
 
     #[tokio::test]
     async fn large_write_is_not_read_inline_even_for_one_small_event() {
-        let mut world = world_of_large_writes(1).await;
-        world.write("a", &[event(3, &["small"])]).await;
+        let mut harness = with_large_writes(1).await;
+        harness.write("a", &[event(3, &["small"])]).await;
         let is_read_inline = |from| {
             let read = PositionsRead { from: Position(from), ..PositionsRead::ALL };
-            world.store().inner.read_newest::<Collected>(Index::Tag("small"), "", read).expect("reads").is_some()
+            harness.store().inner.read_newest::<Collected>(Index::Tag("small"), "", read).expect("reads").is_some()
         };
         assert_eq!([2, 3].map(is_read_inline), [false, true]);
     }
 
     #[tokio::test]
     async fn page_reports_split_write_and_steps_do_not_split() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         // Odd events are tagged, which gives one more index entry than fits in a step.
         let (tagged, count) = (STEP_ROWS + 1, 2 * (STEP_ROWS as u64 + 1));
         let events = (1..=count).map(|number| event(number, if number % 2 == 1 { &["odd"] } else { &[] }));
-        world.write("a", &Vec::from_iter(events)).await;
-        world.append("a", 1).await;
+        harness.write("a", &Vec::from_iter(events)).await;
+        harness.append("a", 1).await;
         for _in_memory_and_in_the_engine in 0..2 {
             let read = async |tag, events_max| {
-                let page = world
+                let page = harness
                     .store()
                     .read_matching(tag, "", PositionsRead { events_max, ..PositionsRead::ALL })
                     .await
@@ -298,42 +300,42 @@ mod tests {
             assert_eq!(read(Some("odd"), 3).await, (3, Some(7)));
             assert_eq!(read(Some("odd"), STEP_ROWS).await, (STEP_ROWS, Some(count - 1)));
             assert_eq!(read(Some("odd"), tagged).await, (tagged, None), "the rest of the write is untagged");
-            world.flush().await;
+            harness.flush().await;
         }
     }
 
     #[tokio::test]
     async fn large_event_starts_a_page_and_cuts_only_its_own_write() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         let mut large = event(2, &[]);
         large.payload.bytes = vec![7; 2 << 20].into();
-        world.append("a", 1).await;
-        world.write("a", &[large.clone()]).await;
-        world.write("b", &[event(1, &[]), large]).await;
+        harness.append("a", 1).await;
+        harness.write("a", &[large.clone()]).await;
+        harness.write("b", &[event(1, &[]), large]).await;
         for _in_memory_and_in_the_engine in 0..2 {
             for (from, expected) in [(1, (1, 2, false)), (2, (1, 3, false)), (3, (1, 4, true)), (4, (1, 5, false))] {
                 let read = PositionsRead { from: Position(from), bytes_max: 1_000, ..PositionsRead::ALL };
-                let page = world.store().read_positions(read).await.expect("reads");
+                let page = harness.store().read_positions(read).await.expect("reads");
                 assert_eq!((page.events.len(), page.next.0, page.is_cut), expected, "from {from}");
             }
-            world.flush().await;
+            harness.flush().await;
         }
     }
 
     #[tokio::test]
     async fn prefix_selects_journals_without_reading_the_writes_of_others() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for name in ["order|1", "cart|1", "cart", "cart|2"] {
-            world.write(name, &[event(1, &["red"]), event(2, &[])]).await;
+            harness.write(name, &[event(1, &["red"]), event(2, &[])]).await;
         }
         for _in_memory_and_in_the_engine in 0..2 {
             for (tag, expected) in [(None, &[3, 4, 7, 8][..]), (Some("red"), &[3, 7])] {
-                let page = world.store().read_matching(tag, "cart|", PositionsRead::ALL).await.expect("reads");
+                let page = harness.store().read_matching(tag, "cart|", PositionsRead::ALL).await.expect("reads");
                 assert_eq!(Vec::from_iter(page.events.iter().map(|found| found.event.position.0)), expected);
             }
-            if world.chunk_beginnings().is_empty() {
-                world.flush().await;
-                world.lose_row(crate::keys::Family::Chunk, 0);
+            if harness.chunk_beginnings().is_empty() {
+                harness.flush().await;
+                harness.lose_row(crate::keys::Family::Chunk, 0);
             }
         }
     }
@@ -341,19 +343,19 @@ mod tests {
     #[tokio::test]
     async fn tag_page_bounds_positions_after_first_row_but_not_before() {
         const WRITE_EVENTS: u64 = 8 * 1024;
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         // Any position after the first two could be a tombstone in the tag index.
         for journal in 0..STEP_POSITIONS / WRITE_EVENTS {
             let passed =
                 (1..=WRITE_EVENTS).map(|number| event(number, if journal == 0 && number <= 2 { &["rare"] } else { &[] }));
-            world.write(&journal.to_string(), &Vec::from_iter(passed)).await;
+            harness.write(&journal.to_string(), &Vec::from_iter(passed)).await;
         }
-        world.apply(vec![delete("0", 2, false)]).await;
-        world.write("a", &[event(1, &["late", "rare"]), event(2, &["rare"])]).await;
-        world.flush().await;
+        harness.apply(vec![delete("0", 2, false)]).await;
+        harness.write("a", &[event(1, &["late", "rare"]), event(2, &["rare"])]).await;
+        harness.flush().await;
         let read = async |tag, from| {
             let read = PositionsRead { from: Position(from), ..PositionsRead::ALL };
-            let page = world.store().read_tag(tag, read).await.expect("reads");
+            let page = harness.store().read_tag(tag, read).await.expect("reads");
             (page.events.len(), page.next.0, page.is_at_end)
         };
         assert_eq!(read("rare", 1).await, (0, STEP_POSITIONS + 1, false));
@@ -365,30 +367,33 @@ mod tests {
 
     #[tokio::test]
     async fn mismatch_between_index_and_write_is_corruption() {
-        let mut world = World::new(Place::memory(), small(usize::MAX)).await;
-        world.write("a", &[event(1, &["odd"]), event(2, &[]), event(3, &["odd"])]).await;
-        let state = world.store().inner.state();
-        let is_damage = |index: Index<'_>, change: fn(&mut [WriteRef])| {
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
+        harness.write("a", &[event(1, &["odd"]), event(2, &[]), event(3, &["odd"])]).await;
+        let state = harness.store().inner.state();
+        let is_corruption = |index: Index<'_>, change: fn(&mut [WriteRef])| {
             let mut step = index.step_in_memory(&state, Position(1)).expect("nothing is flushed");
             change(&mut step.wanted);
             let mut page = Page::<Collected>::new(index, PositionsRead::ALL, Position(10));
             matches!(page.fill(&step, |wanted| find_in_memory(&state, wanted).map(Some)), Err(StoreError::Damaged { .. }))
         };
-        assert!(!is_damage(Index::Positions, |_| {}) && !is_damage(Index::Tag("odd"), |_| {}));
-        assert!(is_damage(Index::Positions, |rows| rows[0].count = 2) && is_damage(Index::Positions, |rows| rows[0].count = 5));
-        assert!(is_damage(Index::Tag("odd"), |rows| rows[1].first.0 = 2));
-        assert!(is_damage(Index::Tag("odd"), |rows| (rows[1].first.0, rows[1].position.0) = (2, 2)), "it has no tag");
+        assert!(!is_corruption(Index::Positions, |_| {}) && !is_corruption(Index::Tag("odd"), |_| {}));
+        assert!(
+            is_corruption(Index::Positions, |rows| rows[0].count = 2)
+                && is_corruption(Index::Positions, |rows| rows[0].count = 5)
+        );
+        assert!(is_corruption(Index::Tag("odd"), |rows| rows[1].first.0 = 2));
+        assert!(is_corruption(Index::Tag("odd"), |rows| (rows[1].first.0, rows[1].position.0) = (2, 2)), "it has no tag");
     }
 
     #[tokio::test]
     async fn page_limit_counts_bytes_read_but_not_returned() {
-        let mut world = world_of_large_writes(20).await;
-        world.flush().await;
-        let page = world.store().read_tag("small", PositionsRead::ALL).await.expect("reads");
+        let mut harness = with_large_writes(20).await;
+        harness.flush().await;
+        let page = harness.store().read_tag("small", PositionsRead::ALL).await.expect("reads");
         assert_eq!((page.events.len(), page.next, page.is_at_end), (16, Position(34), false));
-        world.apply(vec![delete("a", 39, false)]).await;
-        let page = world.store().read_positions(PositionsRead::ALL).await.expect("reads");
+        harness.apply(vec![delete("a", 39, false)]).await;
+        let page = harness.store().read_positions(PositionsRead::ALL).await.expect("reads");
         assert_eq!((page.events.len(), page.next, page.is_at_end), (0, Position(33), false));
-        assert_eq!(positions_all(world.store(), None, PositionsRead::ALL).await.len(), 1);
+        assert_eq!(positions_all(harness.store(), None, PositionsRead::ALL).await.len(), 1);
     }
 }

@@ -90,7 +90,7 @@ impl ReadQueue {
     /// Records one lookup of a read by position as progress. Such a read may make thousands, which on a slow disk takes longer
     /// than the stall timeout.
     pub(crate) fn record_lookup(&self) {
-        self.by_position.reads.note_step();
+        self.by_position.reads.record_step();
     }
 
     /// The progress of each read class.
@@ -152,8 +152,8 @@ mod tests {
         for (size, reads, jobs) in small.into_iter().chain([(Size::Large, 3, 3)]) {
             let counting = Arc::new(Counting::default());
             let queue = queue_on(counting.clone());
-            let answers = join_all((0..reads).map(|number| queue.run(size, move || Ok::<_, EngineError>(number)))).await;
-            assert_eq!(answers, Vec::from_iter((0..reads).map(Ok)));
+            let results = join_all((0..reads).map(|number| queue.run(size, move || Ok::<_, EngineError>(number)))).await;
+            assert_eq!(results, Vec::from_iter((0..reads).map(Ok)));
             assert_eq!(counting.0.load(Ordering::Relaxed), jobs, "{reads} reads, {size:?}");
         }
     }
@@ -176,11 +176,11 @@ mod tests {
         let queue = queue_on(Arc::new(ThreadBlocking::start("reads-test", JOBS_MAX).expect("threads")));
         let (release, released) = std::sync::mpsc::channel();
         let stalled = queue.run(Size::Small, move || Ok::<_, EngineError>(released.recv()));
-        let looking = async {
+        let sampling = async {
             queue.run(Size::Large, || Ok::<_, EngineError>(())).await.expect("is read");
             (queue.progress(), release.send(())).0
         };
-        let (_, progress) = tokio::join!(biased; stalled, looking);
+        let (_, progress) = tokio::join!(biased; stalled, sampling);
         assert!(progress.contains(&ReadsProgress { is_under_way: true, ended: 0 }), "{progress:?}");
     }
 

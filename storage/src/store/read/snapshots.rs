@@ -39,7 +39,7 @@ impl ShardStore {
         criteria: Criteria,
     ) -> Result<Option<SnapshotRecord>, StoreError> {
         let outcome = self.inner.latest_snapshot(persistence_id, criteria).await;
-        outcome.map_err(|error| self.inner.note(error))
+        outcome.map_err(|error| self.inner.record_error(error))
     }
 
     /// Lists up to `limit` matching snapshots, starting at sequence number `from`.
@@ -54,7 +54,7 @@ impl ShardStore {
         limit: usize,
     ) -> Result<SnapshotsPage, StoreError> {
         let outcome = self.inner.list_snapshots(persistence_id, criteria, from, limit).await;
-        outcome.map_err(|error| self.inner.note(error))
+        outcome.map_err(|error| self.inner.record_error(error))
     }
 
     /// Reads one chunk of a snapshot's contents.
@@ -65,7 +65,7 @@ impl ShardStore {
     /// - [`StoreError::Broken`] if the store has failed.
     pub async fn read_snapshot_chunk(&self, record: &SnapshotRecord, index: u32) -> Result<Bytes, StoreError> {
         let outcome = self.inner.read_snapshot_chunk(record, index).await;
-        outcome.map_err(|error| self.inner.note(error))
+        outcome.map_err(|error| self.inner.record_error(error))
     }
 }
 
@@ -75,7 +75,7 @@ impl Inner {
         persistence_id: &PersistenceId,
         criteria: Criteria,
     ) -> Result<Option<SnapshotRecord>, StoreError> {
-        Ok(self.of_one_generation(|| self.matching(persistence_id, criteria, Order::Descending, 1, Size::Small)).await?.pop())
+        Ok(self.within_one_generation(|| self.matching(persistence_id, criteria, Order::Descending, 1, Size::Small)).await?.pop())
     }
 
     async fn list_snapshots(
@@ -87,7 +87,7 @@ impl Inner {
     ) -> Result<SnapshotsPage, StoreError> {
         let criteria = Criteria { sequence_number_min: from.max(criteria.sequence_number_min), ..criteria };
         let snapshots =
-            self.of_one_generation(|| self.matching(persistence_id, criteria, Order::Ascending, limit, Size::Large)).await?;
+            self.within_one_generation(|| self.matching(persistence_id, criteria, Order::Ascending, limit, Size::Large)).await?;
         let is_full = snapshots.len() >= limit;
         let next = snapshots.last().filter(|_| is_full).map(|last| after(last.sequence_number));
         Ok(SnapshotsPage { snapshots, next })
@@ -108,10 +108,10 @@ impl Inner {
         loop {
             let frozen_to = self.state().frozen_to();
             let head = self.head(persistence_id).await?;
-            let Some((journal, overlay, table)) = self.snapshot_sources(head.as_ref(), &criteria, order, limit) else {
+            let Some((journal, overlay, keyspace)) = self.snapshot_sources(head.as_ref(), &criteria, order, limit) else {
                 return Ok(Vec::new());
             };
-            let found = self.reads.run(size, move || merged(&*table, journal, overlay, &criteria, order, limit)).await?;
+            let found = self.reads.run(size, move || merged(&*keyspace, journal, overlay, &criteria, order, limit)).await?;
             // After a freeze, the engine may have been newer than the overlay, and their merge may be a state that never existed.
             let is_none_frozen = self.state().frozen_to() == frozen_to;
             if is_none_frozen || version(self.head(persistence_id).await?) == version(head) {
@@ -131,25 +131,25 @@ impl Inner {
         let head = head.filter(|head| head.snapshots > 0 && criteria.sequence_number_min <= criteria.sequence_number_max)?;
         let state = self.state();
         let overlay = overlay(state.memtables(), head.journal, criteria, order, limit);
-        Some((head.journal, overlay, Arc::clone(&state.table)))
+        Some((head.journal, overlay, Arc::clone(&state.keyspace)))
     }
 
     async fn read_snapshot_chunk(&self, record: &SnapshotRecord, index: u32) -> Result<Bytes, StoreError> {
         let (journal, save_id) = (record.journal, record.save_id);
-        let (in_memory, table) = {
+        let (in_memory, keyspace) = {
             let state = self.state();
             let found = state.snapshot_chunk(journal, save_id, index).map(|bytes| bytes.cloned());
-            (found, Arc::clone(&state.table))
+            (found, Arc::clone(&state.keyspace))
         };
         let bytes = match in_memory {
             Some(found) => found,
-            None => self.reads.run(Size::Large, move || table.get(&snapshot_chunk::key(journal, save_id, index))).await?,
+            None => self.reads.run(Size::Large, move || keyspace.get(&snapshot_chunk::key(journal, save_id, index))).await?,
         };
         match bytes {
             Some(bytes) => Ok(bytes),
             None if self.is_visible(record).await? => {
                 let number = record.sequence_number;
-                Err(StoreError::damaged(format!("chunk {index} of the snapshot at {number} of journal {journal} is missing")))
+                Err(StoreError::corrupt(format!("chunk {index} of the snapshot at {number} of journal {journal} is missing")))
             }
             None => Err(StoreError::Gone { removed_to: SequenceNumber(0) }),
         }
@@ -157,14 +157,14 @@ impl Inner {
 
     async fn is_visible(&self, record: &SnapshotRecord) -> Result<bool, StoreError> {
         let (journal, number) = (record.journal, record.sequence_number);
-        let (known, table) = {
+        let (known, keyspace) = {
             let state = self.state();
-            (state.snapshot(journal, number).cloned(), Arc::clone(&state.table))
+            (state.snapshot(journal, number).cloned(), Arc::clone(&state.keyspace))
         };
         let found = match known {
             Some(known) => known,
             None => {
-                let value = self.reads.run(Size::Small, move || table.get(&snapshot::key(journal, number))).await?;
+                let value = self.reads.run(Size::Small, move || keyspace.get(&snapshot::key(journal, number))).await?;
                 value.as_ref().map(snapshot::decode).transpose()?
             }
         };
@@ -199,7 +199,7 @@ fn overlay<'a>(
 
 /// Merges the engine's snapshots with the overlay and returns up to `limit` matches. Blocks.
 fn merged(
-    table: &dyn Table,
+    keyspace: &dyn Table,
     journal: JournalId,
     mut overlay: Overlay,
     criteria: &Criteria,
@@ -218,7 +218,7 @@ fn merged(
     // The first rows nearly always match, and a recovering actor wants only the newest snapshot.
     let mut rows_max = limit.clamp(1, ROWS_MAX);
     loop {
-        let rows = table.scan(Scan { from: &low, to: &high, order, rows_max, bytes_max: usize::MAX })?;
+        let rows = keyspace.scan(Scan { from: &low, to: &high, order, rows_max, bytes_max: usize::MAX })?;
         rows_max = ROWS_MAX;
         for (key, value) in &rows {
             let (_, number) = snapshot::decode_key(key)?;

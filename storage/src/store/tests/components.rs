@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_machine::{Batch, Command, Decision, Timestamp};
 
-use super::harness::{Place, delete, event, id, open, populated, small, write};
+use super::harness::{Backend, delete, event, id, open, populated, small, write};
 use crate::entry::EntryId;
 use crate::store::{
     AppliedEntry, AppliedObserver, Applying, CairnStateMachine, MembershipChange, StateMachine, StoreError, StoreSettings,
@@ -12,73 +12,74 @@ use crate::store::{
 
 /// An observer that records every entry.
 #[derive(Default)]
-struct Notes(Mutex<Vec<Note>>);
+struct Recorder(Mutex<Vec<Observation>>);
 
 #[derive(Clone, Debug, PartialEq)]
-struct Note {
+struct Observation {
     entry: EntryId,
     commands: Option<usize>,
     decisions: Vec<Decision>,
     state_hash: u128,
 }
 
-impl Notes {
-    fn take(&self) -> Vec<Note> {
+impl Recorder {
+    fn take(&self) -> Vec<Observation> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
 }
 
-impl AppliedObserver for Notes {
+impl AppliedObserver for Recorder {
     fn applied(&self, applied: &AppliedEntry<'_>) {
         let AppliedEntry { entry, batch, decisions, state_hash, .. } = *applied;
         let commands = batch.map(|batch| batch.commands.len());
-        self.0.lock().unwrap().push(Note { entry, commands, decisions: decisions.to_vec(), state_hash });
+        self.0.lock().unwrap().push(Observation { entry, commands, decisions: decisions.to_vec(), state_hash });
     }
 }
 
-fn observed(memtable_bytes_max: usize) -> (Arc<Notes>, StoreSettings) {
-    let notes = Arc::new(Notes::default());
-    let applied: Option<Arc<dyn AppliedObserver>> = Some(notes.clone());
-    (notes, StoreSettings { applied, ..small(memtable_bytes_max) })
+fn observed(memtable_bytes_max: usize) -> (Arc<Recorder>, StoreSettings) {
+    let recorder = Arc::new(Recorder::default());
+    let applied: Option<Arc<dyn AppliedObserver>> = Some(recorder.clone());
+    (recorder, StoreSettings { applied, ..small(memtable_bytes_max) })
 }
 
 #[tokio::test]
 async fn observer_sees_every_decision_and_replicas_decide_identically() {
-    let (notes, settings) = observed(usize::MAX);
-    let mut world = populated(Place::memory(), settings).await;
-    let observed_notes = notes.take();
-    assert_eq!(observed_notes.len(), world.log.len());
-    for (note, applied) in observed_notes.iter().zip(&world.log) {
-        assert_eq!((note.entry, note.state_hash), (applied.entry, applied.chain));
-        assert_eq!(note.commands, Some(applied.batch.commands.len()));
-        let replies: Vec<_> = note.decisions.iter().map(|decision| decision.reply.clone()).collect();
+    let (recorder, settings) = observed(usize::MAX);
+    let mut harness = populated(Backend::memory(), settings).await;
+    let observations = recorder.take();
+    assert_eq!(observations.len(), harness.log.len());
+    for (observation, applied) in observations.iter().zip(&harness.log) {
+        assert_eq!((observation.entry, observation.state_hash), (applied.entry, applied.chain));
+        assert_eq!(observation.commands, Some(applied.batch.commands.len()));
+        let replies: Vec<_> = observation.decisions.iter().map(|decision| decision.reply.clone()).collect();
         assert_eq!(replies, applied.replies);
-        assert!(note.decisions.iter().any(|decision| !decision.changes.is_empty()), "every entry here changes something");
+        assert!(observation.decisions.iter().any(|decision| !decision.changes.is_empty()), "every entry here changes something");
     }
     // Unflushed entries are replayed and observed again.
-    world.restart().await;
-    assert_eq!(notes.take(), observed_notes);
-    let (others_notes, settings) = observed(4_000);
-    populated(Place::memory(), settings).await;
-    assert_eq!(others_notes.take(), observed_notes, "a replica that flushes at other times decides the same");
+    harness.restart().await;
+    assert_eq!(recorder.take(), observations);
+    let (other_recorder, settings) = observed(4_000);
+    populated(Backend::memory(), settings).await;
+    assert_eq!(other_recorder.take(), observations, "a replica that flushes at other times decides the same");
 }
 
 #[tokio::test]
 async fn observer_sees_entries_without_commands() {
-    let (notes, settings) = observed(usize::MAX);
-    let store = open(&Place::memory().engine(), &settings, None).await.expect("opens");
+    let (recorder, settings) = observed(usize::MAX);
+    let store = open(&Backend::memory().engine(), &settings, None).await.expect("opens");
     let at = |index| EntryId { term: 1, leader: 1, index };
     store.apply(at(1), None, None).await.expect("applies");
     let change = MembershipChange { membership: vec![1].into(), seen_nodes: vec![2].into() };
     store.apply(at(2), None, Some(change)).await.expect("applies");
-    let observed_notes: Vec<_> = notes.take().into_iter().map(|note| (note.entry, note.commands, note.decisions)).collect();
-    assert_eq!(observed_notes, [(at(1), None, Vec::new()), (at(2), None, Vec::new())]);
+    let observations: Vec<_> =
+        recorder.take().into_iter().map(|observation| (observation.entry, observation.commands, observation.decisions)).collect();
+    assert_eq!(observations, [(at(1), None, Vec::new()), (at(2), None, Vec::new())]);
 }
 
 /// A faulty state machine that acknowledges deletions without applying them.
-struct Forgetful;
+struct IgnoresDeletions;
 
-impl StateMachine for Forgetful {
+impl StateMachine for IgnoresDeletions {
     fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         let mut decision = CairnStateMachine.decide(view, command, moment)?;
         if matches!(command, Command::DeleteTo(_)) {
@@ -94,9 +95,9 @@ async fn store_uses_injected_state_machine() {
     let commands = vec![write("a", &[event(1, &[]), event(2, &[])]), delete("a", 1, false)];
     let batch = Batch { moment: Timestamp(1), commands };
     let mut outcomes = Vec::new();
-    for state_machine in [Arc::new(CairnStateMachine) as Arc<dyn StateMachine>, Arc::new(Forgetful)] {
+    for state_machine in [Arc::new(CairnStateMachine) as Arc<dyn StateMachine>, Arc::new(IgnoresDeletions)] {
         let settings = StoreSettings { state_machine, ..small(usize::MAX) };
-        let store = open(&Place::memory().engine(), &settings, None).await.expect("opens");
+        let store = open(&Backend::memory().engine(), &settings, None).await.expect("opens");
         let replies = store.apply(entry, Some(&batch), None).await.expect("applies");
         let head = store.head(&id("a")).await.expect("reads").expect("it was written");
         outcomes.push((replies, head.deleted_to.0, store.state_hash()));

@@ -10,7 +10,7 @@ use cairn_machine::{
 };
 use tokio::sync::Mutex;
 
-use super::harness::{Place, SHARD, delete, event, id, replay_from, save, small, write};
+use super::harness::{Backend, SHARD, delete, event, id, replay_from, save, small, write};
 use crate::blocking::{Blocking, Job, ThreadBlocking};
 use crate::engine::Engine;
 use crate::entry::EntryId;
@@ -75,7 +75,7 @@ async fn replay_repeatedly(store: &ShardStore, name: &str, done: &AtomicU64) -> 
 }
 
 /// Tails the shard by position from the start, and checks that positions strictly increase.
-async fn follow_positions(store: &ShardStore, tag: Option<&str>) -> u64 {
+async fn tail_positions(store: &ShardStore, tag: Option<&str>) -> u64 {
     let mut position = store.newest_position();
     let mut read = PositionsRead { events_max: 50, include_deleted: true, ..PositionsRead::ALL };
     let mut seen = 0;
@@ -106,7 +106,7 @@ async fn run(engine: Arc<dyn Engine>) {
     let blocking = Arc::new(ThreadBlocking::start("store", 2).expect("threads"));
     let store = ShardStore::open(engine, ShardId(0), blocking, None, settings).await.expect("opens");
     let done = Arc::new(AtomicU64::new(0));
-    let mut followed = store.subscribe(&id("a")).await.expect("subscribes");
+    let mut subscription = store.subscribe(&id("a")).await.expect("subscribes");
     let mut readers = tokio::task::JoinSet::new();
     for name in ["a", "b"] {
         let (store, done) = (store.clone(), Arc::clone(&done));
@@ -114,13 +114,13 @@ async fn run(engine: Arc<dyn Engine>) {
     }
     for tag in [None, Some("even")] {
         let store = store.clone();
-        readers.spawn(async move { follow_positions(&store, tag).await });
+        readers.spawn(async move { tail_positions(&store, tag).await });
     }
     readers.spawn(async move {
         let mut seen = SequenceNumber(0);
         while seen < SequenceNumber(ENTRIES) {
-            assert!(followed.wait_above(seen).await);
-            seen = followed.highest();
+            assert!(subscription.wait_above(seen).await);
+            seen = subscription.highest();
         }
         seen.0
     });
@@ -185,7 +185,7 @@ async fn apply_and_replay_do_not_queue_behind_all_position_reads() {
     let mut shards = Vec::new();
     for _ in 0..8 {
         let store =
-            ShardStore::open(Place::memory().engine(), SHARD, thread.clone(), None, settings.clone()).await.expect("opens");
+            ShardStore::open(Backend::memory().engine(), SHARD, thread.clone(), None, settings.clone()).await.expect("opens");
         apply(&store, 1, "a").await;
         store.flush().await.expect("flushes");
         shards.push(store);
@@ -204,7 +204,8 @@ async fn apply_and_replay_do_not_queue_behind_all_position_reads() {
 async fn reads_before_an_apply(size: Size) -> usize {
     const READERS: usize = 50;
     const { assert!(JOBS_MAX * BATCH_READS_MAX < READERS / 2) };
-    let opened = ShardStore::open(Place::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
+    let opened =
+        ShardStore::open(Backend::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
     let store = opened.expect("opens");
     let read = |number| {
         let store = store.clone();
@@ -230,10 +231,10 @@ async fn reads_before_an_apply(size: Size) -> usize {
 
 /// Runs jobs inline. Delays the next job by 1 s when the flag is set.
 #[derive(Default)]
-struct LateOnce(AtomicBool);
+struct DelayOnce(AtomicBool);
 
 #[async_trait]
-impl Blocking for LateOnce {
+impl Blocking for DelayOnce {
     async fn run_boxed(&self, job: Job) {
         if self.0.swap(false, Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -244,8 +245,9 @@ impl Blocking for LateOnce {
 
 #[tokio::test(start_paused = true)]
 async fn snapshot_read_racing_with_flush_sees_consistent_state() {
-    let (thread, name) = (Arc::new(LateOnce::default()), id("a"));
-    let store = ShardStore::open(Place::memory().engine(), SHARD, thread.clone(), None, small(usize::MAX)).await.expect("opens");
+    let (thread, name) = (Arc::new(DelayOnce::default()), id("a"));
+    let store =
+        ShardStore::open(Backend::memory().engine(), SHARD, thread.clone(), None, small(usize::MAX)).await.expect("opens");
     let apply = async |index, commands| {
         let batch = Batch { moment: Timestamp(1), commands };
         store.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");

@@ -14,7 +14,7 @@ use cairn_machine::{Command, SaveId, SnapshotChunk, SnapshotData};
 use futures::FutureExt;
 use uuid::Uuid;
 
-use super::harness::{Place, World, check_once, delete, event, id, open, save, small};
+use super::harness::{Backend, Harness, check_once, delete, event, id, open, save, small};
 use crate::engine::{Engine, Scan};
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 
@@ -64,22 +64,22 @@ enum Outcome {
     Harmless,
 }
 
-async fn read_copy(dir: &Path, world: &World) -> Outcome {
+async fn read_copy(dir: &Path, harness: &Harness) -> Outcome {
     let Ok(engine) = FjallEngine::open(dir, FjallSettings::default()) else { return Outcome::Found };
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let Ok(store) = open(&engine, &small(1_000_000), None).await else { return Outcome::Found };
-    if store.applied().map(|entry| entry.index) != Some(world.applied_index()) {
+    if store.applied().map(|entry| entry.index) != Some(harness.applied_index()) {
         // Data was lost, but the caller can detect that.
         return Outcome::Found;
     }
     // An error from fjall counts as detection, and so does one of its debug assertions.
-    let table = store.inner.table();
+    let keyspace = store.inner.keyspace();
     let everything = Scan::ascending(&[], &[u8::MAX], usize::MAX, usize::MAX);
-    if !std::panic::catch_unwind(AssertUnwindSafe(|| table.scan(everything))).is_ok_and(|scanned| scanned.is_ok()) {
+    if !std::panic::catch_unwind(AssertUnwindSafe(|| keyspace.scan(everything))).is_ok_and(|scanned| scanned.is_ok()) {
         return Outcome::Found;
     }
     // The panic message distinguishes an error from a wrong result.
-    match AssertUnwindSafe(check_once(&store, &world.model)).catch_unwind().await {
+    match AssertUnwindSafe(check_once(&store, &harness.model)).catch_unwind().await {
         Ok(()) => Outcome::Harmless,
         Err(panic) => {
             let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
@@ -90,30 +90,30 @@ async fn read_copy(dir: &Path, world: &World) -> Outcome {
 }
 
 /// A small shard with every kind of row, in which later rows shadow earlier ones.
-async fn small_world() -> World {
-    let mut world = World::new(Place::fjall(), small(1_000_000)).await;
+async fn small_store() -> Harness {
+    let mut harness = Harness::new(Backend::fjall(), small(1_000_000)).await;
     let large = |index, bytes| {
         let (persistence_id, save_id) = (id("a"), SaveId(Uuid::from_u128(7)));
         Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id, index, bytes: Bytes::from(vec![bytes; 600]) })
     };
     for number in 1..=3 {
-        world.write("a", &[event(number, &["red"])]).await;
-        world.write("b", &[event(number, &[])]).await;
+        harness.write("a", &[event(number, &["red"])]).await;
+        harness.write("b", &[event(number, &[])]).await;
         if number == 2 {
-            world.apply(vec![large(0, 1), large(1, 2)]).await;
+            harness.apply(vec![large(0, 1), large(1, 2)]).await;
             let uploaded = SnapshotData::Uploaded { chunks: 2, bytes_total: 1_200 };
-            world.apply(vec![save("a", 2, 7, 0, uploaded), delete("b", 1, false)]).await;
+            harness.apply(vec![save("a", 2, 7, 0, uploaded), delete("b", 1, false)]).await;
         }
-        world.flush().await;
+        harness.flush().await;
     }
-    world.stop().await;
-    world
+    harness.stop().await;
+    harness
 }
 
 #[tokio::test]
 async fn flipped_bit_is_detected_or_harmless() {
-    let world = small_world().await;
-    let Place::Fjall(whole) = &world.place else { unreachable!("it was made on disk") };
+    let harness = small_store().await;
+    let Backend::Fjall(whole) = &harness.backend else { unreachable!("it was made on disk") };
     let mut all = Vec::new();
     files(whole.path(), &mut all);
     all.sort();
@@ -126,7 +126,7 @@ async fn flipped_bit_is_detected_or_harmless() {
             let copied = dir.path().join("copy");
             copy(whole.path(), &copied, file);
             flip(&copied.join(file.strip_prefix(whole.path()).expect("is below")), at);
-            let outcome = AssertUnwindSafe(read_copy(&copied, &world)).catch_unwind().await;
+            let outcome = AssertUnwindSafe(read_copy(&copied, &harness)).catch_unwind().await;
             outcomes.insert(outcome.unwrap_or_else(|_| panic!("wrong result after flipping byte {at} of {}", file.display())));
         }
     }

@@ -7,8 +7,8 @@ use cairn_machine::{Command, Position, Refusal, Reply, SaveId, SequenceNumber, S
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::harness::{Place, World, delete, event, id, save, small, write};
-use super::reading::is_damaged;
+use super::harness::{Backend, Harness, delete, event, id, save, small, write};
+use super::reading::is_corrupt;
 use crate::engine::{Compaction, Scan};
 use crate::keys::{Family, position};
 use crate::memory_engine::MemoryDisk;
@@ -17,210 +17,212 @@ use crate::store::gc::positions::{DELETIONS_PER_STEP, PositionGc};
 use crate::store::gc::scheduler::REWRITE_BYTES_PER_ROW_MAX;
 use crate::store::{PositionsRead, StoreSettings};
 
-pub(super) fn rows(world: &World, family: Family) -> usize {
-    let table = world.store().inner.table();
-    table.scan_keys(Scan::ascending(&family.start(), &family.end(), usize::MAX, usize::MAX)).expect("scans").len()
+pub(super) fn rows(harness: &Harness, family: Family) -> usize {
+    let keyspace = harness.store().inner.keyspace();
+    keyspace.scan_keys(Scan::ascending(&family.start(), &family.end(), usize::MAX, usize::MAX)).expect("scans").len()
 }
 
 #[tokio::test]
 async fn logical_deletion_hides_and_permanent_deletion_removes() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     for _ in 0..10 {
-        world.append("a", 10).await;
-        world.append("b", 10).await;
-        world.flush().await;
+        harness.append("a", 10).await;
+        harness.append("b", 10).await;
+        harness.flush().await;
     }
-    let full = rows(&world, Family::Chunk);
-    world.apply(vec![delete("a", 100, false)]).await;
-    world.flush().await;
-    world.check().await;
-    assert_eq!(rows(&world, Family::Chunk), full, "hidden events are still there");
-    world.apply(vec![delete("a", 95, true)]).await;
-    world.flush().await;
-    world.reclaimed().await;
-    assert_eq!(rows(&world, Family::Chunk), full - 9, "the chunk that straddles the deletion is kept");
-    assert_eq!(rows(&world, Family::Removal), 0);
-    world.check().await;
-    world.restart().await;
-    world.check().await;
+    let full = rows(&harness, Family::Chunk);
+    harness.apply(vec![delete("a", 100, false)]).await;
+    harness.flush().await;
+    harness.check().await;
+    assert_eq!(rows(&harness, Family::Chunk), full, "hidden events are still there");
+    harness.apply(vec![delete("a", 95, true)]).await;
+    harness.flush().await;
+    harness.reclaimed().await;
+    assert_eq!(rows(&harness, Family::Chunk), full - 9, "the chunk that straddles the deletion is kept");
+    assert_eq!(rows(&harness, Family::Removal), 0);
+    harness.check().await;
+    harness.restart().await;
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn events_removed_before_their_flush_are_never_written() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     for number in 1..=50 {
-        world.write("a", &[event(number, &["red"])]).await;
+        harness.write("a", &[event(number, &["red"])]).await;
     }
-    world.apply(vec![delete("a", 49, true)]).await;
-    world.flush().await;
-    assert_eq!((rows(&world, Family::Chunk), rows(&world, Family::Tag), rows(&world, Family::Removal)), (1, 1, 0));
-    world.check().await;
+    harness.apply(vec![delete("a", 49, true)]).await;
+    harness.flush().await;
+    assert_eq!((rows(&harness, Family::Chunk), rows(&harness, Family::Tag), rows(&harness, Family::Removal)), (1, 1, 0));
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn tags_are_deleted_with_their_events() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     for number in 1..=30 {
-        world.write("a", &[event(number, if number % 3 == 0 { &["red", "blue"] } else { &[] })]).await;
-        world.flush().await;
+        harness.write("a", &[event(number, if number % 3 == 0 { &["red", "blue"] } else { &[] })]).await;
+        harness.flush().await;
     }
-    assert_eq!(rows(&world, Family::Tag), 20);
-    world.apply(vec![delete("a", 29, true)]).await;
-    world.flush().await;
-    world.reclaimed().await;
-    assert_eq!((rows(&world, Family::Chunk), rows(&world, Family::Tag)), (1, 2));
-    world.check().await;
+    assert_eq!(rows(&harness, Family::Tag), 20);
+    harness.apply(vec![delete("a", 29, true)]).await;
+    harness.flush().await;
+    harness.reclaimed().await;
+    assert_eq!((rows(&harness, Family::Chunk), rows(&harness, Family::Tag)), (1, 2));
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn adjacent_deleted_positions_collapse_and_readers_skip_them() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     for number in 1..=20 {
-        world.write("a", &[event(2 * number - 1, &[]), event(2 * number, &[])]).await;
-        world.flush().await;
+        harness.write("a", &[event(2 * number - 1, &[]), event(2 * number, &[])]).await;
+        harness.flush().await;
     }
-    world.write("b", &[event(1, &[]), event(2, &[])]).await;
+    harness.write("b", &[event(1, &[]), event(2, &[])]).await;
     // The deletion ends between these two.
-    world.write("a", &[event(41, &[]), event(45, &["red"])]).await;
+    harness.write("a", &[event(41, &[]), event(45, &["red"])]).await;
     for (name, to, shown, next) in [("a", 43, 1, 42), ("a", 45, 1, 42), ("b", 2, 0, 45)] {
-        world.apply(vec![delete(name, to, true)]).await;
-        world.flush().await;
-        world.reclaimed().await;
-        world.collapse_positions();
-        assert_eq!(rows(&world, Family::Position), 1);
-        world.check().await;
+        harness.apply(vec![delete(name, to, true)]).await;
+        harness.flush().await;
+        harness.reclaimed().await;
+        harness.collapse_positions();
+        assert_eq!(rows(&harness, Family::Position), 1);
+        harness.check().await;
         // Start in the middle of the collapsed range.
         let read = PositionsRead { from: Position(20), events_max: 1, ..PositionsRead::ALL };
-        let page = world.store().read_positions(read).await.expect("reads");
+        let page = harness.store().read_positions(read).await.expect("reads");
         assert_eq!((page.events.len(), page.next), (shown, Position(next)));
     }
-    world.append("a", 1).await;
-    world.check().await;
-    world.restart().await;
-    world.check().await;
+    harness.append("a", 1).await;
+    harness.check().await;
+    harness.restart().await;
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn position_gc_step_bounds_journal_lookups() {
-    let mut world = World::new(Place::memory(), small(1 << 24)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1 << 24)).await;
     let names: Vec<String> = (0..1_100).map(|journal| format!("j{journal}")).collect();
     for names in names.chunks(550) {
-        world.apply(names.iter().map(|name| write(name, &[event(1, &[])])).collect()).await;
-        world.apply(names.iter().map(|name| delete(name, 1, true)).collect()).await;
+        harness.apply(names.iter().map(|name| write(name, &[event(1, &[])])).collect()).await;
+        harness.apply(names.iter().map(|name| delete(name, 1, true)).collect()).await;
     }
-    world.flush().await;
+    harness.flush().await;
     let mut position_gc = PositionGc::default();
     // The steps cover four of the five records, the last one, the end of the round, and the output of the first two steps.
     for left in [2, 2, 2, 1] {
-        position_gc.step(&*world.store().inner.table()).expect("collapses");
-        assert_eq!(rows(&world, Family::Position), left);
+        position_gc.step(&*harness.store().inner.keyspace()).expect("collapses");
+        assert_eq!(rows(&harness, Family::Position), left);
     }
-    let page = world.store().read_positions(PositionsRead::ALL).await.expect("reads");
+    let page = harness.store().read_positions(PositionsRead::ALL).await.expect("reads");
     assert_eq!((page.events.len(), page.next, page.is_at_end), (0, Position(1_101), true));
 }
 
 #[tokio::test]
 async fn position_gc_reads_no_chunks_for_single_events() {
     let disk = MemoryDisk::new();
-    let mut world = World::new(Place::Memory(disk.clone()), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::Memory(disk.clone()), small(1_000_000)).await;
     for number in 1..=9 {
-        world.write("a", &[event(number, &[])]).await;
+        harness.write("a", &[event(number, &[])]).await;
     }
-    world.apply(vec![delete("a", 8, true)]).await;
-    world.flush().await;
-    let (table, reads) = (world.store().inner.table(), disk.reads());
-    PositionGc::default().step(&*table).expect("collapses");
+    harness.apply(vec![delete("a", 8, true)]).await;
+    harness.flush().await;
+    let (keyspace, reads) = (harness.store().inner.keyspace(), disk.reads());
+    PositionGc::default().step(&*keyspace).expect("collapses");
     assert_eq!(disk.reads() - reads, 3, "the records, the name and the head");
-    assert_eq!(listed(&world), [(true, 8), (false, 1)]);
-    world.check().await;
+    assert_eq!(listed(&harness), [(true, 8), (false, 1)]);
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn deletion_between_position_gc_steps_is_not_corruption() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     let mut position_gc = PositionGc::default();
-    world.write("a", &[event(1, &[])]).await;
-    world.flush().await;
-    world.write("a", &[event(2, &[]), event(3, &[])]).await;
-    world.write("a", &[event(4, &[]), event(5, &[])]).await;
-    world.apply(vec![delete("a", 3, true)]).await;
-    world.flush().await;
+    harness.write("a", &[event(1, &[])]).await;
+    harness.flush().await;
+    harness.write("a", &[event(2, &[]), event(3, &[])]).await;
+    harness.write("a", &[event(4, &[]), event(5, &[])]).await;
+    harness.apply(vec![delete("a", 3, true)]).await;
+    harness.flush().await;
     // Hide the later record, as if the first step had reached its limit after the single event.
-    let table = world.store().inner.table();
+    let keyspace = harness.store().inner.keyspace();
     let later = position::key(Position(5));
-    let record = table.get(&later).expect("reads");
-    table.ingest(&mut std::iter::once((later.clone(), None))).expect("removes");
-    position_gc.step(&*table).expect("collapses");
-    table.ingest(&mut std::iter::once((later, record))).expect("puts it back");
-    world.apply(vec![delete("a", 5, true)]).await;
-    world.flush().await;
-    world.reclaimed().await;
-    position_gc.step(&*table).expect("nothing is missing");
-    assert_eq!(listed(&world), [(false, 1), (true, 4)]);
-    world.check().await;
+    let record = keyspace.get(&later).expect("reads");
+    keyspace.ingest(&mut std::iter::once((later.clone(), None))).expect("removes");
+    position_gc.step(&*keyspace).expect("collapses");
+    keyspace.ingest(&mut std::iter::once((later, record))).expect("puts it back");
+    harness.apply(vec![delete("a", 5, true)]).await;
+    harness.flush().await;
+    harness.reclaimed().await;
+    position_gc.step(&*keyspace).expect("nothing is missing");
+    assert_eq!(listed(&harness), [(false, 1), (true, 4)]);
+    harness.check().await;
 }
 
 /// The position record entries, as (is a deleted range, position count).
-fn listed(world: &World) -> Vec<(bool, u32)> {
+fn listed(harness: &Harness) -> Vec<(bool, u32)> {
     let (start, end, mut writes) = (Family::Position.start(), Family::Position.end(), Vec::new());
-    for (key, value) in world.store().inner.table().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("reads") {
-        position::decode_behind(&mut writes, &key, &value).expect("decodes");
+    for (key, value) in
+        harness.store().inner.keyspace().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("reads")
+    {
+        position::decode_appending(&mut writes, &key, &value).expect("decodes");
     }
     writes.iter().map(|write| (write.is_removed(), write.count)).collect()
 }
 
 #[tokio::test]
 async fn full_position_gc_round_clears_all_earlier_credit() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
-    world.append("a", 1).await;
-    world.flush().await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
+    harness.append("a", 1).await;
+    harness.flush().await;
     let mut position_gc = PositionGc::default();
     position_gc.add_removed(1 << 60, Position(u64::MAX));
     // A partial round and a full one. Each takes one step for the record and one to end.
     for step in 0..4 {
         assert!(position_gc.is_due(), "step {step}");
-        position_gc.step(&*world.store().inner.table()).expect("collapses");
+        position_gc.step(&*harness.store().inner.keyspace()).expect("collapses");
     }
     assert!(!position_gc.is_due());
 }
 
 #[tokio::test]
 async fn position_gc_revisits_live_writes_under_continuous_appends() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     let mut position_gc = PositionGc::default();
     for number in 1..=4 {
-        world.write("a", &[event(number, &[])]).await;
+        harness.write("a", &[event(number, &[])]).await;
     }
     for next_position in 6..=8 {
-        world.append("b", 1).await;
-        world.flush().await;
+        harness.append("b", 1).await;
+        harness.flush().await;
         position_gc.add_removed(0, Position(next_position));
-        position_gc.step(&*world.store().inner.table()).expect("collapses");
-        world.apply(vec![delete("a", 4, true)]).await;
+        position_gc.step(&*harness.store().inner.keyspace()).expect("collapses");
+        harness.apply(vec![delete("a", 4, true)]).await;
     }
-    assert_eq!(listed(&world)[0], (true, 4));
+    assert_eq!(listed(&harness)[0], (true, 4));
 }
 
 #[tokio::test]
 async fn position_gc_continues_past_corruption_and_reports_it_once_per_round() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
-    world.write("a", &[event(1, &[]), event(2, &[])]).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
+    harness.write("a", &[event(1, &[]), event(2, &[])]).await;
     for _ in 0..2 {
-        world.flush().await;
-        world.append("a", 1).await;
-        world.append("b", 4).await;
+        harness.flush().await;
+        harness.append("a", 1).await;
+        harness.append("b", 4).await;
     }
-    world.flush().await;
-    world.apply(vec![delete("a", 1, true), delete("b", 8, true)]).await;
-    world.flush().await;
-    world.reclaimed().await;
-    world.lose_row(Family::Chunk, 0);
+    harness.flush().await;
+    harness.apply(vec![delete("a", 1, true), delete("b", 8, true)]).await;
+    harness.flush().await;
+    harness.reclaimed().await;
+    harness.lose_row(Family::Chunk, 0);
     let mut position_gc = PositionGc::default();
-    let mut step = || position_gc.step(&*world.store().inner.table());
-    assert!(is_damaged(step()), "the write that straddles the deletion is missing");
+    let mut step = || position_gc.step(&*harness.store().inner.keyspace());
+    assert!(is_corrupt(step()), "the write that straddles the deletion is missing");
     assert_eq!(step(), Ok(1), "GC continues after the corruption");
     assert_eq!(step(), Ok(0), "the end of the round");
-    assert!(is_damaged(step()));
+    assert!(is_corrupt(step()));
 }
 
 const RECORDS: u64 = 7;
@@ -228,131 +230,131 @@ const RECORD_EVENTS: u64 = 2_500;
 const _: () = assert!((RECORDS - 1) * RECORD_EVENTS < DELETIONS_PER_STEP && DELETIONS_PER_STEP < RECORDS * RECORD_EVENTS);
 
 /// Creates just enough position records that deleting all their events pays for one GC step.
-async fn world_of_records(disk: MemoryDisk) -> World {
-    let mut world = World::new(Place::Memory(disk), small(1 << 24)).await;
+async fn with_records(disk: MemoryDisk) -> Harness {
+    let mut harness = Harness::new(Backend::Memory(disk), small(1 << 24)).await;
     for record in 0..RECORDS {
         let events: Vec<_> = (1..=RECORD_EVENTS).map(|number| event(record * RECORD_EVENTS + number, &[])).collect();
-        world.write("a", &events).await;
-        world.flush().await;
+        harness.write("a", &events).await;
+        harness.flush().await;
     }
-    world
+    harness
 }
 
 #[tokio::test]
 async fn position_records_are_collapsed_after_enough_deletions() {
-    let mut world = world_of_records(MemoryDisk::new()).await;
+    let mut harness = with_records(MemoryDisk::new()).await;
     for (removed, left) in [(RECORDS - 1, RECORDS as usize), (RECORDS, 1)] {
-        world.apply(vec![delete("a", removed * RECORD_EVENTS, true)]).await;
-        world.flush().await;
-        world.reclaimed().await;
+        harness.apply(vec![delete("a", removed * RECORD_EVENTS, true)]).await;
+        harness.flush().await;
+        harness.reclaimed().await;
         let reclaimed = async {
-            while rows(&world, Family::Position) > left {
+            while rows(&harness, Family::Position) > left {
                 sleep(Duration::from_millis(1)).await;
             }
         };
         timeout(Duration::from_secs(20), reclaimed).await.expect("the records are collapsed");
-        assert_eq!(rows(&world, Family::Position), left);
+        assert_eq!(rows(&harness, Family::Position), left);
     }
-    world.check().await;
+    harness.check().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nearly_full_disk_compacts_but_defers_position_gc() {
     let disk = MemoryDisk::new();
-    let mut world = world_of_records(disk.clone()).await;
-    world.store().set_room_short(true);
+    let mut harness = with_records(disk.clone()).await;
+    harness.store().set_room_short(true);
     sleep(Duration::from_secs(3600)).await;
     let compactions = disk.compactions();
-    world.apply(vec![delete("a", RECORDS * RECORD_EVENTS, true)]).await;
-    world.flush().await;
-    world.reclaimed().await;
+    harness.apply(vec![delete("a", RECORDS * RECORD_EVENTS, true)]).await;
+    harness.flush().await;
+    harness.reclaimed().await;
     sleep(Duration::from_secs(3600)).await;
     assert!(disk.compactions() > compactions);
-    assert_eq!(rows(&world, Family::Position), RECORDS as usize);
-    world.store().set_room_short(false);
+    assert_eq!(rows(&harness, Family::Position), RECORDS as usize);
+    harness.store().set_room_short(false);
     sleep(Duration::from_secs(3600)).await;
-    assert_eq!(rows(&world, Family::Position), 1);
+    assert_eq!(rows(&harness, Family::Position), 1);
 }
 
 #[tokio::test]
 async fn deleted_event_count_ignores_sequence_number_gaps() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     for name in ["a", "b", "c"] {
-        world.write(name, &[event(SequenceNumber::MAX.0, &[])]).await;
-        world.apply(vec![delete(name, SequenceNumber::MAX.0, true)]).await;
+        harness.write(name, &[event(SequenceNumber::MAX.0, &[])]).await;
+        harness.apply(vec![delete(name, SequenceNumber::MAX.0, true)]).await;
     }
-    world.flush().await;
-    assert!(!world.store().inner.reclaim().position_gc.is_due(), "three events do not pay for a step");
+    harness.flush().await;
+    assert!(!harness.store().inner.reclaim().position_gc.is_due(), "three events do not pay for a step");
 }
 
 #[tokio::test]
 async fn permanent_deletion_is_reclaimed_without_further_writes() {
     let settings = StoreSettings { flush_removals_after: Duration::from_millis(20), ..small(1_000_000) };
-    let mut world = World::new(Place::memory(), settings).await;
-    world.append("a", 10).await;
-    world.flush().await;
-    world.apply(vec![delete("a", 10, true)]).await;
+    let mut harness = Harness::new(Backend::memory(), settings).await;
+    harness.append("a", 10).await;
+    harness.flush().await;
+    harness.apply(vec![delete("a", 10, true)]).await;
     let reclaimed = async {
-        while rows(&world, Family::Chunk) > 0 {
+        while rows(&harness, Family::Chunk) > 0 {
             sleep(Duration::from_millis(1)).await;
         }
     };
     timeout(Duration::from_secs(20), reclaimed).await.expect("the deletion triggers a flush");
-    world.check().await;
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn gc_resumes_after_restart() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     for _ in 0..40 {
-        world.append("a", 1).await;
-        world.flush().await;
+        harness.append("a", 1).await;
+        harness.flush().await;
     }
-    let Place::Memory(disk) = &world.place else { unreachable!("it was made in memory") };
+    let Backend::Memory(disk) = &harness.backend else { unreachable!("it was made in memory") };
     let disk = disk.clone();
     // Allow the flush and two GC steps.
     disk.crash_after(3);
-    world.apply(vec![delete("a", 40, true)]).await;
-    let mut failed = world.store().failed();
-    world.store().flush().await.expect("the flush succeeds");
+    harness.apply(vec![delete("a", 40, true)]).await;
+    let mut failed = harness.store().failed();
+    harness.store().flush().await.expect("the flush succeeds");
     failed.wait_for(Option::is_some).await.expect("the store is open");
     disk.restart();
-    world.restart().await;
-    world.reclaimed().await;
-    assert_eq!((rows(&world, Family::Chunk), rows(&world, Family::Removal)), (0, 0));
-    world.check().await;
+    harness.restart().await;
+    harness.reclaimed().await;
+    assert_eq!((rows(&harness, Family::Chunk), rows(&harness, Family::Removal)), (0, 0));
+    harness.check().await;
 }
 
 #[tokio::test]
 async fn chunks_are_deleted_with_their_snapshot_and_upload_can_restart() {
     for flushes in [false, true] {
-        let mut world = World::new(Place::memory(), small(10_000_000)).await;
+        let mut harness = Harness::new(Backend::memory(), small(10_000_000)).await;
         let chunk = |index: u32| {
             let (persistence_id, bytes) = (id("a"), Bytes::from(vec![9; 10]));
             Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id: SaveId(Uuid::from_u128(1)), index, bytes })
         };
-        world.append("a", 1).await;
-        world.apply((0..200).map(chunk).collect()).await;
+        harness.append("a", 1).await;
+        harness.apply((0..200).map(chunk).collect()).await;
         if flushes {
-            world.flush().await;
+            harness.flush().await;
         }
-        let withdraw = WithdrawUpload { persistence_id: id("a"), save_id: SaveId(Uuid::from_u128(1)) };
-        world.apply([Command::WithdrawUpload(withdraw)].into_iter().chain((0..150).map(chunk)).collect()).await;
+        let abort = WithdrawUpload { persistence_id: id("a"), save_id: SaveId(Uuid::from_u128(1)) };
+        harness.apply([Command::WithdrawUpload(abort)].into_iter().chain((0..150).map(chunk)).collect()).await;
         let uploaded = SnapshotData::Uploaded { chunks: 150, bytes_total: 1_500 };
-        world.apply(vec![save("a", 1, 1, 0, uploaded)]).await;
-        world.check().await;
-        world.flush().await;
-        assert_eq!(rows(&world, Family::SnapshotChunk), 150);
-        world.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::from_static(b"small")))]).await;
-        world.check().await;
-        world.flush().await;
-        assert_eq!((rows(&world, Family::SnapshotChunk), rows(&world, Family::Snapshot)), (1, 1));
-        world.check().await;
+        harness.apply(vec![save("a", 1, 1, 0, uploaded)]).await;
+        harness.check().await;
+        harness.flush().await;
+        assert_eq!(rows(&harness, Family::SnapshotChunk), 150);
+        harness.apply(vec![save("a", 1, 2, 1, SnapshotData::Inline(Bytes::from_static(b"small")))]).await;
+        harness.check().await;
+        harness.flush().await;
+        assert_eq!((rows(&harness, Family::SnapshotChunk), rows(&harness, Family::Snapshot)), (1, 1));
+        harness.check().await;
     }
 }
 
 /// Creates journals of one chunk each, for tests with a paused clock.
-async fn world_of_chunks(journals: u64) -> (World, MemoryDisk) {
+async fn with_chunks(journals: u64) -> (Harness, MemoryDisk) {
     let disk = MemoryDisk::new();
     let settings = StoreSettings {
         compact_after_rows_removed: 2,
@@ -360,68 +362,68 @@ async fn world_of_chunks(journals: u64) -> (World, MemoryDisk) {
         reclaim_rows_max: 100,
         ..small(1 << 20)
     };
-    let mut world = World::new(Place::Memory(disk.clone()), settings).await;
+    let mut harness = Harness::new(Backend::Memory(disk.clone()), settings).await;
     for journal in 0..journals {
-        world.append(&format!("j{journal}"), 1).await;
+        harness.append(&format!("j{journal}"), 1).await;
     }
-    world.flush().await;
-    (world, disk)
+    harness.flush().await;
+    (harness, disk)
 }
 
 /// Deletes the events of some journals, and waits for GC and compaction.
-async fn remove_all(world: &mut World, journals: std::ops::Range<u64>) {
-    world.apply(journals.map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
-    world.flush().await;
-    world.reclaimed().await;
+async fn remove_all(harness: &mut Harness, journals: std::ops::Range<u64>) {
+    harness.apply(journals.map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    harness.flush().await;
+    harness.reclaimed().await;
     sleep(Duration::from_secs(3600)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn gc_stalls_while_run_count_is_high() {
-    let (mut world, disk) = world_of_chunks(10).await;
+    let (mut harness, disk) = with_chunks(10).await;
     disk.set_runs(RUNS_MAX + 1);
-    world.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
-    world.flush().await;
+    harness.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    harness.flush().await;
     let ingestions = disk.ingestions();
     sleep(Duration::from_secs(60)).await;
-    assert_eq!((rows(&world, Family::Chunk), disk.ingestions()), (10, ingestions), "each step would add a run");
-    world.append("j0", 1).await;
-    world.flush().await;
+    assert_eq!((rows(&harness, Family::Chunk), disk.ingestions()), (10, ingestions), "each step would add a run");
+    harness.append("j0", 1).await;
+    harness.flush().await;
     disk.set_runs(RUNS_MAX);
-    world.reclaimed().await;
-    assert_eq!(rows(&world, Family::Chunk), 1);
-    world.check().await;
+    harness.reclaimed().await;
+    assert_eq!(rows(&harness, Family::Chunk), 1);
+    harness.check().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn gc_after_failed_compaction_keeps_store_readable() {
-    let (mut world, disk) = world_of_chunks(10).await;
+    let (mut harness, disk) = with_chunks(10).await;
     disk.set_runs(RUNS_MAX + 1);
-    world.apply(vec![delete("j0", 1, true)]).await;
-    world.flush().await;
+    harness.apply(vec![delete("j0", 1, true)]).await;
+    harness.flush().await;
     disk.fail_a_merge();
     disk.set_runs(1);
     sleep(Duration::from_secs(60)).await;
-    assert_eq!((rows(&world, Family::Chunk), world.store().failed().borrow().clone()), (10, None));
-    world.check().await;
-    world.store().look_after_merges().await;
-    assert!(world.store().failed().borrow().is_some());
+    assert_eq!((rows(&harness, Family::Chunk), harness.store().failed().borrow().clone()), (10, None));
+    harness.check().await;
+    harness.store().look_after_merges().await;
+    assert!(harness.store().failed().borrow().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn deletion_is_flushed_on_time_while_gc_is_stalled() {
     let disk = MemoryDisk::new();
     let settings = StoreSettings { flush_removals_after: Duration::from_secs(1), ..small(1 << 20) };
-    let mut world = World::new(Place::Memory(disk.clone()), settings).await;
+    let mut harness = Harness::new(Backend::Memory(disk.clone()), settings).await;
     for name in ["a", "b"] {
-        world.append(name, 1).await;
+        harness.append(name, 1).await;
     }
-    world.flush().await;
+    harness.flush().await;
     disk.set_runs(RUNS_MAX + 1);
     // GC of the first deletion is still stalled when the second one arrives.
     for name in ["a", "b"] {
         let ingestions = disk.ingestions();
-        world.apply(vec![delete(name, 1, true)]).await;
+        harness.apply(vec![delete(name, 1, true)]).await;
         let flushed = async {
             while disk.ingestions() == ingestions {
                 sleep(Duration::from_millis(100)).await;
@@ -429,46 +431,46 @@ async fn deletion_is_flushed_on_time_while_gc_is_stalled() {
         };
         timeout(Duration::from_secs(60), flushed).await.expect("the deletion triggers a flush");
     }
-    assert_eq!(rows(&world, Family::Chunk), 2);
+    assert_eq!(rows(&harness, Family::Chunk), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn major_compaction_runs_once_deletions_justify_its_cost() {
-    let (mut world, disk) = world_of_chunks(1_000).await;
-    let bytes = world.store().statistics().await.disk_bytes;
+    let (mut harness, disk) = with_chunks(1_000).await;
+    let bytes = harness.store().statistics().await.disk_bytes;
     let enough = bytes / REWRITE_BYTES_PER_ROW_MAX + 1;
     assert!((10..100).contains(&enough), "{enough} of a thousand journals, for {bytes} bytes");
-    remove_all(&mut world, 0..enough / 2).await;
+    remove_all(&mut harness, 0..enough / 2).await;
     assert_eq!(disk.compactions(), 0, "above the minimum row count, but too few for {bytes} bytes");
-    remove_all(&mut world, enough / 2..enough).await;
+    remove_all(&mut harness, enough / 2..enough).await;
     assert_eq!(disk.compactions(), 1);
-    remove_all(&mut world, enough..enough + 3).await;
+    remove_all(&mut harness, enough..enough + 3).await;
     assert_eq!(disk.compactions(), 1, "the count restarts after a compaction");
 }
 
 #[tokio::test(start_paused = true)]
 async fn nearly_full_disk_reclaims_any_deletion() {
-    let (mut world, disk) = world_of_chunks(100).await;
-    remove_all(&mut world, 0..1).await;
+    let (mut harness, disk) = with_chunks(100).await;
+    remove_all(&mut harness, 0..1).await;
     assert_eq!(disk.compactions(), 0, "one row does not justify a compaction");
-    world.store().set_room_short(true);
+    harness.store().set_room_short(true);
     sleep(Duration::from_secs(3600)).await;
     assert_eq!(disk.compactions(), 1, "the earlier deletion is reclaimed");
-    remove_all(&mut world, 1..2).await;
+    remove_all(&mut harness, 1..2).await;
     assert_eq!(disk.compactions(), 2);
-    world.store().set_room_short(false);
-    remove_all(&mut world, 2..3).await;
+    harness.store().set_room_short(false);
+    remove_all(&mut harness, 2..3).await;
     assert_eq!(disk.compactions(), 2);
 }
 
 /// Deletes everything while the next eight compactions return `outcome`. Returns the wait before each of them and before the
 /// ninth, which completes.
 async fn waits_for_compactions(outcome: &Compaction) -> Vec<Duration> {
-    let (mut world, disk) = world_of_chunks(10).await;
-    disk.leave_compactions(8, outcome);
+    let (mut harness, disk) = with_chunks(10).await;
+    disk.inject_compaction_outcomes(8, outcome);
     let started = Instant::now();
-    world.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
-    world.flush().await;
+    harness.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    harness.flush().await;
     let mut waits = Vec::new();
     for number in 1..=9 {
         let done = waits.iter().sum();
@@ -482,8 +484,8 @@ async fn waits_for_compactions(outcome: &Compaction) -> Vec<Duration> {
     }
     sleep(Duration::from_secs(36_000)).await;
     assert_eq!(disk.compactions(), 9, "no retry after completion");
-    assert_eq!(*world.store().failed().borrow(), None);
-    world.check().await;
+    assert_eq!(*harness.store().failed().borrow(), None);
+    harness.check().await;
     waits
 }
 
@@ -496,13 +498,13 @@ async fn postponed_compaction_backs_off_without_failing_store() {
 
 #[tokio::test(start_paused = true)]
 async fn nearly_full_disk_cuts_compaction_backoff_short() {
-    let (mut world, disk) = world_of_chunks(10).await;
-    disk.leave_compactions(12, &Compaction::Postponed { reason: "not enough disk space".to_owned() });
-    world.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
-    world.flush().await;
+    let (mut harness, disk) = with_chunks(10).await;
+    disk.inject_compaction_outcomes(12, &Compaction::Postponed { reason: "not enough disk space".to_owned() });
+    harness.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
+    harness.flush().await;
     sleep(Duration::from_secs(1200)).await;
     assert_eq!(disk.compactions(), 11, "the next attempt is about 15 minutes away");
-    world.store().set_room_short(true);
+    harness.store().set_room_short(true);
     sleep(Duration::from_secs(15)).await;
     assert_eq!(disk.compactions(), 13, "one more postponed attempt and one that completes");
 }
@@ -515,19 +517,19 @@ async fn compaction_blocked_by_another_is_retried_soon() {
 
 #[tokio::test]
 async fn id_of_old_flushed_save_cannot_be_reused() {
-    let mut world = World::new(Place::memory(), small(1_000_000)).await;
+    let mut harness = Harness::new(Backend::memory(), small(1_000_000)).await;
     let saved = |number: u64, which: u128, read: u64, text: &str| {
         save("a", number, which, read, SnapshotData::Inline(Bytes::copy_from_slice(text.as_bytes())))
     };
     for number in 1..=15 {
-        world.apply(vec![saved(number, u128::from(number), number - 1, "first")]).await;
-        world.flush().await;
+        harness.apply(vec![saved(number, u128::from(number), number - 1, "first")]).await;
+        harness.flush().await;
     }
     // The first save drops out of the recent saves in the middle of this batch.
     let late = [saved(16, 16, 15, "first"), saved(17, 17, 16, "first"), saved(18, 1, 17, "second")];
-    let replies = world.apply(late.to_vec()).await;
+    let replies = harness.apply(late.to_vec()).await;
     assert_eq!(replies.last(), Some(&Reply::SaveSnapshot(Err(Refusal::Forgotten))));
-    world.flush().await;
-    assert_eq!(world.apply(vec![saved(18, 1, 17, "second")]).await, [Reply::SaveSnapshot(Err(Refusal::Forgotten))]);
-    world.check().await;
+    harness.flush().await;
+    assert_eq!(harness.apply(vec![saved(18, 1, 17, "second")]).await, [Reply::SaveSnapshot(Err(Refusal::Forgotten))]);
+    harness.check().await;
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::corruption::{files, is_journal};
-use super::harness::{Place, SHARD, check, open, populated, small};
+use super::harness::{Backend, SHARD, check, open, populated, small};
 use crate::engine::{Engine, RunRow, Scan};
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::Family;
@@ -47,11 +47,11 @@ fn bytes(text: &str) -> Bytes {
 
 #[tokio::test]
 async fn version_1_rows_are_readable_and_match_current_encoding() {
-    let world = populated(Place::memory(), small(10_000_000)).await;
-    world.flush().await;
-    let table = world.store().inner.table();
+    let harness = populated(Backend::memory(), small(10_000_000)).await;
+    harness.flush().await;
+    let keyspace = harness.store().inner.keyspace();
     let all = Scan::ascending(&[], &[u8::MAX], usize::MAX, usize::MAX);
-    let rows = table.scan(all).expect("scans");
+    let rows = keyspace.scan(all).expect("scans");
     for family in Family::ALL.into_iter().filter(|family| *family != Family::Removal) {
         assert!(rows.iter().any(|(key, _)| Family::of(key) == Some(family)), "the fixture has rows of {family:?}");
     }
@@ -60,12 +60,12 @@ async fn version_1_rows_are_readable_and_match_current_encoding() {
     let kept = compare(FIXTURE, &made);
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let generation = Generation { shard: SHARD, number: 5 };
-    let table = engine.open(&generation.table_name()).expect("opens");
+    let keyspace = engine.open(&generation.table_name()).expect("opens");
     let mut run = kept.into_iter().map(|fields| -> RunRow { (fields[0].clone(), Some(fields[1].clone())) });
-    table.ingest(&mut run).expect("ingests");
+    keyspace.ingest(&mut run).expect("ingests");
     make_current(&*engine, generation).expect("switches");
     let store = open(&engine, &small(10_000_000), None).await.expect("opens");
-    check(&store, &world.model).await;
+    check(&store, &harness.model).await;
 }
 
 fn pack(dir: &Path) -> String {
@@ -101,17 +101,17 @@ fn unpack(text: &str, dir: &Path) {
 
 #[tokio::test]
 async fn version_1_database_opens_with_all_data() {
-    let mut world = populated(Place::fjall(), small(10_000_000)).await;
-    world.flush().await;
-    world.stop().await;
+    let mut harness = populated(Backend::fjall(), small(10_000_000)).await;
+    harness.flush().await;
+    harness.stop().await;
     if std::env::var_os("CAIRN_REWRITE_FIXTURES").is_some() {
-        let Place::Fjall(dir) = &world.place else { unreachable!("it was made on disk") };
+        let Backend::Fjall(dir) = &harness.backend else { unreachable!("it was made on disk") };
         std::fs::write(DATABASE, pack(dir.path())).expect("writes the fixture");
     }
     let dir = tempfile::tempdir().expect("a directory");
     unpack(&std::fs::read_to_string(DATABASE).expect("the fixture is checked in"), dir.path());
     let engine: Arc<dyn Engine> = Arc::new(FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens"));
     let store = open(&engine, &small(10_000_000), None).await.expect("opens");
-    assert_eq!(store.applied().map(|entry| entry.index), Some(world.applied_index()));
-    check(&store, &world.model).await;
+    assert_eq!(store.applied().map(|entry| entry.index), Some(harness.applied_index()));
+    check(&store, &harness.model).await;
 }

@@ -28,12 +28,12 @@ use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings,
 pub(crate) const SHARD: ShardId = ShardId(3);
 
 /// The storage that survives a restart.
-pub(crate) enum Place {
+pub(crate) enum Backend {
     Memory(MemoryDisk),
     Fjall(tempfile::TempDir),
 }
 
-impl Place {
+impl Backend {
     pub(crate) fn memory() -> Self {
         Self::Memory(MemoryDisk::new())
     }
@@ -76,8 +76,8 @@ pub(crate) struct Applied {
     pub(crate) chain: u128,
 }
 
-pub(crate) struct World {
-    pub(crate) place: Place,
+pub(crate) struct Harness {
+    pub(crate) backend: Backend,
     pub(crate) settings: StoreSettings,
     pub(crate) durable: watch::Sender<Option<u64>>,
     engine: Option<Arc<dyn Engine>>,
@@ -99,17 +99,17 @@ pub(crate) fn small(memtable_bytes_max: usize) -> StoreSettings {
     }
 }
 
-impl World {
-    pub(crate) async fn new(place: Place, settings: StoreSettings) -> Self {
+impl Harness {
+    pub(crate) async fn new(backend: Backend, settings: StoreSettings) -> Self {
         let durable = watch::Sender::new(None);
         let (model, log) = (MemoryStore::new(), Vec::new());
-        let mut world = Self { place, settings, durable, engine: None, store: None, model, log };
-        world.start().await;
-        world
+        let mut harness = Self { backend, settings, durable, engine: None, store: None, model, log };
+        harness.start().await;
+        harness
     }
 
     pub(crate) fn store(&self) -> &ShardStore {
-        self.store.as_ref().expect("the world is started")
+        self.store.as_ref().expect("the harness is started")
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -117,7 +117,7 @@ impl World {
     }
 
     pub(crate) async fn start(&mut self) {
-        let engine = self.place.engine();
+        let engine = self.backend.engine();
         self.store = Some(open(&engine, &self.settings, Some(self.durable.subscribe())).await.expect("opens"));
         self.engine = Some(engine);
     }
@@ -131,7 +131,7 @@ impl World {
 
     pub(crate) async fn stop(&mut self) {
         self.store = None;
-        let engine = self.engine.take().expect("the world is started");
+        let engine = self.engine.take().expect("the harness is started");
         // The flush task drops its handle the next time it runs.
         while Arc::strong_count(&engine) > 1 {
             tokio::task::yield_now().await;
@@ -144,7 +144,7 @@ impl World {
         let (applied, frames) = (checkpoint.applied(), frames(&checkpoint).await);
         drop(checkpoint);
         self.stop().await;
-        self.place = if matches!(self.place, Place::Memory(_)) { Place::memory() } else { Place::fjall() };
+        self.backend = if matches!(self.backend, Backend::Memory(_)) { Backend::memory() } else { Backend::fjall() };
         self.start().await;
         let mut behind = MemoryStore::new();
         for Applied { entry, batch, .. } in &self.log[..entries] {
@@ -214,20 +214,20 @@ impl World {
     /// The first sequence number of each chunk.
     pub(crate) fn chunk_beginnings(&self) -> Vec<u64> {
         let (start, end) = (Family::Chunk.start(), Family::Chunk.end());
-        let chunks = self.store().inner.table().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("scans");
+        let chunks = self.store().inner.keyspace().scan(Scan::ascending(&start, &end, usize::MAX, usize::MAX)).expect("scans");
         chunks.iter().map(|(_, value)| chunk::decode(value).expect("decodes")[0].first.0).collect()
     }
 
     /// Deletes a flushed row, to simulate data loss.
     pub(crate) fn lose_row(&self, family: Family, which: usize) {
-        let table = self.store().inner.table();
-        let keys = table.scan_keys(Scan::ascending(&family.start(), &family.end(), 1_000, usize::MAX)).expect("scans");
-        table.ingest(&mut std::iter::once((keys[which].clone(), None))).expect("ingests");
+        let keyspace = self.store().inner.keyspace();
+        let keys = keyspace.scan_keys(Scan::ascending(&family.start(), &family.end(), 1_000, usize::MAX)).expect("scans");
+        keyspace.ingest(&mut std::iter::once((keys[which].clone(), None))).expect("ingests");
     }
 
     /// Runs one step of position record GC.
     pub(crate) fn collapse_positions(&self) {
-        PositionGc::default().step(&*self.store().inner.table()).expect("collapses");
+        PositionGc::default().step(&*self.store().inner.keyspace()).expect("collapses");
     }
 
     /// Compares all reads with the model.
@@ -237,8 +237,8 @@ impl World {
     }
 }
 
-fn replies_of(world: &World) -> Vec<Reply> {
-    world.log.last().map(|applied| applied.replies.clone()).unwrap_or_default()
+fn replies_of(harness: &Harness) -> Vec<Reply> {
+    harness.log.last().map(|applied| applied.replies.clone()).unwrap_or_default()
 }
 
 pub(crate) async fn open(
@@ -307,38 +307,38 @@ async fn check_journals(store: &ShardStore, expected: &[(PersistenceId, Head)]) 
 
 /// A sink that accepts raw writes.
 #[derive(Debug, Default)]
-pub(crate) struct Taken {
+pub(crate) struct RawWriteSink {
     pub(crate) events: Vec<StoredEvent>,
-    pub(crate) whole_writes: usize,
+    pub(crate) raw_writes: usize,
 }
 
-impl Taken {
+impl RawWriteSink {
     pub(crate) fn expecting(_: usize) -> Self {
         Self::default()
     }
 }
 
-impl ReplaySink for Taken {
+impl ReplaySink for RawWriteSink {
     fn put_event(&mut self, event: &StoredEvent) {
         self.events.put_event(event);
     }
 
     fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
-        self.whole_writes += 1;
+        self.raw_writes += 1;
         // Detecting malformed writes is the store's job.
         self.events.extend(write.events(SequenceNumber(0)).flatten());
         true
     }
 }
 
-impl From<Taken> for Vec<StoredEvent> {
-    fn from(taken: Taken) -> Self {
+impl From<RawWriteSink> for Vec<StoredEvent> {
+    fn from(taken: RawWriteSink) -> Self {
         taken.events
     }
 }
 
 pub(crate) async fn replay_all(store: &ShardStore, persistence_id: &PersistenceId, replay: Replay) -> Vec<StoredEvent> {
-    replay_into(store, persistence_id, replay, Taken::expecting).await
+    replay_into(store, persistence_id, replay, RawWriteSink::expecting).await
 }
 
 async fn replay_into<Events: ReplaySink + Into<Vec<StoredEvent>> + Send + 'static>(
@@ -409,11 +409,11 @@ async fn check_positions(store: &ShardStore, model: &MemoryStore) {
             for (events_max, slices, to) in [(1, None, end), (7, None, early), (1000, None, end), (7, Some((slice, slice)), end)]
             {
                 let read = PositionsRead { from, to, events_max, include_deleted, slices, ..PositionsRead::ALL };
-                let is_asked_for = |(persistence_id, event): &&(PersistenceId, StoredEvent)| {
+                let is_requested = |(persistence_id, event): &&(PersistenceId, StoredEvent)| {
                     let slice = Slice::of(persistence_id).number();
                     (from..=to).contains(&event.position) && slices.is_none_or(|(first, last)| first <= slice && slice <= last)
                 };
-                let expected: Vec<_> = shown.iter().filter(is_asked_for).cloned().collect();
+                let expected: Vec<_> = shown.iter().filter(is_requested).cloned().collect();
                 assert_eq!(positions_all(store, None, read).await, expected, "{read:?}");
                 for tag in &tags {
                     let tagged = expected.iter().filter(|(_, event)| event.event.tags.contains(tag)).cloned();
@@ -502,24 +502,24 @@ async fn check_snapshots(store: &ShardStore, model: &MemoryStore, persistence_id
 }
 
 /// A shard with every kind of row.
-pub(crate) async fn populated(place: Place, settings: StoreSettings) -> World {
-    let mut world = World::new(place, settings).await;
+pub(crate) async fn populated(backend: Backend, settings: StoreSettings) -> Harness {
+    let mut harness = Harness::new(backend, settings).await;
     for number in 1..=40 {
-        world.write("a", &[event(number, &["red", "green"])]).await;
-        world.write("b", &[event(2 * number, &[]), event(2 * number + 1, &["blue"])]).await;
+        harness.write("a", &[event(number, &["red", "green"])]).await;
+        harness.write("b", &[event(2 * number, &[]), event(2 * number + 1, &["blue"])]).await;
         if number % 10 == 0 {
             let inline = SnapshotData::Inline(Bytes::from(vec![1; 100]));
-            world.apply(vec![save("a", number, u128::from(number), number / 10, inline)]).await;
+            harness.apply(vec![save("a", number, u128::from(number), number / 10, inline)]).await;
         }
     }
     let chunk = |index, save_id| {
         let (persistence_id, bytes) = (id("b"), Bytes::from(vec![2; 1000]));
         Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id: SaveId(Uuid::from_u128(save_id)), index, bytes })
     };
-    world.apply(vec![chunk(0, 77), chunk(1, 77), chunk(0, 78)]).await;
+    harness.apply(vec![chunk(0, 77), chunk(1, 77), chunk(0, 78)]).await;
     let uploaded = SnapshotData::Uploaded { chunks: 2, bytes_total: 2000 };
-    world.apply(vec![save("b", 5, 77, 0, uploaded), delete("a", 10, true), delete("b", 30, false)]).await;
-    world
+    harness.apply(vec![save("b", 5, 77, 0, uploaded), delete("a", 10, true), delete("b", 30, false)]).await;
+    harness
 }
 
 pub(crate) fn id(name: &str) -> PersistenceId {

@@ -8,7 +8,7 @@ use cairn_machine::{
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use super::harness::{Place, World, event, id, open, save, small, writer};
+use super::harness::{Backend, Harness, event, id, open, save, small, writer};
 use crate::store::StoreSettings;
 
 /// One step of a history. It is resolved against the model's state when it runs.
@@ -47,7 +47,7 @@ enum Proposal {
         index: u32,
         size: usize,
     },
-    Withdraw {
+    AbortUpload {
         name: u8,
         save: u128,
     },
@@ -85,7 +85,7 @@ fn proposals() -> impl Strategy<Value = Proposal> {
         2 => (name.clone(), 0..9u64, any::<bool>()).prop_map(|(name, back, permanent)| Proposal::Delete { name, back, permanent }),
         2 => (name.clone(), 0..4u128, 0..3u32, 1..300usize)
             .prop_map(|(name, save, index, size)| Proposal::Chunk { name, save, index, size }),
-        1 => (name.clone(), 0..4u128).prop_map(|(name, save)| Proposal::Withdraw { name, save }),
+        1 => (name.clone(), 0..4u128).prop_map(|(name, save)| Proposal::AbortUpload { name, save }),
         1 => (name.clone(), 0..4u128, 0..3u32, 0..600u64, 0..4u64)
             .prop_map(|(name, save, chunks, bytes, at)| Proposal::SaveUpload { name, save, chunks, bytes, at }),
         2 => (name.clone(), 0..20u128, 0..6u64, 0..700usize).prop_map(|(name, save, at, size)| Proposal::Save { name, save, at, size }),
@@ -115,8 +115,8 @@ fn tags(number: u64) -> &'static [&'static str] {
     [["red", "blue"].as_slice(), ["re", "r"].as_slice(), ["red\0"].as_slice()][usize::try_from(number % 3).expect("small")]
 }
 
-fn command(world: &World, proposal: &Proposal) -> Option<Command> {
-    let highest = |number: u8| world.model.highest(&id(&name(number))).0;
+fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
+    let highest = |number: u8| harness.model.highest(&id(&name(number))).0;
     Some(match *proposal {
         Proposal::Write { name: number, writer: by, back, ref writes } => {
             let mut next = (highest(number) + 1).saturating_sub(back).max(1);
@@ -133,14 +133,14 @@ fn command(world: &World, proposal: &Proposal) -> Option<Command> {
         }
         Proposal::Claim { name: number, writer: by } => {
             let persistence_id = id(&name(number));
-            let epoch_read = world.model.journal(&persistence_id).map_or(WriterEpoch(0), |head| head.epoch);
+            let epoch_read = harness.model.journal(&persistence_id).map_or(WriterEpoch(0), |head| head.epoch);
             Command::Claim(Claim { persistence_id, writer: writer(&format!("w{by}")), epoch_read })
         }
         Proposal::Delete { name: number, back, permanent } => {
             let to = SequenceNumber(highest(number).saturating_sub(back));
             Command::DeleteTo(DeleteTo { persistence_id: id(&name(number)), to, permanent, writer: writer(""), epoch: None })
         }
-        Proposal::Withdraw { name: number, save } => {
+        Proposal::AbortUpload { name: number, save } => {
             Command::WithdrawUpload(WithdrawUpload { persistence_id: id(&name(number)), save_id: SaveId(Uuid::from_u128(save)) })
         }
         Proposal::Chunk { name: number, save, index, size } => Command::SnapshotChunk(SnapshotChunk {
@@ -151,14 +151,14 @@ fn command(world: &World, proposal: &Proposal) -> Option<Command> {
         }),
         Proposal::SaveUpload { name: number, save: which, chunks, bytes, at } => {
             // Use the real upload's size if there is one.
-            let uploads = &cairn_machine::View::shard(&world.model).uploads;
+            let uploads = &cairn_machine::View::shard(&harness.model).uploads;
             let upload = uploads.get(&SaveId(Uuid::from_u128(which)));
             let (chunks, bytes_total) = upload.map_or((chunks, bytes), |upload| (upload.chunks, upload.bytes_total));
-            save(&name(number), at, which, saves(world, number), SnapshotData::Uploaded { chunks, bytes_total })
+            save(&name(number), at, which, saves(harness, number), SnapshotData::Uploaded { chunks, bytes_total })
         }
         Proposal::Save { name: number, save: which, at, size } => {
             let bytes = Bytes::from(vec![u8::try_from(which).expect("small"); size]);
-            save(&name(number), at, 1000 + which, saves(world, number), SnapshotData::Inline(bytes))
+            save(&name(number), at, 1000 + which, saves(harness, number), SnapshotData::Inline(bytes))
         }
         Proposal::DeleteSnapshot { name: number, at } => Command::DeleteSnapshot(DeleteSnapshot {
             persistence_id: id(&name(number)),
@@ -176,42 +176,42 @@ fn command(world: &World, proposal: &Proposal) -> Option<Command> {
             epoch: None,
         }),
         Proposal::Again(which) => {
-            let before: Vec<&Command> = world.log.iter().flat_map(|applied| &applied.batch.commands).collect();
+            let before: Vec<&Command> = harness.log.iter().flat_map(|applied| &applied.batch.commands).collect();
             before.get(which.checked_rem(before.len())?).map(|command| (*command).clone())?
         }
     })
 }
 
-fn saves(world: &World, number: u8) -> u64 {
-    world.model.journal(&id(&name(number))).map_or(0, |head| head.saves.0)
+fn saves(harness: &Harness, number: u8) -> u64 {
+    harness.model.journal(&id(&name(number))).map_or(0, |head| head.saves.0)
 }
 
-async fn run(place: Place, memtable_bytes_max: usize, steps: Vec<Step>) {
+async fn run(backend: Backend, memtable_bytes_max: usize, steps: Vec<Step>) {
     // A low threshold, so that some deletions trim chunks.
     let settings = StoreSettings { mass_deletion_events_min: 3, ..small(memtable_bytes_max) };
-    let mut world = World::new(place, settings).await;
+    let mut harness = Harness::new(backend, settings).await;
     for step in steps {
         match step {
             Step::Entry(proposals) => {
                 // All commands are built from the state before the entry, so later ones often conflict.
-                let commands = proposals.iter().filter_map(|proposal| command(&world, proposal)).collect();
-                world.apply(commands).await;
+                let commands = proposals.iter().filter_map(|proposal| command(&harness, proposal)).collect();
+                harness.apply(commands).await;
             }
-            Step::Flush => world.flush().await,
-            Step::CollapsePositions => world.collapse_positions(),
-            Step::Restart => world.restart().await,
-            Step::Install(applied) => world.move_by_checkpoint(applied % (world.log.len() + 1)).await,
-            Step::Check => world.check().await,
+            Step::Flush => harness.flush().await,
+            Step::CollapsePositions => harness.collapse_positions(),
+            Step::Restart => harness.restart().await,
+            Step::Install(applied) => harness.move_by_checkpoint(applied % (harness.log.len() + 1)).await,
+            Step::Check => harness.check().await,
         }
     }
-    world.check().await;
-    world.restart().await;
-    world.check().await;
-    world.flush().await;
-    world.check().await;
-    let digest = world.store().digest().await.expect("is made");
-    let replica = open(&Place::memory().engine(), &small(usize::MAX), None).await.expect("opens");
-    for applied in &world.log {
+    harness.check().await;
+    harness.restart().await;
+    harness.check().await;
+    harness.flush().await;
+    harness.check().await;
+    let digest = harness.store().digest().await.expect("is made");
+    let replica = open(&Backend::memory().engine(), &small(usize::MAX), None).await.expect("opens");
+    for applied in &harness.log {
         replica.apply(applied.entry, Some(&applied.batch), None).await.expect("applies");
     }
     assert_eq!(replica.digest().await.expect("is made"), digest, "a replica that flushed only once has the same digest");
@@ -233,7 +233,7 @@ proptest! {
 
     #[test]
     fn store_matches_model_across_flushes_and_restarts(memtable_bytes_max in 600..20_000usize, steps in steps()) {
-        block_on(run(Place::memory(), memtable_bytes_max, steps));
+        block_on(run(Backend::memory(), memtable_bytes_max, steps));
     }
 }
 
@@ -242,6 +242,6 @@ proptest! {
 
     #[test]
     fn store_on_fjall_matches_model_across_flushes_and_restarts(memtable_bytes_max in 2_000..20_000usize, steps in steps()) {
-        block_on(run(Place::fjall(), memtable_bytes_max, steps));
+        block_on(run(Backend::fjall(), memtable_bytes_max, steps));
     }
 }

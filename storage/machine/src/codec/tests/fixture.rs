@@ -107,9 +107,9 @@ fn batch() -> Batch {
     }
 }
 
-fn withdrawal() -> Batch {
-    let withdraw = WithdrawUpload { persistence_id: name("i"), save_id: save_id(3) };
-    Batch { moment: Timestamp(1), commands: vec![Command::WithdrawUpload(withdraw)] }
+fn upload_abort() -> Batch {
+    let abort = WithdrawUpload { persistence_id: name("i"), save_id: save_id(3) };
+    Batch { moment: Timestamp(1), commands: vec![Command::WithdrawUpload(abort)] }
 }
 
 fn head() -> Head {
@@ -207,7 +207,7 @@ fn check<T: PartialEq + std::fmt::Debug>(
 #[test]
 fn version_1_encoding_is_unchanged() {
     check("batch", &batch(), &batch().encode(), Batch::decode);
-    check("withdrawal", &withdrawal(), &withdrawal().encode(), Batch::decode);
+    check("withdrawal", &upload_abort(), &upload_abort().encode(), Batch::decode);
     check("head", &head(), &encoded(&head(), Head::encode), Head::decode);
     check("stored-write", &stored_write(), &encoded(&stored_write(), StoredWrite::encode), StoredWrite::decode);
     check("snapshot-record", &snapshot_record(), &encoded(&snapshot_record(), SnapshotRecord::encode), SnapshotRecord::decode);

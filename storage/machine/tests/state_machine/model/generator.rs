@@ -55,8 +55,8 @@ impl Step {
             68..71 => vec![self.delete_snapshots(model)],
             71..74 => self.many_claims(model),
             74..77 => self.many_saves(model),
-            77..79 => vec![self.withdraw()],
-            79..81 => vec![self.chunk(model), self.withdraw()],
+            77..79 => vec![self.abort()],
+            79..81 => vec![self.chunk(model), self.abort()],
             _ => self.retry(history),
         }
     }
@@ -152,7 +152,7 @@ impl Step {
         })
     }
 
-    fn withdraw(&self) -> Command {
+    fn abort(&self) -> Command {
         Command::WithdrawUpload(WithdrawUpload { persistence_id: self.journal(), save_id: self.upload_id() })
     }
 

@@ -172,7 +172,7 @@ impl Model {
             Command::Claim(claim) => Reply::Claim(self.claim(claim)),
             Command::DeleteTo(delete) => Reply::DeleteTo(self.delete_to(delete, now)),
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
-            Command::WithdrawUpload(withdraw) => return self.withdraw(withdraw),
+            Command::WithdrawUpload(abort) => return self.abort(abort),
             Command::SaveSnapshot(save) => Reply::SaveSnapshot(self.save(save, now)),
             Command::DeleteSnapshot(delete) => {
                 let matches = |number: u64, snapshot: &Snapshot| {
@@ -206,9 +206,9 @@ impl Model {
         let mut outcomes = Vec::new();
         let mut check = None;
         if write.atomic_writes.is_empty() {
-            let is_not_its_writer = journal.fence(&write.writer, write.epoch).err();
-            let after_is_wrong = write.after.filter(|after| after.0 != journal.highest()).map(|_| journal.conflict());
-            check = is_not_its_writer.or(after_is_wrong);
+            let fenced = journal.fence(&write.writer, write.epoch).err();
+            let after_mismatch = write.after.filter(|after| after.0 != journal.highest()).map(|_| journal.conflict());
+            check = fenced.or(after_mismatch);
         }
         let mut stored_one = false;
         let mut refused_one = false;
@@ -367,9 +367,9 @@ impl Model {
         Ok(existing + 1)
     }
 
-    fn withdraw(&mut self, withdraw: &WithdrawUpload) -> (Reply, Vec<&'static str>) {
+    fn abort(&mut self, abort: &WithdrawUpload) -> (Reply, Vec<&'static str>) {
         let before = self.uploads.len();
-        self.uploads.retain(|save_id, upload| *save_id != withdraw.save_id || upload.owner != withdraw.persistence_id.as_str());
+        self.uploads.retain(|save_id, upload| *save_id != abort.save_id || upload.owner != abort.persistence_id.as_str());
         (Reply::WithdrawUpload, Vec::from_iter((self.uploads.len() < before).then_some("withdrawn")))
     }
 

@@ -15,16 +15,16 @@ const NAME: &str = "t";
 const VALUE_BYTES: usize = 500;
 
 /// A keyspace and its expected contents.
-struct Bench {
-    table: Arc<dyn Table>,
-    keyspace: Keyspace,
+struct Harness {
+    keyspace: Arc<dyn Table>,
+    raw: fjall::Keyspace,
     engine: FjallEngine,
     rows: BTreeMap<Bytes, Bytes>,
     runs: u8,
     dir: tempfile::TempDir,
 }
 
-impl Bench {
+impl Harness {
     fn new() -> Self {
         Self::made_with(FjallEngine::options)
     }
@@ -34,16 +34,16 @@ impl Bench {
     }
 
     fn reopened(self) -> Self {
-        let Self { table, keyspace, engine, rows, runs, dir } = self;
-        drop((table, keyspace, engine));
+        let Self { keyspace, raw, engine, rows, runs, dir } = self;
+        drop((keyspace, raw, engine));
         Self { rows, runs, ..Self::within(dir, FjallEngine::options) }
     }
 
     fn within(dir: tempfile::TempDir, options: impl FnOnce(&FjallEngine) -> KeyspaceCreateOptions) -> Self {
         let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
         let engine = FjallEngine::open(dir.path(), settings).expect("opens");
-        let keyspace = engine.database.keyspace(NAME, || options(&engine)).expect("opens");
-        Self { table: engine.open(NAME).expect("opens"), keyspace, engine, rows: BTreeMap::new(), runs: 0, dir }
+        let raw = engine.database.keyspace(NAME, || options(&engine)).expect("opens");
+        Self { keyspace: engine.open(NAME).expect("opens"), raw, engine, rows: BTreeMap::new(), runs: 0, dir }
     }
 
     /// Ingests a run that writes each key, or deletes it if `is_removed` returns true.
@@ -52,7 +52,7 @@ impl Bench {
         let value = Bytes::from(vec![self.runs; VALUE_BYTES]);
         let row = |key: u32| (Bytes::from([*b"keys", key.to_be_bytes()].concat()), (!is_removed(key)).then(|| value.clone()));
         let run: Vec<_> = keys.map(row).collect();
-        self.table.ingest(&mut run.iter().cloned()).expect("ingests");
+        self.keyspace.ingest(&mut run.iter().cloned()).expect("ingests");
         for (key, value) in run {
             match value {
                 Some(value) => self.rows.insert(key, value),
@@ -70,310 +70,309 @@ impl Bench {
         waited.await.unwrap_or_else(|_| panic!("timed out waiting until {what}: {:?}", self.levels()));
     }
 
-    async fn merged(&self) {
-        self.until("no compaction is due", |bench| bench.levels().due().next().is_none()).await;
+    async fn compacted(&self) {
+        self.until("no compaction is due", |harness| harness.levels().due().next().is_none()).await;
     }
 
     fn levels(&self) -> Levels {
-        levels_of(&self.keyspace)
+        levels_of(&self.raw)
     }
 
-    fn files_of_the_last_level(&self) -> Vec<u64> {
-        self.keyspace.tree.current_version().level(LEVELS - 1).expect("the level exists").list_ids().into_iter().collect()
+    fn last_level_files(&self) -> Vec<u64> {
+        self.raw.tree.current_version().level(LEVELS - 1).expect("the level exists").list_ids().into_iter().collect()
     }
 
     fn check(&self) {
-        let scanned = self.table.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
+        let scanned = self.keyspace.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
         assert!(scanned.iter().map(|(key, value)| (key, value)).eq(&self.rows), "a scan differs: {:?}", self.levels());
         // A point lookup returns the first match from the top, so it also checks the level order.
         for (key, value) in self.rows.iter().step_by(7) {
-            assert_eq!(self.table.get(key).expect("reads").as_ref(), Some(value), "{:?}", self.levels());
+            assert_eq!(self.keyspace.get(key).expect("reads").as_ref(), Some(value), "{:?}", self.levels());
         }
     }
 }
 
 #[tokio::test]
 async fn small_runs_are_compacted_without_rewriting_last_level() {
-    let mut bench = Bench::new();
-    bench.ingest(0..8_000, |_| false);
-    bench.until("the run is moved down", |bench| bench.levels().runs == 0).await;
-    let files = bench.files_of_the_last_level();
+    let mut harness = Harness::new();
+    harness.ingest(0..8_000, |_| false);
+    harness.until("the run is moved down", |harness| harness.levels().runs == 0).await;
+    let files = harness.last_level_files();
     for run in 0..12 {
-        bench.ingest((run..8_000).step_by(400), |key| key % 3 == 0);
-        bench.merged().await;
+        harness.ingest((run..8_000).step_by(400), |key| key % 3 == 0);
+        harness.compacted().await;
     }
-    assert_eq!((bench.levels().runs, bench.files_of_the_last_level()), (0, files));
-    bench.check();
+    assert_eq!((harness.levels().runs, harness.last_level_files()), (0, files));
+    harness.check();
 }
 
 #[tokio::test]
 async fn newest_row_wins_across_levels_and_major_compaction() {
-    let mut bench = Bench::new();
-    bench.ingest(0..16_000, |_| false);
+    let mut harness = Harness::new();
+    harness.ingest(0..16_000, |_| false);
     let mut top_min = LEVELS;
     for run in 0..60 {
-        bench.ingest((run * 37 % 100..16_000).step_by(300), |key| (key + run) % 5 == 0);
-        bench.merged().await;
-        top_min = top_min.min(bench.levels().top().unwrap_or(LEVELS));
+        harness.ingest((run * 37 % 100..16_000).step_by(300), |key| (key + run) % 5 == 0);
+        harness.compacted().await;
+        top_min = top_min.min(harness.levels().top().unwrap_or(LEVELS));
         if run % 20 == 19 {
-            bench.check();
+            harness.check();
         }
     }
     assert!(top_min <= LEVELS - 3, "three levels were in use");
-    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
-    assert_eq!(bench.levels().top(), Some(LEVELS - 1));
-    bench.check();
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(harness.levels().top(), Some(LEVELS - 1));
+    harness.check();
 }
 
 #[tokio::test]
 async fn l0_is_compacted_above_reserved_levels() {
-    let mut bench = Bench::new();
-    bench.ingest(0..2_000, |_| false);
-    bench.until("the run is moved down", |bench| bench.levels().runs == 0).await;
-    let (queue, keyspace, files) =
-        (Arc::clone(&bench.engine.compactor.queue), bench.keyspace.clone(), bench.files_of_the_last_level());
-    let reservation = Reservation::of_all_levels(&queue, &keyspace);
+    let mut harness = Harness::new();
+    harness.ingest(0..2_000, |_| false);
+    harness.until("the run is moved down", |harness| harness.levels().runs == 0).await;
+    let (queue, raw, files) = (Arc::clone(&harness.engine.compactor.queue), harness.raw.clone(), harness.last_level_files());
+    let reservation = Reservation::of_all_levels(&queue, &raw);
     // Each run is large enough to be merged into the last level.
-    (0..5).for_each(|run| bench.ingest(0..2_000, |key| key % 5 == run));
-    bench.until("the worker has dequeued the keyspace", |_| queue.lock().waiting.is_empty()).await;
-    bench.until("the worker is idle", |_| queue.lock().merged.is_none()).await;
-    assert_eq!(bench.levels().runs, 5);
+    (0..5).for_each(|run| harness.ingest(0..2_000, |key| key % 5 == run));
+    harness.until("the worker has dequeued the keyspace", |_| queue.lock().waiting.is_empty()).await;
+    harness.until("the worker is idle", |_| queue.lock().running.is_none()).await;
+    assert_eq!(harness.levels().runs, 5);
     reservation.release_above(LEVELS - 2);
-    bench.until("L0 is compacted", |bench| bench.levels().runs == 0).await;
-    assert_eq!((bench.levels().top(), bench.files_of_the_last_level()), (Some(LEVELS - 3), files));
+    harness.until("L0 is compacted", |harness| harness.levels().runs == 0).await;
+    assert_eq!((harness.levels().top(), harness.last_level_files()), (Some(LEVELS - 3), files));
     drop(reservation);
-    bench.merged().await;
-    assert_eq!(bench.levels().top(), Some(LEVELS - 1));
-    bench.check();
+    harness.compacted().await;
+    assert_eq!(harness.levels().top(), Some(LEVELS - 1));
+    harness.check();
 }
 
 #[tokio::test]
 async fn compaction_waits_for_space_while_l0_is_compacted_above_it() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let key = |number: u32| Bytes::from([*b"wide", number.to_be_bytes()].concat());
     // Inline values. The next compaction of the last level needs more than twice its 60 kB.
-    bench.table.ingest(&mut (0..130).map(|number| (key(number), Some(Bytes::from(vec![7; 400]))))).expect("ingests");
-    bench.ingest(0..10, |_| false);
-    bench.keyspace.major_compact().expect("merges");
-    let last_level = |bench: &Bench| {
-        let version = bench.keyspace.tree.current_version();
+    harness.keyspace.ingest(&mut (0..130).map(|number| (key(number), Some(Bytes::from(vec![7; 400]))))).expect("ingests");
+    harness.ingest(0..10, |_| false);
+    harness.raw.major_compact().expect("merges");
+    let last_level = |harness: &Harness| {
+        let version = harness.raw.tree.current_version();
         let parts = version.level(LEVELS - 1).expect("the level exists").iter().flat_map(|run| run.iter());
         parts.map(|part| part.id()).collect::<Vec<_>>()
     };
-    let before = last_level(&bench);
-    bench.engine = bench.engine.with_free_bytes(|_| Ok(100_000));
+    let before = last_level(&harness);
+    harness.engine = harness.engine.with_free_bytes(|_| Ok(100_000));
     for _ in 0..12 {
-        bench.ingest(0..10, |_| false);
-        bench.until("runs are merged", |bench| bench.levels().runs < 4).await;
+        harness.ingest(0..10, |_| false);
+        harness.until("runs are merged", |harness| harness.levels().runs < 4).await;
     }
-    assert_eq!(last_level(&bench), before);
-    bench.until("the compaction is postponed", |bench| !bench.engine.compactor.queue.lock().postponed.is_empty()).await;
-    bench.engine = bench.engine.with_free_bytes(|_| Ok(u64::MAX));
-    bench.until("the compaction runs without a new ingestion", |bench| last_level(bench) != before).await;
-    bench.check();
+    assert_eq!(last_level(&harness), before);
+    harness.until("the compaction is postponed", |harness| !harness.engine.compactor.queue.lock().postponed.is_empty()).await;
+    harness.engine = harness.engine.with_free_bytes(|_| Ok(u64::MAX));
+    harness.until("the compaction runs without a new ingestion", |harness| last_level(harness) != before).await;
+    harness.check();
 }
 
 #[tokio::test]
 async fn small_blob_files_are_merged_if_space_allows() {
     for (free_bytes, files) in [(u64::MAX, 1..=12), (1_000_000, 100..=100)] {
-        let mut bench = Bench::new();
-        bench.engine = bench.engine.with_free_bytes(move |_| Ok(free_bytes));
+        let mut harness = Harness::new();
+        harness.engine = harness.engine.with_free_bytes(move |_| Ok(free_bytes));
         for flush in 0..100u32 {
             // All flushes share their first and last key.
             let keys = [b"k".to_vec(), [*b"keys", flush.to_be_bytes()].concat(), b"kz".to_vec()].map(Bytes::from);
             let run = keys.into_iter().zip([1, 500, 1]).map(|(key, times)| (key, Bytes::from(flush.to_be_bytes().repeat(times))));
-            bench.table.ingest(&mut run.clone().map(|(key, value)| (key, Some(value)))).expect("ingests");
-            bench.rows.extend(run);
-            bench.merged().await;
+            harness.keyspace.ingest(&mut run.clone().map(|(key, value)| (key, Some(value)))).expect("ingests");
+            harness.rows.extend(run);
+            harness.compacted().await;
         }
-        let bench = bench.reopened();
-        assert!(files.contains(&bench.keyspace.blob_file_count()), "{} files", bench.keyspace.blob_file_count());
-        bench.check();
+        let harness = harness.reopened();
+        assert!(files.contains(&harness.raw.blob_file_count()), "{} files", harness.raw.blob_file_count());
+        harness.check();
     }
 }
 
 #[tokio::test]
 async fn views_keep_their_values_while_blob_files_are_merged() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let value = |flush: u8| Bytes::from(vec![flush; 2_000]);
     let mut views = Vec::new();
     for flush in 0..20 {
         let run = [b"ka", b"kz"].map(|key| (Bytes::from_static(key), value(flush)));
-        bench.table.ingest(&mut run.iter().cloned().map(|(key, value)| (key, Some(value)))).expect("ingests");
-        bench.rows.extend(run);
-        views.push(bench.table.view());
-        bench.merged().await;
-        bench.check();
+        harness.keyspace.ingest(&mut run.iter().cloned().map(|(key, value)| (key, Some(value)))).expect("ingests");
+        harness.rows.extend(run);
+        views.push(harness.keyspace.view());
+        harness.compacted().await;
+        harness.check();
     }
-    assert!(bench.keyspace.blob_file_count() < 20, "some files were merged");
+    assert!(harness.raw.blob_file_count() < 20, "some files were merged");
     for (flush, view) in (0..).zip(views) {
         assert_eq!(view.get(b"kz"), Ok(Some(value(flush))));
     }
-    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
-    bench.reopened().check();
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    harness.reopened().check();
 }
 
 #[tokio::test]
 async fn corrupt_blob_fails_its_read_but_not_compaction() {
-    let bench = Bench::new();
+    let harness = Harness::new();
     let ingest = |flush: u8| {
         let run = [vec![b'a'], vec![b'k', flush], vec![b'z']].into_iter().zip([1, 2_000, 1]);
-        bench.table.ingest(&mut run.map(|(key, bytes)| (key.into(), Some(vec![flush; bytes].into())))).expect("ingests");
+        harness.keyspace.ingest(&mut run.map(|(key, bytes)| (key.into(), Some(vec![flush; bytes].into())))).expect("ingests");
     };
     ingest(0);
     let first =
-        std::fs::File::options().write(true).open(bench.keyspace.path().join(BLOBS_DIR).join("0")).expect("the blob file exists");
+        std::fs::File::options().write(true).open(harness.raw.path().join(BLOBS_DIR).join("0")).expect("the blob file exists");
     std::os::unix::fs::FileExt::write_all_at(&first, b"wrong", 1_000).expect("corrupts the blob");
     for flush in 1..20 {
         ingest(flush);
-        bench.merged().await;
+        harness.compacted().await;
     }
-    assert!(bench.table.check().is_ok() && bench.keyspace.blob_file_count() < 20);
-    assert_eq!(bench.table.get(&[b'k', 1]), Ok(Some(vec![1; 2_000].into())));
-    assert!(bench.table.get(&[b'k', 0]).is_err());
+    assert!(harness.keyspace.check().is_ok() && harness.raw.blob_file_count() < 20);
+    assert_eq!(harness.keyspace.get(&[b'k', 1]), Ok(Some(vec![1; 2_000].into())));
+    assert!(harness.keyspace.get(&[b'k', 0]).is_err());
 }
 
 #[tokio::test]
 async fn failing_free_space_query_does_not_fail_compactions() {
-    let mut bench = Bench::new();
-    bench.engine = bench.engine.with_free_bytes(|_| Err(std::io::ErrorKind::TimedOut.into()));
+    let mut harness = Harness::new();
+    harness.engine = harness.engine.with_free_bytes(|_| Err(std::io::ErrorKind::TimedOut.into()));
     for _ in 0..12 {
-        bench.ingest(0..10, |_| false);
+        harness.ingest(0..10, |_| false);
     }
-    bench.merged().await;
-    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
-    bench.check();
+    harness.compacted().await;
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    harness.check();
 }
 
 #[tokio::test]
 async fn concurrent_major_and_background_compactions_lose_and_resurrect_no_rows() {
-    let mut bench = Bench::new();
-    bench.ingest(0..4_000, |_| false);
-    let table = Arc::clone(&bench.table);
+    let mut harness = Harness::new();
+    harness.ingest(0..4_000, |_| false);
+    let keyspace = Arc::clone(&harness.keyspace);
     std::thread::scope(|scope| {
-        let compacting = scope.spawn(|| (0..6).map(|_| table.compact(&|| true)).collect::<Vec<_>>());
+        let compacting = scope.spawn(|| (0..6).map(|_| keyspace.compact(&|| true)).collect::<Vec<_>>());
         for run in (0..200).take_while(|run| *run < 40 || !compacting.is_finished()) {
-            bench.ingest((run * 37 % 100..4_000).step_by(50), |key| (key / 50 + run) % 3 == 0);
+            harness.ingest((run * 37 % 100..4_000).step_by(50), |key| (key / 50 + run) % 3 == 0);
             if run % 10 == 9 {
-                bench.check();
+                harness.check();
             }
         }
         assert_eq!(compacting.join().expect("does not panic"), vec![Ok(Compaction::Done); 6]);
     });
-    drop(table);
-    bench.merged().await;
-    bench.reopened().check();
+    drop(keyspace);
+    harness.compacted().await;
+    harness.reopened().check();
 }
 
 #[tokio::test]
 async fn level_gaps_are_closed_after_restart() {
-    let mut bench = Bench::new();
-    bench.engine.compactor.stop();
+    let mut harness = Harness::new();
+    harness.engine.compactor.stop();
     for (keys, from, into) in [(0..8_000, 0, 6), (0..0, 4, 5), (5..10, 0, 1)] {
-        bench.ingest(keys, |key| key == 7);
-        bench.keyspace.tree.compact(Arc::new(PullDown(from, into)), 0).expect("merges");
+        harness.ingest(keys, |key| key == 7);
+        harness.raw.tree.compact(Arc::new(PullDown(from, into)), 0).expect("merges");
     }
-    assert_eq!(bench.levels().top(), Some(1));
-    let bench = bench.reopened();
-    bench.merged().await;
-    assert_eq!(bench.levels().top(), Some(LEVELS - 2));
-    bench.check();
+    assert_eq!(harness.levels().top(), Some(1));
+    let harness = harness.reopened();
+    harness.compacted().await;
+    assert_eq!(harness.levels().top(), Some(LEVELS - 2));
+    harness.check();
 }
 
 /// Builds three levels and an L0 run, each of which overwrites and deletes rows of the one below. The worker is stopped.
-fn four_deep() -> Bench {
-    let mut bench = Bench::new();
-    bench.engine.compactor.stop();
+fn four_levels() -> Harness {
+    let mut harness = Harness::new();
+    harness.engine.compactor.stop();
     for (level, keys) in [(6, 0..400), (5, 50..350), (4, 100..300)] {
-        bench.ingest(keys, |key| key % 7 == u32::from(level));
-        bench.keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
+        harness.ingest(keys, |key| key % 7 == u32::from(level));
+        harness.raw.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
     }
-    bench.ingest(150..250, |key| key % 7 == 0);
-    bench
+    harness.ingest(150..250, |key| key % 7 == 0);
+    harness
 }
 
 #[test]
 fn four_level_compaction_writes_one_sst() {
-    let bench = four_deep();
-    let files_before = bench.keyspace.tree.next_table_id();
-    compact_levels(&bench.engine.database, &bench.keyspace, 0..=6, Relocation::default()).expect("merges");
-    let levels = bench.levels();
+    let harness = four_levels();
+    let files_before = harness.raw.tree.next_table_id();
+    compact_levels(&harness.engine.database, &harness.raw, 0..=6, Relocation::default()).expect("merges");
+    let levels = harness.levels();
     assert_eq!((levels.runs, levels.top(), levels.stacked), (0, Some(6), None));
-    assert_eq!(bench.keyspace.tree.next_table_id(), files_before + 1);
-    bench.check();
+    assert_eq!(harness.raw.tree.next_table_id(), files_before + 1);
+    harness.check();
 }
 
 #[tokio::test]
 async fn interrupted_four_level_compaction_keeps_rows_and_is_repaired() {
     for stacked_levels in [5..6, 1..6] {
-        let bench = four_deep();
-        assert!(stack_onto(&bench.engine.database, &bench.keyspace, stacked_levels, 6).expect("moves"));
-        assert_eq!(bench.levels().stacked, Some(6));
-        bench.check();
-        let bench = bench.reopened();
-        bench.check();
-        bench.merged().await;
-        assert_eq!(bench.levels().stacked, None);
-        bench.check();
+        let harness = four_levels();
+        assert!(stack_onto(&harness.engine.database, &harness.raw, stacked_levels, 6).expect("moves"));
+        assert_eq!(harness.levels().stacked, Some(6));
+        harness.check();
+        let harness = harness.reopened();
+        harness.check();
+        harness.compacted().await;
+        assert_eq!(harness.levels().stacked, None);
+        harness.check();
     }
 }
 
 #[test]
 fn major_compaction_includes_all_runs_of_multi_run_level() {
-    let bench = four_deep();
-    assert!(stack_onto(&bench.engine.database, &bench.keyspace, 4..5, 5).expect("moves"));
-    assert_eq!(bench.table.compact(&|| true), Ok(Compaction::Done));
-    assert_eq!((bench.levels().top(), bench.levels().stacked), (Some(6), None));
-    bench.check();
+    let harness = four_levels();
+    assert!(stack_onto(&harness.engine.database, &harness.raw, 4..5, 5).expect("moves"));
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!((harness.levels().top(), harness.levels().stacked), (Some(6), None));
+    harness.check();
 }
 
 #[test]
 fn partial_compaction_touches_only_full_level() {
-    let mut bench = Bench::new();
-    bench.engine.compactor.stop();
+    let mut harness = Harness::new();
+    harness.engine.compactor.stop();
     for (level, keys) in [(6, 0..300), (5, 100..200), (4, 140..160), (3, 149..151)] {
-        bench.ingest(keys, |_| false);
-        bench.keyspace.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
+        harness.ingest(keys, |_| false);
+        harness.raw.tree.compact(Arc::new(PullDown(0, level)), 0).expect("merges");
     }
-    let before = bench.levels();
+    let before = harness.levels();
     // A level is full when it exceeds one SST, which is 2 KiB here.
-    let merge = |strategy: Leveled| {
-        bench.keyspace.tree.compact(Arc::new(strategy.with_table_target_size(2048)), 0).expect("merges");
-        bench.levels().bytes
+    let compact = |strategy: Leveled| {
+        harness.raw.tree.compact(Arc::new(strategy.with_table_target_size(2048)), 0).expect("merges");
+        harness.levels().bytes
     };
-    assert_eq!(merge(idle_strategy()), before.bytes);
-    let after = merge(strategy_for(Some(1)));
+    assert_eq!(compact(idle_strategy()), before.bytes);
+    let after = compact(strategy_for(Some(1)));
     assert_eq!((after[3], after[4], after[6]), (before.bytes[3], 0, before.bytes[6]));
-    bench.check();
+    harness.check();
 }
 
 #[tokio::test]
 async fn keyspace_with_default_strategy_is_compacted_by_fjall() {
-    let mut bench = Bench::made_with(|engine| engine.options().compaction_strategy(Arc::new(Leveled::default())));
-    bench.ingest(0..8_000, |_| false);
+    let mut harness = Harness::made_with(|engine| engine.options().compaction_strategy(Arc::new(Leveled::default())));
+    harness.ingest(0..8_000, |_| false);
     for run in 0..12 {
-        bench.ingest((run..8_000).step_by(400), |_| false);
-        bench.until("runs are merged", |bench| bench.levels().runs < 4).await;
-        assert!(bench.levels().top().is_none_or(|top| top == LEVELS - 1), "{:?}", bench.levels());
+        harness.ingest((run..8_000).step_by(400), |_| false);
+        harness.until("runs are merged", |harness| harness.levels().runs < 4).await;
+        assert!(harness.levels().top().is_none_or(|top| top == LEVELS - 1), "{:?}", harness.levels());
     }
-    bench.check();
+    harness.check();
 }
 
 #[tokio::test]
 async fn ingestion_is_rejected_after_failed_compaction() {
-    let mut bench = Bench::new();
-    while bench.levels().runs < 3 {
-        bench.ingest(0..10, |_| false);
+    let mut harness = Harness::new();
+    while harness.levels().runs < 3 {
+        harness.ingest(0..10, |_| false);
         // fjall's worker moves the first run down asynchronously.
-        bench.until("a level below L0 exists", |bench| bench.levels().top().is_some()).await;
+        harness.until("a level below L0 exists", |harness| harness.levels().top().is_some()).await;
     }
-    for file in std::fs::read_dir(bench.keyspace.path().join(SSTS_DIR)).expect("lists") {
+    for file in std::fs::read_dir(harness.raw.path().join(SSTS_DIR)).expect("lists") {
         std::fs::remove_file(file.expect("lists").path()).expect("is removed");
     }
-    bench.ingest(0..10, |_| false);
-    bench.until("the compaction fails", |bench| bench.engine.shared.first_failure.get().is_some()).await;
-    let failed = bench.table.check().expect_err("the compaction failed");
+    harness.ingest(0..10, |_| false);
+    harness.until("the compaction fails", |harness| harness.engine.shared.first_failure.get().is_some()).await;
+    let failed = harness.keyspace.check().expect_err("the compaction failed");
     assert!(failed.to_string().contains("NotFound"), "the error gives the cause: {failed}");
-    let refused = bench.table.ingest(&mut std::iter::empty()).expect_err("the ingestion is rejected");
+    let refused = harness.keyspace.ingest(&mut std::iter::empty()).expect_err("the ingestion is rejected");
     assert!(refused.to_string().contains("background compaction"), "{refused}");
 }

@@ -66,7 +66,7 @@ impl<'a> Index<'a> {
     }
 
     /// Always advances if the shard contains `from`. Blocks.
-    pub(super) fn step(self, inner: &Inner, table: &dyn Table, from: Position) -> Result<Step, StoreError> {
+    pub(super) fn step(self, inner: &Inner, keyspace: &dyn Table, from: Position) -> Result<Step, StoreError> {
         let memory_from = {
             let state = inner.state();
             match self.step_in_memory(&state, from) {
@@ -75,8 +75,8 @@ impl<'a> Index<'a> {
             }
         };
         match self {
-            Self::Positions => read_records(table, from),
-            Self::Tag(name) => read_tags(table, name, from, memory_from),
+            Self::Positions => read_records(keyspace, from),
+            Self::Tag(name) => read_tags(keyspace, name, from, memory_from),
         }
     }
 }
@@ -85,23 +85,23 @@ fn event(tagged: &Tagged) -> WriteRef {
     WriteRef { position: tagged.position, journal: tagged.journal, first: tagged.sequence_number, count: 1 }
 }
 
-fn read_records(table: &dyn Table, from: Position) -> Result<Step, StoreError> {
+fn read_records(keyspace: &dyn Table, from: Position) -> Result<Step, StoreError> {
     let (start, end) = (position::key(from), Family::Position.end());
-    let rows = table.scan(Scan::ascending(&start, &end, STEP_ROWS / position::WRITES_MAX, usize::MAX))?;
+    let rows = keyspace.scan(Scan::ascending(&start, &end, STEP_ROWS / position::WRITES_MAX, usize::MAX))?;
     let mut wanted = position::decode_all(&rows)?;
     wanted.retain(|write| write.end() > from);
     match wanted.first().zip(wanted.last()) {
         Some((first, last)) if first.position <= from => Ok(Step { end: last.end(), wanted }),
-        _ => Err(StoreError::damaged(format!("the record of position {from} is missing"))),
+        _ => Err(StoreError::corrupt(format!("the record of position {from} is missing"))),
     }
 }
 
-fn read_tags(table: &dyn Table, name: &str, from: Position, end: Position) -> Result<Step, StoreError> {
+fn read_tags(keyspace: &dyn Table, name: &str, from: Position, end: Position) -> Result<Step, StoreError> {
     // The seek skips positions without a row or tombstone for free. An old shard has billions of them.
-    let Some(start) = table.seek(&tag::key(name, from), &tag::key(name, end))? else { return Ok(Step::new(Vec::new(), end)) };
+    let Some(start) = keyspace.seek(&tag::key(name, from), &tag::key(name, end))? else { return Ok(Step::new(Vec::new(), end)) };
     let (_, first) = tag::decode_key(&start)?;
     let end = end.min(Position(first.0 + STEP_POSITIONS));
-    let rows = table.scan(Scan::ascending(&start, &tag::key(name, end), STEP_ROWS, usize::MAX))?;
+    let rows = keyspace.scan(Scan::ascending(&start, &tag::key(name, end), STEP_ROWS, usize::MAX))?;
     let wanted = rows.iter().map(|(key, value)| tag::decode_escaped(key, value).map(|(_, tagged)| event(&tagged)));
     Ok(Step::new(wanted.collect::<Result<_, _>>()?, end))
 }

@@ -108,18 +108,18 @@ struct Journal {
     persistence_id: PersistenceId,
     watermarks: Watermarks,
     /// Writes that start below this number are known to be fully deleted.
-    gone_below: SequenceNumber,
+    deleted_below: SequenceNumber,
 }
 
 impl<'a> Finder<'a> {
     pub(super) fn new(
         inner: &'a Inner,
-        table: &'a dyn Table,
+        keyspace: &'a dyn Table,
         caches: &'a Caches,
         index: Index<'_>,
         include_deleted: bool,
     ) -> Self {
-        let sources = Sources { inner, table, caches, is_tagged: matches!(index, Index::Tag(_)) };
+        let sources = Sources { inner, keyspace, caches, is_tagged: matches!(index, Index::Tag(_)) };
         Self { sources, include_deleted, journals: HashMap::with_hasher(Seeded(inner.settings.hash_seed)) }
     }
 
@@ -140,7 +140,7 @@ impl<'a> Finder<'a> {
             Entry::Vacant(vacant) => vacant.insert(self.sources.journal(wanted.journal)?),
         };
         let is_hidden = wanted.count == 1 && wanted.first <= journal.watermarks.hidden_to(self.include_deleted);
-        if is_hidden || wanted.first < journal.gone_below {
+        if is_hidden || wanted.first < journal.deleted_below {
             return Ok(None);
         }
         let write = self.sources.write(journal, wanted)?;
@@ -151,7 +151,7 @@ impl<'a> Finder<'a> {
 /// The memtables and the engine.
 struct Sources<'a> {
     inner: &'a Inner,
-    table: &'a dyn Table,
+    keyspace: &'a dyn Table,
     caches: &'a Caches,
     /// Whether every write to be looked up has tags.
     is_tagged: bool,
@@ -160,7 +160,7 @@ struct Sources<'a> {
 impl Sources<'_> {
     fn journal(&self, journal: JournalId) -> Result<Journal, StoreError> {
         let persistence_id = self.name(journal)?;
-        Ok(Journal { watermarks: self.watermarks(&persistence_id)?, persistence_id, gone_below: SequenceNumber(0) })
+        Ok(Journal { watermarks: self.watermarks(&persistence_id)?, persistence_id, deleted_below: SequenceNumber(0) })
     }
 
     fn name(&self, journal: JournalId) -> Result<PersistenceId, StoreError> {
@@ -170,7 +170,7 @@ impl Sources<'_> {
         if let Some((persistence_id, _)) = self.inner.state().journal(journal) {
             return Ok(persistence_id.clone());
         }
-        let persistence_id = name::decode(&self.table.get(&name::key(journal))?.ok_or_else(|| missing_name(journal))?)?;
+        let persistence_id = name::decode(&self.keyspace.get(&name::key(journal))?.ok_or_else(|| missing_name(journal))?)?;
         if persistence_id.as_bytes().len() <= CACHED_NAME_BYTES_MAX {
             self.caches.names.lock().put(journal, persistence_id.clone());
         }
@@ -181,10 +181,10 @@ impl Sources<'_> {
         if let Some(head) = self.inner.state().head(persistence_id) {
             return Ok(head.into());
         }
-        let head = read_head(self.table, persistence_id)?;
+        let head = read_head(self.keyspace, persistence_id)?;
         head.as_ref()
             .map(Into::into)
-            .ok_or_else(|| StoreError::damaged(format!("the head of journal {persistence_id:?} is missing")))
+            .ok_or_else(|| StoreError::corrupt(format!("the head of journal {persistence_id:?} is missing")))
     }
 
     /// Reads a flushed write. Returns `None` if it was deleted.
@@ -194,20 +194,20 @@ impl Sources<'_> {
         let sought = wanted.first.max(after(journal.watermarks.removed_to));
         // Read this before the engine, so that writes flushed in between are not expected in the result.
         let engine_end = self.inner.state().previous(wanted.journal).unwrap_or(journal.watermarks.highest);
-        let gone_to = match self.write_from(wanted, sought)? {
+        let deleted_to = match self.write_from(wanted, sought)? {
             Some(write) if write.first <= wanted.first => return Ok(Some(write)),
             Some(next) => next.previous,
             None => engine_end,
         };
         // Only a deletion explains a gap up to the next write. The cached head may predate that deletion.
-        let gone_to = gone_to.max(wanted.first);
-        if gone_to > journal.watermarks.removed_to {
+        let deleted_to = deleted_to.max(wanted.first);
+        if deleted_to > journal.watermarks.removed_to {
             journal.watermarks = self.watermarks(&journal.persistence_id)?;
         }
-        if gone_to > journal.watermarks.removed_to {
-            return Err(missing(wanted.journal, gone_to));
+        if deleted_to > journal.watermarks.removed_to {
+            return Err(missing(wanted.journal, deleted_to));
         }
-        journal.gone_below = after(gone_to);
+        journal.deleted_below = after(deleted_to);
         Ok(None)
     }
 
@@ -219,7 +219,7 @@ impl Sources<'_> {
         let guessed = if sought == wanted.first { self.chunk_ending_with(wanted)? } else { None };
         let chunk = match guessed {
             Some(chunk) => Some(chunk),
-            None => read_chunk(self.table, wanted.journal, sought)?,
+            None => read_chunk(self.keyspace, wanted.journal, sought)?,
         };
         Ok(chunk.and_then(|chunk| self.caches.chunks.take_from(chunk, sought)))
     }
@@ -229,7 +229,7 @@ impl Sources<'_> {
     fn chunk_ending_with(&self, wanted: &WriteRef) -> Result<Option<Vec<StoredWrite>>, StoreError> {
         let last = SequenceNumber(wanted.first.0.saturating_add(wanted.count.saturating_sub(1).into()));
         for has_tags in [false, true].into_iter().filter(|has_tags| *has_tags || !self.is_tagged) {
-            if let Some(value) = self.table.get(&chunk::key(ChunkKey { journal: wanted.journal, last, has_tags }))? {
+            if let Some(value) = self.keyspace.get(&chunk::key(ChunkKey { journal: wanted.journal, last, has_tags }))? {
                 return Ok(Some(chunk::decode(&value)?));
             }
         }
@@ -238,9 +238,9 @@ impl Sources<'_> {
 }
 
 fn missing_name(journal: JournalId) -> StoreError {
-    StoreError::damaged(format!("the name of journal {journal} is missing"))
+    StoreError::corrupt(format!("the name of journal {journal} is missing"))
 }
 
 pub(super) fn missing(journal: JournalId, number: SequenceNumber) -> StoreError {
-    StoreError::damaged(format!("event {number} of journal {journal} is missing"))
+    StoreError::corrupt(format!("event {number} of journal {journal} is missing"))
 }
