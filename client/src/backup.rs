@@ -14,15 +14,13 @@ use crate::routing::attempt::Failed;
 use crate::routing::router::{Effect, Target};
 use crate::stream::idle_timeout::next_with_idle_timeout;
 use crate::transport::node_channels::Node;
-use crate::unsupported::open_failure;
 
 /// How long a node may take to produce a message of a base. The first needs a flush, which may wait for compactions.
 const BASE_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A handle for taking backups. Returned by [`Cairn::backup`].
 ///
-/// Every call is retried on any node until the client's deadline, and then fails with [`Error::Unavailable`]. A node of version
-/// 0.1 fails it with [`Error::Invalid`].
+/// Every call is retried on any node until the client's deadline, and then fails with [`Error::Unavailable`].
 #[derive(Clone, Debug)]
 pub struct Backup {
     client: Cairn,
@@ -69,10 +67,8 @@ impl Backup {
 
     async fn open_base(&self, shard: ShardId, deferrable: bool) -> Result<Base, Error> {
         let request = BaseRequest { shard: shard.0.into(), agent_id: self.agent_id, deferrable };
-        let open = |node: Arc<Node>| async move {
-            let opened = node.backup_streams().base(node.request(request)).await;
-            Ok((opened.map_err(|status| open_failure(&node, "backup", status))?.into_inner(), node))
-        };
+        let open =
+            |node: Arc<Node>| async move { Ok((node.backup_streams().base(node.request(request)).await?.into_inner(), node)) };
         let (mut messages, node) = self.call(open).await?;
         let first = next_message(&mut messages, &node).await?;
         let point = first.point.ok_or_else(|| Error::protocol("the first message of a base has no index"))?;
@@ -90,10 +86,7 @@ impl Backup {
         let wait = wait.min(self.client.router().attempt_timeout().min(self.client.call_deadline()) / 2);
         let wait_millis = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let request = EntriesRequest { shard: shard.0.into(), agent_id: self.agent_id, after, acknowledged, wait_millis };
-        let read = |node: Arc<Node>| async move {
-            let response = node.backup_streams().entries(node.request(request)).await;
-            Ok(response.map_err(|status| open_failure(&node, "backup", status))?.into_inner())
-        };
+        let read = |node: Arc<Node>| async move { Ok(node.backup_streams().entries(node.request(request)).await?.into_inner()) };
         let response = self.call(read).await?;
         if !response.entries.iter().zip(1..).all(|(entry, offset)| Some(entry.index) == after.checked_add(offset)) {
             return Err(Error::protocol("received log entries out of order"));
@@ -107,10 +100,7 @@ impl Backup {
     ///
     /// [`Error::Unavailable`] if some shard has no responsive leader until the deadline.
     pub async fn mark(&self) -> Result<MarkResponse, Error> {
-        let mark = |node: Arc<Node>| async move {
-            let response = node.backup().mark(node.request(MarkRequest {})).await;
-            Ok(response.map_err(|status| open_failure(&node, "backup", status))?.into_inner())
-        };
+        let mark = |node: Arc<Node>| async move { Ok(node.backup().mark(node.request(MarkRequest {})).await?.into_inner()) };
         self.call(mark).await
     }
 

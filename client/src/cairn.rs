@@ -371,8 +371,7 @@ impl Builder {
     /// Sets the `host:port` client addresses through which the cluster is discovered.
     ///
     /// Calls go directly to the addresses that the shard leaders advertise. While a leader is unreachable there, they go to an
-    /// endpoint, which relays them. An endpoint can therefore be a tunnel, a mapped port or a load balancer. Nodes of version 0.1
-    /// do not relay.
+    /// endpoint, which relays them. An endpoint can therefore be a tunnel, a mapped port or a load balancer.
     ///
     /// An endpoint that starts with `https://` turns on [TLS](Self::tls) for all connections.
     #[must_use]

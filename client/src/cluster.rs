@@ -21,7 +21,6 @@ use crate::routing::router::{Effect, Target, final_error};
 use crate::timer::deadline_in;
 use crate::transport::connector::Calls;
 use crate::transport::node_channels::Node;
-use crate::unsupported::open_failure;
 
 /// Default time limit of a membership change. It is long because a new node must catch up first.
 const CHANGE_DEADLINE_DEFAULT: Duration = Duration::from_secs(15 * 60);
@@ -84,14 +83,14 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - [`Error::Unavailable`] if the member does not respond before the deadline, or the node runs version 0.1.
+    /// - [`Error::Unavailable`] if the member does not respond before the deadline.
     /// - [`Error::NotFound`] if there is no such member.
     pub async fn status_of(&self, member: NodeId) -> Result<StatusResponse, Error> {
         let attempt = |node: Arc<Node>| async move { node.status_of(member).await };
         let status = self.client.router().call(&self.target, Effect::Read, self.client.deadline(), attempt).await?;
-        if status.node_id != member.0 || status.version.starts_with("0.1.") {
-            let (id, version) = (status.node_id, status.version);
-            return Err(Error::Unavailable { message: format!("node {id} (version {version}) does not relay status requests") });
+        // An in-memory cluster returns the node's own status.
+        if status.node_id != member.0 {
+            return Err(Error::Unavailable { message: format!("node {} does not relay status requests", status.node_id) });
         }
         Ok(status)
     }
@@ -102,12 +101,12 @@ impl Cluster {
     /// # Errors
     ///
     /// - [`Error::Unavailable`] if the member does not respond before the deadline.
-    /// - [`Error::Invalid`] if the node that receives the request runs version 0.1, or belongs to another cluster.
+    /// - [`Error::Invalid`] if the node that receives the request belongs to another cluster.
     /// - [`Error::NotFound`] if there is no such member.
     pub async fn purge(&self, request: PurgeRequest) -> Result<PurgeResponse, Error> {
         let attempt = |node: Arc<Node>| {
             let request = request.clone();
-            async move { node.erasure().purge(request).await.map_err(|status| open_failure(&node, "Purge", status)) }
+            async move { Ok(node.erasure().purge(request).await?) }
         };
         // Repeating the request has no further effect.
         Ok(self.client.router().call(&self.target, Effect::Read, self.client.deadline(), attempt).await?.into_inner())
@@ -168,7 +167,7 @@ impl Cluster {
         check_address("peer address", &request.peer_address)?;
         self.change_at_node(OnRepeat::Resumes, |node| {
             let request = request.clone();
-            async move { node.addresses().set_address(request).await.map_err(|status| open_failure(&node, "SetAddress", status)) }
+            async move { Ok(node.addresses().set_address(request).await?) }
         })
         .await
     }

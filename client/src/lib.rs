@@ -50,7 +50,6 @@ mod timer;
 mod tls;
 mod token;
 mod transport;
-mod unsupported;
 mod write;
 mod write_batch;
 mod writer;

@@ -17,13 +17,10 @@ use crate::routing::attempt::Failed;
 use crate::routing::router::Target;
 use crate::stream::resumable::{Cursor, Messages, ResumableStream, shorter_history, stream_of};
 use crate::transport::node_channels::Node;
-use crate::unsupported::open_failure;
 
 impl Journal {
     /// Prepares a read of the events in a range of sequence numbers. Unlike [`Journal::replay`], it can run backward and select
     /// the newest events. Replay is faster for a plain forward read.
-    ///
-    /// The stream fails with [`Error::Invalid`] on a node of version 0.1.
     ///
     /// # Examples
     ///
@@ -212,8 +209,7 @@ impl Cursor for ReadCursor {
     fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<Self::Message>, Failed>> {
         let request = v1::ReadRequest::from(self.rest.clone());
         Box::pin(async move {
-            let opened = node.reads().read(node.request(request)).await;
-            let messages = opened.map_err(|status| open_failure(&node, "Read", status))?.into_inner();
+            let messages = node.reads().read(node.request(request)).await?.into_inner();
             // Nothing is polled after an error, and tonic reports a missing status as an error.
             Ok(messages.map_ok(Some).chain(futures::stream::iter([Ok(None)])).boxed())
         })

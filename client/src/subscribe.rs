@@ -21,13 +21,10 @@ use crate::routing::attempt::Failed;
 use crate::routing::router::Target;
 use crate::stream::resumable::{Cursor, Messages, ResumableStream, stream_of};
 use crate::transport::node_channels::Node;
-use crate::unsupported::open_failure;
 pub use offset::SubscriptionOffset;
 
 impl Cairn {
     /// Prepares a subscription to the events of all journals: first the stored events, then new ones.
-    ///
-    /// The stream fails with [`Error::Invalid`] on a node of version 0.1.
     ///
     /// # Examples
     ///
@@ -206,12 +203,12 @@ impl Cursor for SubscriptionCursor {
         let request = v1::SubscribeRequest { tag, offset, ..request.clone() };
         Box::pin(async move {
             let (mut subscriptions, permit) = node.subscriptions();
-            let opened = subscriptions.subscribe(node.request(request)).await;
+            let opened = subscriptions.subscribe(node.request(request)).await?;
             let hold_permit = move |message| {
                 let _permit = &permit;
                 message
             };
-            Ok(opened.map_err(|status| open_failure(&node, "Subscribe", status))?.into_inner().map(hold_permit).boxed())
+            Ok(opened.into_inner().map(hold_permit).boxed())
         })
     }
 

@@ -33,8 +33,8 @@ impl Cairn {
     ///
     /// The writes are applied in the given order if each costs at most 16 KiB, and all together at most 256 KiB. A write's cost
     /// is its size, plus 240 bytes per atomic write, 16 per event and 192 per tag. Otherwise a write can overtake those of other
-    /// journals. That can also happen on nodes of version 0.1, and while another client writes to the same journals. The
-    /// positions in the replies show the actual order.
+    /// journals. That can also happen while another client writes to the same journals. The positions in the replies show the
+    /// actual order.
     ///
     /// # Errors
     ///

@@ -70,12 +70,11 @@ pub const SHARDS_METADATA: &str = "cairn-shards";
 /// client that routes by itself.
 pub const FORWARD_METADATA: &str = "cairn-forward";
 
-/// The gRPC metadata key that asks `Cluster.Status` for the status of another member, by its node id in decimal. Version 0.1
-/// ignores it, so check `node_id` in the response.
+/// The gRPC metadata key that asks `Cluster.Status` for the status of another member, by its node id in decimal.
 pub const STATUS_OF_METADATA: &str = "cairn-status-of";
 
 /// The gRPC metadata key for how long the caller waits for a stream to open, in the syntax of `grpc-timeout`. Unlike that header,
-/// it does not limit how long the stream lasts. Version 0.1 ignores it.
+/// it does not limit how long the stream lasts.
 pub const OPEN_TIMEOUT_METADATA: &str = "cairn-open-timeout";
 
 /// The schema as an encoded `google.protobuf.FileDescriptorSet`, with comments, for server reflection.

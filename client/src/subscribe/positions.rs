@@ -10,7 +10,6 @@ use crate::cairn::Cairn;
 use crate::error::Error;
 use crate::routing::router::{Effect, Target};
 use crate::transport::node_channels::Node;
-use crate::unsupported::open_failure;
 
 impl Cairn {
     /// Returns the cluster's id. Store it with a shard's position, because a restored cluster assigns positions again.
@@ -51,7 +50,7 @@ impl Cairn {
             let request = node.request(request.clone());
             async move {
                 let (mut subscriptions, _permit) = node.subscriptions();
-                subscriptions.subscribe(request).await.map(drop).map_err(|status| open_failure(&node, "Subscribe", status))
+                subscriptions.subscribe(request).await.map(drop).map_err(Into::into)
             }
         };
         self.router().call(&Target::Any, Effect::Read, self.deadline(), open).await

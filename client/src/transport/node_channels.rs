@@ -137,7 +137,7 @@ impl Node {
         self.is_relay
     }
 
-    /// Requests the status of `member` through this node. Version 0.1 returns its own instead.
+    /// Requests the status of `member` through this node.
     pub(crate) async fn status_of(&self, member: NodeId) -> Result<StatusResponse, Failed> {
         let mut request = self.unary_request(StatusRequest {});
         request.metadata_mut().insert(STATUS_OF_METADATA, member.0.into());

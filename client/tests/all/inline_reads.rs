@@ -29,7 +29,7 @@ fn refused(reason: Reason) -> Fault {
 
 #[tokio::test(start_paused = true)]
 async fn recovery_claims_once_for_any_inline_read_outcome() {
-    // The last fault is the response of a node that does not support inline reads.
+    // The last fault rejects the inline read, so the recovery falls back to a stream.
     for first in [Fault::None, Fault::LoseRequest, Fault::LoseAnswer, refused(Reason::Invalid)] {
         for bytes in [1, SHORT_ANSWER_BYTES_MAX] {
             let cluster = MemoryCairn::new();

@@ -7,7 +7,6 @@ mod deadlines;
 mod fallback;
 mod history_changes;
 mod inline_reads;
-mod old_server;
 mod proxies;
 mod read;
 mod reading;

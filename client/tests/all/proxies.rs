@@ -1,4 +1,4 @@
-//! Clients behind an HTTP/2 proxy that enforces `grpc-timeout`.
+//! Clients behind an HTTP/2 proxy that enforces `grpc-timeout`, or lacks a service.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -12,6 +12,7 @@ use http_body_util::{BodyStream, StreamBody};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep};
 use tonic::body::Body;
+use tonic::service::Routes;
 use tonic::transport::{Endpoint, Server};
 use tower::ServiceExt;
 
@@ -104,4 +105,22 @@ async fn opening_a_stream_is_limited_to_the_attempt_timeout() {
         assert!(matches!(outcome, Err(Error::Unavailable { .. })) && began.elapsed() <= deadline, "{path}: {outcome:?}");
         assert_eq!(headers_of(&calls, path).len(), 3, "{path}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unimplemented_call_is_not_retried() {
+    let without_services = |_| async {
+        let (near, far) = tokio::io::duplex(64 * 1024);
+        let incoming = futures::stream::iter([Ok::<_, io::Error>(far)]);
+        tokio::spawn(Server::builder().add_routes(Routes::default()).serve_with_incoming(incoming));
+        Ok::<_, io::Error>(near)
+    };
+    let cairn = MemoryCairn::new().builder().connector(without_services).build().unwrap();
+    let started = Instant::now();
+    let read = cairn.journal("a").unwrap().read_at("old:1").read(..).start().next().await.unwrap_err();
+    let subscribe = cairn.subscribe().at("old:1").start().next().await.unwrap_err();
+    for error in [read, subscribe] {
+        assert!(matches!(&error, Error::Invalid { message } if message.ends_with("upgrade the node")), "{error}");
+    }
+    assert!(started.elapsed().as_secs() < 1);
 }

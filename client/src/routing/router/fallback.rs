@@ -178,10 +178,7 @@ impl Router {
 
     async fn status_through(&self, index: usize, id: NodeId) -> Result<StatusResponse, String> {
         let status = timeout(STATUS_TIMEOUT, async { self.relay(index)?.status_of(id).await }).await;
-        match status.map_err(|_| "the status request timed out".to_owned())? {
-            Ok(status) if status.version.starts_with("0.1.") => Err(format!("version {} does not relay", status.version)),
-            status => status.map_err(|failed| failed.message().to_owned()),
-        }
+        status.map_err(|_| "the status request timed out".to_owned())?.map_err(|failed| failed.message().to_owned())
     }
 
     /// Records that `route` works, provided that `status` came from the member `id`.
