@@ -21,15 +21,12 @@ const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(250);
 pub(crate) struct DnsCache(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
 
 impl DnsCache {
-    /// Resolves `name` (`host:port`) with `lookup`, falling back to the cache.
+    /// Resolves the host `name` with `lookup`, falling back to the cache.
     pub(crate) async fn resolve(
         &self,
         name: String,
         lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
-        if let Ok(address) = name.parse() {
-            return Ok(vec![address]);
-        }
         let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
         let cache = self.clone();
         let task = tokio::spawn(async move {
@@ -55,7 +52,7 @@ mod tests {
             sleep(Duration::from_secs(seconds)).await;
             Ok(vec![SocketAddr::from(([127, 0, 0, 1], port.ok_or(io::ErrorKind::NotFound)?))])
         };
-        Some(timeout(Duration::from_secs(1), cache.resolve("node-1:1".to_owned(), lookup)).await.ok()?.ok()?[0].port())
+        Some(timeout(Duration::from_secs(1), cache.resolve("node-1".to_owned(), lookup)).await.ok()?.ok()?[0].port())
     }
 
     #[tokio::test(start_paused = true)]
