@@ -8,6 +8,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::certificate::X509Certificate;
 
 const MALFORMED: &str = "is not valid PEM: is it truncated?";
 const NOT_X509: &str = "holds a certificate that is not valid X.509 version 3: issue it again, with a subject alternative name";
@@ -57,9 +58,7 @@ pub fn authorities(bytes: &[u8]) -> Result<RootCertStore, String> {
 
 /// Whether a certificate is an authority's or self-signed. One that does not parse may be a root of X.509 version 1.
 fn may_be_trusted(certificate: &CertificateDer<'_>) -> bool {
-    let Ok(parsed) = EndEntityCert::try_from(certificate) else { return true };
-    parsed.issuer() == parsed.subject()
-        || matches!(usage_error(certificate, KeyUsage::server_auth()), Some(webpki::Error::CaUsedAsEndEntity))
+    parse(certificate).is_none_or(|parsed| parsed.is_ca() || parsed.issuer().as_raw() == parsed.subject().as_raw())
 }
 
 /// Why a key cannot be used with the certificate in the file `certificate`.
@@ -105,29 +104,28 @@ fn check_usage(certificate: &CertificateDer<'_>, usage: KeyUsage, holder: &str) 
     Err(format!("{problem}: issue one that fits, for example with `cairn certs {holder}`"))
 }
 
-/// The first error at a time when the certificate is valid. `None` if it is malformed.
+/// The first error of the verifier that TLS uses, at a time when the certificate is valid. `None` if it is malformed.
 fn usage_error(certificate: &CertificateDer<'_>, usage: KeyUsage) -> Option<webpki::Error> {
-    verify_at(certificate, expiry(certificate)?, usage)
+    EndEntityCert::try_from(certificate).ok()?.verify_for_usage(&[], &[], &[], expiry(certificate)?, usage, None, None).err()
 }
 
-/// webpki has no accessors for dates and usage, but reports them in the errors of a verification without authorities.
-fn verify_at(certificate: &CertificateDer<'_>, time: UnixTime, usage: KeyUsage) -> Option<webpki::Error> {
-    EndEntityCert::try_from(certificate).ok()?.verify_for_usage(&[], &[], &[], time, usage, None, None).err()
+/// `None` if TLS would refuse the certificate as malformed.
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    EndEntityCert::try_from(certificate).ok()?;
+    Some(x509_parser::parse_x509_certificate(certificate).ok()?.1)
 }
 
 /// The end of a certificate's validity, or `None` if it is malformed.
 #[must_use]
 pub fn expiry(certificate: &CertificateDer<'_>) -> Option<UnixTime> {
-    match verify_at(certificate, UnixTime::since_unix_epoch(Duration::MAX), KeyUsage::server_auth())? {
-        webpki::Error::CertExpired { not_after, .. } => Some(not_after),
-        _ => None,
-    }
+    let parsed = parse(certificate).filter(|parsed| parsed.validity.not_before <= parsed.validity.not_after)?;
+    Some(UnixTime::since_unix_epoch(Duration::from_secs(parsed.validity.not_after.timestamp().try_into().ok()?)))
 }
 
 /// Whether a certificate's validity begins after `now`.
 #[must_use]
 pub fn is_early(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-    matches!(verify_at(certificate, now, KeyUsage::server_auth()), Some(webpki::Error::CertNotValidYet { .. }))
+    parse(certificate).is_some_and(|parsed| i128::from(parsed.validity.not_before.timestamp()) > i128::from(now.as_secs()))
 }
 
 /// The DNS names, in lower case, and the IP addresses for which a certificate is valid.
