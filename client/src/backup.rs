@@ -8,22 +8,22 @@ use cairn_api::v1::{BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, 
 use cairn_machine::ShardId;
 use tonic::Streaming;
 
-use crate::cairn::Cairn;
+use crate::client::Client;
 use crate::error::Error;
-use crate::routing::attempt::Failed;
 use crate::routing::router::{Effect, Target};
 use crate::stream::idle_timeout::next_with_idle_timeout;
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 
 /// How long a node may take to produce a message of a base. The first needs a flush, which may wait for compactions.
 const BASE_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A handle for taking backups. Returned by [`Cairn::backup`].
+/// A handle for taking backups. Returned by [`Cairn::backup`](crate::Cairn::backup).
 ///
 /// Every call is retried on any node until the client's deadline, and then fails with [`Error::Unavailable`].
 #[derive(Clone, Debug)]
 pub struct Backup {
-    client: Cairn,
+    client: Client,
     agent_id: u64,
 }
 
@@ -37,16 +37,11 @@ pub struct Base {
     messages: Option<Streaming<BaseResponse>>,
 }
 
-impl Cairn {
-    /// Returns a handle for taking backups. The replicas keep the log entries that the agent with this id has not acknowledged.
-    /// Choose a random id for each run, or 0 to have nothing kept.
-    #[must_use]
-    pub fn backup(&self, agent_id: u64) -> Backup {
-        Backup { client: self.clone(), agent_id }
-    }
-}
-
 impl Backup {
+    pub(crate) fn new(client: Client, agent_id: u64) -> Self {
+        Self { client, agent_id }
+    }
+
     /// Opens a checkpoint of a shard, which includes every write that was acknowledged before this call.
     ///
     /// # Errors

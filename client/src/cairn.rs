@@ -1,36 +1,31 @@
 //! The client handle and its builder.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+mod positions;
+mod write_batch;
+
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use cairn_machine::{Beginning, PersistenceId, Position, Refusal, ShardId, Slice, WriteOutcome, WriteReply};
+use cairn_machine::{Beginning, PersistenceId, Position, ShardId, WriteReply};
 use futures::future::BoxFuture;
-use rand::RngCore;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+use rand::{RngCore, SeedableRng};
 
 use crate::admission::Admission;
+use crate::backup::Backup;
+use crate::client::{Client, check_address};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::follow::FollowShardRequest;
 use crate::journal::Journal;
-use crate::limits::{SMALL_SAVES_BYTES_MAX, UPLOADS_MAX};
 use crate::listing::Journals;
-use crate::routing::attempt::Failed;
-use crate::routing::request::Request;
-use crate::routing::router::{Effect, Router, Target};
-use crate::snapshot::save_queue::SaveQueues;
-use crate::timer::deadline_in;
+use crate::routing::router::Router;
+use crate::subscribe::SubscribeRequest;
 use crate::tls::Tls;
-use crate::token::TokenOptions;
+use crate::token::{TokenOptions, TokenSource};
 use crate::transport::connector::Connector;
-use crate::transport::pipeline::RequestKind;
-use crate::write::{ReturnedWrite, Write, parse_persistence_id, reply_to_write};
+use crate::write::{ReturnedWrite, Write, parse_persistence_id};
 
 /// Default time limit of a call, including all retries.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
@@ -54,44 +49,9 @@ const IN_FLIGHT_BYTES_MAX_FLOOR: usize = 8 * 1024 * 1024;
 /// it shuts down, the client reconnects on the next runtime that uses it. A replay, subscription or listing that is being opened
 /// on a runtime at the moment of its shutdown fails with [`Error::Unavailable`].
 #[derive(Clone, derive_more::Debug)]
-#[debug("Cairn {{ deadline: {deadline:?}, .. }}")]
+#[debug("Cairn {{ deadline: {:?}, .. }}", client.call_deadline())]
 pub struct Cairn {
-    inner: Arc<Inner>,
-    deadline: Duration,
-}
-
-struct Inner {
-    router: Arc<Router>,
-    admission: Admission,
-    /// Created for a shard when the first snapshot is saved to it.
-    save_limits: Mutex<BTreeMap<ShardId, SaveLimits>>,
-    save_queues: SaveQueues,
-}
-
-/// Limits concurrent snapshot saves to one shard. They share the link, and each attempt must finish within its timeout.
-#[derive(Clone)]
-struct SaveLimits {
-    /// One permit per chunked upload.
-    uploads: Arc<Semaphore>,
-    /// One permit per byte of single-request saves. Separate from `uploads`, whose permits are held for a long time.
-    small_saves: Arc<Semaphore>,
-}
-
-impl SaveLimits {
-    fn for_one_shard_of(shards: u16) -> Self {
-        let small_bytes_max = (SMALL_SAVES_BYTES_MAX / usize::from(shards)).max(SNAPSHOT_CHUNK_BYTES_MAX);
-        Self { uploads: Arc::new(Semaphore::new(UPLOADS_MAX)), small_saves: Arc::new(Semaphore::new(small_bytes_max)) }
-    }
-}
-
-async fn acquire_within_half_deadline(
-    permit: impl Future<Output = Result<OwnedSemaphorePermit, AcquireError>>,
-    deadline: Instant,
-) -> Result<OwnedSemaphorePermit, Error> {
-    match tokio::time::timeout(deadline.saturating_duration_since(Instant::now()) / 2, permit).await {
-        Ok(permit) => Ok(permit.expect("never closed")),
-        Err(_) => Err(Error::Unavailable { message: "timed out waiting for other snapshot saves to the same shard".to_owned() }),
-    }
+    pub(crate) client: Client,
 }
 
 impl Cairn {
@@ -117,7 +77,7 @@ impl Cairn {
     /// Returns a clone of this client whose calls use `deadline`.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self { inner: self.inner.clone(), deadline }
+        Self { client: self.client.with_deadline(deadline) }
     }
 
     /// Returns a handle to a journal, which need not exist yet.
@@ -126,19 +86,19 @@ impl Cairn {
     ///
     /// [`Error::Invalid`] if the persistence id is blank or longer than 1024 bytes.
     pub fn journal(&self, persistence_id: impl Into<String>) -> Result<Journal, Error> {
-        Ok(Journal::new(self.clone(), parse_persistence_id(persistence_id)?))
+        Ok(Journal::new(self.client.clone(), parse_persistence_id(persistence_id)?))
     }
 
     /// Like [`Cairn::journal`], for a persistence id that is already validated.
     #[must_use]
     pub fn journal_of(&self, persistence_id: PersistenceId) -> Journal {
-        Journal::new(self.clone(), persistence_id)
+        Journal::new(self.client.clone(), persistence_id)
     }
 
     /// Lists the journals whose persistence id starts with `prefix`, in bytewise order.
     #[must_use]
     pub fn journals(&self, prefix: impl Into<String>) -> Journals {
-        Journals::new(self.clone(), prefix.into())
+        Journals::new(self.client.clone(), prefix.into())
     }
 
     /// Subscribes to all events of a shard after a position, in commit order: first the stored events, then new ones.
@@ -146,7 +106,7 @@ impl Cairn {
     /// The stream yields [`Error::Invalid`] if the shard has not assigned `after` yet. A restored cluster assigns positions again,
     /// so pass a stored one to [`Cairn::check_positions`] first, or use [`Cairn::subscribe`], which checks its offsets.
     pub fn follow_shard(&self, shard: ShardId, after: Position) -> FollowShardRequest {
-        FollowShardRequest::new(self.clone(), shard, after)
+        FollowShardRequest::new(self.client.clone(), shard, after)
     }
 
     /// Subscribes to the journals that are created in a shard after a position, in creation order: first the existing journals,
@@ -154,7 +114,32 @@ impl Cairn {
     ///
     /// Each journal is reported once, even if its events have been deleted.
     pub fn follow_beginnings(&self, shard: ShardId, after: Position) -> FollowShardRequest<Beginning> {
-        FollowShardRequest::new(self.clone(), shard, after)
+        FollowShardRequest::new(self.client.clone(), shard, after)
+    }
+
+    /// Prepares a subscription to the events of all journals: first the stored events, then new ones.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), cairn_client::Error> {
+    /// # let cairn = cairn_client::memory::MemoryCairn::new().client();
+    /// let mut cart = cairn.journal("cart|1")?.claim().await?;
+    /// cart.append("created").await?;
+    ///
+    /// let mut carts = cairn.subscribe().prefix("cart|").current().start();
+    /// while let Some(event) = carts.next().await? {
+    ///     println!("{}: {:?}", event.persistence_id, event.stored.event.payload);
+    /// }
+    /// let saved = carts.offset().to_string();
+    ///
+    /// cart.append("checked out").await?;
+    /// let mut carts = cairn.subscribe().prefix("cart|").after(saved.parse()?).start();
+    /// assert_eq!(carts.next().await?.unwrap().stored.event.payload.bytes, "checked out");
+    /// # Ok(()) }
+    /// ```
+    pub fn subscribe(&self) -> SubscribeRequest {
+        SubscribeRequest::new(self.client.clone())
     }
 
     /// Returns the number of shards in the cluster.
@@ -163,23 +148,20 @@ impl Cairn {
     ///
     /// [`Error::Unavailable`] if no member responds before the deadline.
     pub async fn shards(&self) -> Result<u16, Error> {
-        let router = self.router();
-        if let Some(shards) = router.shards() {
-            return Ok(shards);
-        }
-        let learn = |_| async {
-            // Resolves when the discovery round ends, whether or not it succeeded.
-            drop(router.refresh().await);
-            router.check_not_refused()?;
-            router.shards().ok_or_else(|| Failed::NotSent(router.obstacle("no response from the cluster")))
-        };
-        router.call(&Target::Any, Effect::Read, self.deadline(), learn).await
+        self.client.shards().await
     }
 
     /// Returns a handle for cluster status, membership changes and leadership transfer.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
-        Cluster::new(self.clone())
+        Cluster::new(self.client.clone())
+    }
+
+    /// Returns a handle for taking backups. The replicas keep the log entries that the agent with this id has not acknowledged.
+    /// Choose a random id for each run, or 0 to have nothing kept.
+    #[must_use]
+    pub fn backup(&self, agent_id: u64) -> Backup {
+        Backup::new(self.client.clone(), agent_id)
     }
 
     /// Sends a write with caller-assigned sequence numbers, writer and epoch, and retries until the outcome is known or the
@@ -201,14 +183,7 @@ impl Cairn {
     /// - `after` is set, so nothing may be stored after the rejected atomic write.
     /// - All atomic writes exceed a limit, so there is nothing to send.
     pub async fn write(&self, write: &Write) -> Result<WriteReply, Error> {
-        let (body, left_out) = write.encode()?;
-        let mut request = self.write_request(write, body);
-        self.admit_request(&mut request).await?;
-        let mut reply = reply_to_write(request.call(self.router()).await?, write.atomic_writes.len() - left_out.len())?;
-        for (index, invalid) in left_out {
-            reply.outcomes.insert(index, WriteOutcome::Refused(Refusal::Invalid(invalid)));
-        }
-        Ok(reply)
+        self.client.write(write).await
     }
 
     /// Like [`Cairn::write`], but takes ownership of the write and returns it on failure.
@@ -220,72 +195,7 @@ impl Cairn {
     ///
     /// The errors of [`Cairn::write`], wrapped in a [`ReturnedWrite`] together with the write.
     pub fn write_owned(&self, write: Write) -> BoxFuture<'static, Result<WriteReply, Box<ReturnedWrite>>> {
-        let client = self.clone();
-        let mut request = match write.encode() {
-            Ok((body, left_out)) if left_out.is_empty() => self.write_request(&write, body),
-            // The write could not be reconstructed from the encoded bytes, so keep it.
-            _ => return Box::pin(async move { client.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) }),
-        };
-        let count = write.atomic_writes.len();
-        Box::pin(async move {
-            let returned = |body: &Bytes, error| ReturnedWrite::boxed(Write::decode(body.clone()), error);
-            client.admit_request(&mut request).await.map_err(|error| returned(&request.body, error))?;
-            let result = request.call(client.router()).await;
-            result.and_then(|result| reply_to_write(result, count)).map_err(|error| returned(&request.body, error))
-        })
-    }
-
-    fn write_request(&self, write: &Write, body: Bytes) -> Request {
-        let target = Target::Slice(Slice::of(&write.persistence_id));
-        Request { target, kind: RequestKind::Write, body: body.into(), deadline: self.deadline() }
-    }
-
-    /// Waits until the request may be in flight, and attaches the permit to its body.
-    async fn admit_request(&self, request: &mut Request) -> Result<(), Error> {
-        let permit = self.admission().admit(request.body.len(), request.deadline).await?;
-        request.body.admit(permit);
-        Ok(())
-    }
-
-    pub(crate) fn admission(&self) -> &Admission {
-        &self.inner.admission
-    }
-
-    /// Waits for a permit to upload a chunked snapshot. Permits are per shard, so a leaderless shard does not block the others.
-    ///
-    /// The wait takes at most half of the remaining time. The rest is reserved for the upload, which leaves it some time even
-    /// behind a circuit breaker that allows 20 s of the default 30 s. Otherwise, under overload, every permit would go to a save
-    /// that is about to time out, and their first chunks would occupy all of the shard's upload slots for minutes, blocking other
-    /// clients too.
-    pub(crate) async fn upload_permit(
-        &self,
-        persistence_id: &PersistenceId,
-        deadline: Instant,
-    ) -> Result<OwnedSemaphorePermit, Error> {
-        let permit = self.save_limits_of(persistence_id, deadline).await?.uploads.acquire_owned();
-        acquire_within_half_deadline(permit, deadline).await
-    }
-
-    /// Like [`Self::upload_permit`], for a single-request save of `bytes`. Without this limit, some saves in a burst would time
-    /// out half sent and start over, and writes would queue behind all of them in the pipeline.
-    pub(crate) async fn small_save_permit(
-        &self,
-        persistence_id: &PersistenceId,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<OwnedSemaphorePermit, Error> {
-        let bytes = u32::try_from(bytes.min(SNAPSHOT_CHUNK_BYTES_MAX)).expect("the bound is small");
-        let permit = self.save_limits_of(persistence_id, deadline).await?.small_saves.acquire_many_owned(bytes);
-        acquire_within_half_deadline(permit, deadline).await
-    }
-
-    async fn save_limits_of(&self, persistence_id: &PersistenceId, deadline: Instant) -> Result<SaveLimits, Error> {
-        let shards = self.until(deadline).shards().await?;
-        let mut save_limits = self.inner.save_limits.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(save_limits
-            .entry(Slice::of(persistence_id).shard(shards))
-            .or_insert_with(|| SaveLimits::for_one_shard_of(shards))
-            .clone())
+        self.client.write_owned(write)
     }
 
     /// Waits until all started uploads of large snapshots have finished or been aborted.
@@ -293,42 +203,8 @@ impl Cairn {
     /// Dropping a large save aborts its upload in the background, which is retried for up to 5 s. Call this before the process
     /// exits. Otherwise each abandoned upload occupies one of its shard's upload slots for two minutes.
     pub async fn uploads_ended(&self) {
-        let shards: Vec<_> = self.inner.save_limits.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
-        for save_limits in shards {
-            drop(save_limits.uploads.acquire_many(u32::try_from(UPLOADS_MAX).expect("the limit fits in u32")).await);
-        }
+        self.client.uploads_ended().await;
     }
-
-    pub(crate) fn save_queues(&self) -> &SaveQueues {
-        &self.inner.save_queues
-    }
-
-    pub(crate) fn router(&self) -> &Arc<Router> {
-        &self.inner.router
-    }
-
-    /// Time limit of a call, including all retries.
-    pub(crate) fn call_deadline(&self) -> Duration {
-        self.deadline
-    }
-
-    /// Returns a client for one step of a call that must end by `deadline`.
-    pub(crate) fn until(&self, deadline: Instant) -> Self {
-        self.with_deadline(deadline.saturating_duration_since(Instant::now()))
-    }
-
-    /// The deadline of a call that starts now.
-    pub(crate) fn deadline(&self) -> Instant {
-        deadline_in(self.deadline)
-    }
-}
-
-/// Fails unless `address` is `host:port`.
-pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
-    if cairn_api::is_address(address) {
-        return Ok(());
-    }
-    Err(Error::Invalid { message: format!("{what} {address:?} is not host:port") })
 }
 
 /// Configures and creates a [`Cairn`] client. Returned by [`Cairn::builder`].
@@ -343,7 +219,7 @@ pub struct Builder {
     in_flight_bytes_max: usize,
     seed: Option<u64>,
     may_members_change: bool,
-    pub(crate) token: TokenOptions,
+    token: TokenOptions,
 }
 
 impl Default for Builder {
@@ -393,6 +269,35 @@ impl Builder {
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
+        self
+    }
+
+    /// Sends this token with every call. It requires TLS, or [`Self::allow_plaintext_token`].
+    #[must_use]
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.token.source = Some(TokenSource::Text(token.into()));
+        self
+    }
+
+    /// Like [`Self::token`], with the token in a file, as `cairn auth token` writes it.
+    ///
+    /// The file is read again as calls start, so a token can be replaced while the client runs. The nodes must accept the
+    /// new token before the file changes, and the old one until it has changed.
+    ///
+    /// An open stream keeps the token that opened it, and so does the pipeline that carries writes. Removing the old token from
+    /// the nodes ends them. The client then reopens them with the new token and retries unanswered requests, as after a lost
+    /// connection.
+    #[must_use]
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.token.source = Some(TokenSource::File(path.into()));
+        self
+    }
+
+    /// Allows sending the token without TLS, where anyone on the network path can copy it. The nodes need
+    /// `auth.allow_plaintext_tokens`.
+    #[must_use]
+    pub fn allow_plaintext_token(mut self) -> Self {
+        self.token.allows_plaintext = true;
         self
     }
 
@@ -477,15 +382,10 @@ impl Builder {
         };
         // OS entropy is the production default. Callers that need reproducible runs pass a seed.
         let seed = self.seed.unwrap_or_else(|| StdRng::from_os_rng().next_u64());
-        let inner = Inner {
-            router: Arc::new(
-                Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change).with_token(token),
-            ),
-            admission: Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR)),
-            save_limits: Mutex::default(),
-            save_queues: SaveQueues::default(),
-        };
-        Ok(Cairn { inner: Arc::new(inner), deadline: self.deadline })
+        let router =
+            Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change).with_token(token);
+        let admission = Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR));
+        Ok(Cairn { client: Client::new(router, admission, self.deadline) })
     }
 
     /// Creates a client and waits until a member of the cluster responds.
@@ -504,7 +404,8 @@ impl Builder {
 #[cfg(test)]
 mod tests {
     use cairn_machine::limits::ATOMIC_WRITE_BYTES_MAX;
-    use cairn_machine::{Payload, SequenceNumber, WriterId};
+    use cairn_machine::{Payload, Refusal, SequenceNumber, WriteOutcome, WriterId};
+    use tokio::sync::Semaphore;
 
     use super::*;
     use crate::memory::{Fault, MemoryCairn};
@@ -512,9 +413,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn in_flight_bytes_include_manifests_and_tags() {
-        let client = MemoryCairn::new().client();
-        let mut writer = client.journal("journal").expect("valid id").claim().await.expect("no competing writer");
-        let free = || client.admission().free_bytes();
+        let cairn = MemoryCairn::new().client();
+        let mut writer = cairn.journal("journal").expect("valid id").claim().await.expect("no competing writer");
+        let free = || cairn.client.admission().free_bytes();
         let before = free();
         let (manifest, tags) = ("m".repeat(4096), vec!["t".repeat(256); 64]);
         let payload = Payload { manifest: manifest.clone(), ..Payload::default() };
@@ -539,35 +440,35 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failed_owned_write_is_returned_unchanged_and_releases_its_permit() {
         let cluster = MemoryCairn::new();
-        let client = cluster.builder().connect().await.expect("the cluster is up");
-        let (write, free) = (write_of([vec![1; 300], vec![2]]), client.admission().free_bytes());
+        let cairn = cluster.builder().connect().await.expect("the cluster is up");
+        let (write, free) = (write_of([vec![1; 300], vec![2]]), cairn.client.admission().free_bytes());
         cluster.inject(|_| Fault::LoseAnswer);
-        let returned = client.write_owned(write.clone()).await.expect_err("the response is lost");
+        let returned = cairn.write_owned(write.clone()).await.expect_err("the response is lost");
         assert!(matches!(returned.error, Error::Unknown { .. }), "{}", returned.error);
         assert_eq!(returned.write, write);
-        assert_eq!(client.admission().free_bytes(), free);
+        assert_eq!(cairn.client.admission().free_bytes(), free);
         cluster.inject(|_| Fault::None);
-        let reply = client.write_owned(returned.write).await.expect("the fault is cleared");
+        let reply = cairn.write_owned(returned.write).await.expect("the fault is cleared");
         assert_eq!(reply.highest, SequenceNumber(2));
         assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { position: Position(1), .. }, WriteOutcome::Stored { .. }]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn all_stored_fails_if_an_atomic_write_was_rejected() {
-        let client = MemoryCairn::new().client();
-        let stored = async |write: Write| client.write(&write).await.expect("the cluster responds").all_stored();
+        let cairn = MemoryCairn::new().client();
+        let stored = async |write: Write| cairn.write(&write).await.expect("the cluster responds").all_stored();
         assert_eq!(stored(write_of([vec![1]])).await, Ok(SequenceNumber(1)));
         assert!(matches!(stored(write_of([vec![2]])).await, Err(Refusal::Conflict { .. })));
     }
 
     #[tokio::test(start_paused = true)]
     async fn oversized_owned_write_behaves_like_a_borrowed_one() {
-        let client = MemoryCairn::new().client();
+        let cairn = MemoryCairn::new().client();
         let partly = write_of([vec![1], vec![2; ATOMIC_WRITE_BYTES_MAX + 1]]);
-        let reply = client.write_owned(partly.clone()).await.expect("one of them can be stored");
+        let reply = cairn.write_owned(partly.clone()).await.expect("one of them can be stored");
         assert!(matches!(reply.outcomes[..], [WriteOutcome::Stored { .. }, WriteOutcome::Refused(Refusal::Invalid(_))]));
         let expecting = Write { after: Some(SequenceNumber(0)), ..partly };
-        let returned = client.write_owned(expecting.clone()).await.expect_err("nothing is stored after a rejected atomic write");
+        let returned = cairn.write_owned(expecting.clone()).await.expect_err("nothing is stored after a rejected atomic write");
         assert!(matches!(returned.error, Error::Invalid { .. }) && returned.write == expecting, "{}", returned.error);
     }
 

@@ -13,12 +13,12 @@ use futures::TryFutureExt;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use crate::cairn::{Cairn, check_address};
+use crate::client::{Client, check_address};
 use crate::error::Error;
-use crate::routing::attempt::Failed;
 use crate::routing::retry::Retry;
 use crate::routing::router::{Effect, Target, final_error};
 use crate::timer::deadline_in;
+use crate::transport::attempt::Failed;
 use crate::transport::connector::Calls;
 use crate::transport::node_channels::Node;
 
@@ -28,12 +28,12 @@ const CHANGE_DEADLINE_DEFAULT: Duration = Duration::from_secs(15 * 60);
 /// restart.
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
 
-/// A handle for cluster administration. Returned by [`Cairn::cluster`].
+/// A handle for cluster administration. Returned by [`Cairn::cluster`](crate::Cairn::cluster).
 ///
 /// The methods that change the cluster return a description of the steps that the server performed.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    client: Cairn,
+    client: Client,
     target: Target,
     change_deadline: Duration,
 }
@@ -46,7 +46,7 @@ enum OnRepeat {
 }
 
 impl Cluster {
-    pub(crate) fn new(client: Cairn) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self { client, target: Target::Any, change_deadline: CHANGE_DEADLINE_DEFAULT }
     }
 

@@ -6,7 +6,7 @@
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{Invalid, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch, WriterId};
 
-use crate::subscribe::SubscriptionOffset;
+use crate::offset::SubscriptionOffset;
 
 /// An error returned by a client call.
 ///

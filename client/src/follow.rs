@@ -11,16 +11,26 @@ use cairn_machine::{Beginning, Invalid, PersistenceId, Position, SequenceNumber,
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
-use crate::cairn::Cairn;
+use crate::client::Client;
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::limits::FOLLOW_IDLE_TIMEOUT;
 use crate::replay::number;
-use crate::routing::attempt::Failed;
 use crate::routing::router::Target;
 use crate::stream::resumable::{Cursor, Messages, ResumableStream, shorter_history, stream_of};
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use write_buffer::WriteBuffer;
+
+impl Journal {
+    /// Subscribes to the journal: yields the stored events starting at `from`, then new events until the stream is dropped.
+    #[must_use]
+    pub fn follow(&self, from: u64) -> Follow {
+        let from = SequenceNumber(from.clamp(1, SequenceNumber::MAX.0 + 1));
+        let buffer = WriteBuffer::<StoredEvent>::new(|event| event.position, |one, other| one.write_first == other.write_first);
+        Follow { inner: ResumableStream::new(JournalCursor { target: self.read_target(), journal: self.clone(), from, buffer }) }
+    }
+}
 
 /// A subscription that tails one journal. Returned by [`Journal::follow`].
 ///
@@ -45,12 +55,6 @@ pub struct Follow {
 stream_of!(Follow, StoredEvent);
 
 impl Follow {
-    pub(crate) fn new(journal: Journal, from: u64) -> Self {
-        let from = SequenceNumber(from.clamp(1, SequenceNumber::MAX.0 + 1));
-        let buffer = WriteBuffer::<StoredEvent>::new(|event| event.position, |one, other| one.write_first == other.write_first);
-        Self { inner: ResumableStream::new(JournalCursor { target: journal.read_target(), journal, from, buffer }) }
-    }
-
     /// Returns the sequence number up to which the journal has been consumed. It also advances past skipped events.
     #[must_use]
     pub fn followed_to(&self) -> SequenceNumber {
@@ -70,7 +74,7 @@ impl Cursor for JournalCursor {
     type Item = StoredEvent;
     type Mark = SequenceNumber;
 
-    fn client(&self) -> &Cairn {
+    fn client(&self) -> &Client {
         self.journal.client()
     }
 
@@ -210,7 +214,8 @@ impl<T: InShard> FollowShard<T> {
     }
 }
 
-/// A builder for a shard subscription. Returned by [`Cairn::follow_shard`] and [`Cairn::follow_beginnings`].
+/// A builder for a shard subscription. Returned by [`Cairn::follow_shard`](crate::Cairn::follow_shard) and
+/// [`Cairn::follow_beginnings`](crate::Cairn::follow_beginnings).
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read until `start` is called"]
 pub struct FollowShardRequest<T = ShardEvent> {
@@ -234,7 +239,7 @@ impl FollowShardRequest {
 }
 
 impl<T: InShard> FollowShardRequest<T> {
-    pub(crate) fn new(client: Cairn, shard: ShardId, after: Position) -> Self {
+    pub(crate) fn new(client: Client, shard: ShardId, after: Position) -> Self {
         let (target, beginnings) = (Target::Shard(shard), T::IS_BEGINNING);
         let request = cairn_api::FollowShard { shard, after, tag: None, slices: None, current: false, beginnings };
         let buffer = WriteBuffer::new(T::position, T::is_of_one_write);
@@ -263,7 +268,7 @@ impl<T: InShard> FollowShardRequest<T> {
 
 #[derive(Clone, Debug)]
 struct ShardCursor<T> {
-    client: Cairn,
+    client: Client,
     target: Target,
     request: cairn_api::FollowShard,
     /// The end position of a `current` query, as reported by the first stream. A reopened stream would report a later one.
@@ -277,7 +282,7 @@ impl<T: InShard> Cursor for ShardCursor<T> {
     type Item = T;
     type Mark = Position;
 
-    fn client(&self) -> &Cairn {
+    fn client(&self) -> &Client {
         &self.client
     }
 

@@ -32,6 +32,7 @@
 mod admission;
 mod backup;
 mod cairn;
+mod client;
 mod cluster;
 mod error;
 mod follow;
@@ -39,6 +40,7 @@ mod journal;
 mod limits;
 mod listing;
 pub mod memory;
+mod offset;
 mod read;
 mod recover;
 mod replay;
@@ -51,7 +53,6 @@ mod tls;
 mod token;
 mod transport;
 mod write;
-mod write_batch;
 mod writer;
 
 pub use backup::{Backup, Base};
@@ -66,17 +67,18 @@ pub use cairn_machine::{
 pub use cluster::Cluster;
 pub use error::Error;
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
-pub use journal::{Deletion, Journal};
+pub use journal::{Deletion, Journal, Transfer};
 pub use transport::connector::{Connecting, Connector, Io};
 // For the actor crate, whose streams make their own reads.
 pub use listing::Journals;
+pub use offset::SubscriptionOffset;
 pub use read::{Read, ReadRequest};
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
-pub use snapshot::{NewSnapshot, Snapshot, Transfer};
+pub use snapshot::{NewSnapshot, Snapshot};
 #[doc(hidden)]
 pub use stream::resumable::attended;
-pub use subscribe::{SubscribeRequest, SubscribedEvent, Subscription, SubscriptionOffset};
+pub use subscribe::{SubscribeRequest, SubscribedEvent, Subscription};
 #[doc(hidden)]
 pub use timer::lazy::LazyTimer;
 pub use tls::Tls;

@@ -4,19 +4,20 @@ use cairn_api::{Freshness, Listing, v1};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, Stream, TryStreamExt, stream};
 
-use crate::cairn::Cairn;
+use crate::client::Client;
 use crate::error::Error;
 use crate::limits::LIST_PAGE_JOURNALS;
 use crate::routing::router::{Effect, Target};
 use crate::stream::resumable::attended;
 use crate::transport::node_channels::rpc_attempt;
 
-/// Lists the journals whose persistence id starts with a prefix, in bytewise order. Returned by [`Cairn::journals`].
+/// Lists the journals whose persistence id starts with a prefix, in bytewise order. Returned by
+/// [`Cairn::journals`](crate::Cairn::journals).
 ///
 /// Pages are fetched on demand. The requested freshness applies to each page at the time it is fetched.
 #[derive(Clone, Debug)]
 pub struct Journals {
-    client: Cairn,
+    client: Client,
     prefix: String,
     after: String,
     page_journals_max: u32,
@@ -31,7 +32,7 @@ pub struct Journals {
 type Fetching = Shared<BoxFuture<'static, Result<v1::ListResponse, Error>>>;
 
 impl Journals {
-    pub(crate) fn new(client: Cairn, prefix: String) -> Self {
+    pub(crate) fn new(client: Client, prefix: String) -> Self {
         Self {
             client,
             prefix,

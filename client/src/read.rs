@@ -9,13 +9,13 @@ use cairn_machine::{SequenceNumber, StoredEvent};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 
-use crate::cairn::Cairn;
+use crate::client::Client;
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::replay::{ReplayEnd, bounds, number};
-use crate::routing::attempt::Failed;
 use crate::routing::router::Target;
 use crate::stream::resumable::{Cursor, Messages, ResumableStream, shorter_history, stream_of};
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 
 impl Journal {
@@ -198,7 +198,7 @@ impl Cursor for ReadCursor {
     type Item = StoredEvent;
     type Mark = Option<ReplayEnd>;
 
-    fn client(&self) -> &Cairn {
+    fn client(&self) -> &Client {
         self.journal.client()
     }
 

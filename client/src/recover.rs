@@ -10,14 +10,30 @@ use tonic::Status;
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::replay::{Replay, ReplayCursor};
-use crate::routing::attempt::Failed;
 use crate::routing::router::Effect;
 use crate::snapshot::{Snapshot, SnapshotDownload, snapshot_info};
 use crate::stream::download::{Incoming, Incomplete};
 use crate::stream::resumable::{Messages, ResumableStream};
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::RequestKind;
 use crate::writer::JournalWriter;
+
+impl Journal {
+    /// Prepares an actor's recovery, which claims the journal, loads the latest snapshot and replays the events after it in one
+    /// call.
+    pub fn recover(&self) -> RecoverRequest {
+        let (to, max) = (SequenceNumber::MAX, SequenceNumber::MAX.0);
+        RecoverRequest {
+            journal: self.clone(),
+            claimant: Claimant::New,
+            former_epoch: None,
+            criteria: Some(Criteria::LATEST),
+            to,
+            max,
+        }
+    }
+}
 
 /// A builder for a recovery. Returned by [`Journal::recover`].
 ///
@@ -58,11 +74,6 @@ pub struct Recovered {
 }
 
 impl RecoverRequest {
-    pub(crate) fn new(journal: Journal) -> Self {
-        let (to, max) = (SequenceNumber::MAX, SequenceNumber::MAX.0);
-        Self { journal, claimant: Claimant::New, former_epoch: None, criteria: Some(Criteria::LATEST), to, max }
-    }
-
     /// Claims the journal under this writer id instead of a random one.
     ///
     /// The id must be unique to each incarnation. Claiming under the id of the current writer fences nothing.

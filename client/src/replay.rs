@@ -9,12 +9,12 @@ use cairn_machine::{SequenceNumber, StoredEvent};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
-use crate::cairn::Cairn;
+use crate::client::Client;
 use crate::error::Error;
 use crate::journal::Journal;
-use crate::routing::attempt::Failed;
 use crate::routing::router::Target;
 use crate::stream::resumable::{Cursor, Messages, ResumableStream, shorter_history, stream_of};
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::RequestKind;
 
@@ -72,6 +72,14 @@ impl Replay {
     }
 }
 
+impl Journal {
+    /// Prepares a replay of the events in a range of sequence numbers, in order. Use `replay(..)` for all events.
+    pub fn replay(&self, numbers: impl RangeBounds<u64>) -> ReplayRequest {
+        let (from, to) = bounds(&numbers);
+        ReplayRequest { journal: self.clone(), from, to, max: SequenceNumber::MAX.0, include_deleted: false }
+    }
+}
+
 /// A builder for a replay. Returned by [`Journal::replay`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read until `start` is called"]
@@ -84,11 +92,6 @@ pub struct ReplayRequest {
 }
 
 impl ReplayRequest {
-    pub(crate) fn new(journal: Journal, numbers: impl RangeBounds<u64>) -> Self {
-        let (from, to) = bounds(&numbers);
-        Self { journal, from, to, max: SequenceNumber::MAX.0, include_deleted: false }
-    }
-
     /// Limits the number of events. The limit may end the replay in the middle of an atomic write.
     pub fn max(mut self, events: u64) -> Self {
         self.max = events.min(SequenceNumber::MAX.0);
@@ -210,7 +213,7 @@ impl Cursor for ReplayCursor {
     type Item = StoredEvent;
     type Mark = Option<ReplayEnd>;
 
-    fn client(&self) -> &Cairn {
+    fn client(&self) -> &Client {
         self.request.journal.client()
     }
 

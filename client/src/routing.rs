@@ -1,6 +1,5 @@
-//! Request routing: leader discovery, retries and the outcome of each attempt.
+//! Request routing: leader discovery and retries.
 
-pub(crate) mod attempt;
 pub(crate) mod request;
 pub(crate) mod retry;
 pub(crate) mod router;

@@ -1,7 +1,6 @@
 //! Snapshot operations on a journal: save, load, list and delete. Large snapshots are uploaded in chunks.
 
 mod abort_upload;
-pub(crate) mod save_queue;
 
 use std::sync::Arc;
 
@@ -17,14 +16,14 @@ use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::client::save_queue::SaveTicket;
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::limits::{OVERTAKEN_RETRIES_MAX, PIPELINED_SAVE_BYTES_MAX, UPLOAD_RETRIES_MAX};
-use crate::routing::attempt::Failed;
 use crate::routing::router::Effect;
-use crate::snapshot::save_queue::SaveTicket;
 use crate::stream::download::{Incoming, Incomplete};
 use crate::transport::activity::ServerActivity;
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::{Node, rpc_attempt};
 use crate::transport::pipeline::RequestKind;
 use abort_upload::UploadAbort;
@@ -58,15 +57,6 @@ impl From<Snapshot> for Payload {
         let Snapshot { info, bytes } = snapshot;
         Self { serializer_id: info.serializer_id, manifest: info.manifest, bytes }
     }
-}
-
-/// The progress of a large snapshot upload or download. See [`Journal::with_transfers_told`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Transfer {
-    /// Bytes transferred so far.
-    pub bytes: u64,
-    /// The size of the snapshot in bytes.
-    pub bytes_total: u64,
 }
 
 impl Journal {

@@ -1,12 +1,11 @@
 //! Subscribe: streams the events of all shards, with one offset to resume from.
 
-mod offset;
-mod positions;
-
 use std::future::ready;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
 use cairn_api::{Offset, v1};
@@ -14,48 +13,21 @@ use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
-use crate::cairn::Cairn;
+use crate::client::Client;
 use crate::error::Error;
 use crate::limits::FOLLOW_IDLE_TIMEOUT;
-use crate::routing::attempt::Failed;
+use crate::offset::SubscriptionOffset;
 use crate::routing::router::Target;
 use crate::stream::resumable::{Cursor, Messages, ResumableStream, stream_of};
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
-pub use offset::SubscriptionOffset;
 
-impl Cairn {
-    /// Prepares a subscription to the events of all journals: first the stored events, then new ones.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), cairn_client::Error> {
-    /// # let cairn = cairn_client::memory::MemoryCairn::new().client();
-    /// let mut cart = cairn.journal("cart|1")?.claim().await?;
-    /// cart.append("created").await?;
-    ///
-    /// let mut carts = cairn.subscribe().prefix("cart|").current().start();
-    /// while let Some(event) = carts.next().await? {
-    ///     println!("{}: {:?}", event.persistence_id, event.stored.event.payload);
-    /// }
-    /// let saved = carts.offset().to_string();
-    ///
-    /// cart.append("checked out").await?;
-    /// let mut carts = cairn.subscribe().prefix("cart|").after(saved.parse()?).start();
-    /// assert_eq!(carts.next().await?.unwrap().stored.event.payload.bytes, "checked out");
-    /// # Ok(()) }
-    /// ```
-    pub fn subscribe(&self) -> SubscribeRequest {
-        let (client, target, request) = (self.clone(), Target::Any, v1::SubscribeRequest::default());
-        SubscribeRequest { client, target, request, tag: None, after: SubscriptionOffset::START }
-    }
-}
-
-/// A builder for a subscription to all shards. Returned by [`Cairn::subscribe`]. An event must match every filter that is set.
+/// A builder for a subscription to all shards. Returned by [`Cairn::subscribe`](crate::Cairn::subscribe). An event must
+/// match every filter that is set.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read until `start` is called"]
 pub struct SubscribeRequest {
-    client: Cairn,
+    client: Client,
     target: Target,
     /// All but the tag and the offset.
     request: v1::SubscribeRequest,
@@ -64,6 +36,16 @@ pub struct SubscribeRequest {
 }
 
 impl SubscribeRequest {
+    pub(crate) fn new(client: Client) -> Self {
+        Self {
+            client,
+            target: Target::Any,
+            request: v1::SubscribeRequest::default(),
+            tag: None,
+            after: SubscriptionOffset::START,
+        }
+    }
+
     /// Resumes after an offset. Use the filters that it was received with, because it also passes events that did not match.
     ///
     /// An offset of another cluster, or one that is ahead of this cluster, makes the stream fail with [`Error::Invalid`]. A restored
@@ -184,7 +166,7 @@ impl Cursor for SubscriptionCursor {
     type Item = SubscribedEvent;
     type Mark = SubscriptionOffset;
 
-    fn client(&self) -> &Cairn {
+    fn client(&self) -> &Client {
         &self.rest.client
     }
 
@@ -249,5 +231,37 @@ impl Cursor for SubscriptionCursor {
 
     fn idle_timeout(&self) -> Duration {
         FOLLOW_IDLE_TIMEOUT
+    }
+}
+
+impl SubscriptionOffset {
+    /// Restores an offset from its [bytes](Self::as_bytes).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if the bytes are not an offset.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
+        if !bytes.is_empty() {
+            Offset::from_bytes(bytes)?;
+        }
+        Ok(Self::received(bytes))
+    }
+}
+
+impl FromStr for SubscriptionOffset {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let invalid =
+            |error| Error::Invalid { message: format!("offset: not the Base64 string of a subscription's offset: {error}") };
+        Self::from_bytes(&BASE64_STANDARD.decode(text).map_err(invalid)?)
+    }
+}
+
+impl TryFrom<String> for SubscriptionOffset {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self, Error> {
+        text.parse()
     }
 }

@@ -11,8 +11,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::error::Error;
-use crate::transport::connector::{Connecting, Connector};
-pub(crate) use handshake::Mismatch;
+use crate::transport::connector::{Connecting, Connector, TlsMismatch};
 
 /// How a client uses TLS. Pass it to [`Builder::tls`](crate::Builder::tls).
 ///
@@ -175,7 +174,7 @@ impl Connector for TlsConnector {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
             let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-            let name = shared.server_name.clone().map_or_else(|| parse_name(host), Ok).map_err(Mismatch)?;
+            let name = shared.server_name.clone().map_or_else(|| parse_name(host), Ok).map_err(TlsMismatch)?;
             let io = shared.inner.connect(address).await?;
             handshake::open(io, shared.config().await, name).await
         })

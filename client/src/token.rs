@@ -8,49 +8,17 @@ use cairn_api::input;
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 
-use crate::cairn::Builder;
 use crate::error::Error;
 
 /// A token file is read again when a call starts this long after the last read. A pipeline is one call.
 const REREAD_AFTER: Duration = Duration::from_millis(100);
 const TOKEN_BYTES_MAX: usize = 1024;
 
-impl Builder {
-    /// Sends this token with every call. It requires TLS, or [`Self::allow_plaintext_token`].
-    #[must_use]
-    pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token.source = Some(TokenSource::Text(token.into()));
-        self
-    }
-
-    /// Like [`Self::token`], with the token in a file, as `cairn auth token` writes it.
-    ///
-    /// The file is read again as calls start, so a token can be replaced while the client runs. The nodes must accept the
-    /// new token before the file changes, and the old one until it has changed.
-    ///
-    /// An open stream keeps the token that opened it, and so does the pipeline that carries writes. Removing the old token from
-    /// the nodes ends them. The client then reopens them with the new token and retries unanswered requests, as after a lost
-    /// connection.
-    #[must_use]
-    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.token.source = Some(TokenSource::File(path.into()));
-        self
-    }
-
-    /// Allows sending the token without TLS, where anyone on the network path can copy it. The nodes need
-    /// `auth.allow_plaintext_tokens`.
-    #[must_use]
-    pub fn allow_plaintext_token(mut self) -> Self {
-        self.token.allows_plaintext = true;
-        self
-    }
-}
-
-/// The token settings of a [`Builder`].
+/// The token settings of a [`Builder`](crate::Builder).
 #[derive(Default)]
 pub(crate) struct TokenOptions {
-    source: Option<TokenSource>,
-    allows_plaintext: bool,
+    pub(crate) source: Option<TokenSource>,
+    pub(crate) allows_plaintext: bool,
 }
 
 impl TokenOptions {
@@ -64,7 +32,7 @@ impl TokenOptions {
     }
 }
 
-enum TokenSource {
+pub(crate) enum TokenSource {
     Text(String),
     File(PathBuf),
 }

@@ -1,5 +1,6 @@
 //! The journal writer: assigns sequence numbers, pipelines writes and preserves their order across failures.
 
+mod claim;
 mod window;
 
 use std::future::poll_fn;
@@ -19,17 +20,15 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::journal::Journal;
-use crate::routing::attempt::Failed;
 use crate::routing::retry::Retry;
 use crate::routing::router::Target;
 use crate::routing::shard_map::Route;
 use crate::timer::shared::WaitTimer;
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::{AttemptResult, Pipeline, RequestKind, ResponseHandler, Submission, Waiter};
 use crate::write::{Appended, NewEvent, WriteHeader, appended, encode_write, reply_to_write};
-use window::{Entry, ExpectedStart, Lasts, Outcome, Problem, Receipt, Step, Window};
-
-pub(crate) use window::Knowledge;
+use window::{Entry, ExpectedStart, Knowledge, Lasts, Outcome, Problem, Receipt, Step, Window};
 
 /// How often a waiting caller checks that the resend task is alive. That task may end with another runtime without notice.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +85,7 @@ struct State {
 impl JournalWriter {
     /// Creates a writer with the identity of `journal`. It skips the sequence numbers up to `covered`: a recovery replays only
     /// the events above its snapshot, so it would never see events written at those numbers.
-    pub(crate) fn new(journal: Journal, highest: SequenceNumber, covered: SequenceNumber, knowledge: Knowledge) -> Self {
+    fn new(journal: Journal, highest: SequenceNumber, covered: SequenceNumber, knowledge: Knowledge) -> Self {
         let target = journal.target();
         let floor = highest.max(covered).min(SequenceNumber::MAX);
         let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);

@@ -9,7 +9,7 @@ use crate::limits::{
     HINTS_FOLLOWED_MAX, RETRIES_UNSENT_QUICK_MAX, RETRY_DELAY_ASKED_FACTOR, RETRY_DELAY_MAX, RETRY_DELAY_MIN,
     RETRY_DELAY_UNSENT_MAX,
 };
-use crate::routing::attempt::Failed;
+use crate::transport::attempt::Failed;
 
 /// Computes the delays between the attempts of one call. The jitter is seeded.
 pub(crate) struct Retry {

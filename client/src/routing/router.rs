@@ -29,12 +29,12 @@ use crate::limits::{
     FOLLOW_IDLE_TIMEOUT, LEADER_CHECK_AFTER, LEADER_CHECK_INTERVAL_MIN, MEMBERS_INTERVAL, RECONNECT_INTERVAL_MIN,
     REFRESH_INTERVAL_MIN, RELAYED_MEMBERS_INTERVAL, STATUS_GRACE, STATUS_TIMEOUT,
 };
-use crate::routing::attempt::Failed;
 use crate::routing::retry::Retry;
 use crate::routing::shard_map::{Route, ShardMap};
 use crate::timer::deadline_in;
 use crate::token::Token;
 use crate::transport::activity::ServerActivity;
+use crate::transport::attempt::Failed;
 use crate::transport::connector::{Address, Connector, Headers};
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::IsDeposed;

@@ -7,10 +7,10 @@ use cairn_api::v1::Reason;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::routing::attempt::Failed;
 use crate::routing::router::{Effect, Router, Target};
 use crate::stream::idle_timeout::next_with_idle_timeout;
 use crate::stream::resumable::Messages;
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 
 /// An open stream with an idle timeout.
@@ -110,7 +110,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn download_is_retried_if_the_data_is_replaced_during_transfer() {
-        let client = MemoryCairn::new().client();
+        let client = MemoryCairn::new().client().client;
         let mut attempts = [Err(Failure::new(Reason::Gone, "replaced").into()), Ok(7)].into_iter();
         let open = |_| std::future::ready(Ok(futures::stream::iter(attempts.next()).boxed()));
         let read = |mut incoming: Incoming<u64>| async move { Ok(incoming.next().await?) };

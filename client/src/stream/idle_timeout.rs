@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt};
 
-use crate::routing::attempt::Failed;
 use crate::timer::deadline_in;
 use crate::timer::lazy::LazyTimer;
+use crate::transport::attempt::Failed;
 
 /// A waker that records that the stream woke its reader.
 #[derive(Default)]

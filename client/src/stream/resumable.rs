@@ -16,11 +16,11 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use crate::cairn::Cairn;
+use crate::client::Client;
 use crate::error::Error;
-use crate::routing::attempt::Failed;
 use crate::routing::router::{Effect, Target};
 use crate::stream::idle_timeout::next_with_idle_timeout;
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 
 /// A stream of messages from a server.
@@ -35,7 +35,7 @@ pub(crate) trait Cursor: Send + Sync + 'static {
     /// Progress that the reader can query.
     type Mark: Clone + Send + Unpin;
 
-    fn client(&self) -> &Cairn;
+    fn client(&self) -> &Client;
     fn target(&self) -> Target;
     /// Opens the stream on `node` at the cursor.
     fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<Self::Message>, Failed>>;
@@ -266,7 +266,7 @@ mod tests {
 
     /// A cursor whose first stream stalls.
     struct StallsOnce {
-        client: Cairn,
+        client: Client,
         opened: Arc<AtomicUsize>,
     }
 
@@ -275,7 +275,7 @@ mod tests {
         type Item = u64;
         type Mark = ();
 
-        fn client(&self) -> &Cairn {
+        fn client(&self) -> &Client {
             &self.client
         }
 
@@ -313,7 +313,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stalled_stream_is_reopened() {
         let opened = Arc::new(AtomicUsize::new(0));
-        let mut inner = ResumableStream::new(StallsOnce { client: MemoryCairn::new().client(), opened: opened.clone() });
+        let mut inner = ResumableStream::new(StallsOnce { client: MemoryCairn::new().client().client, opened: opened.clone() });
         assert_eq!(std::future::poll_fn(|context| inner.poll_filled(context)).await, Ok(()));
         assert_eq!(inner.take_item(), Some(7));
         assert_eq!(opened.load(Ordering::Relaxed), 2);

@@ -15,23 +15,12 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::transport::connector::Io;
+use crate::transport::connector::{Io, TlsMismatch};
 
 /// The HTTP/2 connection preface. Some proxies send nothing before they have received it.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// rustls reads 4 KiB at a time. This buffer saves system calls on large responses.
 const READ_BUFFER_BYTES: usize = 32 * 1024;
-
-/// The TLS settings of the client and a node do not fit, so trying again will not help. It travels inside an [`io::Error`].
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Mismatch(pub(super) String);
-
-impl From<Mismatch> for io::Error {
-    fn from(mismatch: Mismatch) -> Self {
-        Self::other(mismatch)
-    }
-}
 
 /// Opens a connection for HTTP/2.
 pub(super) async fn open(io: Box<dyn Io>, config: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<Box<dyn Io>> {
@@ -49,7 +38,7 @@ pub(super) async fn open(io: Box<dyn Io>, config: Arc<ClientConfig>, name: Serve
         Ok(stream) => Ok(Box::new(PrefaceSent { stream, skip: PREFACE.len() })),
         Err(error) => {
             let explained = explain(&error, has_certificate);
-            Err(explained.map_or(error, |message| Mismatch(message).into()))
+            Err(explained.map_or(error, |message| TlsMismatch(message).into()))
         }
     }
 }

@@ -18,7 +18,6 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::tls::Mismatch;
 use crate::token::Token;
 
 /// A bidirectional byte stream that can carry a connection.
@@ -105,6 +104,17 @@ impl fmt::Display for Address {
     }
 }
 
+/// The TLS settings of the client and a node do not fit, so trying again will not help. It travels inside an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct TlsMismatch(pub(crate) String);
+
+impl From<TlsMismatch> for io::Error {
+    fn from(mismatch: TlsMismatch) -> Self {
+        Self::other(mismatch)
+    }
+}
+
 /// The connection attempt failed, so nothing was sent. Looked up in an error's source chain to distinguish this from a lost
 /// response.
 #[derive(Debug, thiserror::Error)]
@@ -118,7 +128,7 @@ pub(crate) struct NotConnected {
 impl NotConnected {
     /// Whether the TLS settings of the client and the node do not fit.
     pub(crate) fn is_tls_mismatch(&self) -> bool {
-        self.error.get_ref().is_some_and(|cause| cause.is::<Mismatch>())
+        self.error.get_ref().is_some_and(|cause| cause.is::<TlsMismatch>())
     }
 }
 

@@ -40,7 +40,7 @@ use crate::limits::{
     CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, FOLLOW_WINDOW_BYTES, FOLLOWS_CONNECTION_WINDOW_BYTES, FRAME_BYTES,
     KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, KEEP_ALIVE_TIMEOUT_MAX, STREAM_WINDOW_BYTES, WIDE_FOLLOWS_MAX,
 };
-use crate::routing::attempt::Failed;
+use crate::transport::attempt::Failed;
 use crate::transport::connector::{Address, Calls, Connector, Headers, connect};
 use crate::transport::pipeline::{AttemptResult, IsDeposed, Pipeline, RequestKind};
 use crate::transport::read_limiter::ReadLimiter;

@@ -37,7 +37,7 @@ use crate::limits::{
     LEADER_CHECK_AFTER, PIPELINE_MESSAGE_BYTES_TARGET, PIPELINE_MESSAGE_REQUESTS_MAX, PIPELINE_WAITING_MAX,
     PIPELINE_WATCH_INTERVAL,
 };
-use crate::routing::attempt::Failed;
+use crate::transport::attempt::Failed;
 use crate::transport::connector::Calls;
 use caller::Call;
 use frame::{Frame, PipelineCodec};

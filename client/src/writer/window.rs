@@ -28,7 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::routing::attempt::Failed;
+use crate::transport::attempt::Failed;
 use crate::write::Appended;
 
 /// An empty window keeps capacity for at most this many writes, so that one burst does not pin megabytes permanently.

@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Router, Target, is_over, leader_check_at, shard_of};
 use crate::limits::{PROBE_INTERVAL_MIN, RELAY_AFTER, RELAY_RECONNECT_INTERVAL_MIN, STATUS_GRACE, STATUS_TIMEOUT};
-use crate::routing::attempt::Failed;
 use crate::routing::shard_map::{Route, ShardMap};
+use crate::transport::attempt::Failed;
 use crate::transport::connector::{Address, Headers};
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::IsDeposed;

@@ -9,7 +9,7 @@ use cairn_api::v1::{Failure, Reason};
 use tokio::time::Instant;
 
 use super::{Router, Target};
-use crate::routing::attempt::Failed;
+use crate::transport::attempt::Failed;
 
 /// The refusals in one discovery round.
 #[derive(Default)]

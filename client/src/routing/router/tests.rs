@@ -11,7 +11,7 @@ async fn client_of_changing_members(cluster: &MemoryCairn) -> Cairn {
 async fn assert_discovers_leader(client: &Cairn, cluster: &MemoryCairn, leader: u16) {
     cluster.lead(leader);
     tokio::time::sleep(MEMBERS_INTERVAL + STATUS_TIMEOUT).await;
-    let known = client.router().address_of(&Target::Shard(ShardId(0)));
+    let known = client.client.router().address_of(&Target::Shard(ShardId(0)));
     assert_eq!(known.as_ref(), cluster.addresses().get(usize::from(leader)));
 }
 
@@ -22,7 +22,7 @@ async fn membership_is_refreshed_periodically_until_the_client_is_dropped() {
     for leader in [1, 2] {
         assert_discovers_leader(&client, &cluster, leader).await;
     }
-    let router = Arc::downgrade(client.router());
+    let router = Arc::downgrade(client.client.router());
     drop(client);
     assert!(router.upgrade().is_none());
 }
@@ -44,9 +44,10 @@ fn discovery_ignores_a_clock_jump_on_an_earlier_runtime() {
     let client = MemoryCairn::new().client();
     run().block_on(async {
         tokio::time::sleep(Duration::from_secs(3600)).await;
-        drop(client.router().refresh().await);
+        drop(client.client.router().refresh().await);
     });
-    run().block_on(async { drop(tokio::time::timeout(STATUS_TIMEOUT, client.router().refresh()).await.expect("in time")) });
+    run()
+        .block_on(async { drop(tokio::time::timeout(STATUS_TIMEOUT, client.client.router().refresh()).await.expect("in time")) });
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,11 +55,11 @@ async fn discovery_error_is_reported_until_a_round_succeeds() {
     let cluster = MemoryCairn::new();
     let client = cluster.client();
     cluster.stop(0);
-    drop(client.router().refresh().await);
-    assert!(client.router().obstacle("no leader").contains(&cluster.addresses()[0]));
+    drop(client.client.router().refresh().await);
+    assert!(client.client.router().obstacle("no leader").contains(&cluster.addresses()[0]));
     cluster.start(0);
-    drop(client.router().refresh().await);
-    assert_eq!(client.router().obstacle("no leader"), "no leader");
+    drop(client.client.router().refresh().await);
+    assert_eq!(client.client.router().obstacle("no leader"), "no leader");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use cairn_api::{Offset, v1};
 use cairn_machine::{Position, ShardId};
 use uuid::Uuid;
 
-use crate::cairn::Cairn;
+use super::Cairn;
 use crate::error::Error;
 use crate::routing::router::{Effect, Target};
 use crate::transport::node_channels::Node;
@@ -19,7 +19,7 @@ impl Cairn {
     /// [`Error::Unavailable`] if no member responds before the deadline.
     pub async fn cluster_id(&self) -> Result<Uuid, Error> {
         self.shards().await?;
-        let id = self.router().cluster_id().and_then(|id| id.parse().ok());
+        let id = self.client.router().cluster_id().and_then(|id| id.parse().ok());
         id.ok_or_else(|| Error::protocol("the cluster's id is not a UUID"))
     }
 
@@ -53,6 +53,6 @@ impl Cairn {
                 subscriptions.subscribe(request).await.map(drop).map_err(Into::into)
             }
         };
-        self.router().call(&Target::Any, Effect::Read, self.deadline(), open).await
+        self.client.router().call(&Target::Any, Effect::Read, self.client.deadline(), open).await
     }
 }

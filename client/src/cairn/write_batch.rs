@@ -14,10 +14,10 @@ use cairn_machine::limits::{PIPELINE_MESSAGE_REQUESTS_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{Refusal, Slice, WriteReply, check_size};
 use prost::Message;
 
-use crate::cairn::Cairn;
+use super::Cairn;
 use crate::error::Error;
-use crate::routing::attempt::Failed;
 use crate::routing::router::{Effect, Target};
+use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use crate::write::{Write, reply_to_write, too_early};
 
@@ -44,7 +44,7 @@ impl Cairn {
     pub async fn write_batch(&self, writes: &[Write]) -> Result<Vec<WriteReply>, Error> {
         let Some(first) = writes.first() else { return Ok(Vec::new()) };
         check_size("writes of a batch", writes.len(), PIPELINE_MESSAGE_REQUESTS_MAX)?;
-        let (router, deadline) = (self.router(), self.deadline());
+        let (router, deadline) = (self.client.router(), self.client.deadline());
         let shards = self.shards().await?;
         let shard_of = |write: &Write| Slice::of(&write.persistence_id).shard(shards);
         let shard = shard_of(first);
@@ -57,7 +57,7 @@ impl Cairn {
         let bodies = writes.iter().map(encode_whole).collect::<Result<Vec<_>, _>>()?;
         let bytes = bodies.iter().map(Bytes::len).sum();
         check_size("bytes of a batch", bytes, WRITE_BYTES_MAX)?;
-        let _permit = self.admission().admit(bytes, deadline).await?;
+        let _permit = self.client.admission().admit(bytes, deadline).await?;
         let (target, mut retry, mut may_be_applied) = (Target::Shard(shard), None, false);
         let responses = loop {
             let is_partly_applied = AtomicBool::new(false);

@@ -1,7 +1,6 @@
-//! The offset from which a subscription to all shards resumes.
+//! The offset from which a subscription to all shards resumes. Errors carry it, so its fallible parsing is in `subscribe`.
 
 use std::fmt;
-use std::str::FromStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -9,9 +8,7 @@ use cairn_machine::Position;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::error::Error;
-
-/// The point after which a [`Subscription`](super::Subscription) resumes. It is opaque, and valid on any node of the cluster that
+/// The point after which a [`Subscription`](crate::Subscription) resumes. It is opaque, and valid on any node of the cluster that
 /// returned it, or of a cluster that was restored from it at a later point. The default is before the first event.
 ///
 /// Store it as [bytes](Self::as_bytes) or in its string form, which is Base64 and also its serde representation. With up to 16
@@ -24,18 +21,6 @@ pub struct SubscriptionOffset(Bytes);
 impl SubscriptionOffset {
     /// Before the first event. Its bytes and its string are empty.
     pub const START: Self = Self(Bytes::new());
-
-    /// Restores an offset from its [bytes](Self::as_bytes).
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Invalid`] if the bytes are not an offset.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
-        if !bytes.is_empty() {
-            cairn_api::Offset::from_bytes(bytes)?;
-        }
-        Ok(Self::received(bytes))
-    }
 
     /// Copies the bytes, so that a stored offset does not keep its message in memory.
     pub(crate) fn received(bytes: &[u8]) -> Self {
@@ -61,26 +46,8 @@ impl fmt::Display for SubscriptionOffset {
     }
 }
 
-impl FromStr for SubscriptionOffset {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        let invalid =
-            |error| Error::Invalid { message: format!("offset: not the Base64 string of a subscription's offset: {error}") };
-        Self::from_bytes(&BASE64_STANDARD.decode(text).map_err(invalid)?)
-    }
-}
-
 impl From<SubscriptionOffset> for String {
     fn from(offset: SubscriptionOffset) -> Self {
         offset.to_string()
-    }
-}
-
-impl TryFrom<String> for SubscriptionOffset {
-    type Error = Error;
-
-    fn try_from(text: String) -> Result<Self, Error> {
-        text.parse()
     }
 }
