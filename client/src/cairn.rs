@@ -159,6 +159,7 @@ impl Cairn {
 
     /// Returns a handle for taking backups. The replicas keep the log entries that the agent with this id has not acknowledged.
     /// Choose a random id for each run, or 0 to have nothing kept.
+    #[doc(hidden)]
     #[must_use]
     pub fn backup(&self, agent_id: u64) -> Backup {
         Backup::new(self.client.clone(), agent_id)

@@ -55,10 +55,8 @@ mod transport;
 mod write;
 mod writer;
 
-pub use backup::{Backup, Base};
 pub use bytes::Bytes;
 pub use cairn::{Builder, Cairn};
-pub use cairn_api::connect_tcp;
 pub use cairn_api::{Freshness, HighestReply, Listing, SnapshotInfo, v1};
 pub use cairn_machine::{
     Beginning, Criteria, DeleteReply, Event, Invalid, NodeId, Payload, PersistenceId, Position, Refusal, SaveNumber, SaveReply,
@@ -68,25 +66,26 @@ pub use cluster::Cluster;
 pub use error::Error;
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
 pub use journal::{Deletion, Journal, Transfer};
-pub use transport::connector::{Connecting, Connector, Io};
-// For the actor crate, whose streams make their own reads.
 pub use listing::Journals;
 pub use offset::SubscriptionOffset;
 pub use read::{Read, ReadRequest};
 pub use recover::{RecoverRequest, Recovered};
 pub use replay::{Replay, ReplayEnd, ReplayRequest};
 pub use snapshot::{NewSnapshot, Snapshot};
-#[doc(hidden)]
-pub use stream::resumable::attended;
 pub use subscribe::{SubscribeRequest, SubscribedEvent, Subscription};
-#[doc(hidden)]
-pub use timer::lazy::LazyTimer;
 pub use tls::Tls;
-pub use transport::activity::ServerActivity;
-pub use write::{Appended, NewEvent, ReturnedWrite, Write, check_atomic_write};
+pub use transport::connector::{Connecting, Connector, Io};
+pub use write::{Appended, NewEvent, ReturnedWrite, Write};
 pub use writer::{JournalWriter, Submitted};
 
-// For the actor crate, which also waits for responses with deadlines.
+/// For Cairn's own crates. These items can change in any release.
 #[doc(hidden)]
-pub use timer::deadline_in;
-pub use timer::shared::answer_by;
+pub mod internals {
+    pub use crate::backup::{Backup, Base};
+    pub use crate::stream::resumable::attended;
+    pub use crate::timer::deadline_in;
+    pub use crate::timer::lazy::LazyTimer;
+    pub use crate::timer::shared::answer_by;
+    pub use crate::transport::activity::ServerActivity;
+    pub use crate::write::check_atomic_write;
+}

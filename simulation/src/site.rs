@@ -69,7 +69,7 @@ impl Site {
             (Self::Simulated, Some(Bug::WireDamages)) => Box::new(injected_bugs::connect_over_bad_wire),
             (Self::Simulated, _) => Box::new(network::connect),
             (Self::Behind(gateway), _) => Box::new(gateway.before(network::connect, rng.stream("gateway"))),
-            (Self::External(_), _) => Box::new(cairn_client::connect_tcp),
+            (Self::External(_), _) => Box::new(cairn_api::connect_tcp),
         };
         move |address| connector.connect(address)
     }

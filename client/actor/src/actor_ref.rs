@@ -8,7 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::{PersistenceId, answer_by, deadline_in};
+use cairn_client::PersistenceId;
+use cairn_client::internals::{answer_by, deadline_in};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

@@ -21,7 +21,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
-use cairn_client::{Error, LazyTimer, SequenceNumber, Write, WriteReply};
+use cairn_client::internals::LazyTimer;
+use cairn_client::{Error, SequenceNumber, Write, WriteReply};
 use cairn_machine::prefetch;
 use futures::FutureExt;
 use tokio::time::Instant;

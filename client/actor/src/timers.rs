@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use cairn_client::LazyTimer;
+use cairn_client::internals::LazyTimer;
 use tokio::time::Instant;
 
 /// A timer's due time, and its start order to break ties.

@@ -1,4 +1,7 @@
-//! Cairn's public wire schema, and conversions between it and the state machine's types.
+//! Cairn's wire schema, and conversions between it and the state machine's types.
+//!
+//! This crate is internal: its Rust API can change in any release. The `.proto` files are the public reference, and applications
+//! use `cairn-client`.
 //!
 //! Server and client share this crate so that both use the same conversions. Conversions also validate input: the result is
 //! within every limit of [`cairn_machine::limits`], and a violation is rejected with the field name, its size and the limit. A
@@ -16,8 +19,6 @@
 
 pub mod event;
 pub mod failure;
-// For the node, the client and the CLI.
-#[doc(hidden)]
 pub mod input;
 pub mod journal;
 mod net;
@@ -37,8 +38,6 @@ pub use failure::code_of;
 pub use journal::{Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay};
 pub use net::crypto::crypto_provider;
 pub use net::tcp::connect_tcp;
-// For the node, the client and the CLI.
-#[doc(hidden)]
 pub use net::{tls_error, x509};
 pub use number::sequence_number;
 pub use offset::Offset;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use cairn_api::v1::backup_client::BackupClient;
 use cairn_api::v1::{self, LogEntry, Reason, ShardPoint};
-use cairn_client::{Backup, Base, Cairn, Error, JournalWriter, ShardId};
+use cairn_client::internals::{Backup, Base};
+use cairn_client::{Cairn, Error, JournalWriter, ShardId};
 use cairn_machine::{Batch, PersistenceId, Slice};
 use cairn_node::{EntryId, Network, Settings};
 use cairn_storage::blocking::InlineBlocking;

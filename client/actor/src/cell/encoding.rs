@@ -1,6 +1,7 @@
 //! Event encoding and numbering. Invalid events are rejected here, before they consume sequence numbers, so they leave no gap.
 
-use cairn_client::{Event, SequenceNumber, check_atomic_write};
+use cairn_client::internals::check_atomic_write;
+use cairn_client::{Event, SequenceNumber};
 
 use crate::behavior::RejectedError;
 use crate::format::EventFormat;

@@ -5,7 +5,8 @@ use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::{Error, ServerActivity};
+use cairn_client::Error;
+use cairn_client::internals::ServerActivity;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;

@@ -413,7 +413,7 @@ async fn calls_queued_in_client_open_breaker_for_unresponsive_node_but_not_overl
 #[tokio::test(start_paused = true)]
 async fn snapshot_chunks_count_as_activity_in_both_directions() {
     let (client, name) = (MemoryCairn::new().client(), persistence_id());
-    let [saving, loading, recovering] = [(); 3].map(|()| cairn_client::ServerActivity::default());
+    let [saving, loading, recovering] = [(); 3].map(|()| cairn_client::internals::ServerActivity::default());
     let mut snapshot = NewSnapshot::default();
     snapshot.payload.bytes = vec![7; 1024 * 1024].into();
     saving.watch(client.save(&name, snapshot, None)).await.unwrap();

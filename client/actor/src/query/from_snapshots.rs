@@ -14,9 +14,8 @@ use std::future::ready;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
 
-use cairn_client::{
-    Cairn, Criteria, Error, PersistenceId, Position, SequenceNumber, Snapshot, SnapshotInfo, StoredEvent, attended,
-};
+use cairn_client::internals::attended;
+use cairn_client::{Cairn, Criteria, Error, PersistenceId, Position, SequenceNumber, Snapshot, SnapshotInfo, StoredEvent};
 use futures::stream::{self, BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 

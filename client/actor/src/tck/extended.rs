@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber, Write, WriteOutcome, check_atomic_write};
+use cairn_client::internals::check_atomic_write;
+use cairn_client::{Criteria, Deletion, Error, Event, NewSnapshot, SequenceNumber, Write, WriteOutcome};
 use cairn_machine::Refusal;
 use futures::StreamExt;
 use futures::future::{Either, join, select};

@@ -6,9 +6,8 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use cairn_client::{
-    Appended, Criteria, Error, HighestReply, Journal, JournalWriter, NewEvent, Payload, SequenceNumber, check_atomic_write,
-};
+use cairn_client::internals::check_atomic_write;
+use cairn_client::{Appended, Criteria, Error, HighestReply, Journal, JournalWriter, NewEvent, Payload, SequenceNumber};
 use clap::Args;
 use futures::StreamExt;
 use serde::Serialize;

@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::io;
 
-use cairn_client::check_atomic_write;
+use cairn_client::internals::check_atomic_write;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
 use cairn_machine::{AtomicWrite, Event, Invalid, PersistenceId, SequenceNumber, check_size};
 use tokio::io::AsyncBufRead;
