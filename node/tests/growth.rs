@@ -1,17 +1,13 @@
 //! Invalid input leaks neither memory nor permits. This test needs its own process, because it measures process memory.
 
-mod common;
-#[path = "common/raw_http2.rs"]
-mod raw_http2;
-
 use bytes::Bytes;
 use cairn_api::v1::{self, Reason};
 use cairn_node::{OwnProcess, Process};
-use common::{Cluster, Disk, eventually, founder_settings, reason, replay_request, strong, write_request};
-use prost::Message;
-use raw_http2::{
+use cairn_testkit::raw_http2::{
     GRPC, PORTS, Port, WRITE, call, connect, frame, header_block, http2, is_cut_off, message, post, preface, well_framed,
 };
+use cairn_testkit::{Cluster, Disk, eventually, founder_settings, reason, replay_request, strong, write_request};
+use prost::Message;
 use tokio::io::AsyncWriteExt;
 
 /// Warm-up rounds, and then the rounds in which memory must not grow.

@@ -1,12 +1,10 @@
 //! The memory cost of idle subscriptions. This test needs its own process, because it measures process memory.
 
-mod common;
-
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
 use cairn_node::{OwnProcess, Process};
-use common::{Cluster, Disk, WAIT_MAX, founder_settings, reason};
+use cairn_testkit::{Cluster, Disk, WAIT_MAX, founder_settings, reason};
 
 const FOLLOWS: usize = 2_000;
 /// Limit per subscription, for node and client together.

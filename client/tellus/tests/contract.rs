@@ -1,8 +1,5 @@
 //! Runs tellus's own store contract tests in memory, on an embedded node, and on three nodes whose leader is killed.
 
-#[path = "../../../node/tests/common/mod.rs"]
-mod common;
-
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -11,7 +8,7 @@ use cairn_client::{Cairn, Criteria, Deletion, Error, SequenceNumber};
 use cairn_machine::Command;
 use cairn_node::Node;
 use cairn_tellus::{CairnStore, StoreError};
-use common::{Cluster, Disk, client_address, client_of, eventually};
+use cairn_testkit::{Cluster, Disk, client_address, client_of, eventually};
 use tellus::persistence_tests::{event_store_contract, snapshot_store_contract, snapshot_with_event_tail};
 use tellus::{AppendError, EncodedEvent, EncodedSnapshot, EventStore, PersistenceId, SchemaVersion, SeqNo, SnapshotStore};
 

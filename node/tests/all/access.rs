@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_api::v1::{self, Failure};
 use cairn_node::{Settings, token_hash};
+use cairn_testkit::{Cluster, Disk, WAIT_MAX, calm, event, eventually, http, stored, write_request};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use prost::Message;
@@ -23,8 +24,6 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::ServiceExt;
-
-use crate::common::{Cluster, Disk, WAIT_MAX, calm, event, eventually, http, write_request};
 
 /// The principal that may do everything.
 const ROOT: &str = "root";
@@ -87,7 +86,7 @@ impl Secured {
         let events = (1..=events).map(|number| v1::Event { tags: vec!["tag".into()], ..event(number, id.as_bytes()) });
         let request =
             v1::WriteRequest { atomic_writes: vec![v1::AtomicWrite { events: events.collect() }], ..write_request(id, 1, b"") };
-        crate::common::stored(&self.unary(ROOT, "Journal/Write", &request).await.unwrap());
+        stored(&self.unary(ROOT, "Journal/Write", &request).await.unwrap());
     }
 
     async fn get(&self, node: u64, path: &str, token: Option<&str>) -> String {

@@ -7,10 +7,11 @@ use cairn_api::v1;
 use cairn_api::v1::addresses_client::AddressesClient;
 use cairn_machine::NodeId;
 use cairn_node::{AdvertiseSettings, Components, FounderSettings, GroupStatus, Network, Node, TcpNetwork};
-
-use crate::common::{
-    self, Cluster, Disk, client_address, client_of, eventually, founder_settings, joining_settings, payloads, peer_address,
+use cairn_testkit::{
+    Cluster, Disk, WAIT_MAX, client_address, client_of, eventually, founder_settings, joining_settings, payloads, peer_address,
 };
+
+use crate::candidates::start_probed;
 
 /// The membership would store that address.
 #[tokio::test]
@@ -21,7 +22,7 @@ async fn node_unreachable_at_its_advertised_address_is_not_added() {
     cluster.enlist(settings, Disk::memory());
     cluster.start(2).await;
     let mut admin = cluster.admin(1);
-    let added = tokio::time::timeout(common::WAIT_MAX, admin.add(v1::AddRequest { peer_address: peer_address(2) })).await;
+    let added = tokio::time::timeout(WAIT_MAX, admin.add(v1::AddRequest { peer_address: peer_address(2) })).await;
     let refused = added.expect("in time").expect_err("the address is unreachable");
     assert!(refused.message().contains("nobody:2"), "{refused}");
     assert_eq!(cluster.status(1).await.nodes.len(), 1);
@@ -87,7 +88,7 @@ async fn check_replacement_resumes(founders: u64) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(common::WAIT_MAX, has_left_one).await.expect("it begins");
+    tokio::time::timeout(WAIT_MAX, has_left_one).await.expect("it begins");
     cluster.kill(1);
     cluster.start(1).await;
     eventually("the replacement completes", async || cluster.admin(1).replace(request()).await.ok()).await;
@@ -111,7 +112,7 @@ async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
     cluster.start(1).await;
     cluster.all_ready().await;
     cluster.enlist(joining_settings(2, 1), Disk::memory());
-    cluster.start_probed(2).await;
+    start_probed(&mut cluster, 2).await;
     cluster
 }
 
@@ -188,7 +189,7 @@ async fn single_node_cluster_works_with_new_ports_at_each_start() {
     let components = Components { network: Arc::new(TcpNetwork), ..Components::memory().expect("randomness") };
     for number in 1..=2 {
         let node = Node::start(settings.clone(), components.clone()).await.expect("starts");
-        tokio::time::timeout(common::WAIT_MAX, node.ready()).await.expect("a sole member may move");
+        tokio::time::timeout(WAIT_MAX, node.ready()).await.expect("a sole member may move");
         let cairn = client_of(&node).await;
         let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
         writer.append("opened again").await.expect("is stored");

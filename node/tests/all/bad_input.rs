@@ -6,19 +6,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::v1::{self, Reason};
 use cairn_node::Io;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::task::JoinHandle;
-
-use crate::common::{self, Cluster, Disk, event, founder_settings, reason, replay_request, strong, write_request};
-use crate::raw_http2::{
+use cairn_testkit::raw_http2::{
     GRPC, PORTS, Port, VOTE, WRITE, call, connect, frame, header_block, http2, is_cut_off, message, post, preface, well_framed,
 };
+use cairn_testkit::{
+    Cluster, Disk, WAIT_MAX, event, eventually, founder_settings, reason, replay_request, strong, write_request,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinHandle;
 
 /// Reads until the node closes the connection.
 async fn is_closed(io: &mut Io) -> bool {
     let mut buffer = vec![0; 64 * 1024];
     let closed = async { while io.read(&mut buffer).await.is_ok_and(|read| read > 0) {} };
-    tokio::time::timeout(common::WAIT_MAX, closed).await.is_ok()
+    tokio::time::timeout(WAIT_MAX, closed).await.is_ok()
 }
 
 async fn node() -> Cluster {
@@ -348,7 +349,7 @@ async fn stalled_reader_loses_its_permit_without_blocking_others() {
     let list = v1::ListRequest { limit: 1, ..v1::ListRequest::default() };
     assert_eq!(reason(cluster.journal(1).list(list).await), Reason::Overloaded, "a listing needs a replay permit too");
     assert_serves(&cluster, 1).await;
-    common::eventually("the permit is released", async || {
+    eventually("the permit is released", async || {
         cluster.journal(1).replay(replay_request("large", strong())).await.ok().map(|_| ())
     })
     .await;
@@ -379,7 +380,7 @@ async fn pipeline_is_not_read_while_its_responses_are_unconsumed() {
             v1::HighestRequest { persistence_id: persistence_id.into(), freshness: Some(strong()), acknowledged_only: false };
         cluster.journal(1).highest(request).await.expect("is read").into_inner().highest
     };
-    common::eventually("the second is stored", async || (highest("journal-2").await > 0).then_some(())).await;
+    eventually("the second is stored", async || (highest("journal-2").await > 0).then_some(())).await;
     // A few more are read because the connection buffers responses. If the node kept reading, it would have stored the last write
     // before these.
     for number in 1..=100 {

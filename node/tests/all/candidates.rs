@@ -1,31 +1,20 @@
 //! Helpers for nodes that have no identity yet.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use cairn_machine::NodeId;
 use cairn_raft::Identity;
 use cairn_storage::fs::{Fs, write_file_atomically};
 use cairn_storage::log::Log;
+use cairn_testkit::{Cluster, eventually, get, http};
 
-use crate::common::{Cluster, eventually, get, http};
-
-impl Cluster {
-    /// Starts a joining node as if `cairn cluster add` had already probed it, so that it opens its shards and its client port.
-    pub async fn start_probed(&mut self, id: u64) {
-        let cluster_id = self.node(self.running()[0]).identity().cluster_id;
-        let member = &self.members[&id];
-        let fs = member.disk.components(Arc::clone(&member.network), id, &member.free_space).fs;
-        let identity = Identity { cluster_id, node_id: NodeId(id), birth_id: uuid::Uuid::new_v4() };
-        write_identity(
-            &*fs,
-            &member.settings.data_dir.clone().unwrap_or_else(|| "memory".into()),
-            identity,
-            member.settings.cluster.shards,
-        )
-        .await;
-        self.start(id).await;
-    }
+/// Starts a joining node as if `cairn cluster add` had already probed it, so that it opens its shards and its client port.
+pub async fn start_probed(cluster: &mut Cluster, id: u64) {
+    let cluster_id = cluster.node(cluster.running()[0]).identity().cluster_id;
+    let member = &cluster.members[&id];
+    let identity = Identity { cluster_id, node_id: NodeId(id), birth_id: uuid::Uuid::new_v4() };
+    write_identity(&*member.disk.fs(), &member.data_dir(), identity, member.settings.cluster.shards).await;
+    cluster.start(id).await;
 }
 
 /// Gives an empty data directory a WAL and an identity, without owner marks.

@@ -7,10 +7,9 @@ use std::time::Duration;
 use cairn_client::{Cairn, NewSnapshot};
 use cairn_machine::{NodeId, Timestamp};
 use cairn_node::{Clock, Components, DuplexNetwork, Node};
+use cairn_testkit::{Disk, client_address, eventually, founder_settings};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
-
-use crate::common::{Disk, client_address, eventually, founder_settings};
 
 const HOUR: i64 = 3_600;
 const DECADE: i64 = 3_650 * 24 * HOUR;

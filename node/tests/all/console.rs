@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_api::v1;
 use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
+use cairn_testkit::{Cluster, Disk, calm, event, eventually, founder_settings, http_over, peer_address, stored, write_request};
 use futures::future::join_all;
 use tokio::sync::Notify;
-
-use crate::common::{Cluster, Disk, calm, event, eventually, founder_settings, http_over, peer_address, stored, write_request};
 
 /// A loopback address on the in-process network.
 const LOOPBACK: &str = "127.0.0.1:7301";

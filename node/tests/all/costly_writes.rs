@@ -1,9 +1,8 @@
 //! Writes with many tags must not hold up the small writes of their shard.
 
 use cairn_api::v1::{self, Failure, Reason};
+use cairn_testkit::{Cluster, event, eventually, single_node, write_request};
 use futures::future::join_all;
-
-use crate::common::{self, Cluster, event, write_request};
 
 fn tagged(persistence_id: &str, events: i64) -> v1::WriteRequest {
     let tags: Vec<_> = (0..64).map(|tag| format!("{tag:02}")).collect();
@@ -45,14 +44,14 @@ async fn small_writes_pass_while_costly_ones_wait_for_a_flush_or_are_overloaded(
     }
 
     jobs.add_permits(allowed);
-    let retried = common::eventually("a costly write is stored", async || write(costly(overloaded[0])).await.ok()).await;
+    let retried = eventually("a costly write is stored", async || write(costly(overloaded[0])).await.ok()).await;
     assert_eq!(retried.into_inner().highest, 1_001);
     assert_eq!(cluster.node(leader).status()[0].term, term);
 }
 
 #[tokio::test]
 async fn largest_write_is_stored_by_an_idle_node() {
-    let (node, mut journal) = common::single_node().await;
+    let (node, mut journal) = single_node().await;
     let response = journal.write(tagged("largest", 10_000)).await.expect("is stored");
     assert_eq!(response.into_inner().highest, 10_000);
     node.shutdown().await;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use cairn_node::restore::{Restore, Salvage};
 use cairn_node::{Components, Settings};
+use cairn_testkit::{Disk, SECRET, founder_settings};
 
-use crate::common::{Disk, SECRET, founder_settings};
 use machines::{Machines, settings, until};
 
 fn has_old_files(files: &[String]) -> bool {

@@ -3,8 +3,8 @@
 
 use cairn_api::v1::{self, Reason};
 use cairn_storage::MemoryDisk;
+use cairn_testkit::{Cluster, Disk, at_least, eventually, local, reason, replay_request, strong};
 
-use crate::common::{Cluster, Disk, at_least, eventually, local, reason, replay_request, strong};
 use crate::inline_reads::{ask, recovery};
 use crate::pipeline::{Kind, Pipeline};
 

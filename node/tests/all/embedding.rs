@@ -9,8 +9,10 @@ use std::time::Duration;
 use cairn_client::Cairn;
 use cairn_node::{Components, Node, Settings, StartError};
 use cairn_storage::{FjallEngine, FjallSettings};
-
-use crate::common::{self, Cluster, Disk, client_of, founder_settings, get, http, payloads, strong};
+use cairn_testkit::{
+    Cluster, Disk, client_address, client_of, eventually, founder_settings, get, http, joining_settings, local, payload,
+    payloads, peer_address, replay_request, strong, timed,
+};
 
 #[tokio::test]
 async fn embedded_node_works_in_memory() {
@@ -91,7 +93,7 @@ async fn embedded_node_waits_for_its_predecessor_to_release_the_store() {
     let dir = folder.path().join("data");
     Node::embedded(Some(dir.clone())).await.expect("starts").shutdown().await;
     let open = || FjallEngine::open(&dir.join("tables"), FjallSettings::default()).ok();
-    let compacting = common::eventually("the state store is released", async || open()).await;
+    let compacting = eventually("the state store is released", async || open()).await;
     let ends = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(compacting);
@@ -195,7 +197,7 @@ async fn write_until_purged(cluster: &Cluster) {
         writer.append_all(two.to_vec()).await.expect("is stored");
     }
     for id in cluster.running() {
-        common::eventually("its log was purged", async || {
+        eventually("its log was purged", async || {
             let status = cluster.status(id).await;
             (status.shard_states[0].purged_index > 0).then_some(())
         })
@@ -206,7 +208,7 @@ async fn write_until_purged(cluster: &Cluster) {
 /// Asserts that the node has all events locally.
 async fn assert_complete(cluster: &Cluster, id: u64) {
     let (events, end) = cluster.replay(id, "account-1", strong()).await;
-    let payloads: Vec<_> = events.iter().map(common::payload).collect();
+    let payloads: Vec<_> = events.iter().map(payload).collect();
     assert_eq!((payloads, end.highest), (written(), EVENTS), "node {id}");
 }
 
@@ -275,10 +277,10 @@ async fn scrub_counts_unread_corruption_and_the_running_node_repairs_it() {
         let metrics = http(&cluster, victim, &get("/metrics")).await;
         !metrics.contains("cairn_corruption_detected_total 0\n") && !metrics.contains("cairn_scrubs_total 0\n")
     };
-    common::eventually("it is counted", async || is_counted().await.then_some(())).await;
+    eventually("it is counted", async || is_counted().await.then_some(())).await;
     let is_repaired =
         async || http(&cluster, victim, &get("/metrics")).await.contains("cairn_store_repairs_total{shard=\"0\"} 1");
-    common::eventually("it is repaired", async || is_repaired().await.then_some(())).await;
+    eventually("it is repaired", async || is_repaired().await.then_some(())).await;
     cluster.all_ready().await;
     assert!(!dir(victim).join("tables.damaged-1").exists());
     assert_complete(&cluster, victim).await;
@@ -293,7 +295,7 @@ async fn lost_store_is_fetched_onto_a_nearly_full_disk() {
     let threshold = cluster.members[&victim].settings.disk.read_only_below_bytes;
     cluster.members[&victim].free_space.store(threshold * 3 / 4, Ordering::Relaxed);
     cluster.start(victim).await;
-    common::eventually("it is read-only", async || cluster.status(victim).await.read_only.then_some(())).await;
+    eventually("it is read-only", async || cluster.status(victim).await.read_only.then_some(())).await;
     assert_complete(&cluster, victim).await;
 }
 
@@ -320,7 +322,7 @@ async fn corruption_found_by_a_read_stops_the_node_and_is_repaired_from_a_peer()
     let (mut cluster, victim) = with_a_follower_killed(dir).await;
     flip_in_the_middle(&dir(victim).join("tables"));
     cluster.start(victim).await;
-    let request = common::timed(common::replay_request("account-1", common::local()));
+    let request = timed(replay_request("account-1", local()));
     let mut replay = cluster.journal(victim).replay(request).await.expect("begins").into_inner();
     let refused = loop {
         match replay.message().await {
@@ -387,12 +389,12 @@ async fn joined_node_fetches_a_lost_store_from_a_peer() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let mut cluster = Cluster::of_nobody();
-    for (id, settings) in [(1, founder_settings(1, 1, 1)), (2, common::joining_settings(2, 1))] {
+    for (id, settings) in [(1, founder_settings(1, 1, 1)), (2, joining_settings(2, 1))] {
         enlist_with_small_buffers(&mut cluster, settings, dir(id));
         cluster.start(id).await;
     }
-    let add = cairn_api::v1::AddRequest { peer_address: common::peer_address(2) };
-    common::eventually("it is added", async || cluster.admin(1).add(add.clone()).await.ok().map(|_| ())).await;
+    let add = cairn_api::v1::AddRequest { peer_address: peer_address(2) };
+    eventually("it is added", async || cluster.admin(1).add(add.clone()).await.ok().map(|_| ())).await;
     write_until_purged(&cluster).await;
     cluster.kill(2);
     std::fs::remove_dir_all(dir(2).join("tables")).expect("are lost");
@@ -425,7 +427,7 @@ async fn corrupt_wal_is_reported_and_prevents_startup() {
 
 /// A client that knows all running nodes.
 async fn client_of_all(cluster: &Cluster) -> Cairn {
-    let builder = Cairn::builder().endpoints(cluster.running().into_iter().map(common::client_address));
+    let builder = Cairn::builder().endpoints(cluster.running().into_iter().map(client_address));
     builder.connector(cluster.node(1).connector()).connect().await.expect("connects")
 }
 

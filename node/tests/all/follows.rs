@@ -10,14 +10,13 @@ use cairn_api::v1::{self, Reason};
 use cairn_machine::{PersistenceId, Position, ShardId, Slice};
 use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node};
 use cairn_storage::blocking::{Blocking, Job};
+use cairn_testkit::{
+    Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, is_transient, payload, reason,
+    replay_request, single_node, strong, timed, write_request,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
-
-use crate::common::{
-    self, Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, is_transient, payload,
-    reason, replay_request, strong, timed, write_request,
-};
 
 /// The next shard message with events, skipping progress messages.
 async fn next_events(stream: &mut Streaming<v1::FollowShardResponse>) -> Result<v1::FollowShardResponse, Status> {
@@ -279,7 +278,7 @@ async fn subscriptions_end_cleanly_at_shutdown() {
 /// A reconnecting client counts the outage until the next message, so that must not wait for the progress interval.
 #[tokio::test(start_paused = true)]
 async fn idle_subscription_gets_a_progress_message_immediately() {
-    let (_node, mut journal) = common::single_node().await;
+    let (_node, mut journal) = single_node().await;
     let follow = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let mut of_journal = journal.follow(follow).await.expect("opens").into_inner();
     let mut of_shard = journal.follow_shard(v1::FollowShardRequest::default()).await.expect("opens").into_inner();

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use cairn_api::v1::{self, Reason, recover_response};
 use cairn_api::{FORWARD_METADATA, SHARDS_METADATA, STATUS_OF_METADATA};
 use cairn_node::{Io, Listener, Network};
+use cairn_testkit::{
+    Cluster, Disk, calm, client_address, eventually, founder_settings, is_transient, reason, stored, timed, with_metadata,
+    write_request,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::common::{
-    Cluster, Disk, calm, client_address, eventually, founder_settings, is_transient, reason, stored, timed, with_metadata,
-    write_request,
-};
 use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
 
 const ALL: v1::SnapshotCriteria = v1::SnapshotCriteria {

@@ -1,5 +1,6 @@
 //! What generic gRPC tools and load balancers expect: health per service, reflection and `/serving`.
 
+use cairn_testkit::{Cluster, Disk, eventually, get, http, joining_settings};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -8,7 +9,7 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use crate::common::{Cluster, Disk, eventually, get, http, joining_settings};
+use crate::candidates::start_probed;
 
 const SERVICES: [&str; 7] = [
     "cairn.v1.Addresses",
@@ -31,7 +32,7 @@ async fn member_without_a_leader_is_serving_but_a_node_that_waits_to_join_is_not
     cluster.kill(2);
     cluster.kill(3);
     cluster.enlist(joining_settings(4, 1), Disk::memory());
-    cluster.start_probed(4).await;
+    start_probed(&mut cluster, 4).await;
     eventually("node 1 is not ready", async || (health(&cluster, 1, "").await == ServingStatus::NotServing).then_some(())).await;
     assert!(http(&cluster, 1, &get("/serving")).await.starts_with("HTTP/1.1 200"));
     let waiting = eventually("node 4 gives its reason", async || {

@@ -2,10 +2,10 @@
 
 use cairn_api::SHORT_ANSWER_BYTES_MAX;
 use cairn_api::v1::{self, Reason, ShortAnswer};
+use cairn_testkit::{Cluster, Disk, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
 use futures::TryStreamExt;
 use prost::Message;
 
-use crate::common::{Cluster, Disk, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
 use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
 
 pub fn recovery(journal: &str, writer: &str) -> v1::RecoverRequest {

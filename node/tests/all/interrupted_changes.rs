@@ -10,12 +10,12 @@ use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::NodeId;
 use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node};
 use cairn_storage::fs::MemoryFs;
+use cairn_testkit::{
+    Cluster, Disk, WAIT_MAX, channel, client_address, eventually, founder_settings, joining_settings, peer_address, reason,
+};
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
-use crate::common::{
-    self, Cluster, Disk, channel, client_address, eventually, founder_settings, joining_settings, peer_address, reason,
-};
 use crate::membership::{add, start_with_held_syncs, until_final, voters, wait_for_learner};
 
 /// Kills and restarts the coordinator `asked` once the first shard, which it does not lead, has accepted the next step.
@@ -98,7 +98,7 @@ async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse
         fs.hold_syncs(false);
     };
     let both = async { tokio::join!(replacing, removing) };
-    let (replaced, ()) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("the replacement ends");
+    let (replaced, ()) = tokio::time::timeout(WAIT_MAX, both).await.expect("the replacement ends");
     replaced.map(Response::into_inner)
 }
 
@@ -194,7 +194,7 @@ async fn addition_fails_if_the_new_node_dies_while_catching_up() {
     let adding = begin_to_add(&cluster, 1, 2);
     wait_for_learner(&cluster, 1, 2).await;
     cluster.kill(2);
-    let added = tokio::time::timeout(common::WAIT_MAX, adding).await.expect("it ends").expect("no panic");
+    let added = tokio::time::timeout(WAIT_MAX, adding).await.expect("it ends").expect("no panic");
     assert!(added.as_ref().is_err_and(|status| status.message().contains("node-2:2 does not respond")), "{added:?}");
     assert_eq!(reason(added), Reason::Unknown, "it remains a learner");
 }

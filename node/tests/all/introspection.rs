@@ -10,8 +10,7 @@ use cairn_node::{
     StateMachine,
 };
 use cairn_storage::StoreError;
-
-use crate::common::{self, Cluster, eventually};
+use cairn_testkit::{Cluster, channel, eventually, founder_settings, timed, write_request};
 
 #[tokio::test]
 async fn replicas_have_equal_digests_and_the_leader_reports_replication() {
@@ -65,7 +64,7 @@ impl AppliedObserver for Counting {
 }
 
 fn settings() -> Settings {
-    let mut settings = common::founder_settings(1, 1, 1);
+    let mut settings = founder_settings(1, 1, 1);
     settings.listen.http.clear();
     settings
 }
@@ -81,8 +80,8 @@ async fn node_uses_the_injected_state_machine_and_observer() {
     };
     let node = Node::start(settings(), components).await.expect("starts");
     node.ready().await;
-    let mut journal = JournalClient::new(common::channel(&network, &node.addresses().client));
-    journal.write(common::timed(common::write_request("a", 1, b"data"))).await.expect("is stored");
+    let mut journal = JournalClient::new(channel(&network, &node.addresses().client));
+    journal.write(timed(write_request("a", 1, b"data"))).await.expect("is stored");
     assert_eq!(counting.decided.load(Ordering::Relaxed), 1);
     let applied = counting.applied.lock().unwrap().clone();
     assert_eq!(Some(applied.len() as u64), node.status()[0].applied.map(|index| index + 1), "{applied:?}");

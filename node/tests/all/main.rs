@@ -1,11 +1,6 @@
 //! Whole-node tests in a single binary, because each binary compiles and links Raft, storage and gRPC again. The tests next to
 //! this directory need their own process.
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../common/raw_http2.rs"]
-mod raw_http2;
-
 mod access;
 mod addresses;
 mod backup;

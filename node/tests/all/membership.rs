@@ -11,9 +11,13 @@ use cairn_node::Network;
 use cairn_node::{Applying, CairnStateMachine, StateMachine};
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::{MemoryDisk, StoreError};
+use cairn_testkit::{
+    Cluster, Disk, SECRET, at_least, client_address, client_of, eventually, founder_settings, is_transient, joining_settings,
+    local, peer_address, reason, replay_request, strong,
+};
 use tonic::{Response, Status};
 
-use crate::common::{self, Cluster, Disk, eventually, founder_settings, joining_settings, local, peer_address, reason, strong};
+use crate::candidates::{start_probed, wait_for_reason};
 
 pub fn add(id: u64) -> v1::AddRequest {
     v1::AddRequest { peer_address: peer_address(id) }
@@ -55,7 +59,7 @@ pub async fn wait_for_learner(cluster: &Cluster, asked: u64, id: u64) -> v1::Sta
 /// Retries a change while it fails transiently, and returns the final result.
 pub async fn until_final(ask: impl AsyncFn() -> Result<Response<v1::ChangeResponse>, Status>) -> Result<Vec<String>, Status> {
     eventually("the change has a final result", async || match ask().await {
-        Err(status) if common::is_transient(&status) => None,
+        Err(status) if is_transient(&status) => None,
         outcome => Some(outcome.map(|done| done.into_inner().steps)),
     })
     .await
@@ -99,7 +103,7 @@ async fn joining_node_is_added_idempotently_and_serves() {
 async fn joining_node_rejects_changes_without_waiting_for_a_leader() {
     let mut cluster = Cluster::of_founders(1, 1).await;
     cluster.enlist(joining_settings(2, 1), Disk::memory());
-    cluster.start_probed(2).await;
+    start_probed(&mut cluster, 2).await;
     let refused = cluster.admin(2).add(add(2)).await.expect_err("it knows no members");
     assert_eq!(refused.message(), "node 2 is not a member of shard 0 yet");
     assert_eq!(reason::<()>(Err(refused)), Reason::Unavailable);
@@ -110,16 +114,16 @@ async fn joining_node_does_not_report_journals_as_empty_or_absent() {
     let mut cluster = Cluster::of_founders(1, 2).await;
     cluster.write("a", 1, b"one").await;
     cluster.enlist(joining_settings(4, 2), Disk::memory());
-    cluster.start_probed(4).await;
-    for freshness in [local(), common::at_least(0)] {
-        let request = common::replay_request("a", freshness);
+    start_probed(&mut cluster, 4).await;
+    for freshness in [local(), at_least(0)] {
+        let request = replay_request("a", freshness);
         let replay = async { cluster.journal(4).replay(request).await?.into_inner().message().await };
         assert_eq!(reason(replay.await), Reason::Unavailable);
     }
     let list = v1::ListRequest { freshness: Some(local()), limit: 9, ..Default::default() };
     assert_eq!(reason(cluster.journal(4).list(list).await), Reason::Unavailable);
-    let client = common::client_of(cluster.node(1)).await.with_deadline(Duration::from_millis(500));
-    let journal = client.journal("a").expect("a name").read_at(common::client_address(4)).with_freshness(Freshness::Local);
+    let client = client_of(cluster.node(1)).await.with_deadline(Duration::from_millis(500));
+    let journal = client.journal("a").expect("a name").read_at(client_address(4)).with_freshness(Freshness::Local);
     let short = journal.replay(..).start().collect_all().await;
     assert!(matches!(&short, Err(cairn_client::Error::Unavailable { .. })), "{short:?}");
 }
@@ -193,7 +197,7 @@ async fn lost_node_is_replaced_at_the_same_addresses() {
 pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     let fs = MemoryFs::new();
     cluster.enlist(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), tables: MemoryDisk::new() });
-    cluster.start_probed(id).await;
+    start_probed(cluster, id).await;
     fs.hold_syncs(true);
     fs
 }
@@ -305,19 +309,19 @@ async fn incompatible_nodes_are_not_added() {
     founder.cluster.founders.remove(0);
     founder.cluster.founders[0].node_id = 6;
     founder.cluster.founders[0].peer_address = peer_address(6);
-    founder.cluster.founders[0].client_address = common::client_address(6);
+    founder.cluster.founders[0].client_address = client_address(6);
     founder.cluster.founders[1].node_id = 7;
     founder.cluster.founders[1].peer_address = peer_address(7);
     // Its settings were copied from a member.
     let mut copied = joining_settings(9, 2);
-    copied.advertise.client = Some(common::client_address(1));
+    copied.advertise.client = Some(client_address(1));
     // Another timing.
     let mut fast_heartbeat = joining_settings(10, 2);
     fast_heartbeat.raft.heartbeat_interval_ms /= 2;
     // A node id that is taken.
     let mut taken = joining_settings(2, 2);
     taken.listen.peer = peer_address(8);
-    taken.listen.client = common::client_address(8);
+    taken.listen.client = client_address(8);
     taken.listen.http = String::new();
     for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken), (9, copied), (10, fast_heartbeat)] {
         let id = settings.node.id;
@@ -453,7 +457,7 @@ async fn wiped_initial_member_waits_instead_of_bootstrapping_a_second_cluster() 
     cluster.kill(1);
     cluster.enlist(founder_settings(1, 3, 1), Disk::memory());
     cluster.start(1).await;
-    crate::candidates::wait_for_reason(&cluster, 1, "already belongs to cluster").await;
+    wait_for_reason(&cluster, 1, "already belongs to cluster").await;
     assert_eq!(cluster.node(1).status(), [], "nothing reached it");
     for id in [2, 3] {
         assert_eq!(cluster.payloads(id, "account-1").await, expected);
@@ -463,14 +467,14 @@ async fn wiped_initial_member_waits_instead_of_bootstrapping_a_second_cluster() 
 #[tokio::test]
 async fn wrong_secret_prevents_bootstrap_and_the_peer_is_reported() {
     let mut cluster = Cluster::of_nobody();
-    for (id, secret) in [(2, "known to two of the nodes"), (1, common::SECRET)] {
+    for (id, secret) in [(2, "known to two of the nodes"), (1, SECRET)] {
         let mut settings = founder_settings(id, 2, 1);
         settings.cluster.secret = secret.into();
         cluster.enlist(settings, Disk::memory());
         cluster.start(id).await;
     }
     for part in ["node-2:2 does not respond", "secret"] {
-        crate::candidates::wait_for_reason(&cluster, 1, part).await;
+        wait_for_reason(&cluster, 1, part).await;
     }
 }
 
@@ -493,7 +497,7 @@ async fn node_with_a_different_secret_or_none_is_not_added() {
 #[tokio::test]
 async fn secret_is_rotated_node_by_node_without_downtime() {
     let mut cluster = Cluster::of_founders(3, 1).await;
-    let (old, new) = (common::SECRET, "from today on another one");
+    let (old, new) = (SECRET, "from today on another one");
     let mut number = 0;
     for (secret, accepted) in [(old, new), (new, old), (new, "")] {
         for id in 1..=3 {
@@ -514,7 +518,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     let mut foreign = founder_settings(4, 3, 1);
     foreign.cluster.id = uuid::Uuid::from_u128(0xBAD);
     foreign.cluster.founders[0] =
-        cairn_node::FounderSettings { node_id: 4, peer_address: peer_address(4), client_address: common::client_address(4) };
+        cairn_node::FounderSettings { node_id: 4, peer_address: peer_address(4), client_address: client_address(4) };
     // It lists nodes 2 and 3 as its own initial members.
     foreign.cluster.founders.sort_by_key(|founder| founder.node_id);
     foreign.cluster.founders.rotate_right(1);
@@ -524,7 +528,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
     separate.enlist(foreign, Disk::memory());
     separate.start(1).await;
-    crate::candidates::wait_for_reason(&separate, 4, "node-2:2 belongs to cluster").await;
+    wait_for_reason(&separate, 4, "node-2:2 belongs to cluster").await;
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
     let (events, _) = cluster.replay(2, "account-1", strong()).await;
     assert_eq!(events.len(), 1);
@@ -559,6 +563,6 @@ async fn client_resolves_a_shared_name_again_after_reaching_a_joining_node() {
     cluster.enlist(joining_settings(2, 1), Disk::memory());
     cluster.start(2).await;
     let (connect, next) = (cluster.node(1).connector(), AtomicU64::new(2));
-    let connector = move |_: String| connect(common::client_address(next.swap(1, Ordering::Relaxed)));
+    let connector = move |_: String| connect(client_address(next.swap(1, Ordering::Relaxed)));
     Cairn::builder().endpoints(["all:1"]).connector(connector).connect().await.expect("the member responds");
 }

@@ -7,15 +7,15 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::streams_client::StreamsClient;
 use cairn_api::v1::{self, Reason};
+use cairn_testkit::{
+    Cluster, Disk, WAIT_MAX, client_address, eventually, get, http, reason, replay_request, stored, strong, write_request,
+};
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
-use crate::common::{
-    self, Cluster, Disk, WAIT_MAX, eventually, get, http, reason, replay_request, stored, strong, write_request,
-};
 use crate::save_snapshot::{load_request, save_state};
 
 const MIB: usize = 1024 * 1024;
@@ -74,7 +74,7 @@ fn narrow_channel(cluster: &Cluster) -> Channel {
     let endpoint = tonic::transport::Endpoint::from_static("http://node").initial_stream_window_size(64 * 1024);
     endpoint.initial_connection_window_size(1 << 30).connect_with_connector_lazy(tower::service_fn(move |_| {
         let network = network.clone();
-        async move { cairn_node::Network::connect(&network, &common::client_address(1)).await.map(hyper_util::rt::TokioIo::new) }
+        async move { cairn_node::Network::connect(&network, &client_address(1)).await.map(hyper_util::rt::TokioIo::new) }
     }))
 }
 
@@ -123,7 +123,7 @@ async fn large_request_is_refused_while_others_fill_the_share_and_a_small_one_is
     let cluster = node().await;
     let mut unfinished = Vec::new();
     for _ in 0..3 {
-        let io = cairn_node::Network::connect(&cluster.network, &common::client_address(1)).await.expect("connects");
+        let io = cairn_node::Network::connect(&cluster.network, &client_address(1)).await.expect("connects");
         let (mut client, connection) = h2::client::handshake(io).await.expect("is HTTP/2");
         tokio::spawn(connection);
         let request = http::Request::post("http://node/cairn.v1.Journal/Write").header("content-type", "application/grpc");

@@ -2,9 +2,9 @@
 
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::{self, recover_response};
+use cairn_testkit::{Cluster, event, replay_request, stored, strong, write_request};
 use tonic::{Response, Status, Streaming};
 
-use crate::common::{Cluster, event, replay_request, stored, strong, write_request};
 use crate::read::{streams, write};
 
 /// Leaves room for the envelope, and for nothing else.

@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_client::{Cairn, NodeId};
 use cairn_node::{DuplexNetwork, Network};
-
-use crate::common::{Cluster, Disk, client_address, eventually};
+use cairn_testkit::{Cluster, Disk, client_address, eventually};
 
 const WRITERS: usize = 8;
 /// Writes that each writer has in flight.

@@ -6,10 +6,14 @@ use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
 use cairn_node::{DiskSettings, DuplexNetwork, Network, Settings, StartError};
+use cairn_testkit::{
+    Cluster, Disk, WAIT_MAX, calm, eventually, founder_settings, get, http, http_address, http_over, joining_settings,
+    peer_address, reason, write_request,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
-use crate::common::{self, Cluster, Disk, eventually, founder_settings, get, http, http_address, http_over, write_request};
+use crate::candidates::start_probed;
 use crate::membership::{add, until_final};
 
 /// Free bytes of a nearly full disk, and of one with plenty of space.
@@ -120,7 +124,7 @@ async fn node_is_not_ready_while_its_disk_is_stalled() {
 #[tokio::test]
 async fn restarted_node_is_not_ready_until_it_has_caught_up_on_even_a_few_entries() {
     let mut cluster = cluster_of_three_with(|settings| {
-        common::calm(settings);
+        calm(settings);
         settings.raft.log_keep_entries = 0;
         settings.storage.memtable_bytes = 64 * 1024;
     })
@@ -147,7 +151,7 @@ async fn restarted_node_is_not_ready_until_it_has_caught_up_on_even_a_few_entrie
 async fn lagging_replica_reports_how_far_it_is_behind() {
     const LAG_MAX: u64 = 50;
     let cluster = cluster_of_three_with(|settings| {
-        common::calm(settings);
+        calm(settings);
         settings.raft.lag_entries_max = LAG_MAX;
     })
     .await;
@@ -178,7 +182,7 @@ async fn http_connection_with_unfinished_headers_times_out() {
     let mut io = cluster.network.connect(&http_address(1)).await.expect("connects");
     io.write_all(b"GET /livez HTTP/1.1\r\nHost: node\r\nX: ").await.expect("more than a first few bytes");
     let mut response = Vec::new();
-    let closed = tokio::time::timeout(common::WAIT_MAX, io.read_to_end(&mut response)).await.expect("in time");
+    let closed = tokio::time::timeout(WAIT_MAX, io.read_to_end(&mut response)).await.expect("in time");
     assert!(closed.is_err() || !response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
     assert!(http(&cluster, 1, &get("/livez")).await.starts_with("HTTP/1.1 200"));
 }
@@ -201,7 +205,7 @@ async fn grpc_health_follows_readiness() {
 
 #[tokio::test]
 async fn metrics_have_the_names_that_dashboards_use() {
-    let cluster = cluster_of_three_with(common::calm).await;
+    let cluster = cluster_of_three_with(calm).await;
     for number in 1..=3 {
         cluster.write("account-1", number, b"x").await;
     }
@@ -241,7 +245,7 @@ async fn metrics_have_the_names_that_dashboards_use() {
 
 #[tokio::test]
 async fn events_count_only_on_the_leader_and_is_leader_requires_a_quorum() {
-    let mut cluster = cluster_of_three_with(common::calm).await;
+    let mut cluster = cluster_of_three_with(calm).await;
     let leader = cluster.leader(0).await;
     let reports = async |cluster: &Cluster, node, name, value: u64| {
         let line = format!("{name}{{shard=\"0\"}} {value}\n");
@@ -469,7 +473,7 @@ async fn failed_fsync_stops_the_node_and_the_others_continue() {
     for number in 2..=5 {
         cluster.write("account-1", number, b"x").await;
     }
-    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(follower).failed()).await.expect("it reports a fatal error");
+    let failed = tokio::time::timeout(WAIT_MAX, cluster.node(follower).failed()).await.expect("it reports a fatal error");
     tracing::info!(%failed, "failed as expected");
     eventually("it is not ready", async || cluster.node(follower).not_ready().contains(&"failed".to_owned()).then_some(())).await;
     cluster.kill(follower);
@@ -481,7 +485,7 @@ async fn failed_fsync_stops_the_node_and_the_others_continue() {
 #[tokio::test]
 async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
     // Only the leader that received its later acknowledgements can detect the rollback.
-    let mut cluster = cluster_of_three_with(common::calm).await;
+    let mut cluster = cluster_of_three_with(calm).await;
     cluster.write("account-1", 1, b"one").await;
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, "account-1").await.len() == 1).then_some(())).await;
@@ -495,7 +499,7 @@ async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
     let Disk::Memory { fs, .. } = &mut cluster.members.get_mut(&old).expect("is enlisted").disk else { panic!("in memory") };
     *fs = copy;
     cluster.start(old).await;
-    let failed = tokio::time::timeout(common::WAIT_MAX, cluster.node(old).failed()).await.expect("in time");
+    let failed = tokio::time::timeout(WAIT_MAX, cluster.node(old).failed()).await.expect("in time");
     assert!(failed.to_string().contains("older copy"), "{failed}");
     cluster.kill(old);
     let refused = cluster.try_start(old).await.expect_err("it is quarantined");
@@ -550,16 +554,16 @@ async fn removal_is_rejected_if_too_few_remaining_nodes_have_space() {
 #[tokio::test]
 async fn full_node_is_not_added_if_writes_would_need_its_vote() {
     let mut cluster = Cluster::of_founders(1, 1).await;
-    cluster.enlist(common::joining_settings(2, 1), Disk::memory());
-    cluster.start_probed(2).await;
+    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    start_probed(&mut cluster, 2).await;
     fill_disk(&cluster, 2).await;
-    let replace = v1::ReplaceRequest { node_id: 1, peer_address: common::peer_address(2) };
+    let replace = v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) };
     for refused in [cluster.admin(1).add(add(2)).await, cluster.admin(1).replace(replace).await] {
         assert!(
             refused.as_ref().is_err_and(|status| status.message().contains("the disk of node 2 is nearly full")),
             "{refused:?}"
         );
-        assert_eq!(common::reason(refused), Reason::Unsafe);
+        assert_eq!(reason(refused), Reason::Unsafe);
     }
     cluster.write("account-1", 1, b"x").await;
 }
@@ -567,8 +571,8 @@ async fn full_node_is_not_added_if_writes_would_need_its_vote() {
 #[tokio::test]
 async fn node_that_fills_up_while_catching_up_is_not_promoted() {
     let mut cluster = Cluster::of_founders(1, 1).await;
-    cluster.enlist(common::joining_settings(2, 1), Disk::memory());
-    cluster.start_probed(2).await;
+    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    start_probed(&mut cluster, 2).await;
     cluster.hold_syncs(&[2]);
     let mut admin = cluster.admin(1);
     let running_full = async {
@@ -577,6 +581,6 @@ async fn node_that_fills_up_while_catching_up_is_not_promoted() {
         cluster.hold_syncs(&[]);
     };
     let (added, ()) = tokio::join!(admin.add(add(2)), running_full);
-    assert_eq!(common::reason(added), Reason::Unknown, "partially applied");
+    assert_eq!(reason(added), Reason::Unknown, "partially applied");
     assert_eq!(cluster.status(1).await.shard_states[0].voters, [1]);
 }

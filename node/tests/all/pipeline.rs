@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use cairn_api::v1::{self, pipeline_request, pipeline_response};
+use cairn_testkit::{Cluster, unforwarded};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-
-use crate::common::{Cluster, unforwarded};
 
 type Requests = ReceiverStream<v1::PipelineRequest>;
 pub type Kind = pipeline_request::request::Kind;

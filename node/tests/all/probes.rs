@@ -14,12 +14,11 @@ use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node, Setting
 use cairn_raft::Role;
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::MemoryFs;
-use tokio::sync::Semaphore;
-
-use crate::common::{
-    self, Cluster, channel, client_address, client_of, eventually, founder_settings, is_transient, peer_address, timed,
+use cairn_testkit::{
+    Cluster, calm, channel, client_address, client_of, eventually, founder_settings, is_transient, peer_address, reason, timed,
     write_request,
 };
+use tokio::sync::Semaphore;
 
 const SHARDS: u16 = 2;
 /// Node 1 is its preferred leader.
@@ -457,7 +456,7 @@ async fn listing_fails_unless_every_shard_is_fresh() {
     let here = v1::HighestRequest { persistence_id: journal_here(), ..Default::default() };
     eventually("it reads the first shard", async || journal.highest(here.clone()).await.ok()).await;
     let listed = journal.list(v1::ListRequest { limit: 1, ..Default::default() }).await;
-    assert!(common::reason(listed).is_not_applied());
+    assert!(reason(listed).is_not_applied());
 }
 
 #[tokio::test(start_paused = true)]
@@ -502,7 +501,7 @@ async fn voter_that_lost_a_transfer_is_not_tried_for_the_next_shard() {
         settings
     });
     // Makes node 3 campaign before node 1.
-    common::calm(&mut slow);
+    calm(&mut slow);
     let one = Node::start(slow, components(1, network.clone())).await.expect("starts");
     let two = Node::start(second, firewalled(2, &network, vec![peer_address(1), peer_address(3)])).await.expect("starts");
     let _three = Node::start(third, components(3, network.clone())).await.expect("starts");
@@ -557,6 +556,6 @@ async fn node_unreachable_from_its_leader_is_not_ready_and_rejects_callers() {
     let removed = cluster.admin(moved).remove(v1::RemoveRequest { node_id: moved }).await.map(drop);
     for refused in [listed, removed] {
         assert!(refused.as_ref().is_err_and(|status| status.message().contains("making no progress")), "{refused:?}");
-        assert_eq!(common::reason(refused), Reason::Unavailable);
+        assert_eq!(reason(refused), Reason::Unavailable);
     }
 }

@@ -11,11 +11,10 @@ use cairn_client::NewEvent;
 use cairn_machine::{ShardId, Timestamp};
 use cairn_node::{Clock, Components, DuplexNetwork, GroupStatus, Node};
 use cairn_storage::fs::MemoryFs;
+use cairn_testkit::{channel, client_address, client_of, eventually, founder_settings, reason};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
-
-use crate::common::{channel, client_address, client_of, eventually, founder_settings, reason};
 
 struct PausedClock(Instant);
 

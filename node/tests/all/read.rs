@@ -3,10 +3,9 @@
 use cairn_api::v1::read_request::Count;
 use cairn_api::v1::streams_client::StreamsClient;
 use cairn_api::v1::{self, Reason};
+use cairn_testkit::{Cluster, at_least, event, reason, stored, stored_event, write_request};
 use tonic::Status;
 use tonic::transport::Channel;
-
-use crate::common::{Cluster, at_least, event, reason, stored, stored_event, write_request};
 
 /// A client with gRPC's default message limit.
 pub fn streams(cluster: &Cluster, id: u64) -> StreamsClient<Channel> {

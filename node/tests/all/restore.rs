@@ -13,12 +13,12 @@ use cairn_node::{Components, EntryId, Node, Settings, StartError};
 use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::{MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
-use uuid::Uuid;
-
-use crate::common::{
+use cairn_testkit::{
     Cluster, Disk, calm, client_address, client_of, eventually, founder_settings, joining_settings, payloads, timed,
     write_request,
 };
+use uuid::Uuid;
+
 use crate::membership::add;
 use crate::read::streams;
 

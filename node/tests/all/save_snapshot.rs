@@ -4,10 +4,9 @@ use bytes::Bytes;
 use cairn_api::v1::streams_client::StreamsClient;
 use cairn_api::v1::{self, Reason, SaveSnapshotRequest};
 use cairn_machine::limits::{SNAPSHOT_CHUNK_BYTES_MAX as CHUNK, UPLOADS_MAX};
+use cairn_testkit::{Cluster, eventually, reason, write_request};
 use futures::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-
-use crate::common::{Cluster, eventually, reason, write_request};
 
 fn header(sequence_number: i64) -> SaveSnapshotRequest {
     let header = v1::SnapshotHeader { persistence_id: "a".into(), sequence_number, manifest: "m".into(), ..Default::default() };

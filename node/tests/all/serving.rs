@@ -5,13 +5,12 @@ use std::time::Duration;
 use cairn_api::v1::{self, Reason};
 use cairn_client::{Criteria, Deletion, Error, NewSnapshot, SequenceNumber, WriterId};
 use cairn_machine::limits::UPLOADS_MAX;
+use cairn_testkit::{
+    Cluster, Disk, WAIT_MAX, at_least, client_address, client_of, eventually, is_transient, local, payload, reason, single_node,
+    stored, stored_event, strong, timed, write_request,
+};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-
-use crate::common::{
-    self, Cluster, Disk, at_least, eventually, is_transient, local, payload, reason, stored, stored_event, strong, timed,
-    write_request,
-};
 
 #[tokio::test]
 async fn writes_at_the_leader_are_replayed_by_every_node() {
@@ -47,7 +46,7 @@ async fn retried_write_is_idempotent_and_a_different_one_conflicts() {
 async fn large_message_of_tagged_events_is_stored() {
     let cluster = Cluster::of_founders(1, 1).await;
     let leader = cluster.leader(0).await;
-    let tagged = |number, bytes| v1::Event { tags: vec!["green".to_owned()], ..common::event(number, &vec![7; bytes]) };
+    let tagged = |number, bytes| v1::Event { tags: vec!["green".to_owned()], ..cairn_testkit::event(number, &vec![7; bytes]) };
     let request = |events: Vec<v1::Event>| v1::WriteRequest {
         atomic_writes: vec![v1::AtomicWrite { events }],
         after: None,
@@ -113,7 +112,7 @@ async fn at_least_read_waits_for_the_sequence_number() {
 /// Uses a paused clock: the node responds 5% before the caller's deadline, and a busy machine could miss that margin.
 #[tokio::test(start_paused = true)]
 async fn at_least_read_fails_before_the_callers_deadline() {
-    let (_node, mut journal) = common::single_node().await;
+    let (_node, mut journal) = single_node().await;
     let request =
         v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(at_least(1)), acknowledged_only: false };
     assert_eq!(reason(journal.highest(timed(request)).await), Reason::Behind);
@@ -235,7 +234,7 @@ async fn minority_serves_no_strong_reads_or_writes() {
     let read = v1::HighestRequest { persistence_id: "account-1".into(), freshness: Some(strong()), acknowledged_only: false };
     let (mut reader, mut writer) = (cluster.journal(follower), cluster.journal(follower));
     let both = async { tokio::join!(reader.highest(read), writer.write(write_request("account-1", 2, b"x"))) };
-    let (read, write) = tokio::time::timeout(common::WAIT_MAX, both).await.expect("both get a response");
+    let (read, write) = tokio::time::timeout(WAIT_MAX, both).await.expect("both get a response");
     let (read, write) = (reason(read), reason(write));
     // `Unavailable` if the read waits behind the forwarded write.
     assert!(matches!(read, Reason::NoLeader | Reason::NotLeader | Reason::Behind | Reason::Unavailable), "{read:?}");
@@ -288,7 +287,7 @@ async fn highest_waits_for_a_cancelled_write_in_the_log_unless_acknowledged_only
     cluster.kill(gone);
     let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
     let last = || cluster.node(leader).status()[0].last;
-    let journal = common::client_of(cluster.node(leader)).await.journal("account-1").expect("a name");
+    let journal = client_of(cluster.node(leader)).await.journal("account-1").expect("a name");
     fs.hold_syncs(true);
     let mut at_leader = cluster.journal(leader);
     let write = at_leader.write(write_request("account-1", 2, b"given up")).map(drop).boxed();
@@ -301,7 +300,7 @@ async fn highest_waits_for_a_cancelled_write_in_the_log_unless_acknowledged_only
     }
     let mut reads = FuturesUnordered::new();
     for id in [leader, follower] {
-        let (journal, mut by_call) = (journal.clone().read_at(common::client_address(id)), cluster.journal(id));
+        let (journal, mut by_call) = (journal.clone().read_at(client_address(id)), cluster.journal(id));
         assert_eq!(journal.highest_acknowledged().await.expect("is read").highest.0, 1);
         let request = v1::HighestRequest { persistence_id: "account-1".into(), ..Default::default() };
         reads.push(async move { journal.highest().await.expect("is read").highest.0 == 2 }.boxed());

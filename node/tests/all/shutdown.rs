@@ -13,11 +13,11 @@ use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::LogWriter;
 use cairn_storage::{Engine, EngineError, MemoryDisk, MemoryEngine, Table};
+use cairn_testkit::{Cluster, Disk, WAIT_MAX, client_of, eventually, founder_settings, payloads, write_request};
 use futures::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::common::{self, Cluster, Disk, client_of, eventually, founder_settings, payloads, write_request};
 use crate::operating::{FULL, set_free_space};
 
 /// Enough shards that stopping stuck Raft cores one by one would be slow.
@@ -49,7 +49,7 @@ async fn node_with_a_stalled_disk_stops_on_time() {
     // Several elections fail. In the dead node's shards, node 3 votes for itself or node 2 and waits for its disk.
     tokio::time::sleep(Duration::from_millis(4_500)).await;
     let start_time = Instant::now();
-    tokio::time::timeout(common::WAIT_MAX, cluster.stop(3)).await.expect("it stops");
+    tokio::time::timeout(WAIT_MAX, cluster.stop(3)).await.expect("it stops");
     // The deadline, 1 s each for the Raft cores, WAL and tasks, and the runtime's shutdown.
     assert!(start_time.elapsed() < Duration::from_secs(6), "{:?}", start_time.elapsed());
 }
@@ -198,8 +198,7 @@ async fn rollback_detected_during_startup_fails_the_start_and_quarantines() {
     cluster.kill(old);
 
     let (settings, components) = (cluster.members[&old].settings.clone(), with_a_shard_that_never_opens(&cluster, copy, tables));
-    let refused =
-        tokio::time::timeout(common::WAIT_MAX, Node::start(settings.clone(), components.clone())).await.expect("it ends");
+    let refused = tokio::time::timeout(WAIT_MAX, Node::start(settings.clone(), components.clone())).await.expect("it ends");
     assert!(matches!(&refused, Err(error @ StartError::Failed(_)) if error.is_damage()), "{:?}", refused.err());
     let refused = Node::start(settings, components).await;
     assert!(matches!(refused, Err(StartError::Condemned { .. })), "{:?}", refused.err());
@@ -414,6 +413,6 @@ async fn proposer_panic_is_fatal_to_the_node() {
     let journal = client_of(&node).await.journal("account-1").expect("a name");
     clock.0.get_or_init(|| ());
     tokio::spawn(async move { journal.claim().await });
-    let failed = tokio::time::timeout(common::WAIT_MAX, node.failed()).await.expect("it is noticed");
+    let failed = tokio::time::timeout(WAIT_MAX, node.failed()).await.expect("it is noticed");
     assert!(matches!(failed, cairn_node::Failed::Panicked), "{failed}");
 }

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use cairn_machine::Criteria;
 use cairn_node::Network;
+use cairn_testkit::{Cluster, client_address, client_of};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, watch};
-
-use crate::common::{self, Cluster};
 
 /// A client whose connections deliver one byte per semaphore permit.
 async fn throttled_client(bytes: &Arc<Semaphore>, cluster: &Cluster, deadline: Duration) -> cairn_client::Cairn {
@@ -32,14 +31,14 @@ async fn throttled_client(bytes: &Arc<Semaphore>, cluster: &Cluster, deadline: D
             Ok::<_, std::io::Error>(near)
         }
     };
-    let endpoints = [common::client_address(1)];
+    let endpoints = [client_address(1)];
     cairn_client::Cairn::builder().endpoints(endpoints).connector(connector).deadline(deadline).connect().await.expect("connects")
 }
 
 #[tokio::test]
 async fn load_restarts_with_the_newer_snapshot_if_it_is_replaced() {
     let cluster = Cluster::of_founders(1, 1).await;
-    let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
+    let journal = client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     let snapshot = |bytes: usize| cairn_client::NewSnapshot {
         sequence_number: cairn_machine::SequenceNumber(5),
         payload: cairn_client::Payload { bytes: vec![1; bytes].into(), ..Default::default() },
@@ -66,7 +65,7 @@ async fn load_restarts_with_the_newer_snapshot_if_it_is_replaced() {
 async fn event_slower_than_the_idle_timeout_is_replayed() {
     const BYTES: usize = 1 << 20;
     let cluster = Cluster::of_founders(1, 1).await;
-    let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
+    let journal = client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     journal.claim().await.expect("is claimed").append(vec![1; BYTES]).await.expect("is stored");
     // The idle timeout is half the deadline, and the event takes the whole deadline to arrive.
     let (budget, deadline) = (Arc::new(Semaphore::new(BYTES / 64)), Duration::from_secs(8));

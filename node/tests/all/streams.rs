@@ -7,8 +7,11 @@ use cairn_api::v1::{self, Reason, pipeline_request};
 use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, WriterEpoch};
 use cairn_node::{Applying, CairnStateMachine, Components, Node, Settings, StateMachine};
 use cairn_storage::StoreError;
+use cairn_testkit::{
+    Cluster, Disk, at_least, client_of, eventually, founder_settings, reason, replay_request, single_node, stored, strong,
+    write_request,
+};
 
-use crate::common::{self, Cluster, at_least, eventually, reason, replay_request, single_node, stored, strong, write_request};
 use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
 
 #[tokio::test]
@@ -342,7 +345,7 @@ async fn bounded_recovery_ignores_later_snapshots() {
 async fn large_snapshot_listing_is_paged_or_rejected_as_too_large() {
     const SNAPSHOTS: u64 = 150;
     let cluster = Cluster::of_founders(1, 1).await;
-    let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
+    let journal = client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     for number in 1..=SNAPSHOTS {
         let metadata = cairn_client::Payload { bytes: vec![1; 64 * 1024].into(), ..Default::default() };
         let sequence_number = cairn_machine::SequenceNumber(number);
@@ -378,7 +381,7 @@ async fn recover_during_a_deletion(whole_writes: bool) {
     for number in 1..=10 {
         cluster.write("account-1", number, b"x").await;
     }
-    let journal = common::client_of(cluster.node(1)).await.journal("account-1").expect("a name");
+    let journal = client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     let state = cairn_client::Payload { bytes: vec![1; 8 << 20].into(), ..Default::default() };
     let snapshot =
         cairn_client::NewSnapshot { sequence_number: cairn_machine::SequenceNumber(5), payload: state, ..Default::default() };
@@ -442,7 +445,7 @@ async fn recovery_retries_a_claim_with_a_forgotten_epoch() {
     let components =
         Components { state_machine: Arc::new(ForgetsFirstClaim::default()), ..Components::memory().expect("components") };
     let node = Node::start(Settings::embedded(None), components).await.expect("starts");
-    let cairn = common::client_of(&node).await;
+    let cairn = client_of(&node).await;
     let recovered = cairn.journal("account-1").expect("a name").recover().start().await.expect("is claimed");
     assert_eq!(recovered.writer.expect("a writer").epoch(), Some(WriterEpoch(1)));
 }
@@ -510,10 +513,10 @@ async fn journals_are_listed_by_prefix_across_shards_in_pages() {
 
 #[tokio::test]
 async fn long_replay_is_complete_during_flushes_and_writes() {
-    let mut settings = common::founder_settings(1, 1, 1);
+    let mut settings = founder_settings(1, 1, 1);
     settings.storage.memtable_bytes = 64 * 1024;
     let mut cluster = Cluster::of_nobody();
-    cluster.enlist(settings, common::Disk::memory());
+    cluster.enlist(settings, Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
     // More than the flow-control windows hold, so the replay waits for its reader.

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_client::Cairn;
 use cairn_node::{Components, Node, Settings};
-
-use crate::common;
+use cairn_testkit::client_of;
 
 /// Tasks that write to a journal of their own.
 const OWNERS: u64 = 48;
@@ -53,7 +52,7 @@ async fn concurrent_writes_are_stored_once_at_distinct_positions() {
     let mut settings = Settings::embedded(Some(folder.path().join("data")));
     settings.cluster.shards = 1;
     let node = Node::start(settings, Components::files().expect("components")).await.expect("starts");
-    let cairn = common::client_of(&node).await;
+    let cairn = client_of(&node).await;
     let owners: Vec<_> = (0..OWNERS).map(|number| tokio::spawn(own(cairn.clone(), number))).collect();
     let rivals: Vec<_> = (0..RIVALS).map(|number| tokio::spawn(rival(cairn.clone(), number))).collect();
     let mut positions = Vec::new();
@@ -65,11 +64,11 @@ async fn concurrent_writes_are_stored_once_at_distinct_positions() {
         acknowledged.extend(rival.await.expect("no panic"));
     }
     for number in 0..OWNERS {
-        let stored = common::payloads(&cairn, &format!("own-{number}")).await;
+        let stored = cairn_testkit::payloads(&cairn, &format!("own-{number}")).await;
         let expected: Vec<_> = (0..stored.len()).map(|event| format!("{number} {event}").into_bytes()).collect();
         assert!(stored.len() as u64 >= EVENTS && stored == expected, "journal {number}");
     }
-    let rivals: Vec<_> = common::payloads(&cairn, "rivals").await;
+    let rivals: Vec<_> = cairn_testkit::payloads(&cairn, "rivals").await;
     let stored: BTreeSet<_> = rivals.iter().map(|bytes| String::from_utf8_lossy(bytes).into_owned()).collect();
     assert_eq!(stored, acknowledged, "exactly the acknowledged events are stored");
     assert_eq!(stored.len(), rivals.len(), "nothing is there twice");

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use cairn_api::Offset;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::{PersistenceId, Position, Slice};
+use cairn_testkit::{Cluster, WAIT_MAX, event, eventually, reason, stored_event};
 use tonic::{Status, Streaming};
 use uuid::Uuid;
 
-use crate::common::{Cluster, WAIT_MAX, event, reason, stored_event};
 use crate::read::{delete, streams, write};
 
 const SHARDS: u16 = 4;
@@ -197,7 +197,7 @@ async fn live_stream_tails_all_shards_with_one_permit_and_resumes_on_another_nod
     assert_eq!(ended, Reason::Unavailable);
     cluster.write(&ids[3], 2, b"x").await;
     let resumed = v1::SubscribeRequest { offset, current: true, ..request };
-    let resumed = crate::common::eventually("it opens", async || open(&cluster, 3, resumed.clone()).await.ok()).await;
+    let resumed = eventually("it opens", async || open(&cluster, 3, resumed.clone()).await.ok()).await;
     assert_eq!(keys(&finish(resumed).await), [(ids[3].clone(), 2)]);
 }
 

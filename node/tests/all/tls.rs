@@ -9,13 +9,12 @@ use std::time::Duration;
 use cairn_api::v1::{Reason, StatusRequest};
 use cairn_client::{Builder, Cairn, Error, Tls};
 use cairn_node::{Io, Network, Settings, StartError, TlsMode};
+use cairn_testkit::{
+    Cluster, Disk, WAIT_MAX, client_address, eventually, founder_settings, get, http, http_address, http_over, payloads, reason,
+};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::common::{
-    Cluster, Disk, WAIT_MAX, client_address, eventually, founder_settings, get, http, http_address, http_over, payloads, reason,
-};
 
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const VALID: i32 = 2200;

@@ -5,8 +5,6 @@
 mod common;
 #[path = "../common/metered.rs"]
 mod metered;
-#[path = "../../../../node/tests/common/mod.rs"]
-mod nodes;
 #[path = "../common/tck_support.rs"]
 mod tck_support;
 #[path = "../common/valves.rs"]

@@ -8,9 +8,8 @@ use cairn_actor::query::{Envelope, Envelopes, NamesWithOffsets, Offset, ReadJour
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error, NewEvent, NewSnapshot, PersistenceId, SequenceNumber, StoredEvent};
 use cairn_node::{Components, Node, Settings};
+use cairn_testkit::{WAIT_MAX, client_of};
 use futures::{Stream, StreamExt, TryStreamExt};
-
-use crate::nodes::{WAIT_MAX, client_of};
 
 /// How long a stream must stay idle in `assert_quiet`.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);

@@ -7,11 +7,11 @@ use cairn_actor::view::{View, ViewContext, ViewKind};
 use cairn_actor::{ActorSystem, ReplyTo};
 use cairn_client::{Cairn, JournalWriter, NewEvent, PersistenceId, SequenceNumber, StoredEvent};
 use cairn_machine::Slice;
+use cairn_testkit::{Cluster, client_address, eventually};
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinHandle;
 
 use crate::common::{ASK_TIMEOUT, Text};
-use crate::nodes::{Cluster, client_address, eventually};
 
 /// Each shard has its own leader.
 const SHARDS: u16 = 4;

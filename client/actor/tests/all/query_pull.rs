@@ -6,10 +6,10 @@ use std::time::Duration;
 use cairn_actor::query::{Envelopes, Offset, ReadJournal};
 use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error, Event, NewEvent, Payload, PersistenceId, SequenceNumber, Write, WriterId};
+use cairn_testkit::{Cluster, client_address};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use crate::metered::Metered;
-use crate::nodes::{Cluster, client_address};
 
 const EVENTS: u64 = 2_048;
 const EVENT_BYTES: usize = 8 * 1024;

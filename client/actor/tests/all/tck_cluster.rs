@@ -13,12 +13,12 @@ use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Outcome, ReadSide, 
 use cairn_client::{Cairn, Payload, PersistenceId, SequenceNumber};
 use cairn_machine::NodeId;
 use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
+use cairn_testkit::{Cluster, Disk, calm, client_address, eventually, founder_settings, peer_address};
 use futures::FutureExt;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
 use crate::metered::Metered;
-use crate::nodes::{Cluster, Disk, calm, client_address, eventually, founder_settings, peer_address};
 use crate::tck_support;
 use crate::valves::{ACKNOWLEDGED, APPLIED, CLIENT, Direction, SENT, Valves};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use cairn_client::{Builder, Cairn, Error};
 use cairn_node::token_hash;
+use cairn_testkit::{WAIT_MAX, client_address, eventually};
 
 use super::{Secured, policy};
-use crate::common::{WAIT_MAX, client_address};
 
 /// With a deadline that outlasts the test, so that an error can only be a final one.
 fn builder(secured: &Secured) -> Builder {
@@ -87,7 +87,7 @@ async fn refusal_after_an_unanswered_write_leaves_its_outcome_unknown() {
         let last_index = || secured.cluster.node(1).status()[0].last;
         let before = last_index();
         let revoke = async {
-            crate::common::eventually("the write is proposed", async || (last_index() > before).then_some(())).await;
+            eventually("the write is proposed", async || (last_index() > before).then_some(())).await;
             secured.apply(&after).await;
         };
         let (written, ()) = tokio::join!(promptly(writer.append(vec![1])), revoke);

@@ -1,10 +1,10 @@
 //! Listings and subscriptions show exactly the journals that their caller may read.
 
 use cairn_api::v1::{self, Reason};
+use cairn_testkit::{eventually, strong};
 use prost::Message;
 
 use super::{Secured, policy};
-use crate::common::strong;
 
 /// In bytewise order, with their number of events. A write of 2,100 events does not fit into one page.
 const JOURNALS: &[(&str, i64)] = &[
@@ -132,7 +132,7 @@ async fn purge_hides_the_uploads_of_journals_that_the_admin_may_not_read() {
     }
     let request =
         v1::PurgeRequest { purge_id: 1, node_id: 1, cluster_id: secured.cluster.node(1).identity().cluster_id.to_string() };
-    let done = crate::common::eventually("the purge ends", async || {
+    let done = eventually("the purge ends", async || {
         let response: v1::PurgeResponse = secured.unary("admin", "Erasure/Purge", &request).await.unwrap();
         (response.state() != v1::purge_response::State::Running).then_some(response)
     });

@@ -6,10 +6,10 @@ use cairn_api::v1::pipeline_request::{Request, request};
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::{self, Applied, Failure, Reason};
 use cairn_node::StartError;
+use cairn_testkit::{Cluster, Disk, eventually, founder_settings, write_request};
 use prost::Message;
 
 use super::{Call, ROOT, Secured, framed, policy};
-use crate::common::{Cluster, Disk, eventually, founder_settings, write_request};
 
 const GRANTS: &str = "write = ['a|', 'b|']";
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use cairn_api::v1::pipeline_response::response::Kind;
 use cairn_api::v1::{self, Failure, Reason};
+use cairn_testkit::{replay_request, strong, write_request};
 use prost::Message;
 use prost::encoding::{bytes, uint64};
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 use super::{Call, ROOT, Secured, policy};
-use crate::common::{replay_request, strong, write_request};
 
 const PRINCIPALS: &[(&str, &str)] = &[
     ("nothing", ""),

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use cairn_api::v1::{self, Reason};
+use cairn_testkit::{eventually, write_request};
 use prost::Message;
 
 use super::{Call, ROOT, Secured, framed, policy};
-use crate::common::{eventually, write_request};
 
 const BUFFERS: &str = "cairn_request_buffer_bytes";
 /// The start of a message of 4 MiB.

@@ -1,9 +1,9 @@
 //! Finding a journal by a part of its id, and an event by its number.
 
+use cairn_testkit::{event, write_request};
 use futures::{StreamExt, stream};
 
 use super::{Page, get, start, walk, write};
-use crate::common::event;
 
 #[tokio::test]
 async fn search_finds_any_part_of_an_id_once_and_prefixes_first() {
@@ -27,7 +27,7 @@ async fn scan_is_bounded_and_can_be_continued() {
     let cluster = start(1, |_| {}).await;
     let client = cluster.journal(1);
     let write = |number| {
-        let (mut client, request) = (client.clone(), crate::common::write_request(&format!("n-{number:05}"), 1, b""));
+        let (mut client, request) = (client.clone(), write_request(&format!("n-{number:05}"), 1, b""));
         async move { drop(client.write(request).await.unwrap()) }
     };
     stream::iter(0..20_100).for_each_concurrent(200, write).await;

@@ -2,9 +2,9 @@
 
 use cairn_api::v1;
 use cairn_node::Settings;
+use cairn_testkit::{Cluster, event};
 
 use super::{LOOPBACK, Page, data_pages, get, save, start, write};
-use crate::common::{Cluster, event};
 
 async fn with_key(address: &str) -> (Cluster, String) {
     let change = |settings: &mut Settings| (settings.listen.http, settings.console.show_journals) = (address.into(), false);

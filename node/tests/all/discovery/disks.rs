@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use cairn_node::StartError;
 use cairn_storage::fs::{Fs, MemoryFs, make_dir, read_file, write_file_atomically};
+use cairn_testkit::{Disk, SECRET};
 
 use super::founders::{founders, remove_marks};
 use super::has_old_files;
 use super::machines::{Machines, settings};
-use crate::common::{Disk, SECRET};
 
 const LOG: &str = "memory/log";
 

@@ -8,11 +8,11 @@ use cairn_node::{NodeInfo, Settings};
 use cairn_raft::Identity;
 use cairn_storage::fs::Fs;
 use cairn_storage::log::{Log, LogSettings};
+use cairn_testkit::{client_address, founder_settings, joining_settings, peer_address};
 use uuid::Uuid;
 
 use super::machines::{Machines, until};
 use crate::candidates::write_identity;
-use crate::common::{client_address, founder_settings, joining_settings, peer_address};
 
 const MARKS: [&str; 3] = ["memory/wal-owner", "memory/log/OWNER", "memory/tables/OWNER"];
 

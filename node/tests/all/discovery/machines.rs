@@ -12,9 +12,8 @@ use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_client::Cairn;
 use cairn_node::{Components, DuplexNetwork, Network, Node, Settings, StartError};
 use cairn_storage::fs::{Fs, MemoryFs, OpenMode, read_file};
+use cairn_testkit::{Cluster, Disk, channel, client_address, client_of, get, http_address, http_over, payloads, peer_address};
 use tokio::task::JoinHandle;
-
-use crate::common::{Cluster, Disk, channel, client_address, client_of, get, http_address, http_over, payloads, peer_address};
 
 /// Enough journals to have some in each shard.
 const JOURNALS: [&str; 4] = ["a", "b", "c", "d"];

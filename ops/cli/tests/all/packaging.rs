@@ -45,7 +45,9 @@ fn within_crate(path: &Path) -> Option<PathBuf> {
 fn dependencies_between_crates_name_the_current_version() {
     for package in published_crates() {
         let dependencies = package["dependencies"].as_array().expect("dependencies is a list");
-        for dependency in dependencies.iter().filter(|dependency| dependency["path"].is_string()) {
+        // `cargo package` drops a dev-dependency without a version, such as the unpublished test kit.
+        let is_dropped = |dependency: &Value| dependency["kind"] == "dev" && dependency["name"] == "cairn-testkit";
+        for dependency in dependencies.iter().filter(|dependency| dependency["path"].is_string() && !is_dropped(dependency)) {
             let expected = concat!("^", env!("CARGO_PKG_VERSION"));
             assert_eq!(dependency["req"], expected, "{} depends on {}", package["name"], dependency["name"]);
         }

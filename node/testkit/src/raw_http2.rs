@@ -6,7 +6,7 @@ use h2::client::SendRequest;
 use http::{HeaderMap, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::common::{self, Cluster, client_address, peer_address};
+use crate::{Cluster, WAIT_MAX, client_address, peer_address};
 
 /// A gRPC port of the test's node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub async fn call(cluster: &Cluster, port: Port, request: Request<()>, body: Vec
         let trailers = body.trailers().await.expect("trailers");
         (status, in_headers.or_else(|| trailers.as_ref().and_then(grpc)))
     };
-    tokio::time::timeout(common::WAIT_MAX, responded).await.expect("in time")
+    tokio::time::timeout(WAIT_MAX, responded).await.expect("in time")
 }
 
 /// A gRPC message whose length prefix may be wrong.
@@ -141,6 +141,6 @@ pub async fn is_cut_off(cluster: &Cluster, port: Port, opening: Vec<u8>, count: 
         let mut buffer = vec![0; 64 * 1024];
         while reader.read(&mut buffer).await.is_ok_and(|read| read > 0) {}
     };
-    let ended = tokio::time::timeout(common::WAIT_MAX, async { tokio::join!(flood, read).0 }).await;
+    let ended = tokio::time::timeout(WAIT_MAX, async { tokio::join!(flood, read).0 }).await;
     ended.expect("in time").is_err()
 }
