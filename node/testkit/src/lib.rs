@@ -4,6 +4,7 @@
 
 mod free_space;
 pub mod raw_http2;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,12 +31,10 @@ use tokio::sync::Semaphore;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use free_space::{FreeSpace, LimitedFs, SizedFjall};
+pub use wait::{DEADLINE, WAIT_MAX, eventually, eventually_within, now, pause, wait_for};
 
 /// The cluster secret.
 pub const SECRET: &str = "known to the nodes of this test";
-/// Timeout for anything that a test waits for.
-pub const WAIT_MAX: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What survives a node's crash.
 #[derive(Clone)]
@@ -328,13 +327,8 @@ impl Cluster {
     }
 
     /// Waits for the node's blocking jobs, so that nothing touches its files after it is gone.
-    #[allow(clippy::disallowed_methods, reason = "a kill is not asynchronous")]
     fn await_jobs(&self, id: u64) {
-        let end = std::time::Instant::now() + WAIT_MAX;
-        while Arc::strong_count(&self.members[&id].jobs) > 1 {
-            assert!(std::time::Instant::now() < end, "jobs of node {id} do not end");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        wait_for("the node's jobs end", || (Arc::strong_count(&self.members[&id].jobs) == 1).then_some(()));
     }
 
     /// Waits until exactly one running node leads the shard, and returns it.
@@ -467,18 +461,6 @@ pub fn channel(network: &DuplexNetwork, address: &str) -> Channel {
         let (network, address) = (network.clone(), address.clone());
         async move { network.connect(&address).await.map(TokioIo::new) }
     }))
-}
-
-/// Polls until `poll` returns a value. Panics after [`WAIT_MAX`].
-pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
-    let end = tokio::time::Instant::now() + WAIT_MAX;
-    loop {
-        if let Some(found) = poll().await {
-            return found;
-        }
-        assert!(tokio::time::Instant::now() < end, "timed out waiting until: {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// A request with a 2 s deadline.

@@ -12,7 +12,9 @@ use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_client::Cairn;
 use cairn_node::{Components, DuplexNetwork, Network, Node, Settings, StartError};
 use cairn_storage::fs::{Fs, MemoryFs, OpenMode, read_file};
-use cairn_testkit::{Cluster, Disk, channel, client_address, client_of, get, http_address, http_over, payloads, peer_address};
+use cairn_testkit::{
+    Cluster, Disk, channel, client_address, client_of, eventually_within, get, http_address, http_over, payloads, peer_address,
+};
 use tokio::task::JoinHandle;
 
 /// Enough journals to have some in each shard.
@@ -232,9 +234,5 @@ impl Machines {
 }
 
 pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let end = tokio::time::Instant::now() + WAIT_MAX;
-    while !holds().await {
-        assert!(tokio::time::Instant::now() < end, "timed out waiting until: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually_within(WAIT_MAX, what, async || holds().await.then_some(())).await;
 }

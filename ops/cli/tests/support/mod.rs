@@ -6,14 +6,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Mutex;
-use std::time::Duration;
 
 use cairn_bench::KeptPorts;
+pub use cairn_testkit::{DEADLINE, now, pause, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-
-/// Timeout for any wait in a test.
-pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Number of trailing log lines per node that a failed test prints, after the node's errors.
 const LAST_LINES: usize = 6;
@@ -363,34 +360,6 @@ impl Drop for Cluster {
             let _ = child.wait();
         }
     }
-}
-
-/// Polls until `poll` returns a value. Panics after [`DEADLINE`].
-#[track_caller]
-pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let started = now();
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(now() - started < DEADLINE, "timed out after {DEADLINE:?} waiting until {what}");
-        pause(Duration::from_millis(20));
-    }
-}
-
-/// Monotonic time since the first call.
-#[expect(clippy::disallowed_methods, reason = "process tests run in real time")]
-pub fn now() -> Duration {
-    use std::sync::OnceLock;
-    use std::time::Instant;
-    static STARTED: OnceLock<Instant> = OnceLock::new();
-    STARTED.get_or_init(Instant::now).elapsed()
-}
-
-/// Sleeps for `time`.
-#[expect(clippy::disallowed_methods, reason = "process tests run in real time")]
-pub fn pause(time: Duration) {
-    std::thread::sleep(time);
 }
 
 /// Reports a skipped test on standard error, and in the file named by `SKIPPED_TESTS_FILE` if that is set.
