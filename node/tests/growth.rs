@@ -4,9 +4,9 @@ use bytes::Bytes;
 use cairn_api::v1::{self, Reason};
 use cairn_node::{OwnProcess, Process};
 use cairn_testkit::raw_http2::{
-    GRPC, PORTS, Port, WRITE, call, connect, frame, header_block, http2, is_cut_off, message, post, preface, well_framed,
+    GRPC, PORTS, Port, WRITE, call, connect, frame, header_block, http2, is_disconnected, message, post, preface, well_framed,
 };
-use cairn_testkit::{Cluster, Disk, eventually, founder_settings, reason, replay_request, strong, write_request};
+use cairn_testkit::{Cluster, Disk, eventually, member_settings, reason, replay_request, strong, write_request};
 use prost::Message;
 use tokio::io::AsyncWriteExt;
 
@@ -21,15 +21,15 @@ const CONNECTIONS: usize = 50;
 
 #[tokio::test]
 async fn invalid_input_leaks_no_memory_or_permits() {
-    let mut settings = founder_settings(1, 1, 1);
+    let mut settings = member_settings(1, 1, 1);
     // Without a secret, invalid input gets past TLS on the peer port.
     settings.cluster.secret = cairn_node::Secret::default();
     settings.insecure = true;
     settings.limits.in_flight_commands_max = 1;
     settings.limits.replays_max = 4;
     settings.limits.stalled_reader_ms = 300;
-    let mut cluster = Cluster::of_nobody();
-    cluster.enlist(settings, Disk::memory());
+    let mut cluster = Cluster::empty();
+    cluster.add(settings, Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
     for number in 1..=4 {
@@ -85,10 +85,10 @@ async fn send_the_worst(cluster: &Cluster, worst: &Worst) {
             let stream = index * 2 + 1;
             [frame(1, 4, stream, &header_block(method)), frame(3, 0, stream, &8u32.to_be_bytes())].concat()
         };
-        is_cut_off(cluster, port, preface(), 50_000, resets).await;
+        is_disconnected(cluster, port, preface(), 50_000, resets).await;
         let opening = [preface(), frame(1, 0, 1, &header_block(method))].concat();
         let continuation = frame(9, 0, 1, &[&[0, 1, b'x', 127, 0][..], &[b'y'; 127]].concat().repeat(100));
-        is_cut_off(cluster, port, opening, 20_000, |_| continuation.clone()).await;
+        is_disconnected(cluster, port, opening, 20_000, |_| continuation.clone()).await;
         for _ in 0..CONNECTIONS {
             let mut stopped = connect(cluster, port).await;
             stopped.write_all(&[preface(), frame(1, 4, 1, &header_block(method))].concat()).await.expect("is written");

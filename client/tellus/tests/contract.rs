@@ -38,7 +38,7 @@ fn client_of_cluster(cluster: &Cluster) -> Cairn {
 
 #[tokio::test]
 async fn three_nodes_pass_the_contract_across_leader_failures() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     let store = CairnStore::new(client_of_cluster(&cluster));
     whole_contract(store.clone()).await;
     for shard in [0, 1, 0] {
@@ -113,7 +113,7 @@ async fn unknown_append_or_save_outcome_is_an_error_and_keeps_the_old_snapshot()
 
 #[tokio::test]
 async fn read_includes_a_canceled_append_that_reached_the_log() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     let leader = cluster.leader(0).await;
     let store = CairnStore::new(client_of(cluster.node(leader)).await);
     store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");

@@ -83,14 +83,14 @@ pub fn http_address(id: u64) -> String {
     format!("node-{id}:3")
 }
 
-/// Settings of one of `founders` initial members.
-pub fn founder_settings(id: u64, founders: u64, shards: u16) -> Settings {
+/// Settings of one of `count` initial members.
+pub fn member_settings(id: u64, count: u64, shards: u16) -> Settings {
     let mut settings = Settings::default();
     settings.cluster.id = uuid::Uuid::from_u128(0xCA1);
     settings.cluster.secret = SECRET.into();
     settings.auth.allow_anonymous = true;
     settings.cluster.shards = shards;
-    settings.cluster.founders = (1..=founders)
+    settings.cluster.founders = (1..=count)
         .map(|id| FounderSettings { node_id: id, peer_address: peer_address(id), client_address: client_address(id) })
         .collect();
     settings.node.id = id;
@@ -102,14 +102,14 @@ pub fn founder_settings(id: u64, founders: u64, shards: u16) -> Settings {
 }
 
 /// Lengthens the election timeouts so that leadership is stable on a busy machine. For tests that do not retry.
-pub fn calm(settings: &mut Settings) {
+pub fn slow_elections(settings: &mut Settings) {
     settings.raft.election_timeout_ms_min = 2_000;
     settings.raft.election_timeout_ms_max = 2_500;
 }
 
 /// Settings of a node that waits to be added.
 pub fn joining_settings(id: u64, shards: u16) -> Settings {
-    let mut settings = founder_settings(id, 1, shards);
+    let mut settings = member_settings(id, 1, shards);
     settings.cluster.founders.clear();
     settings.cluster.join = true;
     settings
@@ -185,38 +185,33 @@ impl Blocking for Counted {
 
 impl Cluster {
     /// A cluster of initial members, started and ready.
-    pub async fn of_founders(founders: u64, shards: u16) -> Self {
-        Self::of_founders_on(founders, shards, |_| Disk::memory()).await
+    pub async fn bootstrap(count: u64, shards: u16) -> Self {
+        Self::bootstrap_on(count, shards, |_| Disk::memory()).await
     }
 
-    /// Like [`Cluster::of_founders`], on the given disks.
-    pub async fn of_founders_on(founders: u64, shards: u16, disk: impl Fn(u64) -> Disk) -> Self {
-        Self::of_founders_with(founders, shards, disk, |_| {}).await
+    /// Like [`Cluster::bootstrap`], on the given disks.
+    pub async fn bootstrap_on(count: u64, shards: u16, disk: impl Fn(u64) -> Disk) -> Self {
+        Self::bootstrap_with(count, shards, disk, |_| {}).await
     }
 
-    /// As [`Cluster::of_founders`], with [`calm`] timers.
-    pub async fn of_calm_founders(founders: u64, shards: u16) -> Self {
-        Self::of_founders_with(founders, shards, |_| Disk::memory(), calm).await
+    /// As [`Cluster::bootstrap`], with [`slow_elections`].
+    pub async fn bootstrap_stable(count: u64, shards: u16) -> Self {
+        Self::bootstrap_with(count, shards, |_| Disk::memory(), slow_elections).await
     }
 
-    /// Like [`Cluster::of_founders`], with the given disks and settings.
-    pub async fn of_founders_with(
-        founders: u64,
-        shards: u16,
-        disk: impl Fn(u64) -> Disk,
-        change: impl Fn(&mut Settings),
-    ) -> Self {
-        let mut cluster = Self::of_nobody();
-        for id in 1..=founders {
-            let mut settings = founder_settings(id, founders, shards);
+    /// Like [`Cluster::bootstrap`], with the given disks and settings.
+    pub async fn bootstrap_with(count: u64, shards: u16, disk: impl Fn(u64) -> Disk, change: impl Fn(&mut Settings)) -> Self {
+        let mut cluster = Self::empty();
+        for id in 1..=count {
+            let mut settings = member_settings(id, count, shards);
             change(&mut settings);
-            cluster.enlist(settings, disk(id));
+            cluster.add(settings, disk(id));
         }
         cluster.start_all().await;
         cluster
     }
 
-    pub fn of_nobody() -> Self {
+    pub fn empty() -> Self {
         // `RUST_LOG=info` shows the nodes' logs.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
@@ -224,7 +219,7 @@ impl Cluster {
     }
 
     /// Registers a node without starting it.
-    pub fn enlist(&mut self, settings: Settings, disk: Disk) {
+    pub fn add(&mut self, settings: Settings, disk: Disk) {
         let id = settings.node.id;
         let settings = Settings { data_dir: disk.dir(), ..settings };
         let free_space = Arc::new(AtomicU64::new(u64::MAX));
@@ -251,7 +246,7 @@ impl Cluster {
     }
 
     pub async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
-        let member = self.members.get_mut(&id).expect("is enlisted");
+        let member = self.members.get_mut(&id).expect("was added");
         let mut components = member.disk.components(Arc::clone(&member.network), id, &member.free_space);
         components.state_machine = Arc::clone(&member.state_machine);
         components.blocking = Arc::new(Counted {
@@ -282,6 +277,10 @@ impl Cluster {
         }
     }
 
+    pub fn member(&mut self, id: u64) -> &mut Member {
+        self.members.get_mut(&id).expect("was added")
+    }
+
     pub fn node(&self, id: u64) -> &Node {
         &self.members[&id].running.as_ref().expect("is running").0
     }
@@ -309,7 +308,7 @@ impl Cluster {
 
     /// Kills a node as SIGKILL would. Only synced data survives.
     pub fn kill(&mut self, id: u64) {
-        let (node, runtime) = self.members.get_mut(&id).expect("is enlisted").running.take().expect("is running");
+        let (node, runtime) = self.member(id).running.take().expect("is running");
         end(runtime);
         drop(node);
         self.await_jobs(id);
@@ -320,7 +319,7 @@ impl Cluster {
 
     /// Stops a node as SIGTERM would.
     pub async fn stop(&mut self, id: u64) {
-        let (node, runtime) = self.members.get_mut(&id).expect("is enlisted").running.take().expect("is running");
+        let (node, runtime) = self.member(id).running.take().expect("is running");
         runtime.spawn(async move { node.shutdown().await }).await.expect("the stop does not panic");
         end(runtime);
         self.await_jobs(id);
@@ -431,7 +430,7 @@ fn end(runtime: Runtime) {
 pub async fn single_node() -> (Node, JournalClient<Channel>) {
     let network = DuplexNetwork::new();
     let components = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
-    let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
+    let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     (node, JournalClient::new(channel(&network, &client_address(1))))
 }

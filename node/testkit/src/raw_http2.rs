@@ -128,7 +128,13 @@ pub fn header_block(path: &str) -> Vec<u8> {
 }
 
 /// Floods a port with `count` generated frames. Returns true if the node closed the connection first.
-pub async fn is_cut_off(cluster: &Cluster, port: Port, opening: Vec<u8>, count: u32, frames: impl Fn(u32) -> Vec<u8>) -> bool {
+pub async fn is_disconnected(
+    cluster: &Cluster,
+    port: Port,
+    opening: Vec<u8>,
+    count: u32,
+    frames: impl Fn(u32) -> Vec<u8>,
+) -> bool {
     let (mut reader, mut writer) = tokio::io::split(connect(cluster, port).await);
     let flood = async {
         writer.write_all(&opening).await?;

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_api::v1::{self, Failure};
 use cairn_node::{Settings, token_hash};
-use cairn_testkit::{Cluster, Disk, WAIT_MAX, calm, event, eventually, http, stored, write_request};
+use cairn_testkit::{Cluster, Disk, WAIT_MAX, event, eventually, http, slow_elections, stored, write_request};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use prost::Message;
@@ -52,12 +52,12 @@ impl Secured {
         std::fs::write(&file, policy).unwrap();
         let secure = |settings: &mut Settings| {
             if nodes > 1 {
-                calm(settings);
+                slow_elections(settings);
             }
             (settings.auth.file, settings.auth.allow_plaintext_tokens) = (Some(file.clone()), true);
             change(settings);
         };
-        Self { cluster: Cluster::of_founders_with(nodes, shards, |_| Disk::memory(), secure).await, dir }
+        Self { cluster: Cluster::bootstrap_with(nodes, shards, |_| Disk::memory(), secure).await, dir }
     }
 
     fn file(&self) -> PathBuf {

@@ -8,7 +8,7 @@ use cairn_api::v1::addresses_client::AddressesClient;
 use cairn_machine::NodeId;
 use cairn_node::{AdvertiseSettings, Components, FounderSettings, GroupStatus, Network, Node, TcpNetwork};
 use cairn_testkit::{
-    Cluster, Disk, WAIT_MAX, client_address, client_of, eventually, founder_settings, joining_settings, payloads, peer_address,
+    Cluster, Disk, WAIT_MAX, client_address, client_of, eventually, joining_settings, member_settings, payloads, peer_address,
 };
 
 use crate::candidates::start_probed;
@@ -16,10 +16,10 @@ use crate::candidates::start_probed;
 /// The membership would store that address.
 #[tokio::test]
 async fn node_unreachable_at_its_advertised_address_is_not_added() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut cluster = Cluster::bootstrap(1, 1).await;
     let mut settings = joining_settings(2, 1);
     settings.advertise.peer = Some("nobody:2".to_owned());
-    cluster.enlist(settings, Disk::memory());
+    cluster.add(settings, Disk::memory());
     cluster.start(2).await;
     let mut admin = cluster.admin(1);
     let added = tokio::time::timeout(WAIT_MAX, admin.add(v1::AddRequest { peer_address: peer_address(2) })).await;
@@ -31,12 +31,12 @@ async fn node_unreachable_at_its_advertised_address_is_not_added() {
 /// The joining node would dial its own machine.
 #[tokio::test]
 async fn remote_node_cannot_join_a_loopback_member_but_can_replace_it() {
-    let mut cluster = Cluster::of_nobody();
-    let mut settings = founder_settings(1, 1, 1);
+    let mut cluster = Cluster::empty();
+    let mut settings = member_settings(1, 1, 1);
     settings.listen.peer = "127.0.0.1:7201".to_owned();
     settings.cluster.founders[0].peer_address.clone_from(&settings.listen.peer);
-    cluster.enlist(settings, Disk::memory());
-    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    cluster.add(settings, Disk::memory());
+    cluster.add(joining_settings(2, 1), Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
     cluster.start(2).await;
@@ -51,11 +51,11 @@ async fn remote_node_cannot_join_a_loopback_member_but_can_replace_it() {
 /// The members would dial their own machines.
 #[tokio::test]
 async fn loopback_node_cannot_join_remote_members() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut cluster = Cluster::bootstrap(1, 1).await;
     let mut settings = joining_settings(2, 1);
     let peer_address = "127.0.0.1:7202".to_owned();
     settings.listen.peer.clone_from(&peer_address);
-    cluster.enlist(settings, Disk::memory());
+    cluster.add(settings, Disk::memory());
     cluster.start(2).await;
     let refused = cluster.admin(1).add(v1::AddRequest { peer_address }).await.expect_err("it is on loopback");
     assert!(refused.message().contains("is on loopback"), "{refused}");
@@ -75,8 +75,8 @@ async fn interrupted_replacement_of_one_of_two_members_resumes_at_that_member() 
 /// Asks the first initial member to replace itself, and kills it after it has left two shards.
 async fn check_replacement_resumes(founders: u64) {
     const MANY: u16 = 16;
-    let (mut cluster, new) = (Cluster::of_founders(founders, MANY).await, founders + 1);
-    cluster.enlist(joining_settings(new, MANY), Disk::memory());
+    let (mut cluster, new) = (Cluster::bootstrap(founders, MANY).await, founders + 1);
+    cluster.add(joining_settings(new, MANY), Disk::memory());
     cluster.start(new).await;
     let to_the_last = || v1::TransferLeaderRequest { shard: Some(1), node_id: founders };
     eventually("the last one leads", async || cluster.admin(1).transfer_leader(to_the_last()).await.ok()).await;
@@ -106,12 +106,12 @@ async fn check_replacement_resumes(founders: u64) {
 
 /// A single-node cluster that was restarted with a different advertised address, and node 2 waiting to join.
 async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
-    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut cluster = Cluster::bootstrap(1, 1).await;
     cluster.stop(1).await;
-    advertise(&mut cluster.members.get_mut(&1).expect("is enlisted").settings.advertise);
+    advertise(&mut cluster.member(1).settings.advertise);
     cluster.start(1).await;
     cluster.all_ready().await;
-    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    cluster.add(joining_settings(2, 1), Disk::memory());
     start_probed(&mut cluster, 2).await;
     cluster
 }
@@ -121,7 +121,7 @@ async fn moved(advertise: impl FnOnce(&mut AdvertiseSettings)) -> Cluster {
 async fn node_cannot_join_a_sole_member_that_moved() {
     let mut cluster = moved(|advertise| advertise.peer = Some("elsewhere:1".to_owned())).await;
     cluster.stop(1).await;
-    cluster.members.get_mut(&1).expect("is enlisted").settings.listen.peer = "elsewhere:1".to_owned();
+    cluster.member(1).settings.listen.peer = "elsewhere:1".to_owned();
     cluster.start(1).await;
     cluster.node(1).ready().await;
     let refused =
@@ -155,10 +155,10 @@ async fn member_reports_an_address_that_differs_from_the_membership() {
 /// As when a backup is tested on another machine: its clients must not reach the original cluster.
 #[tokio::test]
 async fn copy_of_a_member_does_not_redirect_clients_to_the_original() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     cluster.write("account-1", 1, b"one").await;
     cluster.kill(3);
-    let settings = &mut cluster.members.get_mut(&3).expect("is enlisted").settings;
+    let settings = &mut cluster.member(3).settings;
     (settings.listen.client, settings.advertise.client) = (client_address(9), Some(client_address(9)));
     (settings.listen.peer, settings.advertise.peer) = (peer_address(9), Some(peer_address(9)));
     cluster.start(3).await;
@@ -182,7 +182,7 @@ async fn copy_of_a_member_does_not_redirect_clients_to_the_original() {
 /// The membership keeps the ports of the first start.
 #[tokio::test]
 async fn single_node_cluster_works_with_new_ports_at_each_start() {
-    let mut settings = founder_settings(1, 1, 1);
+    let mut settings = member_settings(1, 1, 1);
     let any_port = || "127.0.0.1:0".to_owned();
     (settings.listen.client, settings.listen.peer, settings.listen.http) = (any_port(), any_port(), String::new());
     settings.cluster.founders = vec![FounderSettings { node_id: 1, peer_address: any_port(), client_address: any_port() }];
@@ -206,17 +206,17 @@ async fn set_address(cluster: &Cluster, through: u64, node_id: u64, peer_address
 /// Restarts a node with its peer port at the address of `host`.
 async fn move_peer_port(cluster: &mut Cluster, id: u64, host: u64) {
     cluster.stop(id).await;
-    let settings = &mut cluster.members.get_mut(&id).expect("is enlisted").settings;
+    let settings = &mut cluster.member(id).settings;
     (settings.listen.peer, settings.advertise.peer) = (peer_address(host), Some(peer_address(host)));
     cluster.start(id).await;
 }
 
 #[tokio::test]
 async fn sole_member_records_its_new_address_and_can_then_be_joined() {
-    let mut cluster = Cluster::of_founders(1, 2).await;
+    let mut cluster = Cluster::bootstrap(1, 2).await;
     move_peer_port(&mut cluster, 1, 9).await;
     set_address(&cluster, 1, 1, peer_address(9)).await.expect("is recorded");
-    cluster.enlist(joining_settings(2, 2), Disk::memory());
+    cluster.add(joining_settings(2, 2), Disk::memory());
     cluster.start(2).await;
     let refused = set_address(&cluster, 1, 2, peer_address(2)).await.expect_err("it is not a member yet");
     assert_eq!(refused.reason(), v1::Reason::NotFound, "{refused:?}");
@@ -226,7 +226,7 @@ async fn sole_member_records_its_new_address_and_can_then_be_joined() {
 
 #[tokio::test]
 async fn address_is_not_recorded_if_it_is_unreachable_or_belongs_to_another_member() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     for (peer, client, message) in [
         ("nobody:2".to_owned(), client_address(3), "does not find it there"),
         (peer_address(2), client_address(3), "found node 2"),
@@ -234,7 +234,7 @@ async fn address_is_not_recorded_if_it_is_unreachable_or_belongs_to_another_memb
         ("127.0.0.1:7203".to_owned(), client_address(3), "is on loopback"),
     ] {
         cluster.stop(3).await;
-        let advertise = &mut cluster.members.get_mut(&3).expect("is enlisted").settings.advertise;
+        let advertise = &mut cluster.member(3).settings.advertise;
         (advertise.peer, advertise.client) = (Some(peer), Some(client));
         cluster.start(3).await;
         let refused = set_address(&cluster, 1, 3, peer_address(3)).await.expect_err(message);
@@ -247,9 +247,9 @@ async fn address_is_not_recorded_if_it_is_unreachable_or_belongs_to_another_memb
 /// The old address still leads to the node, which is no copy of itself.
 #[tokio::test]
 async fn member_changes_only_its_client_address() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     cluster.stop(3).await;
-    cluster.members.get_mut(&3).expect("is enlisted").settings.advertise.client = Some("elsewhere:1".to_owned());
+    cluster.member(3).settings.advertise.client = Some("elsewhere:1".to_owned());
     cluster.start(3).await;
     set_address(&cluster, 1, 3, peer_address(3)).await.expect("is recorded");
     eventually("it is recorded", async || (cluster.status(2).await.nodes[2].client_address == "elsewhere:1").then_some(())).await;
@@ -259,7 +259,7 @@ async fn member_changes_only_its_client_address() {
 #[tokio::test]
 async fn interrupted_address_change_resumes_at_another_node() {
     const MANY: u16 = 8;
-    let mut cluster = Cluster::of_founders(3, MANY).await;
+    let mut cluster = Cluster::bootstrap(3, MANY).await;
     move_peer_port(&mut cluster, 3, 9).await;
 
     for shard in 0..MANY {

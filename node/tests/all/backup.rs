@@ -29,7 +29,7 @@ async fn purging_cluster(nodes: u64, change: impl Fn(&mut Settings)) -> Cluster 
         settings.disk.check_interval_ms = 50;
         change(settings);
     };
-    Cluster::of_founders_with(nodes, 1, |_| Disk::memory(), change).await
+    Cluster::bootstrap_with(nodes, 1, |_| Disk::memory(), change).await
 }
 
 /// A client for which every address but that of node `id` drops packets.
@@ -112,7 +112,7 @@ async fn is_gap(backup: &Backup, after: u64) -> bool {
 
 #[tokio::test]
 async fn restore_points_under_load_keep_dependent_writes_in_order_and_replay_to_their_hashes() {
-    let cluster = Cluster::of_founders(3, 2).await;
+    let cluster = Cluster::bootstrap(3, 2).await;
     let (cairn, backup) = (client_of(&cluster, 1), client_of(&cluster, 3).backup(AGENT));
     // The first journal is always written first, so its length is that of the second, or one more.
     let mut writers = [writer_in(&cairn, 0).await, writer_in(&cairn, 1).await];
@@ -157,7 +157,7 @@ async fn restore_points_under_load_keep_dependent_writes_in_order_and_replay_to_
 
 #[tokio::test]
 async fn idle_cluster_is_marked_without_a_pause_and_one_without_a_quorum_is_not_marked() {
-    let mut cluster = Cluster::of_calm_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 2).await;
     let applied = |id| cluster.node(id).status().iter().map(|shard| shard.applied).collect::<Vec<_>>();
     eventually("the cluster is idle", async || {
         let is_spread = cluster.leader(0).await != cluster.leader(1).await;
@@ -192,7 +192,7 @@ async fn idle_cluster_is_marked_without_a_pause_and_one_without_a_quorum_is_not_
 
 #[tokio::test]
 async fn uncommitted_entry_is_not_returned() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("a", 1, b"committed").await;
     let leader = cluster.leader(0).await;
     let (backup, status) = (client_of(&cluster, leader).backup(AGENT), || cluster.node(leader).status().remove(0));
@@ -330,7 +330,7 @@ async fn base_ends_when_space_runs_low_and_only_a_necessary_one_is_served() {
 
 #[tokio::test]
 async fn invalid_requests_are_rejected_with_their_cause() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let backup = client_of(&cluster, 1).backup(AGENT);
     assert!(matches!(backup.base(ShardId(1)).await, Err(Error::NotFound { .. })));
     assert!(matches!(backup.entries(ShardId(1), 0, 0, Duration::ZERO).await, Err(Error::NotFound { .. })));

@@ -7,11 +7,10 @@ use bytes::Bytes;
 use cairn_api::v1::{self, Reason};
 use cairn_node::Io;
 use cairn_testkit::raw_http2::{
-    GRPC, PORTS, Port, VOTE, WRITE, call, connect, frame, header_block, http2, is_cut_off, message, post, preface, well_framed,
+    GRPC, PORTS, Port, VOTE, WRITE, call, connect, frame, header_block, http2, is_disconnected, message, post, preface,
+    well_framed,
 };
-use cairn_testkit::{
-    Cluster, Disk, WAIT_MAX, event, eventually, founder_settings, reason, replay_request, strong, write_request,
-};
+use cairn_testkit::{Cluster, Disk, WAIT_MAX, event, eventually, member_settings, reason, replay_request, strong, write_request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
@@ -27,13 +26,13 @@ async fn node() -> Cluster {
 }
 
 async fn node_with(change: impl FnOnce(&mut cairn_node::Settings)) -> Cluster {
-    let mut settings = founder_settings(1, 1, 1);
+    let mut settings = member_settings(1, 1, 1);
     // Without a secret, invalid input gets past TLS on the peer port.
     settings.cluster.secret = cairn_node::Secret::default();
     settings.insecure = true;
     change(&mut settings);
-    let mut cluster = Cluster::of_nobody();
-    cluster.enlist(settings, Disk::memory());
+    let mut cluster = Cluster::empty();
+    cluster.add(settings, Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
     cluster
@@ -224,7 +223,7 @@ async fn oversized_headers_are_rejected() {
 async fn reset_flood_closes_the_connection() {
     let cluster = node().await;
     for port in PORTS {
-        assert!(is_cut_off(&cluster, port, preface(), 50_000, |index| cancelled_call(port, index)).await, "{port:?}");
+        assert!(is_disconnected(&cluster, port, preface(), 50_000, |index| cancelled_call(port, index)).await, "{port:?}");
     }
     assert_serves(&cluster, 1).await;
 }
@@ -261,7 +260,7 @@ async fn endless_headers_close_the_connection() {
     let continuation = frame(9, 0, 1, &filler.repeat(100));
     for port in PORTS {
         let opening = [preface(), frame(1, 0, 1, &header_block(port.method()))].concat();
-        assert!(is_cut_off(&cluster, port, opening, 20_000, |_| continuation.clone()).await, "{port:?}");
+        assert!(is_disconnected(&cluster, port, opening, 20_000, |_| continuation.clone()).await, "{port:?}");
     }
     assert_serves(&cluster, 1).await;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_client::{Cairn, NewSnapshot};
 use cairn_machine::{NodeId, Timestamp};
 use cairn_node::{Clock, Components, DuplexNetwork, Node};
-use cairn_testkit::{Disk, client_address, eventually, founder_settings};
+use cairn_testkit::{Disk, client_address, eventually, member_settings};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -52,7 +52,7 @@ impl Nodes {
 
     async fn start(&mut self, ids: &[u64]) {
         let started = join_all(ids.iter().map(async |&id| {
-            let mut settings = founder_settings(id, 3, 1);
+            let mut settings = member_settings(id, 3, 1);
             settings.raft.spread_leaders = false;
             let components = self.disks[id as usize - 1].components(Arc::new(self.network.clone()), id, &Arc::default());
             let clock = if id == 1 { self.first_clock.clone() } else { self.truth.clone() };

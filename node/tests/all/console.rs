@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_api::v1;
 use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
-use cairn_testkit::{Cluster, Disk, calm, event, eventually, founder_settings, http_over, peer_address, stored, write_request};
+use cairn_testkit::{
+    Cluster, Disk, event, eventually, http_over, member_settings, peer_address, slow_elections, stored, write_request,
+};
 use futures::future::join_all;
 use tokio::sync::Notify;
 
@@ -78,7 +80,7 @@ async fn start(shards: u16, change: impl Fn(&mut Settings)) -> Cluster {
         (settings.listen.http, settings.console.show_journals) = (LOOPBACK.to_owned(), true);
         change(settings);
     };
-    Cluster::of_founders_with(1, shards, |_| Disk::memory(), on_loopback).await
+    Cluster::bootstrap_with(1, shards, |_| Disk::memory(), on_loopback).await
 }
 
 async fn get(cluster: &Cluster, path: &str) -> Page {
@@ -308,10 +310,10 @@ async fn bad_addresses_get_an_explanation() {
 #[tokio::test]
 async fn follower_marks_lost_nodes_and_shows_events_without_a_quorum() {
     let change = |settings: &mut Settings| {
-        calm(settings);
+        slow_elections(settings);
         settings.console.show_journals = true;
     };
-    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), change).await;
+    let mut cluster = Cluster::bootstrap_with(3, 1, |_| Disk::memory(), change).await;
     cluster.write("a", 1, b"survives").await;
     let (leader, survivor) = (cluster.leader(0).await, cluster.follower(0).await);
     let other = 6 - leader - survivor;
@@ -355,15 +357,15 @@ impl Network for SlowPeer {
 
 #[tokio::test]
 async fn visitors_share_one_survey_and_a_slow_peer_delays_no_journal_page() {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for id in 1..=2 {
-        let mut settings = founder_settings(id, 2, 1);
-        calm(&mut settings);
+        let mut settings = member_settings(id, 2, 1);
+        slow_elections(&mut settings);
         settings.console.show_journals = true;
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
     }
     let slow = Arc::new(SlowPeer { network: cluster.network.clone(), is_slow: AtomicBool::new(false), hung: Notify::new() });
-    cluster.members.get_mut(&1).unwrap().network = slow.clone();
+    cluster.member(1).network = slow.clone();
     cluster.start_all().await;
     eventually("node 2 is probed", async || cluster.status(1).await.peers.iter().any(|peer| peer.reachable).then_some(())).await;
     slow.is_slow.store(true, Ordering::SeqCst);

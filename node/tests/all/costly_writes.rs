@@ -13,7 +13,7 @@ fn tagged(persistence_id: &str, events: i64) -> v1::WriteRequest {
 #[tokio::test]
 async fn small_writes_pass_while_costly_ones_wait_for_a_flush_or_are_overloaded() {
     const WRITERS: usize = 30;
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let leader = cluster.leader(0).await;
     let term = cluster.node(leader).status()[0].term;
     let write = async |request: v1::WriteRequest| cluster.journal(leader).write(request).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_node::restore::{Restore, Salvage};
 use cairn_node::{Components, Settings};
-use cairn_testkit::{Disk, SECRET, founder_settings};
+use cairn_testkit::{Disk, SECRET, member_settings};
 
 use machines::{Machines, settings, until};
 
@@ -205,7 +205,7 @@ async fn node_with_another_name_or_the_address_of_a_live_member_is_not_admitted(
 async fn cluster_with_a_founder_list_switches_to_peers() {
     let mut machines = Machines::new(3);
     for n in 1..=3 {
-        machines.machine(n).settings = founder_settings(n, 3, 4);
+        machines.machine(n).settings = member_settings(n, 3, 4);
     }
     let mut machines = machines.formed().await;
 

@@ -13,7 +13,7 @@ const EVENTS: i64 = 20;
 
 /// A cluster, and the node that has detected its divergence.
 async fn with_diverged_node() -> (Cluster, u64) {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("a", 1, b"both").await;
     let diverged = cluster.follower(0).await;
     let mut copies = Vec::new();
@@ -29,7 +29,7 @@ async fn with_diverged_node() -> (Cluster, u64) {
     cluster.stop(diverged).await;
     copies.iter().for_each(|(id, _)| cluster.kill(*id));
     for (id, fs) in copies {
-        cluster.members.get_mut(&id).expect("is enlisted").disk = Disk::Memory { fs, tables: MemoryDisk::new() };
+        cluster.member(id).disk = Disk::Memory { fs, tables: MemoryDisk::new() };
         cluster.start(id).await;
     }
     cluster.write("a", 2, b"new").await;

@@ -10,8 +10,8 @@ use cairn_client::Cairn;
 use cairn_node::{Components, Node, Settings, StartError};
 use cairn_storage::{FjallEngine, FjallSettings};
 use cairn_testkit::{
-    Cluster, Disk, client_address, client_of, eventually, founder_settings, get, http, joining_settings, local, payload,
-    payloads, peer_address, replay_request, strong, timed,
+    Cluster, Disk, client_address, client_of, eventually, get, http, joining_settings, local, member_settings, payload, payloads,
+    peer_address, replay_request, strong, timed,
 };
 
 #[tokio::test]
@@ -143,7 +143,7 @@ async fn directory_without_its_wal_or_identity_is_not_treated_as_new() {
 #[tokio::test]
 async fn no_data_is_lost_when_all_nodes_are_killed_twice() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::of_founders_on(3, 2, |id| Disk::Files { dir: folder.path().join(format!("node-{id}")) }).await;
+    let mut cluster = Cluster::bootstrap_on(3, 2, |id| Disk::Files { dir: folder.path().join(format!("node-{id}")) }).await;
     for round in 0..2 {
         for number in 1 + round * 20..=20 + round * 20 {
             cluster.write("account-1", number, &number.to_be_bytes()).await;
@@ -169,14 +169,14 @@ const EVENTS: i64 = 700;
 fn enlist_with_small_buffers(cluster: &mut Cluster, mut settings: Settings, dir: PathBuf) {
     settings.raft.log_keep_entries = 10;
     settings.storage.memtable_bytes = 64 * 1024;
-    cluster.enlist(settings, Disk::Files { dir });
+    cluster.add(settings, Disk::Files { dir });
 }
 
 /// Initial members on files, whose logs have been partly purged.
 async fn with_purged_logs(founders: u64, dir: impl Fn(u64) -> PathBuf) -> Cluster {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for id in 1..=founders {
-        enlist_with_small_buffers(&mut cluster, founder_settings(id, founders, 1), dir(id));
+        enlist_with_small_buffers(&mut cluster, member_settings(id, founders, 1), dir(id));
         cluster.start(id).await;
     }
     cluster.all_ready().await;
@@ -271,7 +271,7 @@ async fn scrub_counts_unread_corruption_and_the_running_node_repairs_it() {
         let file = std::fs::File::options().write(true).open(file).expect("opens");
         file.write_all_at(b"damage", 100).expect("is written");
     }
-    cluster.members.get_mut(&victim).expect("is enlisted").settings.storage.scrub_interval_ms = 100;
+    cluster.member(victim).settings.storage.scrub_interval_ms = 100;
     cluster.start(victim).await;
     let is_counted = async || {
         let metrics = http(&cluster, victim, &get("/metrics")).await;
@@ -342,11 +342,11 @@ async fn corruption_found_by_a_read_stops_the_node_and_is_repaired_from_a_peer()
 
 #[tokio::test]
 async fn initial_member_advertises_its_entry_in_the_founders_list() {
-    let mut cluster = Cluster::of_nobody();
-    let mut settings = founder_settings(1, 1, 1);
+    let mut cluster = Cluster::empty();
+    let mut settings = member_settings(1, 1, 1);
     settings.cluster.founders[0].client_address = "outside:1".to_owned();
     settings.cluster.founders[0].peer_address = "outside:2".to_owned();
-    cluster.enlist(settings, Disk::memory());
+    cluster.add(settings, Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
     let nodes = cluster.status(1).await.nodes;
@@ -388,8 +388,8 @@ async fn embedded_settings_are_validated() {
 async fn joined_node_fetches_a_lost_store_from_a_peer() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
-    let mut cluster = Cluster::of_nobody();
-    for (id, settings) in [(1, founder_settings(1, 1, 1)), (2, joining_settings(2, 1))] {
+    let mut cluster = Cluster::empty();
+    for (id, settings) in [(1, member_settings(1, 1, 1)), (2, joining_settings(2, 1))] {
         enlist_with_small_buffers(&mut cluster, settings, dir(id));
         cluster.start(id).await;
     }
@@ -406,8 +406,8 @@ async fn joined_node_fetches_a_lost_store_from_a_peer() {
 #[tokio::test]
 async fn corrupt_wal_is_reported_and_prevents_startup() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::of_nobody();
-    cluster.enlist(founder_settings(1, 1, 1), Disk::Files { dir: folder.path().join("node-1") });
+    let mut cluster = Cluster::empty();
+    cluster.add(member_settings(1, 1, 1), Disk::Files { dir: folder.path().join("node-1") });
     cluster.start(1).await;
     cluster.all_ready().await;
     for number in 1..=20 {
@@ -433,7 +433,7 @@ async fn client_of_all(cluster: &Cluster) -> Cairn {
 
 #[tokio::test]
 async fn client_continues_after_the_leader_is_killed() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     let cairn = client_of_all(&cluster).await;
     let mut writer = cairn.journal("account-1").expect("a name").claim().await.expect("is claimed");
     let leader = cluster.leader(0).await;
@@ -449,7 +449,7 @@ async fn client_continues_after_the_leader_is_killed() {
 /// Each leader transfers leadership first, so writers see no errors and no long waits.
 #[tokio::test]
 async fn rolling_restart_causes_no_client_errors() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     let cairn = client_of_all(&cluster).await;
     let restarted = std::cell::Cell::new(false);
     let writes = async {

@@ -11,7 +11,7 @@ use cairn_machine::{PersistenceId, Position, ShardId, Slice};
 use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node};
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_testkit::{
-    Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, founder_settings, is_transient, payload, reason,
+    Cluster, WAIT_MAX, channel, client_address, client_of, event, eventually, is_transient, member_settings, payload, reason,
     replay_request, single_node, strong, timed, write_request,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -30,7 +30,7 @@ async fn next_events(stream: &mut Streaming<v1::FollowShardResponse>) -> Result<
 
 #[tokio::test]
 async fn journal_subscription_sends_stored_and_then_new_events() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::bootstrap(3, 1).await;
     for number in 1..=3 {
         cluster.write("account-1", number, &[number as u8]).await;
     }
@@ -52,7 +52,7 @@ async fn journal_subscription_sends_stored_and_then_new_events() {
 
 #[tokio::test(start_paused = true)]
 async fn shard_subscription_reports_catching_up_immediately_after_filtered_pages() {
-    let node = Node::start(founder_settings(1, 1, 1), Components::memory().expect("randomness")).await.expect("starts");
+    let node = Node::start(member_settings(1, 1, 1), Components::memory().expect("randomness")).await.expect("starts");
     node.ready().await;
     let cairn = client_of(&node).await;
     let mut writer = cairn.journal("a").expect("a name").claim().await.expect("is claimed");
@@ -67,7 +67,7 @@ async fn shard_subscription_reports_catching_up_immediately_after_filtered_pages
 
 #[tokio::test]
 async fn shard_subscription_is_in_commit_order_and_filters_by_tag_and_slice() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let leader = cluster.leader(0).await;
     for number in 1..=10 {
         for journal in ["a", "b"] {
@@ -111,7 +111,7 @@ async fn shard_subscription_is_in_commit_order_and_filters_by_tag_and_slice() {
 
 #[tokio::test]
 async fn first_position_subscription_sends_each_journal_once_in_order() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     for (name, number) in [("b", 1), ("b", 2), ("a", 1)] {
         cluster.write(name, number, b"x").await;
     }
@@ -154,7 +154,7 @@ async fn first_position_subscription_sends_each_journal_once_in_order() {
 
 #[tokio::test]
 async fn lagging_replica_catches_up_to_the_cursor() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let behind = cluster.follower(0).await;
     cluster.stop(behind).await;
@@ -176,7 +176,7 @@ async fn lagging_replica_catches_up_to_the_cursor() {
 
 #[tokio::test]
 async fn subscription_from_a_future_position_is_invalid() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
     for current in [true, false] {
         let request = |after| v1::FollowShardRequest { after, current, ..v1::FollowShardRequest::default() };
@@ -188,7 +188,7 @@ async fn subscription_from_a_future_position_is_invalid() {
 #[tokio::test]
 async fn subscription_skips_events_removed_while_it_catches_up() {
     const EVENTS: i64 = 700;
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     // More than the connection buffers before the subscriber reads.
     for first in (1..=EVENTS).step_by(100) {
         let events = (first..first + 100).map(|number| event(number, &[7; 16 * 1024])).collect();
@@ -218,7 +218,7 @@ async fn subscription_skips_events_removed_while_it_catches_up() {
 
 #[tokio::test]
 async fn subscription_on_a_removed_node_resumes_elsewhere() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::bootstrap(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let leader = cluster.leader(0).await;
     let asked = cluster.follower(0).await;
@@ -237,7 +237,7 @@ async fn subscription_on_a_removed_node_resumes_elsewhere() {
 
 #[tokio::test]
 async fn subscription_survives_a_temporary_quorum_loss() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let leader = cluster.leader(0).await;
     let mut follow = client_of(cluster.node(leader)).await.journal("account-1").expect("a name").follow(1);
@@ -265,7 +265,7 @@ async fn subscription_survives_a_temporary_quorum_loss() {
 
 #[tokio::test]
 async fn subscriptions_end_cleanly_at_shutdown() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
     let request = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
@@ -306,7 +306,7 @@ async fn sparse_subscription_does_not_poll_every_commit_but_delivers_promptly() 
     let (network, polls) = (DuplexNetwork::new(), Arc::new(Counted::default()));
     let components =
         Components { network: Arc::new(network.clone()), blocking: polls.clone(), ..Components::memory().expect("randomness") };
-    let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
+    let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     let mut journal = JournalClient::new(channel(&network, &client_address(1)));
     let slice = Some(u32::from(Slice::of(&PersistenceId::new("rare").expect("valid")).number()));
@@ -328,7 +328,7 @@ async fn sparse_subscription_does_not_poll_every_commit_but_delivers_promptly() 
 #[tokio::test]
 async fn catching_up_subscriber_gets_large_pages_among_many_idle_ones() {
     const EVENTS: i64 = 32;
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     for number in 1..=EVENTS {
         cluster.write("account-1", number, &[7; 64 * 1024]).await;
     }
@@ -356,7 +356,7 @@ const LARGE_EVENTS: i64 = 16;
 async fn node_with_one_follow() -> (Node, impl Fn() -> JournalClient<Channel>) {
     let network = DuplexNetwork::new();
     let components = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
-    let mut settings = founder_settings(1, 1, 1);
+    let mut settings = member_settings(1, 1, 1);
     settings.limits.follows_max = 1;
     let node = Node::start(settings, components).await.expect("starts");
     node.ready().await;
@@ -447,7 +447,7 @@ async fn sparse_subscription_gets_progress_on_a_busy_shard() {
         let seed = [id as u8; 32];
         let components =
             Components { network: Arc::new(Distant(network.clone())), seed, ..Components::memory().expect("randomness") };
-        nodes.push(Node::start(founder_settings(id, 3, 1), components).await.expect("starts"));
+        nodes.push(Node::start(member_settings(id, 3, 1), components).await.expect("starts"));
     }
     for node in &nodes {
         node.ready().await;
@@ -480,7 +480,7 @@ async fn sparse_subscription_gets_progress_on_a_busy_shard() {
 
 #[tokio::test]
 async fn message_cut_inside_an_atomic_write_gives_its_continuation() {
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     cluster.write("other", 1, b"so that positions are not numbers").await;
     let mut write = write_request("long", 1, b"");
     write.atomic_writes[0].events = (1..=2_500).map(|number| event(number, b"x")).collect();
@@ -504,7 +504,7 @@ async fn message_cut_inside_an_atomic_write_gives_its_continuation() {
 
 #[tokio::test]
 async fn listing_on_a_removed_node_reports_the_removal() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::bootstrap(3, 1).await;
     let (leader, gone) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
     cluster.write("account-1", 1, b"x").await;

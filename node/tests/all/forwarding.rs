@@ -9,8 +9,8 @@ use cairn_api::v1::{self, Reason, recover_response};
 use cairn_api::{FORWARD_METADATA, SHARDS_METADATA, STATUS_OF_METADATA};
 use cairn_node::{Io, Listener, Network};
 use cairn_testkit::{
-    Cluster, Disk, calm, client_address, eventually, founder_settings, is_transient, reason, stored, timed, with_metadata,
-    write_request,
+    Cluster, Disk, client_address, eventually, is_transient, member_settings, reason, slow_elections, stored, timed,
+    with_metadata, write_request,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -40,7 +40,7 @@ fn recovery(writer: &str) -> v1::RecoverRequest {
 
 #[tokio::test]
 async fn follower_serves_every_unary_command() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let follower = cluster.follower(0).await;
     let (mut journal, mut snapshots) = (cluster.journal(follower), cluster.snapshots(follower));
     let persistence_id = || "a".to_owned();
@@ -82,7 +82,7 @@ async fn follower_serves_every_unary_command() {
 
 #[tokio::test]
 async fn client_that_routes_by_itself_is_redirected_unless_it_asks_for_forwarding() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let (leader, mut follower) = (cluster.leader(0).await, cluster.journal(cluster.follower(0).await));
     let write = |key, value| with_metadata(write_request("a", 1, b"one"), key, value);
     for request in [write(SHARDS_METADATA, "1"), write(FORWARD_METADATA, "false")] {
@@ -98,7 +98,7 @@ async fn client_that_routes_by_itself_is_redirected_unless_it_asks_for_forwardin
 
 #[tokio::test]
 async fn forwarded_pipeline_keeps_its_order_and_rejects_an_invalid_command_alone() {
-    let cluster = Cluster::of_calm_founders(3, 2).await;
+    let cluster = Cluster::bootstrap_stable(3, 2).await;
     let mut pipeline = Pipeline::forwarded(&cluster, cluster.follower(0).await).await;
     let journals = ["a", "b", "order-600", "order-601"];
     let id = |number: i64, journal: usize| number as u64 * 10 + journal as u64;
@@ -119,7 +119,7 @@ async fn forwarded_pipeline_keeps_its_order_and_rejects_an_invalid_command_alone
 
 #[tokio::test]
 async fn recovery_on_a_follower_claims_the_journal_and_sees_every_acknowledged_write() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let mut pipeline = Pipeline::forwarded(&cluster, follower).await;
     let mut writer = "writer".to_owned();
@@ -153,7 +153,7 @@ async fn recovery_on_a_follower_claims_the_journal_and_sees_every_acknowledged_w
 
 #[tokio::test]
 async fn writes_through_a_follower_survive_the_loss_of_the_leader() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let journal = cluster.journal(follower);
     let (progress, mut written) = watch::channel(0);
@@ -178,7 +178,7 @@ async fn writes_through_a_follower_survive_the_loss_of_the_leader() {
 
 #[tokio::test]
 async fn status_of_any_member_is_available_through_one_node() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     let admin = cluster.admin(1);
     let status_of = async |id: &str| admin.clone().status(with_metadata(v1::StatusRequest {}, STATUS_OF_METADATA, id)).await;
     for id in 1..=3 {
@@ -237,14 +237,14 @@ impl Network for Tap {
 
 /// A cluster, and a pipeline to a follower whose forwarding connection is tapped and has carried write 1 of journal `a`.
 async fn tapped() -> (Cluster, Pipeline, Arc<Tap>) {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     let mut taps = Vec::new();
     for id in 1..=3 {
-        let mut settings = founder_settings(id, 3, 1);
-        calm(&mut settings);
+        let mut settings = member_settings(id, 3, 1);
+        slow_elections(&mut settings);
         settings.raft.spread_leaders = false;
-        cluster.enlist(settings, Disk::memory());
-        let member = cluster.members.get_mut(&id).unwrap();
+        cluster.add(settings, Disk::memory());
+        let member = cluster.member(id);
         let (is_armed, is_stalled) = (AtomicBool::new(false), watch::Sender::new(false));
         taps.push(Arc::new(Tap { real: member.network.clone(), is_armed, is_stalled, responses: Mutex::default() }));
         member.network = taps.last().unwrap().clone();

@@ -28,10 +28,10 @@ async fn health(cluster: &Cluster, id: u64, service: &str) -> ServingStatus {
 
 #[tokio::test]
 async fn member_without_a_leader_is_serving_but_a_node_that_waits_to_join_is_not() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     cluster.kill(2);
     cluster.kill(3);
-    cluster.enlist(joining_settings(4, 1), Disk::memory());
+    cluster.add(joining_settings(4, 1), Disk::memory());
     start_probed(&mut cluster, 4).await;
     eventually("node 1 is not ready", async || (health(&cluster, 1, "").await == ServingStatus::NotServing).then_some(())).await;
     assert!(http(&cluster, 1, &get("/serving")).await.starts_with("HTTP/1.1 200"));
@@ -47,7 +47,7 @@ async fn member_without_a_leader_is_serving_but_a_node_that_waits_to_join_is_not
 
 #[tokio::test]
 async fn reflection_lists_and_describes_every_service() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let ask = async |request| {
         let request = ServerReflectionRequest { host: String::new(), message_request: Some(request) };
         let responses = ServerReflectionClient::new(cluster.channel(1)).server_reflection_info(tokio_stream::once(request)).await;

@@ -29,7 +29,7 @@ fn messages<M: Message + Default>(response: Result<ShortAnswer, Reason>) -> Vec<
 
 #[tokio::test]
 async fn inline_read_equals_the_rpc_on_any_node() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     for number in 1..=5 {
         cluster.write("a", number, b"event").await;
     }
@@ -50,7 +50,7 @@ async fn inline_read_equals_the_rpc_on_any_node() {
 
 #[tokio::test]
 async fn raw_writes_carry_the_same_events_in_fewer_bytes() {
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     for number in 1..=5 {
         cluster.write("a", number, b"event").await;
     }
@@ -71,7 +71,7 @@ async fn raw_writes_carry_the_same_events_in_fewer_bytes() {
 
 #[tokio::test]
 async fn inline_read_fails_where_the_rpc_would_fail_to_open() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let claim = |writer| Kind::Recover(recovery("a", writer).into());
     let mut pipeline = Pipeline::open(&cluster, cluster.leader(0).await).await;
     for writer in ["old", "new"] {
@@ -86,7 +86,7 @@ async fn inline_read_fails_where_the_rpc_would_fail_to_open() {
 
 #[tokio::test]
 async fn large_or_waiting_inline_read_is_declined_and_reports_its_claim() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     cluster.write("large", 1, &vec![7; SHORT_ANSWER_BYTES_MAX]).await;
     let mut many = write_request("many", 1, b"x");
     many.atomic_writes[0].events.extend((2..=1_000).map(|number| event(number, b"x")));
@@ -106,7 +106,7 @@ async fn large_or_waiting_inline_read_is_declined_and_reports_its_claim() {
 
 #[tokio::test]
 async fn unconsumed_inline_reads_are_bounded_and_block_no_other_reader() {
-    let cluster = Cluster::of_founders_with(1, 1, |_| Disk::memory(), |settings| settings.limits.replays_max = 200).await;
+    let cluster = Cluster::bootstrap_with(1, 1, |_| Disk::memory(), |settings| settings.limits.replays_max = 200).await;
     cluster.write("a", 1, &vec![7; SHORT_ANSWER_BYTES_MAX / 2]).await;
     let replay = || Kind::Replay(replay_request("a", local()));
     let (stalled, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);
@@ -125,7 +125,7 @@ async fn unconsumed_inline_reads_are_bounded_and_block_no_other_reader() {
 
 #[tokio::test]
 async fn overtaken_inline_recovery_does_not_claim_again() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     cluster.write("a", 1, b"event").await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     let claim = |id, writer| request(id, Kind::Recover(recovery("a", writer).into()));
@@ -136,7 +136,7 @@ async fn overtaken_inline_recovery_does_not_claim_again() {
 
 #[tokio::test]
 async fn local_read_does_not_wait_for_a_strong_read_in_the_same_message() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("a", 1, b"event").await;
     let leader = cluster.leader(0).await;
     (1..=3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
@@ -161,7 +161,7 @@ async fn local_read_does_not_wait_for_a_strong_read_in_the_same_message() {
 
 #[tokio::test]
 async fn strong_read_does_not_wait_for_a_claim_in_the_same_message() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     cluster.write("a", 1, b"event").await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     cluster.hold_syncs(&[1]);
@@ -174,7 +174,7 @@ async fn strong_read_does_not_wait_for_a_claim_in_the_same_message() {
 
 #[tokio::test]
 async fn racing_recoveries_of_one_journal_all_succeed() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let journal = client_of(cluster.node(1)).await.journal("account").expect("a name");
     let racing = futures::future::try_join_all((0..24).map(|_| journal.recover().start())).await;
     assert_eq!(racing.expect("losing a race is not an error").len(), 24);

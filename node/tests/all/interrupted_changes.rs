@@ -11,7 +11,7 @@ use cairn_machine::NodeId;
 use cairn_node::{Components, DuplexNetwork, Io, Listener, Network, Node};
 use cairn_storage::fs::MemoryFs;
 use cairn_testkit::{
-    Cluster, Disk, WAIT_MAX, channel, client_address, eventually, founder_settings, joining_settings, peer_address, reason,
+    Cluster, Disk, WAIT_MAX, channel, client_address, eventually, joining_settings, member_settings, peer_address, reason,
 };
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
@@ -35,8 +35,8 @@ async fn interrupt_after_the_first_shard(cluster: &mut Cluster, asked: u64, ask:
 
 /// A cluster where node 4 is a learner of the first shard only, because the coordinator died.
 async fn with_half_added_node() -> Cluster {
-    let mut cluster = Cluster::of_calm_founders(3, 2).await;
-    cluster.enlist(joining_settings(4, 2), Disk::memory());
+    let mut cluster = Cluster::bootstrap_stable(3, 2).await;
+    cluster.add(joining_settings(4, 2), Disk::memory());
     cluster.start(4).await;
     let asked = cluster.follower(0).await;
     interrupt_after_the_first_shard(&mut cluster, asked, |cluster| drop(begin_to_add(cluster, asked, 4))).await;
@@ -65,7 +65,7 @@ fn learners(status: &v1::StatusResponse) -> Vec<Vec<u64>> {
 async fn partly_added_node_can_be_replaced() {
     let mut cluster = with_half_added_node().await;
     cluster.kill(4);
-    cluster.enlist(joining_settings(5, 2), Disk::memory());
+    cluster.add(joining_settings(5, 2), Disk::memory());
     cluster.start(5).await;
     for _ in 0..2 {
         cluster.admin(1).replace(replace(4, 5)).await.expect("is replaced");
@@ -84,7 +84,7 @@ async fn partly_added_node_can_be_removed_and_reports_it() {
 
 /// Replaces node 3 with node 4, and removes `node_id` before node 4 has caught up. Returns the replacement's result.
 async fn replace_and_remove_meanwhile(node_id: u64) -> Result<v1::ChangeResponse, Status> {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     let fs = start_with_held_syncs(&mut cluster, 4).await;
     let mut asked = cluster.admin(1);
     let replacing = asked.replace(replace(3, 4));
@@ -125,7 +125,7 @@ struct HalfReplaced {
 
 impl HalfReplaced {
     async fn new() -> Self {
-        let mut cluster = Cluster::of_calm_founders(3, 2).await;
+        let mut cluster = Cluster::bootstrap_stable(3, 2).await;
         let fs = start_with_held_syncs(&mut cluster, 4).await;
         let (leader, asked) = (cluster.leader(0).await, cluster.follower(0).await);
         let lost = (1..=3).find(|id| ![leader, asked].contains(id)).expect("there are three");
@@ -163,7 +163,7 @@ async fn rejection_is_definite_even_if_an_earlier_call_changed_shards() {
 #[tokio::test]
 async fn half_replaced_node_cannot_be_replaced_by_another_and_its_removal_reports_the_non_voter() {
     let HalfReplaced { mut cluster, lost, alive: [asked, _] } = HalfReplaced::new().await;
-    cluster.enlist(joining_settings(5, 2), Disk::memory());
+    cluster.add(joining_settings(5, 2), Disk::memory());
     cluster.start(5).await;
     let refused = until_final(async || cluster.admin(asked).replace(replace(lost, 5)).await).await;
     assert!(refused.as_ref().is_err_and(|status| status.message().contains("left shard 0 in another change")), "{refused:?}");
@@ -173,7 +173,7 @@ async fn half_replaced_node_cannot_be_replaced_by_another_and_its_removal_report
 
 #[tokio::test]
 async fn cancelled_replacement_removes_no_node() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     let fs = start_with_held_syncs(&mut cluster, 4).await;
     let mut admin = cluster.admin(1);
     let mistyped = tokio::spawn(async move { admin.replace(replace(3, 4)).await });
@@ -189,7 +189,7 @@ async fn cancelled_replacement_removes_no_node() {
 
 #[tokio::test]
 async fn addition_fails_if_the_new_node_dies_while_catching_up() {
-    let mut cluster = Cluster::of_founders(1, 2).await;
+    let mut cluster = Cluster::bootstrap(1, 2).await;
     start_with_held_syncs(&mut cluster, 2).await;
     let adding = begin_to_add(&cluster, 1, 2);
     wait_for_learner(&cluster, 1, 2).await;
@@ -219,7 +219,7 @@ async fn liveness_probes_of_a_joining_node_reuse_the_connection() {
     let (network, fs) = (DuplexNetwork::new(), Arc::new(MemoryFs::new()));
     let counting = Arc::new(Counting(network.clone(), AtomicU32::new(0)));
     let memory = || Components::memory().expect("randomness");
-    let one = Node::start(founder_settings(1, 1, 1), Components { network: counting.clone(), ..memory() }).await.expect("starts");
+    let one = Node::start(member_settings(1, 1, 1), Components { network: counting.clone(), ..memory() }).await.expect("starts");
     one.ready().await;
     let of_two = Components { network: Arc::new(network.clone()), fs: fs.clone(), log_fs: fs.clone(), ..memory() };
     let identity = cairn_raft::Identity { node_id: NodeId(2), birth_id: uuid::Uuid::max(), ..one.identity() };

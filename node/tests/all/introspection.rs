@@ -10,11 +10,11 @@ use cairn_node::{
     StateMachine,
 };
 use cairn_storage::StoreError;
-use cairn_testkit::{Cluster, channel, eventually, founder_settings, timed, write_request};
+use cairn_testkit::{Cluster, channel, eventually, member_settings, timed, write_request};
 
 #[tokio::test]
 async fn replicas_have_equal_digests_and_the_leader_reports_replication() {
-    let cluster = Cluster::of_founders(3, 2).await;
+    let cluster = Cluster::bootstrap(3, 2).await;
     for number in 1..=20 {
         cluster.write("a", number, b"data").await;
     }
@@ -64,7 +64,7 @@ impl AppliedObserver for Counting {
 }
 
 fn settings() -> Settings {
-    let mut settings = founder_settings(1, 1, 1);
+    let mut settings = member_settings(1, 1, 1);
     settings.listen.http.clear();
     settings
 }

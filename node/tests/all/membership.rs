@@ -12,8 +12,8 @@ use cairn_node::{Applying, CairnStateMachine, StateMachine};
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::{MemoryDisk, StoreError};
 use cairn_testkit::{
-    Cluster, Disk, SECRET, at_least, client_address, client_of, eventually, founder_settings, is_transient, joining_settings,
-    local, peer_address, reason, replay_request, strong,
+    Cluster, Disk, SECRET, at_least, client_address, client_of, eventually, is_transient, joining_settings, local,
+    member_settings, peer_address, reason, replay_request, strong,
 };
 use tonic::{Response, Status};
 
@@ -80,9 +80,9 @@ async fn assert_events_on(cluster: &Cluster, id: u64) {
 
 #[tokio::test]
 async fn joining_node_is_added_idempotently_and_serves() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     with_events(&cluster).await;
-    cluster.enlist(joining_settings(4, 2), Disk::memory());
+    cluster.add(joining_settings(4, 2), Disk::memory());
     cluster.start(4).await;
     eventually("it waits", async || (cluster.node(4).not_ready() == ["waiting_for_cluster"]).then_some(())).await;
     for _ in 0..2 {
@@ -101,8 +101,8 @@ async fn joining_node_is_added_idempotently_and_serves() {
 
 #[tokio::test]
 async fn joining_node_rejects_changes_without_waiting_for_a_leader() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
-    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    let mut cluster = Cluster::bootstrap(1, 1).await;
+    cluster.add(joining_settings(2, 1), Disk::memory());
     start_probed(&mut cluster, 2).await;
     let refused = cluster.admin(2).add(add(2)).await.expect_err("it knows no members");
     assert_eq!(refused.message(), "node 2 is not a member of shard 0 yet");
@@ -111,9 +111,9 @@ async fn joining_node_rejects_changes_without_waiting_for_a_leader() {
 
 #[tokio::test]
 async fn joining_node_does_not_report_journals_as_empty_or_absent() {
-    let mut cluster = Cluster::of_founders(1, 2).await;
+    let mut cluster = Cluster::bootstrap(1, 2).await;
     cluster.write("a", 1, b"one").await;
-    cluster.enlist(joining_settings(4, 2), Disk::memory());
+    cluster.add(joining_settings(4, 2), Disk::memory());
     start_probed(&mut cluster, 4).await;
     for freshness in [local(), at_least(0)] {
         let request = replay_request("a", freshness);
@@ -130,7 +130,7 @@ async fn joining_node_does_not_report_journals_as_empty_or_absent() {
 
 #[tokio::test]
 async fn leader_can_be_removed_and_the_cluster_continues() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     with_events(&cluster).await;
     let leader = cluster.leader(0).await;
     let asked = cluster.follower(0).await;
@@ -157,11 +157,11 @@ async fn leader_can_be_removed_and_the_cluster_continues() {
 
 #[tokio::test]
 async fn lost_node_is_replaced_under_a_new_identity() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     with_events(&cluster).await;
     let lost = cluster.follower(0).await;
     cluster.kill(lost);
-    cluster.enlist(joining_settings(4, 2), Disk::memory());
+    cluster.add(joining_settings(4, 2), Disk::memory());
     cluster.start(4).await;
     let asked = [1, 2, 3].into_iter().find(|id| *id != lost).expect("there is one");
     let request = v1::ReplaceRequest { node_id: lost, peer_address: peer_address(4) };
@@ -177,12 +177,12 @@ async fn lost_node_is_replaced_under_a_new_identity() {
 /// As on a machine with a new disk.
 #[tokio::test]
 async fn lost_node_is_replaced_at_the_same_addresses() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     with_events(&cluster).await;
     cluster.kill(3);
     let mut settings = joining_settings(4, 2);
     settings.listen.clone_from(&cluster.members[&3].settings.listen);
-    cluster.enlist(settings, Disk::memory());
+    cluster.add(settings, Disk::memory());
     cluster.start(4).await;
     let request = v1::ReplaceRequest { node_id: 3, peer_address: peer_address(3) };
     until_final(async || cluster.admin(1).replace(request.clone()).await).await.expect("the lost node is replaced");
@@ -196,7 +196,7 @@ async fn lost_node_is_replaced_at_the_same_addresses() {
 /// Starts a joining node that cannot catch up until its syncs are released.
 pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     let fs = MemoryFs::new();
-    cluster.enlist(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), tables: MemoryDisk::new() });
+    cluster.add(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), tables: MemoryDisk::new() });
     start_probed(cluster, id).await;
     fs.hold_syncs(true);
     fs
@@ -205,7 +205,7 @@ pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
 /// Otherwise losing the new node too could cost a shard its quorum.
 #[tokio::test]
 async fn no_voter_is_replaced_until_the_new_node_has_caught_up_in_every_shard() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     with_events(&cluster).await;
     let lost = cluster.follower(0).await;
     cluster.kill(lost);
@@ -228,11 +228,11 @@ async fn no_voter_is_replaced_until_the_new_node_has_caught_up_in_every_shard() 
 
 #[tokio::test]
 async fn leadership_is_transferred_to_the_requested_node() {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        let mut settings = founder_settings(id, 3, 2);
+        let mut settings = member_settings(id, 3, 2);
         settings.raft.spread_leaders = false;
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
         cluster.start(id).await;
     }
     cluster.all_ready().await;
@@ -250,7 +250,7 @@ async fn leadership_is_transferred_to_the_requested_node() {
 #[tokio::test]
 async fn unresponsive_voter_delays_a_transfer_of_all_shards_only_once() {
     const SHARDS: u16 = 32;
-    let mut cluster = Cluster::of_calm_founders(3, SHARDS).await;
+    let mut cluster = Cluster::bootstrap_stable(3, SHARDS).await;
     cluster.stop(3).await;
     let _unresponsive = cluster.network.listen(&peer_address(3)).await.expect("the address is free");
     cluster.all_ready().await;
@@ -262,14 +262,14 @@ async fn unresponsive_voter_delays_a_transfer_of_all_shards_only_once() {
 
 #[tokio::test]
 async fn isolated_follower_fails_changes_and_listings_early() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::bootstrap(3, 1).await;
     let left = cluster.follower(0).await;
     assert_isolated_node_fails_early(cluster, left).await;
 }
 
 #[tokio::test]
 async fn isolated_leader_fails_changes_and_listings_early() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let left = cluster.leader(0).await;
     assert_isolated_node_fails_early(cluster, left).await;
 }
@@ -290,7 +290,7 @@ async fn assert_isolated_node_fails_early(mut cluster: Cluster, left: u64) {
     let (changes, listed) = tokio::join!(changes, journal.list(v1::ListRequest { limit: 1, ..Default::default() }));
     assert!(changes.into_iter().chain([reason(listed)]).all(|reason| reason.is_not_applied()), "{changes:?}");
     assert!(
-        start_time.elapsed().as_millis() < u128::from(founder_settings(1, 3, 1).limits.request_deadline_ms),
+        start_time.elapsed().as_millis() < u128::from(member_settings(1, 3, 1).limits.request_deadline_ms),
         "{:?}",
         start_time.elapsed()
     );
@@ -298,14 +298,14 @@ async fn assert_isolated_node_fails_early(mut cluster: Cluster, left: u64) {
 
 #[tokio::test]
 async fn incompatible_nodes_are_not_added() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     // Another cluster's id.
     let mut foreign = joining_settings(4, 2);
     foreign.cluster.id = uuid::Uuid::from_u128(0xBAD);
     // Another number of shards.
     let shards = joining_settings(5, 4);
     // An initial member of its own cluster.
-    let mut founder = founder_settings(6, 3, 2);
+    let mut founder = member_settings(6, 3, 2);
     founder.cluster.founders.remove(0);
     founder.cluster.founders[0].node_id = 6;
     founder.cluster.founders[0].peer_address = peer_address(6);
@@ -328,12 +328,12 @@ async fn incompatible_nodes_are_not_added() {
         if id == 2 {
             // Runs alongside the real node 2, in a separate `Cluster`.
             let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
-            separate.enlist(settings, Disk::memory());
+            separate.add(settings, Disk::memory());
             separate.start(2).await;
             assert_eq!(reason(cluster.admin(1).add(add(at)).await), Reason::Unsafe, "node {at}");
             continue;
         }
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
         cluster.start(id).await;
         assert_eq!(reason(cluster.admin(1).add(add(at)).await), Reason::Unsafe, "node {at}");
     }
@@ -346,7 +346,7 @@ async fn incompatible_nodes_are_not_added() {
 
 #[tokio::test]
 async fn removed_node_does_not_report_a_stale_leader() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let (gone, leader) = (cluster.follower(0).await, cluster.leader(0).await);
     cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
     let asked = cluster.admin(gone).transfer_leader(v1::TransferLeaderRequest { shard: Some(0), node_id: leader }).await;
@@ -355,7 +355,7 @@ async fn removed_node_does_not_report_a_stale_leader() {
 
 #[tokio::test]
 async fn transfer_is_not_forwarded_to_a_leader_that_just_died() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     let (lost, asked) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.kill(lost);
     let request = v1::TransferLeaderRequest { shard: Some(0), node_id: asked };
@@ -365,7 +365,7 @@ async fn transfer_is_not_forwarded_to_a_leader_that_just_died() {
 
 #[tokio::test]
 async fn node_removed_while_down_does_not_forward_transfers() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     let (leader, gone) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.stop(gone).await;
     cluster.admin(leader).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
@@ -378,28 +378,28 @@ async fn node_removed_while_down_does_not_forward_transfers() {
 
 #[tokio::test]
 async fn removed_node_id_is_never_reused() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     with_events(&cluster).await;
     let gone = cluster.follower(0).await;
     let asked = cluster.leader(0).await;
     cluster.admin(asked).remove(v1::RemoveRequest { node_id: gone }).await.expect("is removed");
     cluster.kill(gone);
     // The same id on an empty disk.
-    cluster.enlist(joining_settings(gone, 1), Disk::memory());
+    cluster.add(joining_settings(gone, 1), Disk::memory());
     cluster.start(gone).await;
     assert_eq!(reason(cluster.admin(asked).add(add(gone)).await), Reason::Unsafe);
 }
 
 #[tokio::test]
 async fn last_voter_is_not_removed() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     assert_eq!(reason(cluster.admin(1).remove(v1::RemoveRequest { node_id: 1 }).await), Reason::Unsafe);
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
 }
 
 #[tokio::test]
 async fn removal_that_would_lose_the_quorum_is_rejected() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     let leader = cluster.leader(0).await;
     let followers: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
     cluster.kill(followers[0]);
@@ -416,7 +416,7 @@ async fn removal_that_would_lose_the_quorum_is_rejected() {
 
 #[tokio::test]
 async fn rejected_removal_does_not_move_leadership() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     eventually("the preferred node leads", async || (cluster.leader(0).await == 1).then_some(())).await;
     cluster.write("account-1", 1, b"x").await;
     let term = cluster.node(1).status()[0].term;
@@ -430,13 +430,13 @@ async fn bootstrap_waits_for_all_initial_members_in_any_start_order() {
     // Long enough for several bootstrap probe rounds.
     const PAUSE: Duration = Duration::from_millis(300);
     for order in [[3, 1, 2], [2, 3, 1], [1, 3, 2]] {
-        let mut cluster = Cluster::of_nobody();
+        let mut cluster = Cluster::empty();
         for id in order {
             for running in cluster.running() {
                 tokio::time::sleep(PAUSE).await;
                 assert_eq!(cluster.node(running).not_ready(), ["waiting_for_cluster"], "{order:?}");
             }
-            cluster.enlist(founder_settings(id, 3, 2), Disk::memory());
+            cluster.add(member_settings(id, 3, 2), Disk::memory());
             cluster.start(id).await;
         }
         cluster.all_ready().await;
@@ -450,12 +450,12 @@ async fn bootstrap_waits_for_all_initial_members_in_any_start_order() {
 
 #[tokio::test]
 async fn wiped_initial_member_waits_instead_of_bootstrapping_a_second_cluster() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     with_events(&cluster).await;
     let expected: Vec<_> = (1..=20u8).map(|number| vec![number]).collect();
     // The initial member with the lowest id runs the bootstrap.
     cluster.kill(1);
-    cluster.enlist(founder_settings(1, 3, 1), Disk::memory());
+    cluster.add(member_settings(1, 3, 1), Disk::memory());
     cluster.start(1).await;
     wait_for_reason(&cluster, 1, "already belongs to cluster").await;
     assert_eq!(cluster.node(1).status(), [], "nothing reached it");
@@ -466,11 +466,11 @@ async fn wiped_initial_member_waits_instead_of_bootstrapping_a_second_cluster() 
 
 #[tokio::test]
 async fn wrong_secret_prevents_bootstrap_and_the_peer_is_reported() {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for (id, secret) in [(2, "known to two of the nodes"), (1, SECRET)] {
-        let mut settings = founder_settings(id, 2, 1);
+        let mut settings = member_settings(id, 2, 1);
         settings.cluster.secret = secret.into();
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
         cluster.start(id).await;
     }
     for part in ["node-2:2 does not respond", "secret"] {
@@ -481,12 +481,12 @@ async fn wrong_secret_prevents_bootstrap_and_the_peer_is_reported() {
 /// Authentication is mutual: the contacted node must prove that it knows the secret too.
 #[tokio::test]
 async fn node_with_a_different_secret_or_none_is_not_added() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut cluster = Cluster::bootstrap(1, 1).await;
     for (id, secret) in [(2, "a guess by an outsider"), (3, "")] {
         let mut settings = joining_settings(id, 1);
         settings.cluster.secret = secret.into();
         settings.insecure = true;
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
         cluster.start(id).await;
         let refused = cluster.admin(1).add(add(id)).await.expect_err("it is not authenticated");
         assert!(refused.message().contains("secret"), "{refused}");
@@ -496,13 +496,13 @@ async fn node_with_a_different_secret_or_none_is_not_added() {
 
 #[tokio::test]
 async fn secret_is_rotated_node_by_node_without_downtime() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     let (old, new) = (SECRET, "from today on another one");
     let mut number = 0;
     for (secret, accepted) in [(old, new), (new, old), (new, "")] {
         for id in 1..=3 {
             cluster.kill(id);
-            let settings = &mut cluster.members.get_mut(&id).expect("it is there").settings.cluster;
+            let settings = &mut cluster.member(id).settings.cluster;
             (settings.secret, settings.secret_accepted) = (secret.into(), accepted.into());
             number += 1;
             cluster.write("account-1", number, b"x").await;
@@ -514,8 +514,8 @@ async fn secret_is_rotated_node_by_node_without_downtime() {
 
 #[tokio::test]
 async fn node_of_another_cluster_neither_joins_nor_disrupts() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
-    let mut foreign = founder_settings(4, 3, 1);
+    let mut cluster = Cluster::bootstrap(3, 1).await;
+    let mut foreign = member_settings(4, 3, 1);
     foreign.cluster.id = uuid::Uuid::from_u128(0xBAD);
     foreign.cluster.founders[0] =
         cairn_node::FounderSettings { node_id: 4, peer_address: peer_address(4), client_address: client_address(4) };
@@ -526,7 +526,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     foreign.node.id = 1;
     cluster.members.remove(&4);
     let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
-    separate.enlist(foreign, Disk::memory());
+    separate.add(foreign, Disk::memory());
     separate.start(1).await;
     wait_for_reason(&separate, 4, "node-2:2 belongs to cluster").await;
     assert_eq!(cluster.write("account-1", 1, b"x").await.highest, 1);
@@ -545,10 +545,10 @@ impl StateMachine for Late {
 
 #[tokio::test]
 async fn leader_reports_a_diverged_member_until_it_is_removed() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     let (leader, differs) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.kill(differs);
-    cluster.members.get_mut(&differs).expect("it is one").state_machine = Arc::new(Late);
+    cluster.member(differs).state_machine = Arc::new(Late);
     cluster.start(differs).await;
     cluster.write("account-1", 1, b"x").await;
     let names = async |nodes: &[u64]| (cluster.status(leader).await.shard_states[0].differing == nodes).then_some(());
@@ -559,8 +559,8 @@ async fn leader_reports_a_diverged_member_until_it_is_removed() {
 
 #[tokio::test]
 async fn client_resolves_a_shared_name_again_after_reaching_a_joining_node() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
-    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    let mut cluster = Cluster::bootstrap(1, 1).await;
+    cluster.add(joining_settings(2, 1), Disk::memory());
     cluster.start(2).await;
     let (connect, next) = (cluster.node(1).connector(), AtomicU64::new(2));
     let connector = move |_: String| connect(client_address(next.swap(1, Ordering::Relaxed)));

@@ -60,7 +60,7 @@ fn tagged(number: i64, bytes: usize, tags: usize) -> v1::Event {
 
 #[tokio::test]
 async fn large_event_does_not_share_a_message() {
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     for (number, bytes) in (1..).zip([100_000, LARGE_BYTES, 100_000, 1_000_000, LARGE_BYTES, 100_000]) {
         write(&cluster, "a", [tagged(number, bytes, 1)]).await;
     }
@@ -75,7 +75,7 @@ async fn large_event_does_not_share_a_message() {
 async fn envelopes_of_small_events_count() {
     const EVENTS: i64 = 2_500;
     for (id, shards) in [("a".to_owned(), 64), ("a".repeat(1_024), 1)] {
-        let cluster = Cluster::of_calm_founders(1, shards).await;
+        let cluster = Cluster::bootstrap_stable(1, shards).await;
         let first = i64::MAX - EVENTS;
         let small = (first..i64::MAX).map(|number| tagged(number, 0, if number % 50 == 0 { 64 } else { 1 })).collect();
         let atomic_writes = [small, vec![tagged(i64::MAX, LARGE_BYTES, 1)]].map(|events| v1::AtomicWrite { events });
@@ -92,7 +92,7 @@ async fn envelopes_of_small_events_count() {
 #[tokio::test]
 async fn snapshot_listing_fits_page_by_page() {
     const SNAPSHOTS: i64 = 80;
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     let mut snapshots = cluster.snapshots(1);
     for sequence_number in 1..=SNAPSHOTS {
         let save = v1::SaveRequest {

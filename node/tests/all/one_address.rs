@@ -41,7 +41,7 @@ async fn write(cairn: Cairn, id: String, written: Arc<AtomicU64>, is_over: Arc<A
 }
 
 async fn stores_every_write_once_while_leaders_change(endpoint: &str) {
-    let mut cluster = Cluster::of_founders_with(
+    let mut cluster = Cluster::bootstrap_with(
         3,
         2,
         |_| Disk::memory(),
@@ -102,8 +102,8 @@ async fn client_writes_through_a_tunnel_at_the_address_of_another_member() {
 
 #[tokio::test]
 async fn client_writes_to_its_own_cluster_when_another_one_has_the_advertised_addresses() {
-    let own = Cluster::of_founders(3, 2).await;
-    let other = Cluster::of_founders_with(3, 2, |_| Disk::memory(), |settings| settings.cluster.id = uuid::Uuid::max()).await;
+    let own = Cluster::bootstrap(3, 2).await;
+    let other = Cluster::bootstrap_with(3, 2, |_| Disk::memory(), |settings| settings.cluster.id = uuid::Uuid::max()).await;
     let (tunnel, local) = (own.network.clone(), other.network.clone());
     let connector = move |address: String| {
         let (network, address) =

@@ -7,8 +7,8 @@ use std::time::Duration;
 use cairn_api::v1::{self, Reason};
 use cairn_node::{DiskSettings, DuplexNetwork, Network, Settings, StartError};
 use cairn_testkit::{
-    Cluster, Disk, WAIT_MAX, calm, eventually, founder_settings, get, http, http_address, http_over, joining_settings,
-    peer_address, reason, write_request,
+    Cluster, Disk, WAIT_MAX, eventually, get, http, http_address, http_over, joining_settings, member_settings, peer_address,
+    reason, slow_elections, write_request,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
@@ -29,7 +29,7 @@ async fn cluster_of_three_with(change: impl Fn(&mut Settings)) -> Cluster {
         settings.disk.check_interval_ms = 20;
         change(settings);
     };
-    Cluster::of_founders_with(3, 1, |_| Disk::memory(), change).await
+    Cluster::bootstrap_with(3, 1, |_| Disk::memory(), change).await
 }
 
 pub fn set_free_space(cluster: &Cluster, id: u64, bytes: u64) {
@@ -64,7 +64,7 @@ async fn readyz_suffix(network: &DuplexNetwork, id: u64, reason: &str) -> Option
 #[tokio::test]
 async fn recovering_node_reports_its_progress() {
     const JOURNALS: i64 = 50;
-    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut cluster = Cluster::bootstrap(1, 1).await;
     for journal in 1..=JOURNALS {
         cluster.write(&format!("journal-{journal}"), 1, b"x").await;
     }
@@ -96,7 +96,7 @@ async fn recovering_node_reports_its_progress() {
 
 #[tokio::test]
 async fn events_from_before_a_restart_do_not_count_as_new_writes() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
+    let mut cluster = Cluster::bootstrap(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
     cluster.node(1).shutdown().await;
     let status = cluster.node(1).status().remove(0);
@@ -109,7 +109,7 @@ async fn events_from_before_a_restart_do_not_count_as_new_writes() {
 
 #[tokio::test]
 async fn node_is_not_ready_while_its_disk_is_stalled() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let Disk::Memory { fs, .. } = cluster.members[&1].disk.clone() else { unreachable!("the disk is in memory") };
     fs.hold_syncs(true);
     let watching = async {
@@ -124,7 +124,7 @@ async fn node_is_not_ready_while_its_disk_is_stalled() {
 #[tokio::test]
 async fn restarted_node_is_not_ready_until_it_has_caught_up_on_even_a_few_entries() {
     let mut cluster = cluster_of_three_with(|settings| {
-        calm(settings);
+        slow_elections(settings);
         settings.raft.log_keep_entries = 0;
         settings.storage.memtable_bytes = 64 * 1024;
     })
@@ -151,7 +151,7 @@ async fn restarted_node_is_not_ready_until_it_has_caught_up_on_even_a_few_entrie
 async fn lagging_replica_reports_how_far_it_is_behind() {
     const LAG_MAX: u64 = 50;
     let cluster = cluster_of_three_with(|settings| {
-        calm(settings);
+        slow_elections(settings);
         settings.raft.lag_entries_max = LAG_MAX;
     })
     .await;
@@ -174,10 +174,10 @@ async fn lagging_replica_reports_how_far_it_is_behind() {
 
 #[tokio::test]
 async fn http_connection_with_unfinished_headers_times_out() {
-    let mut cluster = Cluster::of_nobody();
-    let mut settings = founder_settings(1, 1, 1);
+    let mut cluster = Cluster::empty();
+    let mut settings = member_settings(1, 1, 1);
     settings.limits.handshake_deadline_ms = 300;
-    cluster.enlist(settings, Disk::memory());
+    cluster.add(settings, Disk::memory());
     cluster.start(1).await;
     let mut io = cluster.network.connect(&http_address(1)).await.expect("connects");
     io.write_all(b"GET /livez HTTP/1.1\r\nHost: node\r\nX: ").await.expect("more than a first few bytes");
@@ -205,7 +205,7 @@ async fn grpc_health_follows_readiness() {
 
 #[tokio::test]
 async fn metrics_have_the_names_that_dashboards_use() {
-    let cluster = cluster_of_three_with(calm).await;
+    let cluster = cluster_of_three_with(slow_elections).await;
     for number in 1..=3 {
         cluster.write("account-1", number, b"x").await;
     }
@@ -245,7 +245,7 @@ async fn metrics_have_the_names_that_dashboards_use() {
 
 #[tokio::test]
 async fn events_count_only_on_the_leader_and_is_leader_requires_a_quorum() {
-    let mut cluster = cluster_of_three_with(calm).await;
+    let mut cluster = cluster_of_three_with(slow_elections).await;
     let leader = cluster.leader(0).await;
     let reports = async |cluster: &Cluster, node, name, value: u64| {
         let line = format!("{name}{{shard=\"0\"}} {value}\n");
@@ -370,11 +370,11 @@ async fn deleting_events_on_a_nearly_full_disk_makes_it_writable_again() {
     const MIB: u64 = 1024 * 1024;
     static EVENT: [u8; 64 * 1024] = [7; 64 * 1024];
     let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::of_nobody();
-    let mut settings = founder_settings(1, 1, 1);
+    let mut cluster = Cluster::empty();
+    let mut settings = member_settings(1, 1, 1);
     settings.storage.memtable_bytes = 2 << 20;
     settings.disk = DiskSettings { read_only_below_bytes: 100 * MIB, writable_above_bytes: 106 * MIB, check_interval_ms: 20 };
-    cluster.enlist(settings, Disk::Files { dir: folder.path().to_owned() });
+    cluster.add(settings, Disk::Files { dir: folder.path().to_owned() });
     set_free_space(&cluster, 1, 130 * MIB);
     cluster.start(1).await;
     cluster.all_ready().await;
@@ -485,7 +485,7 @@ async fn failed_fsync_stops_the_node_and_the_others_continue() {
 #[tokio::test]
 async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
     // Only the leader that received its later acknowledgements can detect the rollback.
-    let mut cluster = cluster_of_three_with(calm).await;
+    let mut cluster = cluster_of_three_with(slow_elections).await;
     cluster.write("account-1", 1, b"one").await;
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, "account-1").await.len() == 1).then_some(())).await;
@@ -496,7 +496,7 @@ async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
     }
     cluster.wait_until_replicated(old, 0).await;
     cluster.kill(old);
-    let Disk::Memory { fs, .. } = &mut cluster.members.get_mut(&old).expect("is enlisted").disk else { panic!("in memory") };
+    let Disk::Memory { fs, .. } = &mut cluster.member(old).disk else { panic!("in memory") };
     *fs = copy;
     cluster.start(old).await;
     let failed = tokio::time::timeout(WAIT_MAX, cluster.node(old).failed()).await.expect("in time");
@@ -509,11 +509,11 @@ async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
 
 #[tokio::test]
 async fn read_only_clears_promptly_during_a_leadership_transfer() {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        let mut settings = founder_settings(id, 3, 8);
+        let mut settings = member_settings(id, 3, 8);
         settings.disk.check_interval_ms = 20;
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
         cluster.start(id).await;
     }
     cluster.all_ready().await;
@@ -553,8 +553,8 @@ async fn removal_is_rejected_if_too_few_remaining_nodes_have_space() {
 
 #[tokio::test]
 async fn full_node_is_not_added_if_writes_would_need_its_vote() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
-    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    let mut cluster = Cluster::bootstrap(1, 1).await;
+    cluster.add(joining_settings(2, 1), Disk::memory());
     start_probed(&mut cluster, 2).await;
     fill_disk(&cluster, 2).await;
     let replace = v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) };
@@ -570,8 +570,8 @@ async fn full_node_is_not_added_if_writes_would_need_its_vote() {
 
 #[tokio::test]
 async fn node_that_fills_up_while_catching_up_is_not_promoted() {
-    let mut cluster = Cluster::of_founders(1, 1).await;
-    cluster.enlist(joining_settings(2, 1), Disk::memory());
+    let mut cluster = Cluster::bootstrap(1, 1).await;
+    cluster.add(joining_settings(2, 1), Disk::memory());
     start_probed(&mut cluster, 2).await;
     cluster.hold_syncs(&[2]);
     let mut admin = cluster.admin(1);

@@ -15,8 +15,8 @@ use cairn_raft::Role;
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::MemoryFs;
 use cairn_testkit::{
-    Cluster, calm, channel, client_address, client_of, eventually, founder_settings, is_transient, peer_address, reason, timed,
-    write_request,
+    Cluster, channel, client_address, client_of, eventually, is_transient, member_settings, peer_address, reason, slow_elections,
+    timed, write_request,
 };
 use tokio::sync::Semaphore;
 
@@ -41,7 +41,7 @@ fn components(id: u64, network: impl Network) -> Components {
 }
 
 async fn start(id: u64, components: Components) -> Node {
-    let settings = Settings { shutdown_deadline_ms: 30_000, ..founder_settings(id, 3, SHARDS) };
+    let settings = Settings { shutdown_deadline_ms: 30_000, ..member_settings(id, 3, SHARDS) };
     Node::start(settings, components).await.expect("starts")
 }
 
@@ -108,7 +108,7 @@ async fn with_a_starting_node(network: &DuplexNetwork) -> ([Node; 2], Components
     drop(one);
     // Lets the engine and the first shard's store open.
     let components = Components { blocking: Arc::new(StallsOnce { jobs_before: 2.into() }), ..components };
-    let mut settings = founder_settings(1, 3, SHARDS);
+    let mut settings = member_settings(1, 3, SHARDS);
     (settings.raft.log_keep_bytes, settings.storage.segment_bytes, settings.storage.memtable_bytes) = (1 << 20, 8 << 20, 1 << 20);
     let starting = Node::start(settings, components.clone());
     let starting = tokio::spawn(async { starting.await.expect("starts") });
@@ -150,7 +150,7 @@ async fn unopened_shard_does_not_pin_wal_segments() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     tokio::time::sleep(Duration::from_secs(60)).await;
-    let dir = founder_settings(1, 3, SHARDS).data_dir.unwrap_or_else(|| "memory".into());
+    let dir = member_settings(1, 3, SHARDS).data_dir.unwrap_or_else(|| "memory".into());
     let files = components.log_fs.list(&dir.join("log")).await.expect("lists");
     assert!(files.len() < 12 && !starting.is_finished(), "{files:?}");
 }
@@ -210,7 +210,7 @@ async fn full_leader_does_not_transfer_to_a_starting_node() {
 
 /// Restarts a node with a client address that differs from the membership.
 async fn move_elsewhere(node: Node, components: Components) -> Node {
-    let mut settings = founder_settings(node.identity().node_id.0, 3, SHARDS);
+    let mut settings = member_settings(node.identity().node_id.0, 3, SHARDS);
     settings.advertise.client = Some("elsewhere:1".to_owned());
     node.shutdown().await;
     drop(node);
@@ -496,12 +496,12 @@ async fn transfer_is_partial_only_if_some_shard_moved() {
 async fn voter_that_lost_a_transfer_is_not_tried_for_the_next_shard() {
     let network = DuplexNetwork::new();
     let [mut slow, second, third] = [1, 2, 3].map(|id| {
-        let mut settings = founder_settings(id, 3, SHARDS);
+        let mut settings = member_settings(id, 3, SHARDS);
         settings.raft.spread_leaders = false;
         settings
     });
     // Makes node 3 campaign before node 1.
-    calm(&mut slow);
+    slow_elections(&mut slow);
     let one = Node::start(slow, components(1, network.clone())).await.expect("starts");
     let two = Node::start(second, firewalled(2, &network, vec![peer_address(1), peer_address(3)])).await.expect("starts");
     let _three = Node::start(third, components(3, network.clone())).await.expect("starts");
@@ -540,12 +540,12 @@ async fn write_with_a_full_disk_and_a_lost_node_fails_as_read_only() {
 /// whole deadline.
 #[tokio::test]
 async fn node_unreachable_from_its_leader_is_not_ready_and_rejects_callers() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let (leader, moved) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.wait_until_replicated(moved, 0).await;
     cluster.stop(moved).await;
-    let settings = &mut cluster.members.get_mut(&moved).expect("is enlisted").settings;
+    let settings = &mut cluster.member(moved).settings;
     (settings.advertise.peer, settings.listen.peer) = (Some(peer_address(moved)), "elsewhere:2".to_owned());
     cluster.start(moved).await;
     let is_reported = || cluster.node(moved).not_ready().iter().any(|reason| reason.starts_with("unreached"));

@@ -11,7 +11,7 @@ use cairn_client::NewEvent;
 use cairn_machine::{ShardId, Timestamp};
 use cairn_node::{Clock, Components, DuplexNetwork, GroupStatus, Node};
 use cairn_storage::fs::MemoryFs;
-use cairn_testkit::{channel, client_address, client_of, eventually, founder_settings, reason};
+use cairn_testkit::{channel, client_address, client_of, eventually, member_settings, reason};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
@@ -34,7 +34,7 @@ impl Nodes {
     async fn start(count: u64) -> Self {
         let (network, clock) = (DuplexNetwork::new(), Arc::new(PausedClock(Instant::now())));
         let start = async |id| {
-            let (fs, mut settings) = (MemoryFs::new(), founder_settings(id, count, 1));
+            let (fs, mut settings) = (MemoryFs::new(), member_settings(id, count, 1));
             settings.raft.spread_leaders = false;
             let components = Components {
                 network: Arc::new(network.clone()),

@@ -47,7 +47,7 @@ async fn read(cluster: &Cluster, id: u64, request: v1::ReadRequest) -> Result<(V
 #[tokio::test]
 async fn every_combination_of_range_direction_and_count_matches_a_list() {
     const GAP: i64 = 1 << 52;
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     let all: Vec<i64> = (1..=700).chain((1..=600).map(|step| step * GAP)).chain([i64::MAX]).collect();
     for part in all.chunks(130) {
         write(&cluster, "a", part.iter().map(|number| event(*number, b"x"))).await;
@@ -83,7 +83,7 @@ async fn every_combination_of_range_direction_and_count_matches_a_list() {
 
 #[tokio::test]
 async fn unknown_journal_is_empty_and_bad_input_is_invalid() {
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     for (backward, count) in [(false, None), (true, None), (false, Some(Count::Last(3)))] {
         let found = read(&cluster, 1, v1::ReadRequest { backward, count, ..request() }).await;
         assert_eq!(found.expect("reads"), (Vec::new(), v1::ReplayEnd::default()));
@@ -101,7 +101,7 @@ async fn unknown_journal_is_empty_and_bad_input_is_invalid() {
 
 #[tokio::test]
 async fn stream_keeps_its_state_and_fails_if_that_is_removed() {
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     // More than the connection and the node buffer.
     for number in 1..=40 {
         write(&cluster, "a", [event(number, &[7; 500_000])]).await;
@@ -131,7 +131,7 @@ async fn stream_keeps_its_state_and_fails_if_that_is_removed() {
 
 #[tokio::test]
 async fn follower_returns_the_last_acknowledged_event() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let follower = cluster.follower(0).await;
     for number in 1..=10 {
         cluster.write("a", number, b"x").await;

@@ -14,7 +14,7 @@ use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::{MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use cairn_testkit::{
-    Cluster, Disk, calm, client_address, client_of, eventually, founder_settings, joining_settings, payloads, timed,
+    Cluster, Disk, client_address, client_of, eventually, joining_settings, member_settings, payloads, slow_elections, timed,
     write_request,
 };
 use uuid::Uuid;
@@ -32,11 +32,11 @@ fn files(dir: &Path) -> Disk {
 }
 
 async fn single_node_in(dir: &Path) -> Cluster {
-    Cluster::of_founders_on(1, SHARDS, |_| files(dir)).await
+    Cluster::bootstrap_on(1, SHARDS, |_| files(dir)).await
 }
 
 async fn salvage(survivors: &[PathBuf], dir: &Path) -> Result<Restored, RestoreError> {
-    let settings = Settings { data_dir: Some(dir.to_owned()), ..founder_settings(1, 1, SHARDS) };
+    let settings = Settings { data_dir: Some(dir.to_owned()), ..member_settings(1, 1, SHARDS) };
     let components = Components::files().expect("threads");
     let salvage = Salvage::open(survivors, &components).await?;
     let mut restore = Restore::begin(&settings, &components, salvage.source()).await?;
@@ -45,8 +45,8 @@ async fn salvage(survivors: &[PathBuf], dir: &Path) -> Result<Restored, RestoreE
 }
 
 async fn start(restored: &Restored) -> Cluster {
-    let mut cluster = Cluster::of_nobody();
-    cluster.enlist(restored.settings.clone(), files(restored.settings.data_dir.as_ref().expect("is on files")));
+    let mut cluster = Cluster::empty();
+    cluster.add(restored.settings.clone(), files(restored.settings.data_dir.as_ref().expect("is on files")));
     cluster.start_all().await;
     cluster
 }
@@ -104,7 +104,7 @@ async fn writers_of_the_old_cluster_are_fenced_with_or_without_an_epoch() {
 async fn quarantined_survivor_is_flagged_and_is_the_last_resort() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let dirs = ["1", "2"].map(|name| root.path().join(name));
-    let mut old = Cluster::of_founders_on(3, SHARDS, |id| files(&root.path().join(id.to_string()))).await;
+    let mut old = Cluster::bootstrap_on(3, SHARDS, |id| files(&root.path().join(id.to_string()))).await;
     append_to_all(&client(&old).await, "first").await;
     old.all_ready().await;
     old.stop(2).await;
@@ -145,7 +145,7 @@ async fn offsets_are_valid_up_to_the_fork_on_joined_nodes_and_after_another_rest
     append_to_all(&cairn, "new").await;
     let mut joining = joining_settings(2, SHARDS);
     joining.cluster.id = restored.settings.cluster.id;
-    new.enlist(joining, files(&dir("joined")));
+    new.add(joining, files(&dir("joined")));
     new.start(2).await;
     eventually("node 2 is added", async || new.admin(1).add(add(2)).await.ok()).await;
     new.all_ready().await;
@@ -183,7 +183,7 @@ async fn offsets_are_valid_up_to_the_fork_on_joined_nodes_and_after_another_rest
 async fn most_recent_log_is_used_with_its_uncommitted_tail_which_no_old_offset_covers() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let dir = |id: u64| root.path().join(id.to_string());
-    let mut old = Cluster::of_founders_with(2, 1, |id| files(&dir(id)), calm).await;
+    let mut old = Cluster::bootstrap_with(2, 1, |id| files(&dir(id)), slow_elections).await;
     old.write("a", 1, b"committed").await;
     let (leader, follower) = (old.leader(0).await, old.follower(0).await);
     old.kill(follower);
@@ -260,7 +260,7 @@ fn components(disk: &Disk) -> Components {
 }
 
 async fn begin(disk: &Disk) -> Result<Restore, RestoreError> {
-    Restore::begin(&founder_settings(1, 1, 1), &components(disk), Source::new(Uuid::from_u128(0x01D), 1)).await
+    Restore::begin(&member_settings(1, 1, 1), &components(disk), Source::new(Uuid::from_u128(0x01D), 1)).await
 }
 
 #[tokio::test]

@@ -52,7 +52,7 @@ async fn load(cluster: &Cluster, id: u64) -> Option<Vec<u8>> {
 
 #[tokio::test]
 async fn snapshot_of_any_size_is_saved_through_a_follower_and_replaces_the_previous_one() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let follower = cluster.follower(0).await;
     let sizes = [(0, 1), (10, 3), (CHUNK, 1_000), (CHUNK + 1, CHUNK), (2 * CHUNK, 2 * CHUNK), (3 * CHUNK + 5, 100_000)];
     for (number, (bytes, piece_bytes)) in (1..).zip(sizes) {
@@ -66,7 +66,7 @@ async fn snapshot_of_any_size_is_saved_through_a_follower_and_replaces_the_previ
 
 #[tokio::test]
 async fn concurrent_saves_at_one_sequence_number_all_succeed() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let state = state(CHUNK + 1);
     let saves = futures::future::join_all((0..8).map(|_| save_state(&cluster, 1, &state, CHUNK))).await;
     assert_eq!(saves.iter().map(|saved| saved.save_number).max(), Some(8));
@@ -74,7 +74,7 @@ async fn concurrent_saves_at_one_sequence_number_all_succeed() {
 
 #[tokio::test]
 async fn malformed_unfinished_or_fenced_stream_saves_nothing() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     for messages in
         [vec![], vec![last()], vec![header(1), data(b"x")], vec![header(1), header(1), last()], vec![header(-1), last()]]
     {
@@ -91,7 +91,7 @@ async fn malformed_unfinished_or_fenced_stream_saves_nothing() {
 
 #[tokio::test]
 async fn cancelled_stream_saves_nothing_and_frees_its_upload_slot() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let applied = || cluster.node(1).status()[0].applied;
     for _ in 0..=UPLOADS_MAX {
         let (before, (more, rest)) = (applied(), tokio::sync::mpsc::channel(1));
@@ -109,7 +109,7 @@ async fn cancelled_stream_saves_nothing_and_frees_its_upload_slot() {
 
 #[tokio::test]
 async fn save_continues_when_the_leader_is_killed_between_its_chunks() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let (state, before) = (state(4 * CHUNK), cluster.node(follower).status()[0].applied);
     let (messages, stream) = tokio::sync::mpsc::channel(4);

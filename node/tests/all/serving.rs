@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt};
 
 #[tokio::test]
 async fn writes_at_the_leader_are_replayed_by_every_node() {
-    let cluster = Cluster::of_founders(3, 2).await;
+    let cluster = Cluster::bootstrap(3, 2).await;
     for number in 1..=5 {
         let response = cluster.write("account-1", number, format!("event {number}").as_bytes()).await;
         assert_eq!((response.highest, stored(&response).previous), (number, number - 1));
@@ -33,7 +33,7 @@ async fn writes_at_the_leader_are_replayed_by_every_node() {
 
 #[tokio::test]
 async fn retried_write_is_idempotent_and_a_different_one_conflicts() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let first = cluster.write("account-1", 1, b"one").await;
     assert_eq!(cluster.write("account-1", 1, b"one").await, first);
     let leader = cluster.leader(0).await;
@@ -44,7 +44,7 @@ async fn retried_write_is_idempotent_and_a_different_one_conflicts() {
 
 #[tokio::test]
 async fn large_message_of_tagged_events_is_stored() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let leader = cluster.leader(0).await;
     let tagged = |number, bytes| v1::Event { tags: vec!["green".to_owned()], ..cairn_testkit::event(number, &vec![7; bytes]) };
     let request = |events: Vec<v1::Event>| v1::WriteRequest {
@@ -62,7 +62,7 @@ async fn large_message_of_tagged_events_is_stored() {
 
 #[tokio::test]
 async fn upload_over_the_limit_is_rejected_before_it_is_proposed() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let save_id = |id: usize| uuid::Uuid::from_u128(id as u128).as_bytes().to_vec().into();
     let upload = async |id: usize| {
         let save_id = save_id(id);
@@ -87,7 +87,7 @@ async fn upload_over_the_limit_is_rejected_before_it_is_proposed() {
 
 #[tokio::test]
 async fn strong_reads_on_a_follower_see_every_acknowledged_write() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::bootstrap(3, 1).await;
     let follower = cluster.follower(0).await;
     for number in 1..=50 {
         cluster.write("account-1", number, b"x").await;
@@ -100,7 +100,7 @@ async fn strong_reads_on_a_follower_see_every_acknowledged_write() {
 
 #[tokio::test]
 async fn at_least_read_waits_for_the_sequence_number() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::bootstrap(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     for id in [1, 2, 3] {
         let request =
@@ -120,7 +120,7 @@ async fn at_least_read_fails_before_the_callers_deadline() {
 
 #[tokio::test]
 async fn unwritten_journal_is_empty_with_highest_zero() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let (events, end) = cluster.replay(1, "nobody", strong()).await;
     assert_eq!((events.len(), end.highest), (0, 0));
     let request = v1::HighestRequest { persistence_id: "nobody".into(), freshness: None, acknowledged_only: false };
@@ -130,7 +130,7 @@ async fn unwritten_journal_is_empty_with_highest_zero() {
 
 #[tokio::test]
 async fn failover_keeps_acknowledged_writes_and_takes_under_three_seconds() {
-    let mut cluster = Cluster::of_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap(3, 1).await;
     for number in 1..=20 {
         cluster.write("account-1", number, &number.to_be_bytes()).await;
     }
@@ -152,7 +152,7 @@ async fn failover_keeps_acknowledged_writes_and_takes_under_three_seconds() {
 
 #[tokio::test]
 async fn data_survives_killing_all_nodes() {
-    let mut cluster = Cluster::of_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap(3, 2).await;
     for number in 1..=20 {
         cluster.write("account-1", number, &number.to_be_bytes()).await;
         cluster.write("account-2", number, &number.to_be_bytes()).await;
@@ -175,7 +175,7 @@ async fn data_survives_killing_all_nodes() {
 
 #[tokio::test]
 async fn stopping_leader_transfers_leadership_and_all_writes_succeed() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let leader = cluster.leader(0).await;
     let (channel_of_others, others): (Vec<_>, Vec<_>) = cluster.running().into_iter().map(|id| (cluster.channel(id), id)).unzip();
@@ -221,7 +221,7 @@ async fn stopping_leader_transfers_leadership_and_all_writes_succeed() {
 async fn minority_serves_no_strong_reads_or_writes() {
     // Uses the node's deadline, so that its response does not race a client timer.
     let short_deadline = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 5_000;
-    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), short_deadline).await;
+    let mut cluster = Cluster::bootstrap_with(3, 1, |_| Disk::memory(), short_deadline).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
     // Makes sure the follower has applied the write. It learns of a commit slightly after the writer.
@@ -246,7 +246,7 @@ async fn minority_serves_no_strong_reads_or_writes() {
 #[tokio::test]
 async fn minority_rejects_snapshot_loads_and_subscriptions() {
     let short_deadline = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 1_000;
-    let mut cluster = Cluster::of_founders_with(3, 1, |_| Disk::memory(), short_deadline).await;
+    let mut cluster = Cluster::bootstrap_with(3, 1, |_| Disk::memory(), short_deadline).await;
     let alone = cluster.follower(0).await;
     (1..=3).filter(|id| *id != alone).for_each(|id| cluster.kill(id));
     let persistence_id = || "account-1".to_owned();
@@ -263,7 +263,7 @@ async fn minority_rejects_snapshot_loads_and_subscriptions() {
 
 #[tokio::test]
 async fn command_in_the_log_at_its_deadline_has_an_unknown_outcome() {
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("account-1", 1, b"first").await;
     let leader = cluster.leader(0).await;
     // Without the transfer target, nothing commits while the leader's disk is stalled.
@@ -278,7 +278,7 @@ async fn command_in_the_log_at_its_deadline_has_an_unknown_outcome() {
 #[tokio::test]
 async fn highest_waits_for_a_cancelled_write_in_the_log_unless_acknowledged_only() {
     const MOMENT: Duration = Duration::from_millis(200);
-    let mut cluster = Cluster::of_calm_founders(3, 1).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("account-1", 1, b"first").await;
     let leader = cluster.leader(0).await;
     // Without the transfer target, the other two can confirm reads but commit nothing while the leader's disk is stalled.

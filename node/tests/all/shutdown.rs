@@ -13,7 +13,7 @@ use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::LogWriter;
 use cairn_storage::{Engine, EngineError, MemoryDisk, MemoryEngine, Table};
-use cairn_testkit::{Cluster, Disk, WAIT_MAX, client_of, eventually, founder_settings, payloads, write_request};
+use cairn_testkit::{Cluster, Disk, WAIT_MAX, client_of, eventually, member_settings, payloads, write_request};
 use futures::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -31,14 +31,14 @@ async fn everything_ends() {
 
 #[tokio::test]
 async fn node_with_a_stalled_disk_stops_on_time() {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for id in 1..=3 {
-        let mut settings = founder_settings(id, 3, SHARDS);
+        let mut settings = member_settings(id, 3, SHARDS);
         settings.shutdown_deadline_ms = 500;
         // On a busy machine, this many concurrent elections exceed the default timeout.
         settings.raft.election_timeout_ms_min *= 3;
         settings.raft.election_timeout_ms_max *= 3;
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
         cluster.start(id).await;
     }
     cluster.all_ready().await;
@@ -112,7 +112,7 @@ impl Blocking for FailingShard {
 
 #[tokio::test]
 async fn failed_start_leaves_no_raft_core_or_wal_writer_running() {
-    let settings = founder_settings(1, 1, 2);
+    let settings = member_settings(1, 1, 2);
     let disk = MemoryDisk::new();
     let components = Components { engine: Arc::new(disk.clone()), ..Components::memory().expect("randomness") };
     let node = Node::start(settings.clone(), components.clone()).await.expect("starts");
@@ -156,7 +156,7 @@ fn with_a_shard_that_never_opens(cluster: &Cluster, fs: MemoryFs, tables: Memory
 
 #[tokio::test]
 async fn disk_that_fills_during_startup_counts_as_full_in_open_shards() {
-    let mut cluster = Cluster::of_calm_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 2).await;
     let opening = cluster.follower(0).await;
     let Disk::Memory { fs, tables } = cluster.members[&opening].disk.clone() else { unreachable!("the disk is in memory") };
     cluster.kill(opening);
@@ -185,7 +185,7 @@ async fn disk_that_fills_during_startup_counts_as_full_in_open_shards() {
 async fn rollback_detected_during_startup_fails_the_start_and_quarantines() {
     // A journal of the shard that opens.
     const JOURNAL: &str = "a";
-    let mut cluster = Cluster::of_calm_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 2).await;
     cluster.write(JOURNAL, 1, b"one").await;
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, JOURNAL).await.len() == 1).then_some(())).await;
@@ -217,7 +217,7 @@ impl LogRunner for OneThread {
 #[tokio::test(start_paused = true)]
 async fn failed_start_waits_for_a_partly_started_wal_writer() {
     let components = Components { log_runner: Arc::new(OneThread), ..Components::memory().expect("randomness") };
-    let refused = Node::start(founder_settings(1, 1, 1), components).await;
+    let refused = Node::start(member_settings(1, 1, 1), components).await;
     assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
     everything_ends().await;
 }
@@ -241,7 +241,7 @@ async fn first_start_makes_blocking_calls_only_on_the_log_runner() {
     let may_block = Arc::new(MemoryFs::new());
     let components =
         Components { log_fs: may_block.clone(), log_runner: Arc::new(NoThread), ..Components::memory().expect("randomness") };
-    let refused = Node::start(founder_settings(1, 1, 1), components.clone()).await;
+    let refused = Node::start(member_settings(1, 1, 1), components.clone()).await;
     assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
     let log = std::path::Path::new("memory/log");
     assert!(!may_block.exists(log).await.expect("looks"));
@@ -255,7 +255,7 @@ async fn stopped_cluster_leaves_no_tasks() {
     for id in 1..=3 {
         let components =
             Components { network: Arc::new(network.clone()), seed: [id as u8; 32], ..Components::memory().expect("randomness") };
-        nodes.push(Node::start(founder_settings(id, 3, 2), components).await.expect("starts"));
+        nodes.push(Node::start(member_settings(id, 3, 2), components).await.expect("starts"));
     }
     for node in &nodes {
         node.ready().await;
@@ -288,7 +288,7 @@ async fn start_after_cancellations<T>(start: impl AsyncFn() -> T) -> T {
 
 #[tokio::test(start_paused = true)]
 async fn start_cancelled_at_any_point_leaves_nothing_behind() {
-    let settings = founder_settings(1, 1, 2);
+    let settings = member_settings(1, 1, 2);
     let components = Components::memory().expect("randomness");
     // The same directory each time, and the same ports.
     let node = start_after_cancellations(async || Node::start(settings.clone(), components.clone()).await).await.expect("starts");
@@ -302,7 +302,7 @@ async fn start_cancelled_at_any_point_leaves_nothing_behind() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_continues_after_its_future_is_dropped() {
     let components = Components::memory().expect("randomness");
-    let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
+    let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     assert!(node.shutdown().now_or_never().is_none(), "it takes a while");
     drop(node);
@@ -313,7 +313,7 @@ async fn shutdown_continues_after_its_future_is_dropped() {
 async fn failed_compaction_stops_an_idle_node() {
     let tables = MemoryDisk::new();
     let components = Components { engine: Arc::new(tables.clone()), ..Components::memory().expect("randomness") };
-    let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
+    let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     tables.fail_a_merge();
     let failed = tokio::time::timeout(Duration::from_secs(10), node.failed()).await.expect("it ends soon");
@@ -325,7 +325,7 @@ async fn flush_failure_during_shutdown_is_reported() {
     for fails in [false, true] {
         let tables = MemoryDisk::new();
         let components = Components { engine: Arc::new(tables.clone()), ..Components::memory().expect("randomness") };
-        let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
+        let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
         node.ready().await;
         client_of(&node).await.journal("account-1").expect("a name").claim().await.expect("is claimed");
         if fails {
@@ -340,7 +340,7 @@ async fn flush_failure_during_shutdown_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_during_bootstrap_is_not_a_failure() {
     for steps in 0..32 {
-        let node = Node::start(founder_settings(1, 1, 2), Components::memory().expect("randomness")).await.expect("starts");
+        let node = Node::start(member_settings(1, 1, 2), Components::memory().expect("randomness")).await.expect("starts");
         for _ in 0..steps {
             tokio::task::yield_now().await;
         }
@@ -408,7 +408,7 @@ async fn proposer_panic_is_fatal_to_the_node() {
     }
     let clock = Arc::<Panics>::default();
     let components = Components { clock: clock.clone(), ..Components::memory().expect("randomness") };
-    let node = Node::start(founder_settings(1, 1, 1), components).await.expect("starts");
+    let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
     let journal = client_of(&node).await.journal("account-1").expect("a name");
     clock.0.get_or_init(|| ());

@@ -37,7 +37,7 @@ async fn throttled_client(bytes: &Arc<Semaphore>, cluster: &Cluster, deadline: D
 
 #[tokio::test]
 async fn load_restarts_with_the_newer_snapshot_if_it_is_replaced() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let journal = client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     let snapshot = |bytes: usize| cairn_client::NewSnapshot {
         sequence_number: cairn_machine::SequenceNumber(5),
@@ -64,7 +64,7 @@ async fn load_restarts_with_the_newer_snapshot_if_it_is_replaced() {
 #[tokio::test]
 async fn event_slower_than_the_idle_timeout_is_replayed() {
     const BYTES: usize = 1 << 20;
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let journal = client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     journal.claim().await.expect("is claimed").append(vec![1; BYTES]).await.expect("is stored");
     // The idle timeout is half the deadline, and the event takes the whole deadline to arrive.

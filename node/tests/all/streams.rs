@@ -8,7 +8,7 @@ use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, Writ
 use cairn_node::{Applying, CairnStateMachine, Components, Node, Settings, StateMachine};
 use cairn_storage::StoreError;
 use cairn_testkit::{
-    Cluster, Disk, at_least, client_of, eventually, founder_settings, reason, replay_request, single_node, stored, strong,
+    Cluster, Disk, at_least, client_of, eventually, member_settings, reason, replay_request, single_node, stored, strong,
     write_request,
 };
 
@@ -16,7 +16,7 @@ use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
 
 #[tokio::test]
 async fn pipelined_writes_to_many_journals_are_ordered_and_get_one_response_each() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     let leader = cluster.leader(0).await;
     let mut pipeline = Pipeline::open(&cluster, leader).await;
     const JOURNALS: u64 = 10;
@@ -43,7 +43,7 @@ async fn pipelined_writes_to_many_journals_are_ordered_and_get_one_response_each
 
 #[tokio::test]
 async fn positions_are_dense_and_in_commit_order() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     for number in 1..=200 {
         let journal = format!("journal-{}", number % 7);
@@ -62,7 +62,7 @@ async fn positions_are_dense_and_in_commit_order() {
 
 #[tokio::test]
 async fn pipeline_orders_saves_and_deletions_with_writes() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     let persistence_id = || "a".to_owned();
     let data = Some(v1::save_request::Data::Inline("state".into()));
@@ -89,7 +89,7 @@ async fn pipeline_orders_saves_and_deletions_with_writes() {
 async fn invalid_request_in_a_mixed_message_fails_alone() {
     // In the first shard, whose leadership the balancer does not move.
     const JOURNAL: &str = "a";
-    let cluster = Cluster::of_calm_founders(3, 2).await;
+    let cluster = Cluster::bootstrap_stable(3, 2).await;
     cluster.write(JOURNAL, 1, b"x").await;
     let leader = cluster.leader(cluster_shard(JOURNAL)).await;
     let mut pipeline = Pipeline::open(&cluster, leader).await;
@@ -133,7 +133,7 @@ fn cluster_shard(persistence_id: &str) -> u16 {
 
 #[tokio::test]
 async fn former_leader_with_a_full_disk_redirects_pipelined_writes_immediately() {
-    let cluster = Cluster::of_founders(3, 1).await;
+    let cluster = Cluster::bootstrap(3, 1).await;
     let old = cluster.leader(0).await;
     let mut pipeline = Pipeline::open(&cluster, old).await;
     cluster.members[&old].free_space.store(1024, Ordering::Relaxed);
@@ -155,7 +155,7 @@ async fn former_leader_with_a_full_disk_redirects_pipelined_writes_immediately()
 
 #[tokio::test]
 async fn oversized_message_ends_the_pipeline_after_earlier_responses() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send(vec![request(7, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
     pipeline.send(vec![pipeline_request::Request::default(); cairn_api::PIPELINE_MESSAGE_REQUESTS_MAX + 1]).await;
@@ -182,7 +182,7 @@ async fn waiting_reads_end_with_their_pipeline() {
 
 #[tokio::test]
 async fn pipeline_ends_after_the_client_closes_its_side() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send(vec![request(1, Kind::Write(write_request("account-1", 1, b"x").into()))]).await;
     let Pipeline { requests, mut responses, .. } = std::mem::replace(&mut pipeline, Pipeline::open(&cluster, 1).await);
@@ -194,7 +194,7 @@ async fn pipeline_ends_after_the_client_closes_its_side() {
 
 #[tokio::test]
 async fn deleted_events_are_hidden_unless_requested_and_removed_events_are_gone() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, &[number as u8]).await;
     }
@@ -260,7 +260,7 @@ fn latest() -> v1::SnapshotCriteria {
 
 #[tokio::test]
 async fn large_snapshot_is_chunked_and_recovered_with_later_events() {
-    let cluster = Cluster::of_calm_founders(3, 1).await;
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, &[number as u8]).await;
     }
@@ -327,7 +327,7 @@ async fn large_snapshot_is_chunked_and_recovered_with_later_events() {
 
 #[tokio::test]
 async fn bounded_recovery_ignores_later_snapshots() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, b"x").await;
     }
@@ -344,7 +344,7 @@ async fn bounded_recovery_ignores_later_snapshots() {
 #[tokio::test]
 async fn large_snapshot_listing_is_paged_or_rejected_as_too_large() {
     const SNAPSHOTS: u64 = 150;
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let journal = client_of(cluster.node(1)).await.journal("account-1").expect("a name");
     for number in 1..=SNAPSHOTS {
         let metadata = cairn_client::Payload { bytes: vec![1; 64 * 1024].into(), ..Default::default() };
@@ -377,7 +377,7 @@ async fn recovery_reads_one_state_despite_a_deletion_during_the_snapshot_transfe
 }
 
 async fn recover_during_a_deletion(whole_writes: bool) {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     for number in 1..=10 {
         cluster.write("account-1", number, b"x").await;
     }
@@ -403,7 +403,7 @@ async fn recover_during_a_deletion(whole_writes: bool) {
 
 #[tokio::test]
 async fn retried_recovery_does_not_fence_a_later_writer() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     cluster.write("account-1", 1, b"x").await;
     let recover = recovery("early");
     let (epoch, ..) = recovered(&cluster, 1, recover.clone()).await;
@@ -417,7 +417,7 @@ async fn retried_recovery_does_not_fence_a_later_writer() {
 
 #[tokio::test]
 async fn recovery_with_a_former_epoch_does_not_fence_a_later_writer() {
-    let cluster = Cluster::of_founders(1, 1).await;
+    let cluster = Cluster::bootstrap(1, 1).await;
     let recover = |writer_id: &str, former_epoch| v1::RecoverRequest { former_epoch, ..recovery(writer_id) };
     assert_eq!(recovered(&cluster, 1, recover("first", None)).await.0, Some(1));
     for _ in 0..2 {
@@ -488,7 +488,7 @@ async fn recovered_once(cluster: &Cluster, id: u64, request: v1::RecoverRequest)
 
 #[tokio::test]
 async fn journals_are_listed_by_prefix_across_shards_in_pages() {
-    let cluster = Cluster::of_founders(1, 4).await;
+    let cluster = Cluster::bootstrap(1, 4).await;
     let mut names: Vec<String> = (0..300).map(|number| format!("account-{number}")).collect();
     let written = names.iter().map(String::as_str).chain(["order-1", "zebra"]).map(|name| cluster.write(name, 1, b"x"));
     futures::future::join_all(written).await;
@@ -513,10 +513,10 @@ async fn journals_are_listed_by_prefix_across_shards_in_pages() {
 
 #[tokio::test]
 async fn long_replay_is_complete_during_flushes_and_writes() {
-    let mut settings = founder_settings(1, 1, 1);
+    let mut settings = member_settings(1, 1, 1);
     settings.storage.memtable_bytes = 64 * 1024;
-    let mut cluster = Cluster::of_nobody();
-    cluster.enlist(settings, Disk::memory());
+    let mut cluster = Cluster::empty();
+    cluster.add(settings, Disk::memory());
     cluster.start(1).await;
     cluster.all_ready().await;
     // More than the flow-control windows hold, so the replay waits for its reader.
@@ -543,7 +543,7 @@ async fn long_replay_is_complete_during_flushes_and_writes() {
 
 #[tokio::test]
 async fn second_write_with_the_same_request_id_and_sequence_number_conflicts() {
-    let cluster = Cluster::of_calm_founders(1, 1).await;
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
     let mut pipeline = Pipeline::open(&cluster, 1).await;
     pipeline.send([b"x", b"y"].map(|body| request(7, Kind::Write(write_request("a", 1, body).into()))).into()).await;
     let mut responses = Vec::new();

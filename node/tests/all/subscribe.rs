@@ -83,7 +83,7 @@ async fn failure(mut stream: Stream) -> Reason {
 
 #[tokio::test]
 async fn filters_combine_and_every_offset_resumes_after_its_event() {
-    let cluster = Cluster::of_calm_founders(1, SHARDS).await;
+    let cluster = Cluster::bootstrap_stable(1, SHARDS).await;
     assert_eq!(keys(&read(&cluster, current()).await), []);
     let ids: Vec<_> = (0..SHARDS).flat_map(|shard| [id_in("cart|", shard), id_in("order|", shard)]).collect();
     let tagged = |number| v1::Event { tags: vec!["red".to_owned()], ..event(number, b"x") };
@@ -124,7 +124,7 @@ async fn filters_combine_and_every_offset_resumes_after_its_event() {
 #[tokio::test]
 async fn shards_take_turns_but_never_inside_an_atomic_write() {
     const WRITE_EVENTS: i64 = 7;
-    let cluster = Cluster::of_calm_founders(1, SHARDS).await;
+    let cluster = Cluster::bootstrap_stable(1, SHARDS).await;
     let ids = [id_in("a", 0), id_in("b", 2)];
     // A page holds six of these events.
     for id in &ids {
@@ -157,7 +157,7 @@ async fn shards_take_turns_but_never_inside_an_atomic_write() {
 
 #[tokio::test]
 async fn current_stream_excludes_later_events() {
-    let cluster = Cluster::of_calm_founders(1, SHARDS).await;
+    let cluster = Cluster::bootstrap_stable(1, SHARDS).await;
     let id = id_in("a", 1);
     for number in 1..=20 {
         write(&cluster, &id, [event(number, &[7; 600_000])]).await;
@@ -173,7 +173,7 @@ async fn current_stream_excludes_later_events() {
 
 #[tokio::test]
 async fn live_stream_tails_all_shards_with_one_permit_and_resumes_on_another_node() {
-    let mut cluster = Cluster::of_founders(3, SHARDS).await;
+    let mut cluster = Cluster::bootstrap(3, SHARDS).await;
     let ids: Vec<_> = (0..SHARDS).map(|shard| id_in("cart|", shard)).collect();
     let request = v1::SubscribeRequest { persistence_id_prefix: "cart|".to_owned(), ..Default::default() };
     let mut stream = open(&cluster, 2, request.clone()).await.expect("opens");
@@ -203,7 +203,7 @@ async fn live_stream_tails_all_shards_with_one_permit_and_resumes_on_another_nod
 
 #[tokio::test]
 async fn live_stream_fails_without_a_quorum() {
-    let mut cluster = Cluster::of_calm_founders(3, 2).await;
+    let mut cluster = Cluster::bootstrap_stable(3, 2).await;
     let stream = open(&cluster, 1, v1::SubscribeRequest::default()).await.expect("opens");
     cluster.kill(2);
     cluster.kill(3);
@@ -212,7 +212,7 @@ async fn live_stream_fails_without_a_quorum() {
 
 #[tokio::test]
 async fn unusable_offsets_and_filters_are_invalid() {
-    let cluster = Cluster::of_calm_founders(1, SHARDS).await;
+    let cluster = Cluster::bootstrap_stable(1, SHARDS).await;
     let own = read(&cluster, current()).await.remove(0).offset;
     let cluster_id = Offset::from_bytes(&own).expect("is valid").cluster_id();
     assert_eq!(cluster_id.to_string(), cluster.status(1).await.cluster_id);

@@ -10,7 +10,7 @@ use cairn_api::v1::{Reason, StatusRequest};
 use cairn_client::{Builder, Cairn, Error, Tls};
 use cairn_node::{Io, Network, Settings, StartError, TlsMode};
 use cairn_testkit::{
-    Cluster, Disk, WAIT_MAX, client_address, eventually, founder_settings, get, http, http_address, http_over, payloads, reason,
+    Cluster, Disk, WAIT_MAX, client_address, eventually, get, http, http_address, http_over, member_settings, payloads, reason,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 use rustls::ClientConfig;
@@ -79,7 +79,7 @@ impl Files {
 }
 
 async fn start(nodes: u64, change: impl Fn(&mut Settings)) -> Cluster {
-    Cluster::of_founders_with(nodes, 1, |_| Disk::memory(), change).await
+    Cluster::bootstrap_with(nodes, 1, |_| Disk::memory(), change).await
 }
 
 fn builder(cluster: &Cluster) -> Builder {
@@ -370,10 +370,10 @@ async fn unfinished_handshake_is_closed_at_the_deadline() {
 async fn invalid_settings_and_files_name_their_key() {
     let files = Files::new();
     let problems = async |change: &dyn Fn(&mut Settings)| {
-        let (mut cluster, mut settings) = (Cluster::of_nobody(), founder_settings(1, 1, 1));
+        let (mut cluster, mut settings) = (Cluster::empty(), member_settings(1, 1, 1));
         files.secure(&mut settings, "node");
         change(&mut settings);
-        cluster.enlist(settings, Disk::memory());
+        cluster.add(settings, Disk::memory());
         let error = cluster.try_start(1).await.expect_err("it does not start");
         assert!(matches!(error, StartError::Settings { .. }), "{error}");
         error.to_string()

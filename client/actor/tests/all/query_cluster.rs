@@ -118,7 +118,7 @@ async fn views_and_live_queries_survive_the_restart_of_a_single_node() {
 }
 
 async fn assert_live_streams_survive_kills_and_resume(nodes: u64) {
-    let mut cluster = Cluster::of_founders(nodes, SHARDS).await;
+    let mut cluster = Cluster::bootstrap(nodes, SHARDS).await;
     let cairn = client_of_cluster(&cluster);
     let read = ReadJournal::new(cairn.clone());
     let mut writers = writers(&cairn).await;
@@ -167,7 +167,7 @@ async fn assert_live_streams_survive_kills_and_resume(nodes: u64) {
 
 #[tokio::test]
 async fn live_persistence_ids_survive_killed_leaders_without_duplicates() {
-    let mut cluster = Cluster::of_founders(3, SHARDS).await;
+    let mut cluster = Cluster::bootstrap(3, SHARDS).await;
     let cairn = client_of_cluster(&cluster);
     let mut writers = writers(&cairn).await;
     write_round(&mut writers).await;
@@ -205,7 +205,7 @@ async fn live_persistence_ids_survive_killed_leaders_without_duplicates() {
 
 #[tokio::test]
 async fn current_queries_end_at_their_start_state_and_ids_are_not_repeated() {
-    let cluster = Cluster::of_founders(3, SHARDS).await;
+    let cluster = Cluster::bootstrap(3, SHARDS).await;
     let cairn = client_of_cluster(&cluster);
     let read = ReadJournal::new(cairn.clone());
     let mut writers = writers(&cairn).await;

@@ -67,7 +67,7 @@ async fn read_ahead_is_bounded_for_every_query() {
 
 #[tokio::test]
 async fn read_ahead_is_bounded_on_three_nodes() {
-    let cluster = Cluster::of_calm_founders(3, 2).await;
+    let cluster = Cluster::bootstrap_stable(3, 2).await;
     let builder = |seed| Cairn::builder().endpoints((1..=3).map(client_address)).seed(seed);
     let meter = Metered::new(cluster.node(1).connector());
     let cairn = builder(1).connector(cluster.node(1).connector()).build().expect("builds");

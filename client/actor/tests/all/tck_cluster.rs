@@ -13,7 +13,7 @@ use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Outcome, ReadSide, 
 use cairn_client::{Cairn, Payload, PersistenceId, SequenceNumber};
 use cairn_machine::NodeId;
 use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
-use cairn_testkit::{Cluster, Disk, calm, client_address, eventually, founder_settings, peer_address};
+use cairn_testkit::{Cluster, Disk, client_address, eventually, member_settings, peer_address, slow_elections};
 use futures::FutureExt;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
@@ -74,16 +74,15 @@ struct ThreeNodes {
 
 impl ThreeNodes {
     async fn new(folder: Option<TempDir>, change: impl Fn(&mut Settings)) -> Self {
-        let (mut cluster, valves) = (Cluster::of_nobody(), Valves::default());
+        let (mut cluster, valves) = (Cluster::empty(), Valves::default());
         let of_clients = Valved { network: cluster.network.clone(), valves: valves.clone(), caller: CLIENT };
         for id in 1..=3 {
             let disk =
                 folder.as_ref().map_or_else(Disk::memory, |folder| Disk::Files { dir: folder.path().join(id.to_string()) });
-            let mut settings = founder_settings(id, 3, 1);
+            let mut settings = member_settings(id, 3, 1);
             change(&mut settings);
-            cluster.enlist(settings, disk);
-            cluster.members.get_mut(&id).expect("the node was added").network =
-                Arc::new(Valved { caller: id, ..of_clients.clone() });
+            cluster.add(settings, disk);
+            cluster.member(id).network = Arc::new(Valved { caller: id, ..of_clients.clone() });
         }
         cluster.start_all().await;
         let meter = Metered::new(move |address: String| {
@@ -298,7 +297,7 @@ async fn three_nodes_pass_the_tck_with_the_leader_killed_in_every_case() {
 #[tokio::test]
 async fn three_nodes_pass_the_tck_at_every_step_of_a_write() {
     let change = |settings: &mut Settings| {
-        calm(settings);
+        slow_elections(settings);
         settings.limits.proposals_in_flight_max = 1;
     };
     for case in cases(true) {

@@ -6,7 +6,7 @@ use cairn_api::v1::pipeline_request::{Request, request};
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::{self, Applied, Failure, Reason};
 use cairn_node::StartError;
-use cairn_testkit::{Cluster, Disk, eventually, founder_settings, write_request};
+use cairn_testkit::{Cluster, Disk, eventually, member_settings, write_request};
 use prost::Message;
 
 use super::{Call, ROOT, Secured, framed, policy};
@@ -93,10 +93,10 @@ async fn invalid_file_keeps_the_policy_and_raises_a_metric_and_stops_a_start() {
     assert!(status(Some(ROOT)).await.is_ok());
     assert_eq!(status(None).await.unwrap_err().reason(), Reason::Unauthenticated);
 
-    let (mut other, mut settings) = (Cluster::of_nobody(), founder_settings(1, 1, 1));
+    let (mut other, mut settings) = (Cluster::empty(), member_settings(1, 1, 1));
     settings.auth.file = Some(secured.file());
     assert!(matches!(&settings.check_files()[..], [problem] if problem.reason.contains("line 3: unknown field `raed`")));
-    other.enlist(settings, Disk::memory());
+    other.add(settings, Disk::memory());
     assert!(matches!(other.try_start(1).await, Err(StartError::Settings { problems }) if problems[0].key == "auth.file"));
 
     secured.apply(&policy(&[("new", "")])).await;

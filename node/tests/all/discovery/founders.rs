@@ -8,7 +8,7 @@ use cairn_node::{NodeInfo, Settings};
 use cairn_raft::Identity;
 use cairn_storage::fs::Fs;
 use cairn_storage::log::{Log, LogSettings};
-use cairn_testkit::{client_address, founder_settings, joining_settings, peer_address};
+use cairn_testkit::{client_address, joining_settings, member_settings, peer_address};
 use uuid::Uuid;
 
 use super::machines::{Machines, until};
@@ -18,12 +18,12 @@ const MARKS: [&str; 3] = ["memory/wal-owner", "memory/log/OWNER", "memory/tables
 
 pub fn founders(count: u64) -> Machines {
     let mut machines = Machines::new(count);
-    (1..=count).for_each(|n| machines.machine(n).settings = founder_settings(n, count, 2));
+    (1..=count).for_each(|n| machines.machine(n).settings = member_settings(n, count, 2));
     machines
 }
 
 fn name() -> Uuid {
-    founder_settings(1, 1, 1).cluster.id
+    member_settings(1, 1, 1).cluster.id
 }
 
 /// Makes a directory look like one that an earlier release has used.
@@ -172,7 +172,7 @@ async fn founders_that_disagree_wait_and_say_why() {
         machines.expect_waiting(1, reason).await;
 
         machines.stop(2).await;
-        machines.machine(2).settings = founder_settings(2, 3, 2);
+        machines.machine(2).settings = member_settings(2, 3, 2);
         machines.start(&[2]);
         assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 2, 3], "the corrected node needs no cleanup");
     }

@@ -94,7 +94,7 @@ impl Machines {
     /// Machines 1 to 5, not started, of which `listed` are peers.
     pub fn new(listed: u64) -> Self {
         let machine = |n| Machine { settings: settings(n, listed), disk: Disk::memory(), starting: None, node: None };
-        Self { network: Cluster::of_nobody().network.clone(), all: (1..=5).map(|n| (n, machine(n))).collect(), written: 0 }
+        Self { network: Cluster::empty().network.clone(), all: (1..=5).map(|n| (n, machine(n))).collect(), written: 0 }
     }
 
     /// Three voters with some events.
