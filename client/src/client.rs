@@ -85,17 +85,17 @@ impl Client {
             // Resolves when the discovery round ends, whether or not it succeeded.
             drop(router.refresh().await);
             router.check_not_refused()?;
-            router.shards().ok_or_else(|| Failed::NotSent(router.obstacle("no response from the cluster")))
+            router.shards().ok_or_else(|| Failed::NotSent(router.with_discovery_error("no response from the cluster")))
         };
         router.call(&Target::Any, Effect::Read, self.deadline(), learn).await
     }
 
     pub(crate) async fn write(&self, write: &Write) -> Result<WriteReply, Error> {
-        let (body, left_out) = write.encode()?;
+        let (body, omitted) = write.encode()?;
         let mut request = self.write_request(write, body);
         self.admit_request(&mut request).await?;
-        let mut reply = reply_to_write(request.call(self.router()).await?, write.atomic_writes.len() - left_out.len())?;
-        for (index, invalid) in left_out {
+        let mut reply = reply_to_write(request.call(self.router()).await?, write.atomic_writes.len() - omitted.len())?;
+        for (index, invalid) in omitted {
             reply.outcomes.insert(index, WriteOutcome::Refused(Refusal::Invalid(invalid)));
         }
         Ok(reply)
@@ -104,7 +104,7 @@ impl Client {
     pub(crate) fn write_owned(&self, write: Write) -> BoxFuture<'static, Result<WriteReply, Box<ReturnedWrite>>> {
         let client = self.clone();
         let mut request = match write.encode() {
-            Ok((body, left_out)) if left_out.is_empty() => self.write_request(&write, body),
+            Ok((body, omitted)) if omitted.is_empty() => self.write_request(&write, body),
             // The write could not be reconstructed from the encoded bytes, so keep it.
             _ => return Box::pin(async move { client.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) }),
         };

@@ -19,7 +19,7 @@ use crate::routing::retry::Retry;
 use crate::routing::router::{Effect, Target, final_error};
 use crate::timer::deadline_in;
 use crate::transport::attempt::Failed;
-use crate::transport::connector::Calls;
+use crate::transport::connector::RpcChannel;
 use crate::transport::node_channels::Node;
 
 /// Default time limit of a membership change. It is long because a new node must catch up first.
@@ -193,7 +193,11 @@ impl Cluster {
     }
 
     /// Performs a change of the `Cluster` service.
-    async fn change<Sent>(&self, on_repeat: OnRepeat, send: impl Fn(ClusterClient<Calls>) -> Sent) -> Result<Vec<String>, Error>
+    async fn change<Sent>(
+        &self,
+        on_repeat: OnRepeat,
+        send: impl Fn(ClusterClient<RpcChannel>) -> Sent,
+    ) -> Result<Vec<String>, Error>
     where
         Sent: Future<Output = Result<Response<ChangeResponse>, Status>>,
     {

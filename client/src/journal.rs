@@ -125,7 +125,7 @@ impl Journal {
     }
 
     /// Returns a handle that makes linearizable reads at the leader.
-    pub(crate) fn at_the_leader(self) -> Self {
+    pub(crate) fn at_leader(self) -> Self {
         Self { freshness: Freshness::Strong, read_at: None, ..self }
     }
 
@@ -183,11 +183,11 @@ impl Journal {
     pub async fn delete_to(&self, to: SequenceNumber, deletion: Deletion) -> Result<DeleteReply, Error> {
         let deadline = self.deadline();
         // Resolve the bound to an existing number, so that a retry means the same even if another write arrives in between.
-        let is_acknowledged = to < SequenceNumber::MAX && to <= self.read_at_the_leader(deadline).await?.highest;
+        let is_acknowledged = to < SequenceNumber::MAX && to <= self.read_at_leader(deadline).await?.highest;
         let to = match is_acknowledged {
             true => to,
             // Writes that the leader has already accepted precede the deletion, and are included in it.
-            false => to.min(self.read_settled(deadline).await?.highest),
+            false => to.min(self.read_with_pending(deadline).await?.highest),
         };
         let delete = DeleteTo {
             persistence_id: self.persistence_id.clone(),
@@ -211,14 +211,14 @@ impl Journal {
     }
 
     /// Reads the committed journal state that a command is based on.
-    pub(crate) async fn read_at_the_leader(&self, deadline: Instant) -> Result<HighestReply, Error> {
+    pub(crate) async fn read_at_leader(&self, deadline: Instant) -> Result<HighestReply, Error> {
         // No need to wait for pending writes: the command that follows is appended to the log after them.
         let request = v1::HighestRequest { acknowledged_only: true, ..self.highest_request(Freshness::Strong) };
         self.read_highest(self.target(), request, deadline).await
     }
 
-    /// Like [`Self::read_at_the_leader`], but includes unacknowledged writes and saves, for a command that must cover them.
-    pub(crate) async fn read_settled(&self, deadline: Instant) -> Result<HighestReply, Error> {
+    /// Like [`Self::read_at_leader`], but includes unacknowledged writes and saves, for a command that must cover them.
+    pub(crate) async fn read_with_pending(&self, deadline: Instant) -> Result<HighestReply, Error> {
         self.read_highest(self.target(), self.highest_request(Freshness::Strong), deadline).await
     }
 

@@ -30,14 +30,14 @@ pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
 /// See [`RETRY_DELAY_MIN`].
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 /// A delay requested by the server is capped at this multiple of [`RETRY_DELAY_MAX`].
-pub(crate) const RETRY_DELAY_ASKED_FACTOR: u32 = 4;
+pub(crate) const RETRY_AFTER_FACTOR_MAX: u32 = 4;
 /// Replaces [`RETRY_DELAY_MAX`] while no leader is reachable. A new leader is elected within 500 ms, and polling is cheap.
 pub(crate) const RETRY_DELAY_UNSENT_MAX: Duration = Duration::from_millis(40);
 /// Number of such fast retries, which take 2 s in total. In a longer outage, thousands of polling calls would waste CPU.
 pub(crate) const RETRIES_UNSENT_QUICK_MAX: u32 = 50;
 /// How long a leader that was unreachable or denied leadership is avoided, unless it reports itself as leader. This exceeds the
 /// longest retry delay. Otherwise every retry would find the suspicion expired and never look for the new leader.
-pub(crate) const LEADER_SUSPECTED: Duration = RETRY_DELAY_MAX.saturating_mul(RETRY_DELAY_ASKED_FACTOR + 1);
+pub(crate) const LEADER_SUSPECTED: Duration = RETRY_DELAY_MAX.saturating_mul(RETRY_AFTER_FACTOR_MAX + 1);
 /// Minimum interval between reconnects to an address that seems to have resolved to the wrong node.
 pub(crate) const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How long a leader's address gets to respond for the first time before the client tries to reach that leader through an

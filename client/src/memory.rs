@@ -20,13 +20,13 @@
 //! ```
 
 mod cluster_service;
-mod following;
+mod cluster_state;
 mod journal_service;
 mod network;
 mod responses;
 mod snapshot_service;
 mod streams_service;
-mod world;
+mod subscriptions;
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ pub use cairn_machine::Command;
 
 use crate::cairn::{Builder, Cairn};
 use crate::transport::connector::{Connecting, Connector};
-pub use world::Fault;
-use world::{StreamEnd, World};
+pub use cluster_state::Fault;
+use cluster_state::{ClusterState, StreamEnd};
 
 /// More than one, to expose code that assumes a single shard.
 const SHARDS: u16 = 4;
@@ -44,7 +44,7 @@ const SHARDS: u16 = 4;
 #[derive(Clone, derive_more::Debug)]
 #[debug("MemoryCairn {{ .. }}")]
 pub struct MemoryCairn {
-    world: Arc<World>,
+    cluster: Arc<ClusterState>,
 }
 
 impl MemoryCairn {
@@ -62,7 +62,7 @@ impl MemoryCairn {
     #[must_use]
     pub fn with_nodes(nodes: u16) -> Self {
         assert!(nodes > 0, "a cluster needs at least one node");
-        Self { world: Arc::new(World::new(nodes, SHARDS)) }
+        Self { cluster: Arc::new(ClusterState::new(nodes, SHARDS)) }
     }
 
     /// Returns a new client with the default settings.
@@ -75,13 +75,13 @@ impl MemoryCairn {
     /// run.
     #[must_use]
     pub fn builder(&self) -> Builder {
-        Cairn::builder().endpoints(self.addresses()).connector(self.clone()).seed(self.world.next_seed()).fixed_members()
+        Cairn::builder().endpoints(self.addresses()).connector(self.clone()).seed(self.cluster.next_seed()).fixed_members()
     }
 
     /// Returns the addresses of the nodes. They are reachable only with this cluster as the [`Connector`].
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
-        self.world.addresses()
+        self.cluster.addresses()
     }
 
     /// Makes `node` the leader of every shard.
@@ -90,12 +90,12 @@ impl MemoryCairn {
     ///
     /// Panics if the node does not exist. Nodes are numbered from 0.
     pub fn lead(&self, node: u16) {
-        self.world.lead(Some(self.world.existing(node)));
+        self.cluster.lead(Some(self.cluster.existing(node)));
     }
 
     /// Leaves all shards without a leader, so that commands and linearizable reads fail.
     pub fn depose(&self) {
-        self.world.lead(None);
+        self.cluster.lead(None);
     }
 
     /// Disconnects a node: its connections are closed, and new ones are refused.
@@ -106,7 +106,7 @@ impl MemoryCairn {
     ///
     /// Panics if the node does not exist. Nodes are numbered from 0.
     pub fn stop(&self, node: u16) {
-        self.world.stop(self.world.existing(node));
+        self.cluster.stop(self.cluster.existing(node));
     }
 
     /// Reconnects a stopped node.
@@ -115,27 +115,27 @@ impl MemoryCairn {
     ///
     /// Panics if the node does not exist. Nodes are numbered from 0.
     pub fn start(&self, node: u16) {
-        self.world.start(self.world.existing(node));
+        self.cluster.start(self.cluster.existing(node));
     }
 
     /// Closes all open connections. New ones are still accepted.
     pub fn break_connections(&self) {
-        self.world.break_connections();
+        self.cluster.break_connections();
     }
 
     /// Injects faults: `choose` is called for each valid command that reaches the leader, and decides what happens to it.
     pub fn inject(&self, choose: impl FnMut(&Command) -> Fault + Send + 'static) {
-        self.world.inject(Box::new(choose));
+        self.cluster.inject(Box::new(choose));
     }
 
     /// Makes event and snapshot streams that are opened from now on fail after `messages` messages. `None` disables the fault.
     pub fn break_streams_after(&self, messages: Option<usize>) {
-        self.world.end_streams(messages.map(|whole| (whole, StreamEnd::Break)));
+        self.cluster.end_streams(messages.map(|messages_max| (messages_max, StreamEnd::Break)));
     }
 
     /// Like [`MemoryCairn::break_streams_after`], but the streams stall: nothing more is sent, and the connection stays open.
-    pub fn silence_streams_after(&self, messages: Option<usize>) {
-        self.world.end_streams(messages.map(|whole| (whole, StreamEnd::Silence)));
+    pub fn stall_streams_after(&self, messages: Option<usize>) {
+        self.cluster.end_streams(messages.map(|messages_max| (messages_max, StreamEnd::Silence)));
     }
 }
 
@@ -147,6 +147,6 @@ impl Default for MemoryCairn {
 
 impl Connector for MemoryCairn {
     fn connect(&self, address: String) -> Connecting {
-        network::connect(self.world.clone(), &address)
+        network::connect(self.cluster.clone(), &address)
     }
 }

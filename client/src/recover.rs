@@ -57,7 +57,7 @@ enum Claimant {
     New,
     Named(WriterId),
     /// The journal is not claimed.
-    Nobody,
+    NoClaim,
 }
 
 /// The result of a recovery: everything an actor needs to start.
@@ -96,7 +96,7 @@ impl RecoverRequest {
 
     /// Reads the journal without claiming it.
     pub fn without_claim(mut self) -> Self {
-        self.claimant = Claimant::Nobody;
+        self.claimant = Claimant::NoClaim;
         self
     }
 
@@ -136,7 +136,7 @@ impl RecoverRequest {
             // On the wire, an empty id means no claim.
             Claimant::Named(writer) if writer.is_empty() => return Err(Invalid::WriterId { reason: "empty" }.into()),
             Claimant::Named(writer) => Some(writer.clone()),
-            Claimant::Nobody => None,
+            Claimant::NoClaim => None,
         };
         let effect = if writer.is_some() { Effect::Command } else { Effect::Read };
         let mut is_first = true;
@@ -167,10 +167,10 @@ impl RecoverRequest {
         let request = v1::RecoverRequest::from(request);
         let call_deadline = self.journal.client().call_deadline();
         async move {
-            let short =
+            let inline =
                 if is_first { node.read_inline(kind, &request, call_deadline).await? } else { v1::ShortAnswer::default() };
-            let has_claimed = short.claimed;
-            if let Some(messages) = short.into_messages() {
+            let has_claimed = inline.claimed;
+            if let Some(messages) = inline.into_messages() {
                 return Ok(futures::stream::iter(messages).boxed());
             }
             match node.journal_streams().recover(node.request(request)).await {
@@ -206,7 +206,7 @@ impl RecoverRequest {
                 _ => return Err(Error::protocol("received recovery messages out of order").into()),
             }
         };
-        if download.as_ref().is_some_and(|download| !download.is_whole()) {
+        if download.as_ref().is_some_and(|download| !download.is_complete()) {
             return Err(Failed::Lost("the snapshot stream ended early".to_owned()).into());
         }
         let snapshot = download.map(SnapshotDownload::finish);
@@ -217,7 +217,7 @@ impl RecoverRequest {
             _ => return Err(Error::protocol("the recovery response does not match the requested claim").into()),
         };
         // A resumed recovery must be linearizable too, whatever freshness the handle uses for other reads.
-        let replay = self.journal.clone().at_the_leader().replay(after.0 + 1..=self.to.0).max(self.max);
+        let replay = self.journal.clone().at_leader().replay(after.0 + 1..=self.to.0).max(self.max);
         let cursor = ReplayCursor::new(replay);
         let cursor = if snapshot.is_some() { cursor.after_snapshot() } else { cursor };
         let rest: Messages<v1::ReplayResponse> =
@@ -246,10 +246,10 @@ mod tests {
     #[tokio::test]
     async fn recovery_rejects_a_truncated_snapshot() {
         let request = MemoryCairn::new().client().journal("account").expect("valid id").recover();
-        for (bytes, is_whole) in [(3, false), (4, true)] {
+        for (bytes, is_complete) in [(3, false), (4, true)] {
             let kinds = [Kind::Snapshot(info()), Kind::SnapshotData(vec![7; bytes].into()), Kind::Events(Default::default())];
             let incoming = Incoming::of(kinds.into_iter().map(|kind| v1::RecoverResponse { kind: Some(kind) }));
-            assert_eq!(request.head(incoming, None).await.is_ok(), is_whole);
+            assert_eq!(request.head(incoming, None).await.is_ok(), is_complete);
         }
     }
 }

@@ -150,13 +150,13 @@ pub(crate) struct ReplayCursor {
     is_opening: bool,
     is_done: bool,
     /// Only the first attempt is an inline read, because it may have failed due to requests ahead of it in the pipeline.
-    was_tried: bool,
+    has_attempted: bool,
 }
 
 impl ReplayCursor {
     pub(crate) fn new(request: ReplayRequest) -> Self {
         let target = request.journal.read_target();
-        Self { request, target, state: None, has_started: false, is_opening: true, is_done: false, was_tried: false }
+        Self { request, target, state: None, has_started: false, is_opening: true, is_done: false, has_attempted: false }
     }
 
     /// Marks the replay as started, because a snapshot of the same state was already delivered.
@@ -231,10 +231,10 @@ impl Cursor for ReplayCursor {
             freshness: self.freshness(),
             whole_writes: true,
         };
-        let (request, was_tried) = (v1::ReplayRequest::from(request), std::mem::replace(&mut self.was_tried, true));
+        let (request, has_attempted) = (v1::ReplayRequest::from(request), std::mem::replace(&mut self.has_attempted, true));
         let call_deadline = self.client().call_deadline();
         Box::pin(async move {
-            if !was_tried
+            if !has_attempted
                 && let Some(messages) = node.read_inline(RequestKind::Replay, &request, call_deadline).await?.into_messages()
             {
                 return Ok(futures::stream::iter(messages).boxed());

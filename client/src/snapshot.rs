@@ -128,7 +128,7 @@ impl Journal {
         ticket.wait_until_first(deadline).await?;
         let is_large = matches!(save.data, SnapshotData::Uploaded { .. });
         let permit = if is_large { Some(self.client().upload_permit(self.persistence_id(), deadline).await?) } else { None };
-        let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_the_leader(deadline).await?;
+        let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_leader(deadline).await?;
         // Chunks carry no writer identity, so check for fencing now to avoid a useless upload.
         if is_large && save.epoch.is_some_and(|own| own < epoch) {
             return Err(Refusal::Fenced { epoch, writer, highest }.into());
@@ -177,7 +177,7 @@ impl Journal {
                 // After this many saves since the read, the server cannot rule out a late retry of an applied save. The client
                 // can: no earlier attempt was applied.
                 Err(Error::Forgotten) if !*may_be_saved => {
-                    let saves = self.read_at_the_leader(deadline).await?.saves;
+                    let saves = self.read_at_leader(deadline).await?.saves;
                     // If the count is unchanged, the save id collides with an old snapshot, and retrying cannot help.
                     if std::mem::replace(&mut save.saves_read, saves) == saves {
                         return Err(Error::Forgotten);
@@ -312,7 +312,7 @@ impl Journal {
 
     /// Reads the save count, including pending saves. Read before the first attempt, so that a retry does not delete later saves.
     async fn saves(&self, deadline: Instant) -> Result<SaveNumber, Error> {
-        Ok(self.read_settled(deadline).await?.saves)
+        Ok(self.read_with_pending(deadline).await?.saves)
     }
 
     async fn send_save(&self, save: SaveSnapshot, may_be_saved: &mut bool, deadline: Instant) -> Result<SaveReply, Error> {
@@ -416,7 +416,7 @@ async fn receive(journal: &Journal, mut incoming: Incoming<v1::LoadResponse>) ->
     }
     match download {
         None => Ok(None),
-        Some(download) if download.is_whole() => Ok(Some(download.finish())),
+        Some(download) if download.is_complete() => Ok(Some(download.finish())),
         Some(_) => Err(Failed::Lost("the snapshot stream ended early".to_owned()).into()),
     }
 }
@@ -442,7 +442,7 @@ impl SnapshotDownload {
         Ok(())
     }
 
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.bytes.len() as u64 == self.info.bytes_total
     }
 

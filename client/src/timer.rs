@@ -11,8 +11,8 @@ use tokio::time::Instant;
 #[must_use]
 pub fn deadline_in(time: Duration) -> Instant {
     let now = Instant::now();
-    now.checked_add(time).unwrap_or_else(|| now + FAR)
+    now.checked_add(time).unwrap_or_else(|| now + FAR_FUTURE)
 }
 
 /// Thirty years: longer than any call waits, and still representable by the clock.
-const FAR: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+const FAR_FUTURE: Duration = Duration::from_secs(30 * 365 * 24 * 3600);

@@ -165,18 +165,18 @@ impl Write {
             Ok(body) => return Ok((body, Vec::new())),
             Err(error) => error,
         };
-        let (mut storable, mut left_out) = (Vec::new(), Vec::new());
+        let (mut storable, mut omitted) = (Vec::new(), Vec::new());
         for (index, events) in self.atomic_writes.iter().enumerate() {
             match check_atomic_write(events) {
                 Ok(_) => storable.push(events),
-                Err(invalid) => left_out.push((index, invalid)),
+                Err(invalid) => omitted.push((index, invalid)),
             }
         }
         // With `after` set, nothing may be stored after a rejected atomic write.
         if self.after.is_some() || storable.is_empty() {
             return Err(error);
         }
-        Ok((encode_write(&header, &storable)?, left_out))
+        Ok((encode_write(&header, &storable)?, omitted))
     }
 }
 
@@ -272,7 +272,7 @@ pub(crate) fn reply_to_write(kind: response::Kind, count: usize) -> Result<Write
 
 /// Returns `Unknown` for a conflict below the expected sequence number. The journal may still reach that number, and an earlier
 /// attempt that is still in transit would then be stored.
-pub(crate) fn too_early(body: &Bytes, kind: &response::Kind) -> Option<Error> {
+pub(crate) fn premature_conflict(body: &Bytes, kind: &response::Kind) -> Option<Error> {
     let response::Kind::Write(response) = kind else { return None };
     let reply = WriteReply::try_from(response.clone()).ok()?;
     let is_in_conflict = reply.outcomes.iter().any(|outcome| matches!(outcome, WriteOutcome::Refused(Refusal::Conflict { .. })));

@@ -28,7 +28,7 @@ use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::{AttemptResult, Pipeline, RequestKind, ResponseHandler, Submission, Waiter};
 use crate::write::{Appended, NewEvent, WriteHeader, appended, encode_write, reply_to_write};
-use window::{Entry, ExpectedStart, Knowledge, Lasts, Outcome, Problem, Receipt, Step, Window};
+use window::{Certainty, Entry, ExpectedStart, LastNumbers, Outcome, Problem, Receipt, Step, Window};
 
 /// How often a waiting caller checks that the resend task is alive. That task may end with another runtime without notice.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,10 +85,10 @@ struct State {
 impl JournalWriter {
     /// Creates a writer with the identity of `journal`. It skips the sequence numbers up to `covered`: a recovery replays only
     /// the events above its snapshot, so it would never see events written at those numbers.
-    fn new(journal: Journal, highest: SequenceNumber, covered: SequenceNumber, knowledge: Knowledge) -> Self {
+    fn new(journal: Journal, highest: SequenceNumber, covered: SequenceNumber, certainty: Certainty) -> Self {
         let target = journal.target();
         let floor = highest.max(covered).min(SequenceNumber::MAX);
-        let window = Window::new(SequenceNumber(floor.0 + 1), knowledge);
+        let window = Window::new(SequenceNumber(floor.0 + 1), certainty);
         let state = Mutex::new(State { window, route: None, recovering: None, runtime: None, retry: None });
         let next_writer_id = journal.new_writer_id();
         let core = Arc::new(Core { journal, highest, floor, target, state, is_abandoned: AtomicBool::new(false) });
@@ -268,7 +268,7 @@ impl JournalWriter {
 
     async fn submit_one(&mut self, expected_start: ExpectedStart, event: NewEvent) -> Result<Submitted, Error> {
         let submitting = self.core.submit(expected_start, event.encoded_len_max(), |first, header| {
-            Ok((encode_write(header, &[[event.numbered(first)]])?, Lasts::One(first)))
+            Ok((encode_write(header, &[[event.numbered(first)]])?, LastNumbers::One(first)))
         });
         submitting.await
     }
@@ -277,7 +277,7 @@ impl JournalWriter {
         let submitting = self.core.submit(expected_start, size_of(&events), |first, header| {
             let mut next = first;
             let events = number(events, &mut next);
-            Ok((encode_write(header, &[events])?, Lasts::One(before(next))))
+            Ok((encode_write(header, &[events])?, LastNumbers::One(before(next))))
         });
         submitting.await
     }
@@ -295,7 +295,7 @@ impl JournalWriter {
                 numbered.push(number(events, &mut next));
                 lasts.push(before(next));
             }
-            Ok((encode_write(header, &numbered)?, Lasts::Many(lasts)))
+            Ok((encode_write(header, &numbered)?, LastNumbers::Many(lasts)))
         });
         submitting.await
     }
@@ -406,7 +406,7 @@ impl Core {
         self: &Arc<Self>,
         expected_start: ExpectedStart,
         bytes: usize,
-        encode: impl FnOnce(SequenceNumber, &WriteHeader<'_>) -> Result<(Bytes, Lasts), Error>,
+        encode: impl FnOnce(SequenceNumber, &WriteHeader<'_>) -> Result<(Bytes, LastNumbers), Error>,
     ) -> Result<Submitted, Error> {
         let deadline = self.journal.deadline();
         // A larger write is rejected during encoding. It must not block all other writes while it waits for the entire budget.
@@ -570,7 +570,7 @@ impl ResponseHandler for Core {
 }
 
 /// Decodes the response to a write into its receipt and the journal's highest sequence number.
-fn read(result: AttemptResult, (first, lasts): (SequenceNumber, Lasts)) -> Result<(Receipt, SequenceNumber), Problem> {
+fn read(result: AttemptResult, (first, lasts): (SequenceNumber, LastNumbers)) -> Result<(Receipt, SequenceNumber), Problem> {
     let reply = reply_to_write(result?, lasts.count()).map_err(Problem::Refused)?;
     let mut outcomes = reply.outcomes.into_iter();
     let mut next = |first, last| {
@@ -578,8 +578,8 @@ fn read(result: AttemptResult, (first, lasts): (SequenceNumber, Lasts)) -> Resul
         appended(outcome, first, last).map_err(Problem::Refused)
     };
     let receipt = match lasts {
-        Lasts::One(last) => Receipt { first: next(first, last)?, rest: Vec::new() },
-        Lasts::Many(lasts) => {
+        LastNumbers::One(last) => Receipt { first: next(first, last)?, rest: Vec::new() },
+        LastNumbers::Many(lasts) => {
             let firsts = std::iter::once(first).chain(lasts.iter().map(|last| SequenceNumber(last.0 + 1)));
             let mut all = firsts.zip(&lasts).map(|(first, last)| next(first, *last)).collect::<Result<Vec<_>, _>>()?;
             let first = all.remove(0);

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::routing::router::{Effect, Target};
 use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
-use crate::write::{Write, reply_to_write, too_early};
+use crate::write::{Write, premature_conflict, reply_to_write};
 
 impl Cairn {
     /// Sends writes for journals of one shard in one message, and returns a reply for each. If any of them gets no reply, all
@@ -54,7 +54,7 @@ impl Cairn {
                 message: format!("{first:?} and {other:?} are in different shards: use a batch for each"),
             });
         }
-        let bodies = writes.iter().map(encode_whole).collect::<Result<Vec<_>, _>>()?;
+        let bodies = writes.iter().map(encode_all).collect::<Result<Vec<_>, _>>()?;
         let bytes = bodies.iter().map(Bytes::len).sum();
         check_size("bytes of a batch", bytes, WRITE_BYTES_MAX)?;
         let _permit = self.client.admission().admit(bytes, deadline).await?;
@@ -72,7 +72,7 @@ impl Cairn {
             }
         };
         let reply = |((kind, body), write): ((response::Kind, &Bytes), &Write)| match may_be_applied
-            .then(|| too_early(body, &kind))
+            .then(|| premature_conflict(body, &kind))
             .flatten()
         {
             Some(unknown) => Err(unknown),
@@ -83,9 +83,9 @@ impl Cairn {
 }
 
 /// Encodes a write, or fails if any of its atomic writes is invalid.
-fn encode_whole(write: &Write) -> Result<Bytes, Error> {
-    let (body, left_out) = write.encode()?;
-    left_out.into_iter().next().map_or(Ok(body), |(_, invalid)| Err(invalid.into()))
+fn encode_all(write: &Write) -> Result<Bytes, Error> {
+    let (body, omitted) = write.encode()?;
+    omitted.into_iter().next().map_or(Ok(body), |(_, invalid)| Err(invalid.into()))
 }
 
 /// The reply to a check that the state machine rejected. On the wire it is a failure, but it must not fail the other writes.

@@ -11,19 +11,19 @@ use cairn_api::v1::{
 use cairn_machine::{ShardId, View};
 use tonic::{Request, Response, Status};
 
-use super::following::newest_position;
-use super::world::World;
+use super::cluster_state::ClusterState;
+use super::subscriptions::newest_position;
 
 pub(super) struct ClusterService {
-    pub(super) world: Arc<World>,
+    pub(super) cluster: Arc<ClusterState>,
     pub(super) node: u16,
 }
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let (leader, term) = self.world.leader();
-        let addresses = self.world.addresses().into_iter();
+        let (leader, term) = self.cluster.leader();
+        let addresses = self.cluster.addresses().into_iter();
         let nodes = addresses.zip(1..).map(|(address, node_id)| Node {
             node_id,
             peer_address: address.clone(),
@@ -33,7 +33,7 @@ impl Cluster for ClusterService {
         });
         let nodes: Vec<Node> = nodes.collect();
         let voters: Vec<u64> = nodes.iter().map(|node| node.node_id).collect();
-        let state = self.world.lock();
+        let state = self.cluster.lock();
         let shard_states = state.shards.iter().zip(0..).map(|(store, shard)| Shard {
             shard,
             leader: leader.map_or(0, |leader| leader.0),
@@ -48,7 +48,7 @@ impl Cluster for ClusterService {
         Ok(Response::new(StatusResponse {
             not_ready: leaderless.map(|state| NotReady::NoLeader(ShardId(state.shard as u16)).to_string()).collect(),
             cluster_id: super::streams_service::CLUSTER_ID.to_string(),
-            node_id: World::node_id(self.node).0,
+            node_id: ClusterState::node_id(self.node).0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             shards: u32::try_from(shard_states.len()).unwrap_or(u32::MAX),
             nodes,

@@ -18,17 +18,19 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::following::{journal_events, journal_message, newest_position, shard_beginnings, shard_events, shard_message};
-use super::responses::{MESSAGE_EVENTS_MAX, Messages, broken, cut, data_messages, short_answer, unary_response, until_broken};
+use super::cluster_state::{ClusterState, RequestError};
+use super::responses::{
+    MESSAGE_EVENTS_MAX, Messages, broken, data_messages, inline_response, truncate_to_message, unary_response, until_broken,
+};
 use super::snapshot_service::SnapshotService;
-use super::world::{RequestError, World};
+use super::subscriptions::{journal_events, journal_message, newest_position, shard_beginnings, shard_events, shard_message};
 
 /// Capacity of a pipeline's response channel.
 const MESSAGES_READY_MAX: usize = 4;
 
 #[derive(Clone)]
 pub(super) struct JournalService {
-    pub(super) world: Arc<World>,
+    pub(super) cluster: Arc<ClusterState>,
     pub(super) node: u16,
 }
 
@@ -41,9 +43,9 @@ impl Journal for JournalService {
     type FollowShardStream = Messages<v1::FollowShardResponse>;
 
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> Result<Response<Self::PipelineStream>, Status> {
-        let (sender, answers) = mpsc::channel(MESSAGES_READY_MAX);
+        let (sender, outbound) = mpsc::channel(MESSAGES_READY_MAX);
         tokio::spawn(self.clone().serve_pipeline(request.into_inner(), sender));
-        Ok(Response::new(ReceiverStream::new(answers).boxed()))
+        Ok(Response::new(ReceiverStream::new(outbound).boxed()))
     }
 
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteResponse>, Status> {
@@ -69,41 +71,41 @@ impl Journal for JournalService {
 
     async fn follow(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let follow = Follow::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(Freshness::Strong)?;
-        let start = (self.world.clone(), Wait::new(&self.world), follow);
-        let messages = futures::stream::unfold(start, |(world, mut wait, mut follow)| async move {
+        self.cluster.check_freshness(Freshness::Strong)?;
+        let start = (self.cluster.clone(), Wait::new(&self.cluster), follow);
+        let messages = futures::stream::unfold(start, |(cluster, mut wait, mut follow)| async move {
             let message = loop {
                 wait.changes.mark_unchanged();
-                match world.with_store(&follow.persistence_id.clone(), |store| journal_events(store, &mut follow)) {
-                    Err(error) => break Err(damaged(&error)),
+                match cluster.with_store(&follow.persistence_id.clone(), |store| journal_events(store, &mut follow)) {
+                    Err(error) => break Err(corruption_status(&error)),
                     Ok(Some(page)) => break Ok(journal_message(page, &follow)),
                     Ok(None) => {
                         if !wait.is_changed().await? {
-                            break progress(&world, journal_message(v1::FollowResponse::default(), &follow));
+                            break progress(&cluster, journal_message(v1::FollowResponse::default(), &follow));
                         }
                     }
                 }
             };
-            Some((message, (world, wait.renewed(), follow)))
+            Some((message, (cluster, wait.renewed(), follow)))
         });
         Ok(Response::new(self.until_broken(messages)))
     }
 
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let follow = FollowShard::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(Freshness::Strong)?;
-        let newest = self.world.with_shard(follow.shard, newest_position)?;
+        self.cluster.check_freshness(Freshness::Strong)?;
+        let newest = self.cluster.with_shard(follow.shard, newest_position)?;
         let state_to = follow.end(newest).map_err(Failure::from)?;
-        let start = Some((self.world.clone(), Wait::new(&self.world), follow));
-        let messages = futures::stream::unfold(start, move |following| async move {
-            let (world, mut wait, mut follow) = following?;
+        let start = Some((self.cluster.clone(), Wait::new(&self.cluster), follow));
+        let messages = futures::stream::unfold(start, move |subscriptions| async move {
+            let (cluster, mut wait, mut follow) = subscriptions?;
             let message = loop {
                 wait.changes.mark_unchanged();
-                let page = world.with_shard(follow.shard, |store| match follow.beginnings {
+                let page = cluster.with_shard(follow.shard, |store| match follow.beginnings {
                     true => Ok(shard_beginnings(store, &mut follow, state_to)),
                     false => shard_events(store, &mut follow, state_to),
                 });
-                match page.map_err(Status::from).and_then(|page| page.map_err(|error| damaged(&error))) {
+                match page.map_err(Status::from).and_then(|page| page.map_err(|error| corruption_status(&error))) {
                     Err(status) => break Err(status),
                     Ok(Some(page)) => break Ok(shard_message(page, &follow, state_to)),
                     Ok(None) if follow.current => {
@@ -112,12 +114,12 @@ impl Journal for JournalService {
                     }
                     Ok(None) => {
                         if !wait.is_changed().await? {
-                            break progress(&world, shard_message(v1::FollowShardResponse::default(), &follow, state_to));
+                            break progress(&cluster, shard_message(v1::FollowShardResponse::default(), &follow, state_to));
                         }
                     }
                 }
             };
-            Some((message, Some((world, wait.renewed(), follow))))
+            Some((message, Some((cluster, wait.renewed(), follow))))
         });
         Ok(Response::new(self.until_broken(messages)))
     }
@@ -128,14 +130,14 @@ impl Journal for JournalService {
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
         let list = List::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(list.freshness)?;
+        self.cluster.check_freshness(list.freshness)?;
         let after = match list.after.as_str() {
             "" => None,
             after => Some(PersistenceId::new(after).map_err(Failure::from)?),
         };
         let limit = list.limit as usize;
         let mut journals = Vec::new();
-        for (store, shard) in self.world.lock().shards.iter().zip(0..) {
+        for (store, shard) in self.cluster.lock().shards.iter().zip(0..) {
             for summary in store.journals(&list.prefix, after.as_ref(), limit + 1) {
                 journals.push(Listing::new(summary.persistence_id, &summary.head, ShardId(shard)));
             }
@@ -151,13 +153,13 @@ impl JournalService {
     async fn serve_pipeline(
         self,
         mut requests: Streaming<v1::PipelineRequest>,
-        answers: mpsc::Sender<Result<v1::PipelineResponse, Status>>,
+        outbound: mpsc::Sender<Result<v1::PipelineResponse, Status>>,
     ) {
         while let Ok(Some(message)) = requests.message().await {
             let mut responses = Vec::with_capacity(message.requests.len());
             let mut is_broken = false;
             for request in message.requests {
-                let kind = match self.answer(request.kind) {
+                let kind = match self.response_to(request.kind) {
                     Ok(kind) => kind,
                     Err(RequestError::Failure(failure)) => response::Kind::Failure(*failure),
                     Err(RequestError::Silence) => continue,
@@ -172,23 +174,24 @@ impl JournalService {
                 };
                 responses.push(Answer { request_id: request.request_id, kind: Some(kind) });
                 // Flush now: many such responses would exceed the message size limit.
-                if is_large && answers.send(Ok(v1::PipelineResponse { responses: std::mem::take(&mut responses) })).await.is_err()
+                if is_large
+                    && outbound.send(Ok(v1::PipelineResponse { responses: std::mem::take(&mut responses) })).await.is_err()
                 {
                     return;
                 }
             }
-            if answers.send(Ok(v1::PipelineResponse { responses })).await.is_err() {
+            if outbound.send(Ok(v1::PipelineResponse { responses })).await.is_err() {
                 return;
             }
             if is_broken {
                 // If the send fails, the client has already closed the stream.
-                drop(answers.send(Err(broken())).await);
+                drop(outbound.send(Err(broken())).await);
                 return;
             }
         }
     }
 
-    fn answer(&self, request: Option<request::Kind>) -> Result<response::Kind, RequestError> {
+    fn response_to(&self, request: Option<request::Kind>) -> Result<response::Kind, RequestError> {
         Ok(match request {
             Some(request::Kind::Write(request)) => response::Kind::Write(self.execute_write(request)?),
             Some(request::Kind::Claim(request)) => response::Kind::Claim(self.execute_claim(request)?),
@@ -199,13 +202,13 @@ impl JournalService {
                 response::Kind::DeleteSnapshots(self.snapshots().execute_delete_matching(request)?)
             }
             // Decline the inline read, so that the client opens a stream and hits the injected fault.
-            Some(request::Kind::Replay(_) | request::Kind::Recover(_)) if self.world.stream_end().is_some() => {
+            Some(request::Kind::Replay(_) | request::Kind::Recover(_)) if self.cluster.stream_end().is_some() => {
                 response::Kind::Short(v1::ShortAnswer::default())
             }
-            Some(request::Kind::Replay(request)) => response::Kind::Short(short_answer(self.replayed(request)?)),
+            Some(request::Kind::Replay(request)) => response::Kind::Short(inline_response(self.replayed(request)?)),
             Some(request::Kind::Recover(request)) => {
                 let claimed = !request.writer_id.is_empty();
-                response::Kind::Short(v1::ShortAnswer { claimed, ..short_answer(self.recovered(*request)?) })
+                response::Kind::Short(v1::ShortAnswer { claimed, ..inline_response(self.recovered(*request)?) })
             }
             None => return Err(Failure::from(Invalid::Field { field: "kind", reason: "missing" }).into()),
         })
@@ -216,8 +219,8 @@ impl JournalService {
         request: v1::ReplayRequest,
     ) -> Result<impl Iterator<Item = Result<v1::ReplayResponse, Status>> + use<>, Failure> {
         let replay = Replay::try_from(request)?;
-        self.world.check_freshness_of(&replay.persistence_id, replay.freshness)?;
-        let mut messages = Replaying::new(self.world.clone(), replay);
+        self.cluster.check_freshness_of(&replay.persistence_id, replay.freshness)?;
+        let mut messages = Replaying::new(self.cluster.clone(), replay);
         Ok(std::iter::from_fn(move || messages.next_message()))
     }
 
@@ -226,10 +229,10 @@ impl JournalService {
         request: v1::RecoverRequest,
     ) -> Result<impl Iterator<Item = Result<v1::RecoverResponse, Status>> + use<>, RequestError> {
         let recover = Recover::try_from(request).map_err(Failure::from)?;
-        self.world.check_freshness(Freshness::Strong)?;
+        self.cluster.check_freshness(Freshness::Strong)?;
         let mut head = Vec::new();
         if let Some(writer) = recover.writer {
-            let known = self.world.with_store(&recover.persistence_id, |store| store.journal(&recover.persistence_id).cloned());
+            let known = self.cluster.with_store(&recover.persistence_id, |store| store.journal(&recover.persistence_id).cloned());
             let epoch_read = known.unwrap_or_default().epoch_to_claim(&writer, recover.former_epoch).map_err(Failure::from)?;
             let claim = Claim { persistence_id: recover.persistence_id.clone(), writer, epoch_read };
             let is_overtaken = |failure: &Failure| matches!(failure.reason(), Reason::EpochMoved | Reason::Forgotten);
@@ -244,7 +247,7 @@ impl JournalService {
         }
         let mut after = SequenceNumber(0);
         // Read both under one lock: otherwise a newer snapshot could be saved, and the events that it covers deleted, in between.
-        let (snapshot, start_state) = self.world.with_store(&recover.persistence_id, |store| {
+        let (snapshot, start_state) = self.cluster.with_store(&recover.persistence_id, |store| {
             let record = recover.criteria.and_then(|criteria| store.latest_snapshot(&recover.persistence_id, &criteria));
             let snapshot = record.and_then(|record| Some((record.clone(), store.snapshot_bytes(record)?)));
             (snapshot, highest_in(store, &recover.persistence_id))
@@ -264,7 +267,7 @@ impl JournalService {
             freshness: Freshness::Strong,
             whole_writes: recover.whole_writes,
         };
-        let mut events = Replaying::of_state(self.world.clone(), replay, start_state);
+        let mut events = Replaying::of_state(self.cluster.clone(), replay, start_state);
         let events = std::iter::from_fn(move || events.next_message());
         let events = events.map(|message| Ok(v1::RecoverResponse { kind: Some(recover_response::Kind::Events(message?)) }));
         let head = head.into_iter().map(|kind| Ok(v1::RecoverResponse { kind: Some(kind) }));
@@ -273,19 +276,19 @@ impl JournalService {
 
     fn execute_write(&self, request: impl TryInto<Write, Error = Invalid>) -> Result<v1::WriteResponse, RequestError> {
         let write = request.try_into().map_err(Failure::from)?;
-        match self.world.execute(self.node, Command::Write(write))? {
+        match self.cluster.execute(self.node, Command::Write(write))? {
             Reply::Write(reply) => Ok(reply::write_response(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
     }
 
     fn snapshots(&self) -> SnapshotService {
-        SnapshotService { world: Arc::clone(&self.world), node: self.node }
+        SnapshotService { cluster: Arc::clone(&self.cluster), node: self.node }
     }
 
     fn execute_delete_to(&self, request: v1::DeleteToRequest) -> Result<v1::DeleteToResponse, RequestError> {
         let delete = DeleteTo::try_from(request).map_err(Failure::from)?;
-        match self.world.execute(self.node, Command::DeleteTo(delete))? {
+        match self.cluster.execute(self.node, Command::DeleteTo(delete))? {
             Reply::DeleteTo(reply) => Ok(reply::answer(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
@@ -296,7 +299,7 @@ impl JournalService {
     }
 
     fn claimed(&self, claim: Claim) -> Result<v1::ClaimResponse, RequestError> {
-        match self.world.execute(self.node, Command::Claim(claim))? {
+        match self.cluster.execute(self.node, Command::Claim(claim))? {
             Reply::Claim(reply) => Ok(reply::answer(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
@@ -304,17 +307,17 @@ impl JournalService {
 
     fn read_highest(&self, request: v1::HighestRequest) -> Result<v1::HighestResponse, Failure> {
         let read = ReadHighest::try_from(request)?;
-        self.world.check_freshness_of(&read.persistence_id, read.freshness)?;
-        Ok(highest_of(&self.world, &read.persistence_id).into())
+        self.cluster.check_freshness_of(&read.persistence_id, read.freshness)?;
+        Ok(highest_of(&self.cluster, &read.persistence_id).into())
     }
 
     fn until_broken<M: Send + 'static>(&self, messages: impl Stream<Item = Result<M, Status>> + Send + 'static) -> Messages<M> {
-        until_broken(&self.world, messages)
+        until_broken(&self.cluster, messages)
     }
 }
 
-fn highest_of(world: &World, persistence_id: &PersistenceId) -> HighestReply {
-    world.with_store(persistence_id, |store| highest_in(store, persistence_id))
+fn highest_of(cluster: &ClusterState, persistence_id: &PersistenceId) -> HighestReply {
+    cluster.with_store(persistence_id, |store| highest_in(store, persistence_id))
 }
 
 pub(super) fn highest_in(store: &MemoryStore, persistence_id: &PersistenceId) -> HighestReply {
@@ -322,12 +325,12 @@ pub(super) fn highest_in(store: &MemoryStore, persistence_id: &PersistenceId) ->
 }
 
 /// Only a cluster with a leader can confirm that there are no new events.
-pub(super) fn progress<M>(world: &World, message: M) -> Result<M, Status> {
-    world.check_freshness(Freshness::Strong)?;
+pub(super) fn progress<M>(cluster: &ClusterState, message: M) -> Result<M, Status> {
+    cluster.check_freshness(Freshness::Strong)?;
     Ok(message)
 }
 
-pub(super) fn damaged(error: &cairn_machine::DecodeError) -> Status {
+pub(super) fn corruption_status(error: &cairn_machine::DecodeError) -> Status {
     Failure::new(Reason::Damaged, error.to_string()).into()
 }
 
@@ -340,8 +343,8 @@ pub(super) struct Wait {
 }
 
 impl Wait {
-    pub(super) fn new(world: &World) -> Self {
-        Self { changes: world.changes(), due: Instant::now() }
+    pub(super) fn new(cluster: &ClusterState) -> Self {
+        Self { changes: cluster.changes(), due: Instant::now() }
     }
 
     /// Restarts the progress interval after a message.
@@ -361,31 +364,31 @@ impl Wait {
 
 /// Produces the messages of a replay, from the journal state at its start.
 struct Replaying {
-    world: Arc<World>,
+    cluster: Arc<ClusterState>,
     replay: Replay,
     /// The journal state at the start of the replay.
     start_state: HighestReply,
     is_first: bool,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl Replaying {
-    fn new(world: Arc<World>, replay: Replay) -> Self {
-        let start_state = highest_of(&world, &replay.persistence_id);
-        Self::of_state(world, replay, start_state)
+    fn new(cluster: Arc<ClusterState>, replay: Replay) -> Self {
+        let start_state = highest_of(&cluster, &replay.persistence_id);
+        Self::of_state(cluster, replay, start_state)
     }
 
-    fn of_state(world: Arc<World>, replay: Replay, start_state: HighestReply) -> Self {
+    fn of_state(cluster: Arc<ClusterState>, replay: Replay, start_state: HighestReply) -> Self {
         let replay = Replay { to: replay.to.min(start_state.highest), ..replay };
-        Self { world, replay, start_state, is_first: true, is_over: false }
+        Self { cluster, replay, start_state, is_first: true, is_finished: false }
     }
 
     fn next_message(&mut self) -> Option<Result<v1::ReplayResponse, Status>> {
-        if self.is_over {
+        if self.is_finished {
             return None;
         }
         let message = self.read();
-        self.is_over = !matches!(&message, Ok(message) if message.end.is_none());
+        self.is_finished = !matches!(&message, Ok(message) if message.end.is_none());
         Some(message)
     }
 
@@ -395,18 +398,18 @@ impl Replaying {
         let hidden_to = if *include_deleted { self.start_state.removed_to } else { self.start_state.deleted_to };
         let visible_from = SequenceNumber(hidden_to.0 + 1).max(*from);
         let events =
-            self.world.with_store(persistence_id, |store| store.replay_with_deleted(persistence_id, visible_from, *to, count));
+            self.cluster.with_store(persistence_id, |store| store.replay_with_deleted(persistence_id, visible_from, *to, count));
         // Check after the read, because a permanent deletion before it may have removed some of the events.
-        let head = highest_of(&self.world, persistence_id);
+        let head = highest_of(&self.cluster, persistence_id);
         if head.removed_to > self.start_state.removed_to && count > 0 && visible_from <= head.removed_to.min(*to) {
             return Err(Failure::new(Reason::Gone, "the events were permanently deleted during the read").into());
         }
-        let mut events = events.map_err(|error| damaged(&error))?;
+        let mut events = events.map_err(|error| corruption_status(&error))?;
         for stored in &mut events {
             stored.deleted = stored.event.sequence_number <= self.start_state.deleted_to;
         }
         let is_short = events.len() < MESSAGE_EVENTS_MAX;
-        let is_last = cut(&mut events, |stored| stored) && is_short;
+        let is_last = truncate_to_message(&mut events, |stored| stored) && is_short;
         if let Some(last) = events.last() {
             self.replay.from = SequenceNumber(last.event.sequence_number.0 + 1);
             self.replay.max -= events.len() as u64;

@@ -12,17 +12,17 @@ use tokio::io::DuplexStream;
 use tonic::transport::Server;
 
 use super::cluster_service::ClusterService;
+use super::cluster_state::ClusterState;
 use super::journal_service::JournalService;
 use super::snapshot_service::SnapshotService;
 use super::streams_service::StreamsService;
-use super::world::World;
 use crate::transport::connector::{Connecting, Io};
 
 /// Buffer size of each pipe.
 const PIPE_BYTES: usize = 256 * 1024;
 
-pub(super) fn connect(world: Arc<World>, address: &str) -> Connecting {
-    let node = world.node_at(address).filter(|node| !world.is_stopped(*node));
+pub(super) fn connect(cluster: Arc<ClusterState>, address: &str) -> Connecting {
+    let node = cluster.node_at(address).filter(|node| !cluster.is_stopped(*node));
     Box::pin(async move {
         let Some(node) = node else {
             return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "there is no node at this address"));
@@ -30,8 +30,8 @@ pub(super) fn connect(world: Arc<World>, address: &str) -> Connecting {
         let (client, client_side) = tokio::io::duplex(PIPE_BYTES);
         let (server_side, server) = tokio::io::duplex(PIPE_BYTES);
         let wire = tokio::spawn(relay(client_side, server_side));
-        world.connected(node, wire.abort_handle());
-        tokio::spawn(serve(world, node, server));
+        cluster.connected(node, wire.abort_handle());
+        tokio::spawn(serve(cluster, node, server));
         Ok(Box::new(client) as Box<dyn Io>)
     })
 }
@@ -42,17 +42,17 @@ async fn relay(mut client: DuplexStream, mut server: DuplexStream) {
     drop(tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, PIPE_BYTES, PIPE_BYTES).await);
 }
 
-async fn serve(world: Arc<World>, node: u16, connection: DuplexStream) {
-    let journal = JournalService { world: world.clone(), node };
-    let snapshots = SnapshotService { world: world.clone(), node };
-    let streams = StreamsService { world: world.clone() };
-    let cluster = ClusterService { world, node };
+async fn serve(cluster: Arc<ClusterState>, node: u16, connection: DuplexStream) {
+    let journal = JournalService { cluster: cluster.clone(), node };
+    let snapshots = SnapshotService { cluster: cluster.clone(), node };
+    let streams = StreamsService { cluster: cluster.clone() };
+    let cluster_service = ClusterService { cluster, node };
     let one = futures::stream::iter([Ok::<_, io::Error>(connection)]);
     let served = Server::builder()
         .add_service(JournalServer::new(journal).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(SnapshotsServer::new(snapshots).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(StreamsServer::new(streams))
-        .add_service(ClusterServer::new(cluster))
+        .add_service(ClusterServer::new(cluster_service))
         .serve_with_incoming(one)
         .await;
     if let Err(error) = served {

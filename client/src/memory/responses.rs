@@ -9,7 +9,7 @@ use cairn_machine::StoredEvent;
 use futures::{Stream, StreamExt};
 use tonic::{Response, Status};
 
-use super::world::{RequestError, StreamEnd, World};
+use super::cluster_state::{ClusterState, RequestError, StreamEnd};
 
 /// Maximum number of events in one message.
 pub(super) const MESSAGE_EVENTS_MAX: usize = 256;
@@ -22,17 +22,17 @@ pub(super) type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Sen
 
 /// Applies the injected stream fault, if any.
 pub(super) fn until_broken<M: Send + 'static>(
-    world: &World,
+    cluster: &ClusterState,
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Messages<M> {
-    let Some((whole, end)) = world.stream_end() else { return messages.boxed() };
+    let Some((messages_max, end)) = cluster.stream_end() else { return messages.boxed() };
     let mut count = 0;
     let messages = messages.then(move |message| {
         count += 1;
-        let is_whole = count <= whole;
+        let is_complete = count <= messages_max;
         async move {
             match end {
-                _ if is_whole => message,
+                _ if is_complete => message,
                 StreamEnd::Break => Err(broken()),
                 StreamEnd::Silence => std::future::pending().await,
             }
@@ -42,10 +42,10 @@ pub(super) fn until_broken<M: Send + 'static>(
 }
 
 /// Packs all messages of a stream into one inline response. Declines if they are too large or one is an error.
-pub(super) fn short_answer(mut messages: impl Iterator<Item = Result<impl prost::Message, Status>>) -> ShortAnswer {
-    let mut answer = ShortAnswer::default();
-    let is_whole = messages.all(|message| message.is_ok_and(|message| answer.push(&message).is_ok()));
-    if is_whole { answer } else { answer.declined() }
+pub(super) fn inline_response(mut messages: impl Iterator<Item = Result<impl prost::Message, Status>>) -> ShortAnswer {
+    let mut response = ShortAnswer::default();
+    let is_complete = messages.all(|message| message.is_ok_and(|message| response.push(&message).is_ok()));
+    if is_complete { response } else { response.declined() }
 }
 
 /// The status that a caller sees when its connection fails. It carries no `Failure` from a node.
@@ -54,9 +54,9 @@ pub(super) fn broken() -> Status {
 }
 
 /// Converts a result into the response of a unary RPC.
-pub(super) async fn unary_response<T>(answer: Result<T, RequestError>) -> Result<Response<T>, Status> {
-    match answer {
-        Ok(answer) => Ok(Response::new(answer)),
+pub(super) async fn unary_response<T>(response: Result<T, RequestError>) -> Result<Response<T>, Status> {
+    match response {
+        Ok(response) => Ok(Response::new(response)),
         Err(RequestError::Failure(failure)) => Err((*failure).into()),
         Err(RequestError::Break) => Err(broken()),
         Err(RequestError::Silence) => std::future::pending().await,
@@ -64,15 +64,15 @@ pub(super) async fn unary_response<T>(answer: Result<T, RequestError>) -> Result
 }
 
 /// Truncates `events` to fit one message. Returns `true` if none was removed.
-pub(super) fn cut<T>(events: &mut Vec<T>, stored: impl Fn(&T) -> &StoredEvent) -> bool {
-    let kept = fitting(events.iter().map(stored));
-    let is_whole = kept == events.len();
+pub(super) fn truncate_to_message<T>(events: &mut Vec<T>, stored: impl Fn(&T) -> &StoredEvent) -> bool {
+    let kept = count_that_fits(events.iter().map(stored));
+    let is_complete = kept == events.len();
     events.truncate(kept);
-    is_whole
+    is_complete
 }
 
 /// How many of `events` fit one message. The first always does.
-pub(super) fn fitting<'a>(events: impl Iterator<Item = &'a StoredEvent>) -> usize {
+pub(super) fn count_that_fits<'a>(events: impl Iterator<Item = &'a StoredEvent>) -> usize {
     let mut bytes = 0;
     let fits = |(index, stored): &(usize, &StoredEvent)| {
         bytes += event_len(&stored.event);

@@ -10,11 +10,11 @@ use cairn_machine::{Command, DeleteSnapshot, DeleteSnapshots, Reply, SaveSnapsho
 use futures::Stream;
 use tonic::{Request, Response, Status};
 
+use super::cluster_state::{ClusterState, RequestError};
 use super::responses::{data_messages, unary_response, until_broken};
-use super::world::{RequestError, World};
 
 pub(super) struct SnapshotService {
-    pub(super) world: Arc<World>,
+    pub(super) cluster: Arc<ClusterState>,
     pub(super) node: u16,
 }
 
@@ -24,7 +24,7 @@ impl Snapshots for SnapshotService {
 
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadResponse>, Status> {
         let chunk = SnapshotChunk::try_from(request.into_inner()).map_err(Failure::from)?;
-        let uploaded = self.world.execute(self.node, Command::SnapshotChunk(chunk)).and_then(|reply| match reply {
+        let uploaded = self.cluster.execute(self.node, Command::SnapshotChunk(chunk)).and_then(|reply| match reply {
             Reply::SnapshotChunk(reply) => Ok(reply::answer(reply)?),
             _ => unreachable!("the reply type matches the command"),
         });
@@ -33,7 +33,7 @@ impl Snapshots for SnapshotService {
 
     async fn withdraw(&self, request: Request<v1::WithdrawRequest>) -> Result<Response<v1::WithdrawResponse>, Status> {
         let withdraw = WithdrawUpload::try_from(request.into_inner()).map_err(Failure::from)?;
-        unary_response(self.world.execute(self.node, Command::WithdrawUpload(withdraw)).map(|_| v1::WithdrawResponse {})).await
+        unary_response(self.cluster.execute(self.node, Command::WithdrawUpload(withdraw)).map(|_| v1::WithdrawResponse {})).await
     }
 
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {
@@ -42,8 +42,8 @@ impl Snapshots for SnapshotService {
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<Self::LoadStream>, Status> {
         let load = LoadSnapshot::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness_of(&load.persistence_id, load.freshness)?;
-        let found = self.world.with_store(&load.persistence_id, |store| {
+        self.cluster.check_freshness_of(&load.persistence_id, load.freshness)?;
+        let found = self.cluster.with_store(&load.persistence_id, |store| {
             let record = store.latest_snapshot(&load.persistence_id, &load.criteria)?;
             Some((record.clone(), store.snapshot_bytes(record)?))
         });
@@ -53,14 +53,14 @@ impl Snapshots for SnapshotService {
             std::iter::once(load_response::Kind::Snapshot(info.into())).chain(data)
         });
         let messages = kinds.map(|kind| Ok(v1::LoadResponse { kind: Some(kind) }));
-        Ok(Response::new(until_broken(&self.world, futures::stream::iter(messages))))
+        Ok(Response::new(until_broken(&self.cluster, futures::stream::iter(messages))))
     }
 
     async fn list(&self, request: Request<v1::ListSnapshotsRequest>) -> Result<Response<v1::ListSnapshotsResponse>, Status> {
         let list = ListSnapshots::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness_of(&list.persistence_id, list.freshness)?;
+        self.cluster.check_freshness_of(&list.persistence_id, list.freshness)?;
         let mut listed = SnapshotList::default();
-        self.world.with_store(&list.persistence_id, |store| {
+        self.cluster.with_store(&list.persistence_id, |store| {
             let snapshots = store.snapshots_of(&list.persistence_id);
             for record in snapshots.filter(|record| list.criteria.matches(record.sequence_number, record.timestamp)) {
                 if !listed.push(&list, record.clone()).map_err(Failure::from)? {
@@ -88,7 +88,7 @@ impl Snapshots for SnapshotService {
 impl SnapshotService {
     pub(super) fn execute_save(&self, request: v1::SaveRequest) -> Result<v1::SaveResponse, RequestError> {
         let save = SaveSnapshot::try_from(request).map_err(Failure::from)?;
-        match self.world.execute(self.node, Command::SaveSnapshot(Box::new(save)))? {
+        match self.cluster.execute(self.node, Command::SaveSnapshot(Box::new(save)))? {
             Reply::SaveSnapshot(reply) => Ok(reply::answer(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
@@ -102,7 +102,7 @@ impl SnapshotService {
     }
 
     fn delete_snapshots(&self, command: Command) -> Result<v1::DeleteSnapshotsResponse, RequestError> {
-        match self.world.execute(self.node, command)? {
+        match self.cluster.execute(self.node, command)? {
             Reply::DeleteSnapshots(reply) => Ok(reply::answer(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }

@@ -9,16 +9,16 @@ use cairn_machine::{DecodeError, MemoryStore, StoredEvent};
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
-use super::following::{newest_position, shard_page};
-use super::journal_service::{Wait, damaged, highest_in, progress};
-use super::responses::{MESSAGE_EVENTS_MAX, Messages, fitting, until_broken};
-use super::world::World;
+use super::cluster_state::ClusterState;
+use super::journal_service::{Wait, corruption_status, highest_in, progress};
+use super::responses::{MESSAGE_EVENTS_MAX, Messages, count_that_fits, until_broken};
+use super::subscriptions::{newest_position, shard_page};
 
 /// The cluster id. All in-memory clusters have the same one.
 pub(super) const CLUSTER_ID: Uuid = Uuid::from_bytes(*b"cairn in memory.");
 
 pub(super) struct StreamsService {
-    pub(super) world: Arc<World>,
+    pub(super) cluster: Arc<ClusterState>,
 }
 
 #[tonic::async_trait]
@@ -28,28 +28,29 @@ impl Streams for StreamsService {
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let read = Read::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness_of(&read.persistence_id, read.freshness)?;
-        let (state, events) =
-            self.world.with_store(&read.persistence_id, |store| (highest_in(store, &read.persistence_id), select(store, &read)));
-        let events = events.map_err(|error| damaged(&error))?.into_iter();
-        let mut reading = Reading { world: self.world.clone(), read, state: Some(state), events };
-        Ok(Response::new(until_broken(&self.world, futures::stream::iter(std::iter::from_fn(move || reading.next_message())))))
+        self.cluster.check_freshness_of(&read.persistence_id, read.freshness)?;
+        let (state, events) = self
+            .cluster
+            .with_store(&read.persistence_id, |store| (highest_in(store, &read.persistence_id), select(store, &read)));
+        let events = events.map_err(|error| corruption_status(&error))?.into_iter();
+        let mut reading = Reading { cluster: self.cluster.clone(), read, state: Some(state), events };
+        Ok(Response::new(until_broken(&self.cluster, futures::stream::iter(std::iter::from_fn(move || reading.next_message())))))
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
         let subscribe = Subscribe::try_from(request.into_inner()).map_err(Failure::from)?;
-        self.world.check_freshness(Freshness::Strong)?;
-        let newest: Vec<_> = self.world.lock().shards.iter().map(newest_position).collect();
+        self.cluster.check_freshness(Freshness::Strong)?;
+        let newest: Vec<_> = self.cluster.lock().shards.iter().map(newest_position).collect();
         let shards = subscribe.shards(newest.len() as u16).len();
         let cursor = SubscribeCursor::new(&subscribe, CLUSTER_ID, newest)?;
-        let start = (Subscriber { world: self.world.clone(), subscribe, cursor, shards }, Wait::new(&self.world));
+        let start = (Subscriber { cluster: self.cluster.clone(), subscribe, cursor, shards }, Wait::new(&self.cluster));
         let messages = futures::stream::unfold(Some(start), |subscribed| async move {
             let (mut subscriber, mut wait) = subscribed?;
             let message = subscriber.next_message(&mut wait).await?;
             let continues = message.as_ref().is_ok_and(|message| !(message.caught_up && subscriber.subscribe.current));
             Some((message, continues.then(|| (subscriber, wait.renewed()))))
         });
-        Ok(Response::new(until_broken(&self.world, messages)))
+        Ok(Response::new(until_broken(&self.cluster, messages)))
     }
 
     async fn save_snapshot(&self, _: Request<Streaming<v1::SaveSnapshotRequest>>) -> Result<Response<v1::SaveResponse>, Status> {
@@ -72,7 +73,7 @@ fn select(store: &MemoryStore, read: &Read) -> Result<Vec<StoredEvent>, DecodeEr
 
 /// Produces the messages of a read.
 struct Reading {
-    world: Arc<World>,
+    cluster: Arc<ClusterState>,
     read: Read,
     /// The journal state, until it is sent.
     state: Option<HighestReply>,
@@ -84,10 +85,10 @@ impl Reading {
         if self.state.is_none() && self.events.as_slice().is_empty() {
             return None;
         }
-        let count = fitting(self.events.as_slice().iter().take(MESSAGE_EVENTS_MAX));
+        let count = count_that_fits(self.events.as_slice().iter().take(MESSAGE_EVENTS_MAX));
         let events: Vec<_> = self.events.by_ref().take(count).collect();
         let persistence_id = &self.read.persistence_id;
-        let removed_to = self.world.with_store(persistence_id, |store| highest_in(store, persistence_id).removed_to);
+        let removed_to = self.cluster.with_store(persistence_id, |store| highest_in(store, persistence_id).removed_to);
         if events.iter().any(|stored| stored.event.sequence_number <= removed_to) {
             return Some(Err(Failure::new(Reason::Gone, "the events were permanently deleted during the read").into()));
         }
@@ -102,7 +103,7 @@ impl Reading {
 
 /// Produces the messages of a subscription.
 struct Subscriber {
-    world: Arc<World>,
+    cluster: Arc<ClusterState>,
     subscribe: Subscribe,
     cursor: SubscribeCursor,
     /// The number of shards that are read.
@@ -121,7 +122,7 @@ impl Subscriber {
                 return Some(Ok(self.cursor.progress()));
             }
             if !wait.is_changed().await? {
-                return Some(progress(&self.world, self.cursor.progress()));
+                return Some(progress(&self.cluster, self.cursor.progress()));
             }
         }
     }
@@ -134,8 +135,8 @@ impl Subscriber {
             let (shard, after) = (self.cursor.shard(), self.cursor.position());
             let mut follow = FollowShard { shard, after, tag, slices, current, beginnings: false };
             let state_to = current.then(|| self.cursor.opened_at());
-            let page = self.world.with_shard(shard, |store| shard_page(store, &mut follow, &prefix, state_to))?;
-            let page = page.map_err(|error| damaged(&error))?;
+            let page = self.cluster.with_shard(shard, |store| shard_page(store, &mut follow, &prefix, state_to))?;
+            let page = page.map_err(|error| corruption_status(&error))?;
             idle_shards = if page.is_none() { idle_shards + 1 } else { 0 };
             let (events, continues_at) = page.unwrap_or_default();
             let message = self.cursor.advance(events, follow.after, continues_at.is_some());

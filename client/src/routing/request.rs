@@ -19,7 +19,7 @@ use crate::routing::router::{Effect, Router, Target, leader_check_at};
 use crate::timer::shared::answer_by;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::{AttemptResult, Body, RequestKind};
-use crate::write::too_early;
+use crate::write::premature_conflict;
 
 /// An encoded request with its target and deadline.
 pub(crate) struct Request {
@@ -52,18 +52,18 @@ impl Request {
             None => None,
         };
         let first = async move {
-            let tried = match failed {
+            let result = match failed {
                 Some(failed) => Err(failed),
                 None => router.wait_for_node(&self.target, &node, self.deadline, reply).await,
             };
-            tried.inspect_err(|failed| router.note(&self.target, node.address(), failed))
+            result.inspect_err(|failed| router.note(&self.target, node.address(), failed))
         };
         Box::pin(self.call_slow(router, first, may_be_applied)).await
     }
 
     /// Accepts a response as the outcome, unless an earlier attempt may still be applied and change it.
     fn accept(&self, kind: response::Kind, may_be_applied: bool) -> Result<response::Kind, Error> {
-        may_be_applied.then(|| too_early(&self.body, &kind)).flatten().map_or(Ok(kind), Err)
+        may_be_applied.then(|| premature_conflict(&self.body, &kind)).flatten().map_or(Ok(kind), Err)
     }
 
     /// The slow path: waits for the first attempt, then retries.

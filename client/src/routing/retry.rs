@@ -6,7 +6,7 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time::Instant;
 
 use crate::limits::{
-    HINTS_FOLLOWED_MAX, RETRIES_UNSENT_QUICK_MAX, RETRY_DELAY_ASKED_FACTOR, RETRY_DELAY_MAX, RETRY_DELAY_MIN,
+    HINTS_FOLLOWED_MAX, RETRIES_UNSENT_QUICK_MAX, RETRY_AFTER_FACTOR_MAX, RETRY_DELAY_MAX, RETRY_DELAY_MIN,
     RETRY_DELAY_UNSENT_MAX,
 };
 use crate::transport::attempt::Failed;
@@ -40,9 +40,7 @@ impl Retry {
                 self.hints_followed += 1;
                 return Duration::ZERO;
             }
-            Failed::Responded(failure) => {
-                failure.retry_after().unwrap_or_default().min(RETRY_DELAY_MAX * RETRY_DELAY_ASKED_FACTOR)
-            }
+            Failed::Responded(failure) => failure.retry_after().unwrap_or_default().min(RETRY_DELAY_MAX * RETRY_AFTER_FACTOR_MAX),
             Failed::NotSent(_) => {
                 self.unsent = self.unsent.saturating_add(1);
                 let delay = next(&mut self.unsent_delays);

@@ -76,7 +76,7 @@ pub(crate) struct Router {
     /// The latest discovery round and its start time.
     refreshing: Mutex<Option<(Refreshing, Instant)>>,
     /// The last error in discovery, for use in error messages.
-    obstacle: Mutex<String>,
+    discovery_error: Mutex<String>,
     /// The addresses whose last status was rejected, so that retries do not repeat the warning.
     rejected: Mutex<BTreeSet<String>>,
     /// Why the cluster refused the credentials in the last round, if it did.
@@ -88,7 +88,7 @@ pub(crate) struct Router {
     member_refresh: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-fn is_over<T: Clone>(round: &Shared<oneshot::Receiver<T>>) -> bool {
+fn is_finished<T: Clone>(round: &Shared<oneshot::Receiver<T>>) -> bool {
     // Not `peek`, which only sees a result that a caller has polled to completion.
     round.clone().now_or_never().is_some()
 }
@@ -160,7 +160,7 @@ impl Router {
             nodes: Mutex::default(),
             fallback: Mutex::default(),
             refreshing: Mutex::default(),
-            obstacle: Mutex::default(),
+            discovery_error: Mutex::default(),
             rejected: Mutex::default(),
             refusal: Mutex::default(),
             late_responses: Semaphore::new(1),
@@ -224,16 +224,16 @@ impl Router {
         let node = self.locate(target, deadline).await?;
         let deadline = deadline.min(deadline_in(attempt_timeout));
         let mut attempt = std::pin::pin!(attempt(node.clone()));
-        let tried = match tokio::time::timeout_at(leader_check_at(deadline), &mut attempt).await {
-            Ok(tried) => tried,
+        let result = match tokio::time::timeout_at(leader_check_at(deadline), &mut attempt).await {
+            Ok(result) => result,
             Err(_) => self.wait_for_node(target, &node, deadline, attempt).await,
         };
-        let message = match tried.inspect_err(|failed| self.note(target, node.address(), failed)) {
+        let message = match result.inspect_err(|failed| self.note(target, node.address(), failed)) {
             Err(Failed::Refused(message)) => message,
-            tried => return tried,
+            result => return result,
         };
         // Boxed, because every call's future would otherwise have room for this rare step.
-        Err(Box::pin(self.judge_refusal(target, message, deadline)).await)
+        Err(Box::pin(self.classify_refusal(target, message, deadline)).await)
     }
 
     /// Backs off before the next attempt, or returns the call's error if there will be none.
@@ -288,7 +288,9 @@ impl Router {
                 Ok(false) if Instant::now() < deadline => {}
                 Ok(true) => return Err(Failed::Lost(format!("{address} is not responding, and another node is now the leader"))),
                 Ok(false) | Err(_) => {
-                    return Err(Failed::Lost(self.obstacle(&format!("timed out waiting for a response from {address}"))));
+                    return Err(Failed::Lost(
+                        self.with_discovery_error(&format!("timed out waiting for a response from {address}")),
+                    ));
                 }
             }
             if let Ok(result) = tokio::time::timeout_at(leader_check_at(deadline), &mut attempt).await {
@@ -332,11 +334,11 @@ impl Router {
     /// Adds the last known leader to the error. A leader that drops packets, as behind a firewall, never appears as a discovery
     /// error, because the round ends before its request times out.
     fn not_located(&self, target: &Target, what: &str) -> Failed {
-        let (obstacle, map) = (self.obstacle(what), self.map());
+        let (discovery_error, map) = (self.with_discovery_error(what), self.map());
         let leader = shard_of(&map, target).and_then(|shard| map.last_leader_id(shard).zip(map.last_leader(shard)));
-        let Some((id, address)) = leader else { return Failed::NotSent(obstacle) };
+        let Some((id, address)) = leader else { return Failed::NotSent(discovery_error) };
         let why = self.fallback().failure_of(id).map(|why| format!(": {why}")).unwrap_or_default();
-        Failed::NotSent(format!("{obstacle}; the last known leader is at {address}{why}"))
+        Failed::NotSent(format!("{discovery_error}; the last known leader is at {address}{why}"))
     }
 
     /// Fails immediately for a shard that does not exist. The number of shards never changes.
@@ -379,7 +381,7 @@ impl Router {
         let mut map = self.map();
         if let Target::Any = target {
             map.skip_address(address);
-            if failed.is_fault_of_node() && map.may_be_load_balancer(address) {
+            if failed.is_node_fault() && map.may_be_load_balancer(address) {
                 self.reconnect(address);
             }
         }
@@ -410,7 +412,7 @@ impl Router {
         let mut refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let begin = match refreshing.as_ref() {
-            Some((round, _)) if !is_over(round) => return round.clone(),
+            Some((round, _)) if !is_finished(round) => return round.clone(),
             // Rate-limit rounds, however many callers need one. Clamped because the clock of an earlier runtime may have jumped
             // ahead.
             Some((_, started)) => (*started + REFRESH_INTERVAL_MIN).clamp(now, now + REFRESH_INTERVAL_MIN),
@@ -443,7 +445,7 @@ impl Router {
         let is_recent = {
             let refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
             refreshing.as_ref().is_some_and(|(round, started)| {
-                is_over(round)
+                is_finished(round)
                     && Instant::now().checked_duration_since(*started).is_some_and(|ago| ago < LEADER_CHECK_INTERVAL_MIN)
             })
         };
@@ -492,9 +494,9 @@ impl Router {
             };
             match outcome {
                 Ok(()) => accepted.push(address),
-                Err(obstacle) => {
-                    tracing::debug!(obstacle, "ignoring unusable node status");
-                    *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
+                Err(discovery_error) => {
+                    tracing::debug!(discovery_error, "ignoring unusable node status");
+                    *self.discovery_error.lock().unwrap_or_else(PoisonError::into_inner) = discovery_error;
                     has_error = true;
                 }
             }
@@ -536,12 +538,12 @@ impl Router {
 
     /// Updates the discovery error after a round in which `failed` of `count` addresses failed.
     fn summarize_round(&self, has_error: bool, failed: usize, count: usize) {
-        let mut obstacle = self.obstacle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut discovery_error = self.discovery_error.lock().unwrap_or_else(PoisonError::into_inner);
         if !has_error {
-            obstacle.clear();
+            discovery_error.clear();
         } else if 2 * failed >= count {
             // Otherwise the error would seem to blame the remaining node, which cannot serve without a quorum.
-            *obstacle = format!("{failed} of {count} known addresses cannot be reached; {obstacle}");
+            *discovery_error = format!("{failed} of {count} known addresses cannot be reached; {discovery_error}");
         }
     }
 
@@ -652,9 +654,9 @@ impl Router {
     }
 
     /// Appends the last discovery error, if any, to `what`.
-    pub(crate) fn obstacle(&self, what: &str) -> String {
-        let obstacle = self.obstacle.lock().unwrap_or_else(PoisonError::into_inner);
-        if obstacle.is_empty() { what.to_owned() } else { format!("{what} ({obstacle})") }
+    pub(crate) fn with_discovery_error(&self, what: &str) -> String {
+        let discovery_error = self.discovery_error.lock().unwrap_or_else(PoisonError::into_inner);
+        if discovery_error.is_empty() { what.to_owned() } else { format!("{what} ({discovery_error})") }
     }
 }
 

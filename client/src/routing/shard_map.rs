@@ -10,7 +10,7 @@ use cairn_machine::{NodeId, SLICES, ShardId, Slice};
 use tokio::time::Instant;
 
 use crate::limits::{LEADER_SUSPECTED, REFRESH_ADDRESSES_MAX};
-use crate::transport::connector::{KnownCluster, OfCluster};
+use crate::transport::connector::{ClusterIdentity, KnownCluster};
 
 /// The known members, and the leader of each shard.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct ShardMap {
     /// Commit progress of the node that reported `members`. See [`StatusResponse::committed_in_all`].
     members_at: u64,
     /// The cluster of the first member that responded.
-    cluster: OfCluster,
+    cluster: ClusterIdentity,
     /// Indexed by shard. Empty until a member has responded.
     leaders: Vec<Option<Leader>>,
     /// Index of the address used for `Target::Any`.
@@ -57,7 +57,7 @@ impl ShardMap {
             endpoints,
             members: BTreeMap::new(),
             members_at: 0,
-            cluster: OfCluster::default(),
+            cluster: ClusterIdentity::default(),
             leaders: Vec::new(),
             any: 0,
             routes: BTreeMap::new(),
@@ -65,7 +65,7 @@ impl ShardMap {
     }
 
     /// The cluster identity that is attached to requests.
-    pub(crate) fn cluster(&self) -> OfCluster {
+    pub(crate) fn cluster(&self) -> ClusterIdentity {
         self.cluster.clone()
     }
 

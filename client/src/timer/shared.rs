@@ -35,17 +35,17 @@ thread_local! {
     static CURRENT_TIMER: RefCell<Weak<SharedTimer>> = const { RefCell::new(Weak::new()) };
 }
 
-/// Waits for `answer` until `deadline`, and returns `None` on timeout.
+/// Waits for `response` until `deadline`, and returns `None` on timeout.
 ///
 /// This is a cheaper [`tokio::time::timeout_at`] for futures that usually complete within milliseconds.
 ///
 /// # Panics
 ///
 /// Panics if it has to wait outside a Tokio runtime with timers enabled.
-pub fn answer_by<F: Future + Unpin>(deadline: Instant, mut answer: F) -> impl Future<Output = Option<F::Output>> {
+pub fn answer_by<F: Future + Unpin>(deadline: Instant, mut response: F) -> impl Future<Output = Option<F::Output>> {
     let mut timer = WaitTimer::default();
-    poll_fn(move |context| match answer.poll_unpin(context) {
-        Poll::Ready(answer) => Poll::Ready(Some(answer)),
+    poll_fn(move |context| match response.poll_unpin(context) {
+        Poll::Ready(response) => Poll::Ready(Some(response)),
         Poll::Pending => timer.poll_until(deadline, context).map(|()| None),
     })
 }

@@ -86,7 +86,7 @@ impl Failed {
     }
 
     /// Whether the node may be down, stopping or cut off from the others, so that another node may do better.
-    pub(crate) fn is_fault_of_node(&self) -> bool {
+    pub(crate) fn is_node_fault(&self) -> bool {
         match self {
             Self::Refused(_) | Self::NotSent(_) | Self::Lost(_) => true,
             Self::Responded(failure) => {

@@ -49,12 +49,12 @@ where
 }
 
 /// A gRPC channel to one address.
-pub(crate) type Calls = InterceptedService<Channel, Headers>;
+pub(crate) type RpcChannel = InterceptedService<Channel, Headers>;
 
 /// The cluster's identity, which each request carries once it is known. If an address is reassigned to another cluster, that
 /// cluster rejects the request, so data never crosses between clusters.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OfCluster(pub(crate) Arc<OnceLock<KnownCluster>>);
+pub(crate) struct ClusterIdentity(pub(crate) Arc<OnceLock<KnownCluster>>);
 
 /// The immutable properties of a cluster.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ pub(crate) struct KnownCluster {
 /// The metadata of every request on a channel.
 #[derive(Clone, Debug)]
 pub(crate) struct Headers {
-    pub(crate) cluster: OfCluster,
+    pub(crate) cluster: ClusterIdentity,
     /// Asks the node to relay commands to their leaders.
     pub(crate) forward: bool,
     pub(crate) token: Option<Arc<Token>>,

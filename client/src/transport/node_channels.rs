@@ -41,7 +41,7 @@ use crate::limits::{
     KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, KEEP_ALIVE_TIMEOUT_MAX, STREAM_WINDOW_BYTES, WIDE_FOLLOWS_MAX,
 };
 use crate::transport::attempt::Failed;
-use crate::transport::connector::{Address, Calls, Connector, Headers, connect};
+use crate::transport::connector::{Address, Connector, Headers, RpcChannel, connect};
 use crate::transport::pipeline::{AttemptResult, IsDeposed, Pipeline, RequestKind};
 use crate::transport::read_limiter::ReadLimiter;
 
@@ -60,10 +60,10 @@ pub(crate) struct Node {
     address: String,
     is_relay: bool,
     created_at: Instant,
-    calls: Calls,
-    streams: Calls,
-    follows: Calls,
-    wide_follows: Calls,
+    calls: RpcChannel,
+    streams: RpcChannel,
+    follows: RpcChannel,
+    wide_follows: RpcChannel,
     wide_follow_permits: Arc<Semaphore>,
     pipeline: Mutex<Option<Pipeline>>,
     inline_reads: Mutex<Option<Pipeline>>,
@@ -163,7 +163,7 @@ impl Node {
         short_answer(self.with_open(&self.inline_reads, &self.streams, |pipeline| pipeline.call(kind, body)).await)
     }
 
-    fn with_open<T>(&self, pipeline: &Mutex<Option<Pipeline>>, calls: &Calls, action: impl FnOnce(&Pipeline) -> T) -> T {
+    fn with_open<T>(&self, pipeline: &Mutex<Option<Pipeline>>, calls: &RpcChannel, action: impl FnOnce(&Pipeline) -> T) -> T {
         let mut pipeline = pipeline.lock().unwrap_or_else(PoisonError::into_inner);
         match &*pipeline {
             Some(open) if !open.is_closed() => action(open),
@@ -188,60 +188,60 @@ impl Node {
         request
     }
 
-    pub(crate) fn journal(&self) -> JournalClient<Calls> {
+    pub(crate) fn journal(&self) -> JournalClient<RpcChannel> {
         JournalClient::new(self.calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) fn journal_streams(&self) -> JournalClient<Calls> {
+    pub(crate) fn journal_streams(&self) -> JournalClient<RpcChannel> {
         JournalClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) fn follows(&self) -> JournalClient<Calls> {
+    pub(crate) fn follows(&self) -> JournalClient<RpcChannel> {
         JournalClient::new(self.follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Returns a client for a high-volume subscription, if a permit is free. Hold the permit for the lifetime of the stream.
-    pub(crate) fn wide_follows(&self) -> Option<(JournalClient<Calls>, OwnedSemaphorePermit)> {
+    pub(crate) fn wide_follows(&self) -> Option<(JournalClient<RpcChannel>, OwnedSemaphorePermit)> {
         let permit = self.wide_follow_permits.clone().try_acquire_owned().ok()?;
         Some((JournalClient::new(self.wide_follows.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), permit))
     }
 
-    pub(crate) fn reads(&self) -> StreamsClient<Calls> {
+    pub(crate) fn reads(&self) -> StreamsClient<RpcChannel> {
         StreamsClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Returns a client for a subscription to all shards. Hold the permit, if there is one, for the lifetime of the stream.
-    pub(crate) fn subscriptions(&self) -> (StreamsClient<Calls>, Option<OwnedSemaphorePermit>) {
+    pub(crate) fn subscriptions(&self) -> (StreamsClient<RpcChannel>, Option<OwnedSemaphorePermit>) {
         let permit = self.wide_follow_permits.clone().try_acquire_owned().ok();
         let calls = if permit.is_some() { &self.wide_follows } else { &self.follows };
         (StreamsClient::new(calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), permit)
     }
 
-    pub(crate) fn snapshots(&self) -> SnapshotsClient<Calls> {
+    pub(crate) fn snapshots(&self) -> SnapshotsClient<RpcChannel> {
         SnapshotsClient::new(self.calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) fn snapshot_streams(&self) -> SnapshotsClient<Calls> {
+    pub(crate) fn snapshot_streams(&self) -> SnapshotsClient<RpcChannel> {
         SnapshotsClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) fn backup(&self) -> BackupClient<Calls> {
+    pub(crate) fn backup(&self) -> BackupClient<RpcChannel> {
         BackupClient::new(self.calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) fn backup_streams(&self) -> BackupClient<Calls> {
+    pub(crate) fn backup_streams(&self) -> BackupClient<RpcChannel> {
         BackupClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) fn addresses(&self) -> AddressesClient<Calls> {
+    pub(crate) fn addresses(&self) -> AddressesClient<RpcChannel> {
         AddressesClient::new(self.calls.clone())
     }
 
-    pub(crate) fn erasure(&self) -> ErasureClient<Calls> {
+    pub(crate) fn erasure(&self) -> ErasureClient<RpcChannel> {
         ErasureClient::new(self.calls.clone())
     }
 
-    pub(crate) fn cluster(&self) -> ClusterClient<Calls> {
+    pub(crate) fn cluster(&self) -> ClusterClient<RpcChannel> {
         ClusterClient::new(self.calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 }

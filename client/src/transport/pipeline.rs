@@ -38,7 +38,7 @@ use crate::limits::{
     PIPELINE_WATCH_INTERVAL,
 };
 use crate::transport::attempt::Failed;
-use crate::transport::connector::Calls;
+use crate::transport::connector::RpcChannel;
 use caller::Call;
 use frame::{Frame, PipelineCodec};
 use waiting::Waiting;
@@ -118,7 +118,7 @@ pub(crate) struct Pipeline {
 impl Pipeline {
     /// Opens the stream in the background. A request times out after `attempt_timeout` without a response. The stream closes, and
     /// all its requests are rerouted, if the node sends nothing for that long, or is unresponsive and no longer leads any shard.
-    pub(crate) fn open(calls: Calls, attempt_timeout: Duration, is_deposed: IsDeposed) -> Self {
+    pub(crate) fn open(calls: RpcChannel, attempt_timeout: Duration, is_deposed: IsDeposed) -> Self {
         // The queue is bounded elsewhere: writes by admission, and saves by their permits. Other requests are small, and there is
         // one per waiting caller.
         let (queue, submissions) = mpsc::unbounded_channel();
@@ -164,7 +164,7 @@ struct Timeouts {
 }
 
 /// Drives the stream until it closes.
-async fn run(calls: Calls, outbound: Outbound, mut guard: CloseGuard, timeouts: Timeouts) {
+async fn run(calls: RpcChannel, outbound: Outbound, mut guard: CloseGuard, timeouts: Timeouts) {
     guard.failed = dispatch_responses(calls, outbound, &guard.waiting, timeouts).await;
     tracing::debug!(reason = guard.failed.message(), "pipeline closed");
 }
@@ -197,7 +197,7 @@ impl Drop for CloseGuard {
 }
 
 /// Opens the stream and dispatches responses until it fails. Returns the failure.
-async fn dispatch_responses(calls: Calls, outbound: Outbound, waiting: &Mutex<Waiting>, timeouts: Timeouts) -> Failed {
+async fn dispatch_responses(calls: RpcChannel, outbound: Outbound, waiting: &Mutex<Waiting>, timeouts: Timeouts) -> Failed {
     let mut client = tonic::client::Grpc::new(calls).max_decoding_message_size(MESSAGE_BYTES_MAX);
     if let Err(error) = client.ready().await {
         return Failed::NotSent(error.to_string());

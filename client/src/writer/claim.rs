@@ -6,7 +6,7 @@ use cairn_machine::{Claim, ClaimReply, SequenceNumber, WriterEpoch, WriterId};
 use tokio::time::Instant;
 
 use super::JournalWriter;
-use super::window::Knowledge;
+use super::window::Certainty;
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::limits::CLAIM_RETRIES_MAX;
@@ -39,7 +39,7 @@ impl Journal {
         let deadline = self.deadline();
         let mut attempts = 0;
         loop {
-            let known = self.read_at_the_leader(deadline).await?;
+            let known = self.read_at_leader(deadline).await?;
             let mut may_be_granted = false;
             match self.send_claim(&known, &writer, &mut may_be_granted, deadline).await {
                 Ok(claimed) => return Ok(self.claimed_writer(&writer, &claimed, SequenceNumber(0))),
@@ -63,13 +63,13 @@ impl Journal {
     /// writes. Time spent queued counts toward a write's deadline.
     #[must_use]
     pub fn writer(&self, writer: WriterId, epoch: Option<WriterEpoch>, highest: SequenceNumber) -> JournalWriter {
-        let knowledge = if writer.is_empty() { Knowledge::Unfenced } else { Knowledge::Assumed };
-        JournalWriter::new(self.in_the_name_of(&writer, epoch), highest, SequenceNumber(0), knowledge)
+        let certainty = if writer.is_empty() { Certainty::Unfenced } else { Certainty::Assumed };
+        JournalWriter::new(self.in_the_name_of(&writer, epoch), highest, SequenceNumber(0), certainty)
     }
 
     /// Creates the writer for a granted claim. It numbers its events above `covered`, the sequence number of a snapshot.
     pub(crate) fn claimed_writer(&self, writer: &WriterId, claimed: &ClaimReply, covered: SequenceNumber) -> JournalWriter {
-        JournalWriter::new(self.in_the_name_of(writer, Some(claimed.epoch)), claimed.highest, covered, Knowledge::Certain)
+        JournalWriter::new(self.in_the_name_of(writer, Some(claimed.epoch)), claimed.highest, covered, Certainty::Certain)
     }
 
     /// Claims the journal as `writer`, but only if `former` still owns it. If `former` has no epoch, the journal may also be one
@@ -103,7 +103,7 @@ impl Journal {
     /// Makes an epochless writer the journal's owner, if it is not already and its first write would be stored. Returns its
     /// epoch.
     async fn take_over(&self, writer: &WriterId, highest: SequenceNumber, deadline: Instant) -> Result<WriterEpoch, Error> {
-        let known = self.read_settled(deadline).await?;
+        let known = self.read_with_pending(deadline).await?;
         if known.writer == *writer {
             return Ok(known.epoch);
         }
@@ -119,7 +119,7 @@ impl Journal {
         if known.highest != highest {
             return Err(Error::Conflict { highest: known.highest, writer: known.writer, epoch: known.epoch });
         }
-        Ok(self.claim_as_known(&known, writer, deadline).await?.epoch)
+        Ok(self.claim_if_unchanged(&known, writer, deadline).await?.epoch)
     }
 
     /// Claims the journal as `writer`, but only if `former` owns it at `epoch`.
@@ -130,17 +130,17 @@ impl Journal {
         writer: &WriterId,
         deadline: Instant,
     ) -> Result<ClaimReply, Error> {
-        let known = self.read_at_the_leader(deadline).await?;
+        let known = self.read_at_leader(deadline).await?;
         // If an earlier attempt was applied, `writer` already owns the journal.
         let is_ours = known.writer == *writer || known.writer == *former && Some(known.epoch) == epoch;
         if !is_ours {
             return Err(Error::Fenced { epoch: known.epoch, writer: known.writer, highest: known.highest });
         }
-        self.claim_as_known(&known, writer, deadline).await
+        self.claim_if_unchanged(&known, writer, deadline).await
     }
 
     /// Claims the journal, but only if it has not been claimed since `known` was read.
-    async fn claim_as_known(&self, known: &HighestReply, writer: &WriterId, deadline: Instant) -> Result<ClaimReply, Error> {
+    async fn claim_if_unchanged(&self, known: &HighestReply, writer: &WriterId, deadline: Instant) -> Result<ClaimReply, Error> {
         self.send_claim(known, writer, &mut false, deadline).await.map_err(|error| match error {
             Error::EpochMoved { epoch, writer } => Error::Fenced { epoch, writer, highest: known.highest },
             error => error,

@@ -57,7 +57,7 @@ pub(crate) struct Entry {
     pub(crate) ticket: u64,
     pub(crate) first: SequenceNumber,
     /// The last sequence number of each of its atomic writes.
-    pub(crate) lasts: Lasts,
+    pub(crate) lasts: LastNumbers,
     pub(crate) body: Bytes,
     pub(crate) deadline: Instant,
     pub(crate) waiter: Option<Waiter>,
@@ -71,12 +71,12 @@ pub(crate) struct Entry {
 
 /// The last sequence number of each atomic write in a write. Usually there is only one.
 #[derive(Clone, Debug)]
-pub(crate) enum Lasts {
+pub(crate) enum LastNumbers {
     One(SequenceNumber),
     Many(Vec<SequenceNumber>),
 }
 
-impl Lasts {
+impl LastNumbers {
     pub(crate) fn last(&self) -> SequenceNumber {
         match self {
             Self::One(last) => *last,
@@ -93,7 +93,7 @@ impl Lasts {
 }
 
 impl Entry {
-    pub(crate) fn new(first: SequenceNumber, lasts: Lasts, body: Bytes, deadline: Instant, waiter: Waiter) -> Self {
+    pub(crate) fn new(first: SequenceNumber, lasts: LastNumbers, body: Bytes, deadline: Instant, waiter: Waiter) -> Self {
         Self {
             ticket: 0,
             first,
@@ -149,7 +149,7 @@ pub(crate) enum Step {
 
 /// How certain the writer is of the journal's highest sequence number, and of being the only writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Knowledge {
+pub(crate) enum Certainty {
     /// A claim returned the number and fences other writers.
     Certain,
     /// The caller supplied the number.
@@ -177,7 +177,7 @@ pub(crate) struct Window {
     /// The sequence number of the next event.
     next: SequenceNumber,
     in_flight: usize,
-    knowledge: Knowledge,
+    certainty: Certainty,
     /// Whether new writes are held back, because earlier ones must be resent first.
     is_held: bool,
     /// The error that stopped the writer.
@@ -186,13 +186,13 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub(crate) fn new(next: SequenceNumber, knowledge: Knowledge) -> Self {
+    pub(crate) fn new(next: SequenceNumber, certainty: Certainty) -> Self {
         Self {
             entries: VecDeque::new(),
             ticket_next: 0,
             next,
             in_flight: 0,
-            knowledge,
+            certainty,
             is_held: true,
             ended: None,
             unreported: None,
@@ -247,7 +247,7 @@ impl Window {
     }
 
     /// The sequence numbers of a write, or `None` if it is no longer in the window.
-    pub(crate) fn span(&self, ticket: u64) -> Option<(SequenceNumber, Lasts)> {
+    pub(crate) fn span(&self, ticket: u64) -> Option<(SequenceNumber, LastNumbers)> {
         let entry = &self.entries[self.index(ticket)?];
         Some((entry.first, entry.lasts.clone()))
     }
@@ -265,8 +265,8 @@ impl Window {
     pub(crate) fn stored(&mut self, ticket: u64, receipt: Receipt, highest: SequenceNumber) -> Option<Outcome> {
         let index = self.complete_attempt(ticket)?;
         let entry = &mut self.entries[index];
-        if self.knowledge == Knowledge::Assumed && entry.lasts.last() == highest {
-            self.knowledge = Knowledge::Certain;
+        if self.certainty == Certainty::Assumed && entry.lasts.last() == highest {
+            self.certainty = Certainty::Certain;
         }
         entry.is_stored = true;
         entry.permit = None;
@@ -329,7 +329,7 @@ impl Window {
 
     /// Returns the writes to resend, in order. New writes follow immediately, unless writes must still be sent one at a time.
     pub(crate) fn resend(&mut self) -> Vec<(u64, Bytes)> {
-        let is_alone = self.knowledge != Knowledge::Certain;
+        let is_alone = self.certainty != Certainty::Certain;
         self.is_held = is_alone;
         for entry in &mut self.entries {
             // A rejection caused by a missing predecessor must not count as final if the write reaches the front without being

@@ -291,7 +291,7 @@ async fn waiting_for_admission_ends_at_the_deadline() {
 }
 
 /// A client of an address that speaks another protocol.
-fn client_of_something_else() -> Cairn {
+fn client_of_a_foreign_server() -> Cairn {
     let connector = |_: String| async {
         let (ours, mut theirs) = tokio::io::duplex(64 * 1024);
         theirs.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await?;
@@ -304,7 +304,7 @@ fn client_of_something_else() -> Cairn {
 
 #[tokio::test(start_paused = true)]
 async fn error_names_an_address_that_is_not_a_cairn_node() {
-    let cairn = client_of_something_else();
+    let cairn = client_of_a_foreign_server();
     let journal = cairn.journal("account").unwrap();
     for error in [journal.claim().await.map(drop).unwrap_err(), cairn.cluster().status().await.map(drop).unwrap_err()] {
         assert!(matches!(error, Error::Unavailable { .. }), "nothing was applied: {error:?}");

@@ -233,7 +233,7 @@ async fn busy_writer_moves_to_a_relay_and_back_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn relay_takes_over_from_a_connection_that_goes_silent() {
+async fn relay_takes_over_from_a_stalled_connection() {
     let network = Network::new(Advertised::Member);
     let mut writer = network.client(&["endpoint:1"]).journal("account").unwrap().claim().await.unwrap();
     writer.append("0").await.unwrap();

@@ -7,7 +7,7 @@ use cairn_client::memory::MemoryCairn;
 use cairn_client::{Cairn, Deletion, Error, Journal, NewEvent, Position, SequenceNumber, ShardId};
 use futures::{Stream, StreamExt, TryStreamExt};
 
-use crate::reading::written;
+use crate::read_faults::written;
 
 /// Pairs of a deletion bound, applied while the long write is being read, and the numbers that a subscriber then sees after 1.
 fn deletions() -> [(u64, Vec<u64>); 4] {

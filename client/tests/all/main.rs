@@ -9,7 +9,7 @@ mod history_changes;
 mod inline_reads;
 mod proxies;
 mod read;
-mod reading;
+mod read_faults;
 mod recovering;
 mod rejections;
 mod resuming;

@@ -19,11 +19,11 @@ use tower::ServiceExt;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The path and the headers of each call.
-type Calls = Arc<Mutex<Vec<(String, http::HeaderMap)>>>;
+type RpcChannel = Arc<Mutex<Vec<(String, http::HeaderMap)>>>;
 
 /// A client whose proxy cuts each call at its `grpc-timeout`, and holds calls to the path `held` forever.
-fn client_behind_proxy(cluster: &MemoryCairn, held: &'static str) -> (Cairn, Calls) {
-    let (nodes, calls) = (cluster.clone(), Calls::default());
+fn client_behind_proxy(cluster: &MemoryCairn, held: &'static str) -> (Cairn, RpcChannel) {
+    let (nodes, calls) = (cluster.clone(), RpcChannel::default());
     let seen = calls.clone();
     let connector = move |address: String| {
         let (nodes, seen) = (nodes.clone(), seen.clone());
@@ -51,7 +51,7 @@ fn client_behind_proxy(cluster: &MemoryCairn, held: &'static str) -> (Cairn, Cal
     (cluster.builder().connector(connector).attempt_timeout(ATTEMPT_TIMEOUT).build().unwrap(), calls)
 }
 
-fn headers_of(calls: &Calls, method: &str) -> Vec<http::HeaderMap> {
+fn headers_of(calls: &RpcChannel, method: &str) -> Vec<http::HeaderMap> {
     calls.lock().unwrap().iter().filter(|(path, _)| path.ends_with(method)).map(|(_, headers)| headers.clone()).collect()
 }
 

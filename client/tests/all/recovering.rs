@@ -10,7 +10,7 @@ use cairn_client::{Criteria, Error, NewSnapshot, Payload, SequenceNumber, Transf
 use cairn_machine::Command;
 
 use crate::common::retry_after_other_command;
-use crate::reading::{numbers, written};
+use crate::read_faults::{numbers, written};
 
 #[tokio::test(start_paused = true)]
 async fn recovery_survives_stream_failures() {

@@ -119,7 +119,7 @@ async fn writer_without_epoch_or_id_cannot_resume() {
     let journal = MemoryCairn::new().client().journal("account").unwrap();
     let mut writer = journal.writer(WriterId::default(), None, SequenceNumber(0));
     assert!(matches!(writer.resume().await, Err(Error::Invalid { .. })));
-    writer.append("it goes on as before").await.unwrap();
+    writer.append("it continues as before").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

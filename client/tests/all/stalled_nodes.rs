@@ -9,14 +9,14 @@ use cairn_client::{Cairn, Criteria, NewSnapshot, Payload};
 fn stalling(messages: usize) -> (MemoryCairn, Cairn) {
     let cluster = MemoryCairn::with_nodes(3);
     let cairn = cluster.builder().deadline(Duration::from_secs(10)).build().unwrap();
-    cluster.silence_streams_after(Some(messages));
+    cluster.stall_streams_after(Some(messages));
     (cluster, cairn)
 }
 
 /// Leaves the first node stalled for 1 s, then moves leadership to another.
 async fn lead_elsewhere(cluster: &MemoryCairn) {
     tokio::time::sleep(Duration::from_secs(1)).await;
-    cluster.silence_streams_after(None);
+    cluster.stall_streams_after(None);
     cluster.lead(1);
 }
 

@@ -89,12 +89,12 @@ async fn partial_write_is_dropped_if_its_continuation_is_deleted() {
         let cluster = MemoryCairn::new();
         let cairn = cluster.client();
         append(&cairn, "a", 600).await;
-        cluster.silence_streams_after(Some(1));
+        cluster.stall_streams_after(Some(1));
         let mut subscription = cairn.subscribe().current().start();
         assert!(tokio::time::timeout(std::time::Duration::from_secs(1), subscription.next()).await.is_err());
         assert_eq!(*subscription.offset(), SubscriptionOffset::START);
         cairn.journal("a").unwrap().delete_to(SequenceNumber(deleted_to), Deletion::Logical).await.unwrap();
-        cluster.silence_streams_after(None);
+        cluster.stall_streams_after(None);
         let found = rest(&mut subscription).await.unwrap();
         assert_eq!(Vec::from_iter(found.into_iter().map(|(_, number)| number)), expected);
     }

@@ -94,7 +94,7 @@ async fn lost_request_is_resent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unanswered_request_is_retried_after_the_attempt_timeout() {
+async fn request_without_a_response_is_retried_after_the_attempt_timeout() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().attempt_timeout(Duration::from_secs(2)).build().unwrap();
     let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();

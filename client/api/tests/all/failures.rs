@@ -144,9 +144,9 @@ fn plain_trailers_repeat_the_fields() {
 }
 
 #[test]
-fn failure_of_version_0_1_promises_nothing() {
-    let old = Failure::decode(&[0x08, Reason::Unknown as u8][..]).unwrap();
-    assert_eq!((old.reason(), old.applied(), old.retry()), (Reason::Unknown, Applied::Unspecified, Retry::Unspecified));
+fn failure_with_only_a_reason_promises_nothing() {
+    let bare = Failure::decode(&[0x08, Reason::Unknown as u8][..]).unwrap();
+    assert_eq!((bare.reason(), bare.applied(), bare.retry()), (Reason::Unknown, Applied::Unspecified, Retry::Unspecified));
 }
 
 #[test]

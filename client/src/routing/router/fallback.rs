@@ -21,7 +21,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Router, Target, is_over, leader_check_at, shard_of};
+use super::{Router, Target, is_finished, leader_check_at, shard_of};
 use crate::limits::{PROBE_INTERVAL_MIN, RELAY_AFTER, RELAY_RECONNECT_INTERVAL_MIN, STATUS_GRACE, STATUS_TIMEOUT};
 use crate::routing::shard_map::{Route, ShardMap};
 use crate::transport::attempt::Failed;
@@ -106,7 +106,7 @@ impl Router {
         };
         let (mut fallback, now) = (self.fallback(), Instant::now());
         let is_recent = |started: Instant| now.checked_duration_since(started).is_some_and(|ago| ago < PROBE_INTERVAL_MIN);
-        fallback.probes.retain(|_, (probe, started)| is_recent(*started) || !is_over(probe));
+        fallback.probes.retain(|_, (probe, started)| is_recent(*started) || !is_finished(probe));
         let (probe, _) = fallback.probes.entry(id).or_insert_with(|| {
             let (router, (ended, probe)) = (self.clone(), oneshot::channel());
             tokio::spawn(async move {
@@ -210,7 +210,7 @@ impl Router {
 
     /// Like [`Router::note`], for an attempt through the relay at `address`. Either the relay or the leader may be at fault.
     pub(super) fn note_relayed(&self, map: &mut ShardMap, shard: ShardId, address: &str, failed: &Failed) {
-        if !failed.is_fault_of_node() {
+        if !failed.is_node_fault() {
             return;
         }
         if let Some(leader) = map.last_leader(shard).map(str::to_owned) {

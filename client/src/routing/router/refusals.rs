@@ -46,7 +46,7 @@ impl Router {
     }
 
     /// Makes a node's refusal permanent if no other node can serve `target`.
-    pub(super) async fn judge_refusal(self: &Arc<Self>, target: &Target, message: String, deadline: Instant) -> Failed {
+    pub(super) async fn classify_refusal(self: &Arc<Self>, target: &Target, message: String, deadline: Instant) -> Failed {
         match target {
             Target::Address(_) => final_refusal(message),
             Target::Any if tokio::time::timeout_at(deadline, self.refresh()).await.is_ok() => {

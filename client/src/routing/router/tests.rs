@@ -56,10 +56,10 @@ async fn discovery_error_is_reported_until_a_round_succeeds() {
     let client = cluster.client();
     cluster.stop(0);
     drop(client.client.router().refresh().await);
-    assert!(client.client.router().obstacle("no leader").contains(&cluster.addresses()[0]));
+    assert!(client.client.router().with_discovery_error("no leader").contains(&cluster.addresses()[0]));
     cluster.start(0);
     drop(client.client.router().refresh().await);
-    assert_eq!(client.client.router().obstacle("no leader"), "no leader");
+    assert_eq!(client.client.router().with_discovery_error("no leader"), "no leader");
 }
 
 #[test]

@@ -109,7 +109,7 @@ impl World {
         let mut store = MemoryStore::new();
         claim(&mut store, 1);
         Self {
-            window: Window::new(SequenceNumber(1), Knowledge::Certain),
+            window: Window::new(SequenceNumber(1), Certainty::Certain),
             store,
             wire: VecDeque::new(),
             delayed: Vec::new(),
@@ -130,7 +130,7 @@ impl World {
         let (sender, outcome) = oneshot::channel();
         let deadline = self.now + DEADLINE;
         let last = SequenceNumber(first.0 + events_in(name) - 1);
-        let ticket = self.window.push(Entry::new(first, Lasts::One(last), Bytes::new(), deadline, sender));
+        let ticket = self.window.push(Entry::new(first, LastNumbers::One(last), Bytes::new(), deadline, sender));
         self.by_ticket.insert(ticket, InTransit { ticket, first, name, epoch: self.epoch });
         self.outcomes.insert(name, outcome);
         self.deadlines.insert(ticket, deadline);
@@ -149,7 +149,7 @@ impl World {
         self.deadlines.clear();
         self.epoch += 1;
         let highest = claim(&mut self.store, self.epoch);
-        self.window = Window::new(SequenceNumber(highest.0 + 1), Knowledge::Certain);
+        self.window = Window::new(SequenceNumber(highest.0 + 1), Certainty::Certain);
         self.by_ticket.clear();
     }
 

@@ -3,7 +3,7 @@
 use cairn_api::{Follow, FollowShard, v1};
 use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, SequenceNumber, Slice, StoredEvent, View};
 
-use super::responses::{MESSAGE_EVENTS_MAX, cut};
+use super::responses::{MESSAGE_EVENTS_MAX, truncate_to_message};
 
 /// Returns the next events of a journal, or `None` if there is nothing new.
 pub(super) fn journal_events(store: &MemoryStore, follow: &mut Follow) -> Result<Option<v1::FollowResponse>, DecodeError> {
@@ -12,10 +12,10 @@ pub(super) fn journal_events(store: &MemoryStore, follow: &mut Follow) -> Result
         return Ok(None);
     }
     let mut events = store.replay(&follow.persistence_id, follow.from, SequenceNumber::MAX, MESSAGE_EVENTS_MAX)?;
-    cut(&mut events, |stored| stored);
+    truncate_to_message(&mut events, |stored| stored);
     // If there are no events, everything from `from` onward is deleted.
     follow.from = SequenceNumber(events.last().map_or(highest, |last| last.event.sequence_number).0 + 1);
-    let continues_at = events.last().and_then(|last| write_goes_on_at(store, &follow.persistence_id, last, |_| true));
+    let continues_at = events.last().and_then(|last| write_continues_at(store, &follow.persistence_id, last, |_| true));
     let (events, write_goes_on_at) = (events.into_iter().map(Into::into).collect(), continues_at.map(Position::to_wire));
     Ok(Some(v1::FollowResponse { events, write_goes_on_at, ..Default::default() }))
 }
@@ -49,7 +49,7 @@ pub(super) fn shard_page(
 ) -> Result<Option<ShardPage>, DecodeError> {
     let mut events = store.events_from_position(Position(follow.after.0 + 1), MESSAGE_EVENTS_MAX)?;
     events.retain(|(_, stored)| state_to.is_none_or(|to| stored.position <= to));
-    cut(&mut events, |(_, stored)| stored);
+    truncate_to_message(&mut events, |(_, stored)| stored);
     let Some(reached) = events.last().map(|(_, last)| last.position) else {
         // Any remaining positions belong to permanently deleted events.
         follow.after = follow.after.max(state_to.unwrap_or(newest_position(store)));
@@ -59,7 +59,7 @@ pub(super) fn shard_page(
     let is_in_slices =
         |name: &PersistenceId| follow.slices.is_none_or(|(min, max)| (min..=max).contains(&Slice::of(name).number()));
     events.retain(|(name, stored)| !stored.deleted && has_tag(stored) && is_in_slices(name) && name.as_str().starts_with(prefix));
-    let continues_at = events.last().and_then(|(name, last)| write_goes_on_at(store, name, last, has_tag));
+    let continues_at = events.last().and_then(|(name, last)| write_continues_at(store, name, last, has_tag));
     follow.after = continues_at.map_or(reached, |next| Position(next.0 - 1));
     Ok(Some((events, continues_at)))
 }
@@ -70,7 +70,7 @@ pub(super) fn newest_position(store: &MemoryStore) -> Position {
 }
 
 /// The position of the next visible event in the same atomic write.
-fn write_goes_on_at(
+fn write_continues_at(
     store: &MemoryStore,
     persistence_id: &PersistenceId,
     last: &StoredEvent,

@@ -58,7 +58,7 @@ impl From<Failure> for RequestError {
 
 type Choose = Box<dyn FnMut(&Command) -> Fault + Send>;
 
-pub(super) struct World {
+pub(super) struct ClusterState {
     nodes: u16,
     state: Mutex<State>,
     /// The callback has its own lock, so that it can install a replacement while it runs.
@@ -80,7 +80,7 @@ pub(super) struct State {
     started: Option<Instant>,
 }
 
-impl World {
+impl ClusterState {
     pub(super) fn new(nodes: u16, shards: u16) -> Self {
         let state = State {
             shards: (0..shards).map(|_| MemoryStore::new()).collect(),
@@ -140,7 +140,7 @@ impl World {
     pub(super) fn stop(&self, node: u16) {
         let mut state = self.lock();
         state.stopped.insert(node);
-        state.sever(|at| at == node);
+        state.disconnect(|at| at == node);
     }
 
     pub(super) fn start(&self, node: u16) {
@@ -148,7 +148,7 @@ impl World {
     }
 
     pub(super) fn break_connections(&self) {
-        self.lock().sever(|_| true);
+        self.lock().disconnect(|_| true);
     }
 
     pub(super) fn is_stopped(&self, node: u16) -> bool {
@@ -258,13 +258,13 @@ impl State {
         Slice::of(persistence_id).shard(u16::try_from(self.shards.len()).expect("the shard count came from a u16"))
     }
 
-    fn sever(&mut self, mut is_severed: impl FnMut(u16) -> bool) {
+    fn disconnect(&mut self, mut is_disconnected: impl FnMut(u16) -> bool) {
         self.connections.retain(|(node, connection)| {
-            let is_severed = is_severed(*node);
-            if is_severed {
+            let is_disconnected = is_disconnected(*node);
+            if is_disconnected {
                 connection.abort();
             }
-            !is_severed
+            !is_disconnected
         });
     }
 }
