@@ -4,13 +4,11 @@ use std::io::{self, Cursor};
 
 use async_compression::tokio::bufread::GzipDecoder;
 use bytes::{Bytes, BytesMut};
-use futures::TryStreamExt;
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
+use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt, BufReader};
 use tokio_util::codec::{Decoder, FramedRead};
 use tokio_util::io::{ReaderStream, StreamReader};
-
-/// The byte order mark in UTF-8.
-pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// Read buffer size in bytes.
 const READ_BYTES: usize = 256 * 1024;
@@ -18,36 +16,31 @@ const READ_BYTES: usize = 256 * 1024;
 const START_BYTES: u64 = 4;
 
 const GZIP: &[u8] = b"\x1f\x8b";
-/// The first bytes of formats that are not read, with the remedy.
-const UNSUPPORTED: &[(&[u8], &str)] = &[
-    (b"PK\x03\x04", "this is a zip archive; extract the file first"),
-    (b"\x28\xb5\x2f\xfd", "this is a zstd file; decompress it first"),
-    (b"\xfd7zX", "this is an xz file; decompress it first"),
-    (b"BZh9", "this is a bzip2 file; decompress it first"),
-    (GZIP, "this is a gzip file; decompress it first"),
-    (b"\xff\xfe\0\0", "this is UTF-32; save the file as UTF-8"),
-    (b"\0\0\xfe\xff", "this is UTF-32; save the file as UTF-8"),
-];
+const NOT_TEXT: &str = "not valid text; save the file as UTF-8";
 
-/// Decompresses gzip and converts UTF-16 while `input` is read. Other bytes, and byte order marks, are left to the caller.
+/// Decompresses gzip, and decodes the encoding that a byte order mark names, while `input` is read. Text without a mark is
+/// passed on unchecked.
 ///
 /// # Errors
-/// If the first bytes cannot be read or belong to an unsupported format.
+/// If the first bytes cannot be read, or are UTF-32 or UTF-16 without a byte order mark.
 pub async fn stream(input: impl AsyncRead + Unpin + 'static) -> io::Result<Box<dyn AsyncBufRead + Unpin>> {
     let (mut start, mut input) = peek(input).await?;
     if start.starts_with(GZIP) {
         let mut decoder = GzipDecoder::new(input);
         decoder.multiple_members(true);
-        let explained = ReaderStream::with_capacity(decoder, READ_BYTES).map_err(of_gzip);
+        let explained = ReaderStream::with_capacity(decoder, READ_BYTES).map_err(gzip_error);
         (start, input) = peek(StreamReader::new(explained)).await?;
     }
-    Ok(match Utf16::detect(&start)? {
-        Some(decoder) => Box::new(StreamReader::new(FramedRead::with_capacity(input, decoder, READ_BYTES))),
-        None => input,
-    })
+    if UTF_8.decode(&start).0.contains('\0') {
+        return Err(invalid(NOT_TEXT));
+    }
+    let Some((encoding, _)) = Encoding::for_bom(&start) else { return Ok(input) };
+    let decoder = StrictDecoder { decoder: encoding.new_decoder_with_bom_removal(), is_malformed: false };
+    // Fused, because a decoder panics if it is used after the end.
+    Ok(Box::new(StreamReader::new(FramedRead::with_capacity(input, decoder, READ_BYTES).fuse())))
 }
 
-fn of_gzip(error: io::Error) -> io::Error {
+fn gzip_error(error: io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(_) => error,
         None => invalid(format!("the gzip data is truncated or damaged ({error}); copy or create the file again")),
@@ -67,41 +60,37 @@ fn invalid(message: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message.into())
 }
 
-/// Converts UTF-16 to UTF-8.
-struct Utf16 {
-    unit: fn([u8; 2]) -> u16,
+/// Fails on malformed text, where the reader of `encoding_rs_io` would insert a replacement character.
+struct StrictDecoder {
+    decoder: encoding_rs::Decoder,
+    is_malformed: bool,
 }
 
-impl Utf16 {
-    /// Returns a decoder if text that begins with `start` is UTF-16.
-    fn detect(start: &[u8]) -> io::Result<Option<Self>> {
-        if let Some((_, remedy)) = UNSUPPORTED.iter().find(|(first, _)| start.starts_with(first)) {
-            return Err(invalid(*remedy));
-        }
-        Ok(cairn_api::input::utf16_byte_order(start).map(|unit| Self { unit }))
-    }
-}
-
-impl Decoder for Utf16 {
+impl Decoder for StrictDecoder {
     type Item = Bytes;
     type Error = io::Error;
 
-    /// Returns the text before an invalid character first, so that the error is reported on the right line.
+    /// Returns the text before a malformed character first, so that the error is reported on the right line.
     fn decode(&mut self, input: &mut BytesMut) -> io::Result<Option<Bytes>> {
-        let units = input.as_chunks().0.iter().map(|pair| (self.unit)(*pair));
-        let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
-        drop(input.split_to(2 * text.chars().map(char::len_utf16).sum::<usize>()));
-        match (text.is_empty(), input.len()) {
-            (false, _) => Ok(Some(text.into())),
-            // A character takes up to four bytes.
-            (true, ..4) => Ok(None),
-            (true, _) => Err(invalid("invalid UTF-16; save the file as UTF-8")),
+        let mut text = String::new();
+        if !self.is_malformed && !input.is_empty() {
+            text.reserve(self.decoder.max_utf8_buffer_length_without_replacement(input.len()).expect("a read is short"));
+            let (result, read) = self.decoder.decode_to_string_without_replacement(input, &mut text, false);
+            drop(input.split_to(read));
+            self.is_malformed = matches!(result, DecoderResult::Malformed(..));
+        }
+        match text.is_empty() {
+            true if self.is_malformed => Err(invalid(NOT_TEXT)),
+            true => Ok(None),
+            false => Ok(Some(text.into())),
         }
     }
 
     fn decode_eof(&mut self, input: &mut BytesMut) -> io::Result<Option<Bytes>> {
         match self.decode(input)? {
-            None if !input.is_empty() => Err(invalid("the UTF-16 text is truncated; copy or create the file again")),
+            None if self.decoder.decode_to_utf8_without_replacement(&[], &mut [0; 4], true).0 != DecoderResult::InputEmpty => {
+                Err(invalid("the text is truncated; copy or create the file again"))
+            }
             text => Ok(text),
         }
     }
@@ -130,17 +119,16 @@ mod tests {
         let pieces: Vec<io::Result<Bytes>> = bytes.iter().map(|byte| Ok(vec![*byte].into())).collect();
         let mut text = String::new();
         stream(StreamReader::new(futures::stream::iter(pieces))).await?.read_to_string(&mut text).await?;
-        Ok(text.replace(BYTE_ORDER_MARK, ""))
+        Ok(text)
     }
 
     #[tokio::test]
     async fn every_encoding_gives_the_same_text() {
-        for text in [TEXT.to_owned(), format!("{BYTE_ORDER_MARK}{TEXT}")] {
-            for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()] {
-                let members = [gzip(&bytes[..1]).await, gzip(b"").await, gzip(&bytes[1..]).await].concat();
-                for form in [&bytes, &gzip(&bytes).await, &members] {
-                    assert_eq!(streamed(form).await.expect("it is valid"), TEXT, "{form:?}");
-                }
+        let marked = format!("\u{feff}{TEXT}");
+        for bytes in [utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into(), TEXT.into()] {
+            let members = [gzip(&bytes[..1]).await, gzip(b"").await, gzip(&bytes[1..]).await].concat();
+            for form in [&bytes, &gzip(&bytes).await, &members] {
+                assert_eq!(streamed(form).await.expect("it is valid"), TEXT, "{form:?}");
             }
         }
         assert_eq!(streamed(b"").await.expect("it is empty"), "");
@@ -164,9 +152,11 @@ mod tests {
         for (bytes, expected) in [
             (&b"\xff\xfea\0b"[..], "truncated"),
             (b"\xff\xfea\0\x3e\xd8", "truncated"),
-            (b"\xff\xfea\0\x3e\xd8a\0", "invalid UTF-16"),
-            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
-            (b"PK\x03\x04", "zip"),
+            (b"\xff\xfea\0\x3e\xd8a\0", NOT_TEXT),
+            (b"\xef\xbb\xbfZo\xeb B", NOT_TEXT),
+            (b"\xff\xfe\0\0a\0\0\0", NOT_TEXT),
+            (b"{\0}\0", NOT_TEXT),
+            (b"\0{\0}", NOT_TEXT),
         ] {
             let error = streamed(bytes).await.expect_err(expected);
             assert!(error.to_string().contains(expected), "{error}");

@@ -9,7 +9,6 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 
 use super::InputError;
 use crate::jsonl::format::LineError;
-use crate::text::encoding::BYTE_ORDER_MARK;
 
 /// Reads records of bounded length from UTF-8 input.
 pub struct InputLines<R> {
@@ -60,8 +59,6 @@ struct Splitter {
     column: u64,
     /// The line on which the enclosing array began.
     array: Option<u64>,
-    /// Bytes read of a byte order mark. Concatenated files have several.
-    mark: usize,
     record: Option<Record>,
 }
 
@@ -96,8 +93,6 @@ impl Splitter {
     /// Returns 1 if it consumed the byte, or 0 if a record begins with it.
     fn between_records(&mut self, byte: u8) -> Result<usize, InputError> {
         match (byte, self.array) {
-            _ if byte == BYTE_ORDER_MARK.as_bytes()[self.mark] => self.mark = (self.mark + 1) % BYTE_ORDER_MARK.len(),
-            _ if self.mark > 0 => return Err(self.no_record()),
             (b'{', _) => {
                 self.record = Some(Record { line: self.line, column: self.column, last: b'[', ..Record::default() });
                 return Ok(0);
@@ -106,14 +101,10 @@ impl Splitter {
             (b']', Some(_)) => self.array = None,
             (b',', Some(_)) => {}
             _ if byte.is_ascii_whitespace() => {}
-            _ => return Err(self.no_record()),
+            _ => return Err(InputError::Line { line: self.line, source: LineError::NoRecord { column: self.column + 1 } }),
         }
         self.advance(&[byte]);
         Ok(1)
-    }
-
-    fn no_record(&self) -> InputError {
-        InputError::Line { line: self.line, source: LineError::NoRecord { column: self.column + 1 } }
     }
 
     fn advance(&mut self, bytes: &[u8]) {
@@ -129,7 +120,6 @@ impl Splitter {
         match (&self.record, self.array) {
             (Some(record), _) => Err(record.error(LineError::Incomplete)),
             (None, Some(line)) => Err(InputError::Line { line, source: LineError::OpenArray }),
-            (None, None) if self.mark > 0 => Err(self.no_record()),
             (None, None) => Ok(()),
         }
     }
@@ -231,7 +221,7 @@ mod tests {
         let array = json!([a, b]);
         for (text, lines) in [
             (format!("{a}\n{b}"), [1, 2]),
-            (format!("\u{feff}{a}\r\n\r\n\u{feff}{b}\r\n"), [1, 3]),
+            (format!("{a}\r\n\r\n{b}\r\n"), [1, 3]),
             (format!("{a}{b}\n"), [1, 1]),
             (format!("{a:#}\n{b:#}\n"), [1, 10]),
             (format!("{array}"), [1, 1]),

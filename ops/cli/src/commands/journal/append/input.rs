@@ -5,9 +5,9 @@ use std::io::{BufRead, Read};
 use anyhow::{Context, ensure};
 use cairn_client::NewEvent;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
+use encoding_rs::UTF_8;
 
 use crate::exit::ExitError;
-use crate::text::encoding::BYTE_ORDER_MARK;
 
 /// Maximum line length in bytes: the largest event in base64, with a margin.
 const LINE_BYTES_MAX: usize = ATOMIC_WRITE_BYTES_MAX / 2 * 3;
@@ -52,9 +52,9 @@ pub(super) fn read(
         }
         let refused = |reason: String| ExitError::input(format!("line {number} of standard input {reason}; nothing was stored"));
         ensure!(length <= LINE_BYTES_MAX, refused(format!("exceeds the limit of {ATOMIC_WRITE_BYTES_MAX} bytes for an event")));
-        let text = std::str::from_utf8(&line)
-            .map_err(|_| refused("is not UTF-8: encode binary payloads as base64 and pass --base64".to_owned()))?;
-        let text = text.strip_prefix(BYTE_ORDER_MARK).filter(|_| number == 1).unwrap_or(text);
+        let (text, is_malformed) =
+            if number == 1 { UTF_8.decode_with_bom_removal(&line) } else { UTF_8.decode_without_bom_handling(&line) };
+        ensure!(!is_malformed, refused("is not UTF-8: encode binary payloads as base64 and pass --base64".to_owned()));
         let event = event_of(text.lines().next().unwrap_or_default().to_owned())?;
         let names = [&event.payload.manifest, &event.adapter_manifest].into_iter().chain(&event.tags);
         bytes += event.payload.bytes.len() + names.map(String::len).sum::<usize>();
