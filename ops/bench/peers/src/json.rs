@@ -3,19 +3,21 @@
 //! Invariant: a reader always finds exactly one document.
 
 use std::cell::Cell;
+use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use atomic_write_file::AtomicWriteFile;
 use cairn_bench_peers::Report;
-use cairn_destination::Destination;
 
 /// Destination of the JSON report.
 pub enum Json<'a> {
     /// Written at the end, instead of the tables.
     StandardOutput,
     /// Written at the end, to a destination that cannot be replaced, such as a pipe.
-    Appended(Destination),
+    Appended(File),
     /// Replaced after each round, so that an interrupted run keeps its completed rounds.
     Replaced {
         path: &'a Path,
@@ -27,11 +29,19 @@ pub enum Json<'a> {
 impl<'a> Json<'a> {
     /// Checks that `path` is writable, without changing its contents.
     pub fn open(path: &'a Path) -> Result<Self> {
-        Ok(match Destination::unless_standard_output(path)? {
-            None => Self::StandardOutput,
-            Some(to) if to.replaces() => Self::Replaced { path, is_saved: Cell::new(false) },
-            Some(to) => Self::Appended(to),
-        })
+        let identity = |found: Metadata| (found.dev(), found.ino());
+        let found = fs::metadata(path).ok();
+        let stdout = fs::metadata("/dev/stdout").ok().map(identity);
+        if path == Path::new("-") || stdout.is_some() && found.clone().map(identity) == stdout {
+            return Ok(Self::StandardOutput);
+        }
+        let is_descriptor = ["/dev/fd", "/dev/stderr", "/proc"].iter().any(|start| path.starts_with(start));
+        let opened = if is_descriptor || found.is_some_and(|found| !found.is_file()) {
+            File::options().append(true).open(path).map(Self::Appended)
+        } else {
+            replacement(path).map(|_| Self::Replaced { path, is_saved: Cell::new(false) })
+        };
+        opened.with_context(|| format!("create {}", path.display()))
     }
 
     /// Saves the completed rounds and returns the path. Returns `None` if the destination is only written at the end.
@@ -46,21 +56,21 @@ impl<'a> Json<'a> {
     pub fn finish(self, report: &Report) -> Result<()> {
         match self {
             Self::StandardOutput => write(&mut io::stdout(), report),
-            Self::Appended(to) => write_whole(to, report),
+            Self::Appended(mut to) => write(&mut to, report),
             Self::Replaced { is_saved, .. } if is_saved.get() => Ok(()),
             Self::Replaced { path, .. } => replace(path, report),
         }
     }
 }
 
-fn replace(path: &Path, report: &Report) -> Result<()> {
-    let to = Destination::unless_standard_output(path)?;
-    write_whole(to.with_context(|| format!("{} has become standard output", path.display()))?, report)
+fn replacement(path: &Path) -> io::Result<AtomicWriteFile> {
+    AtomicWriteFile::open(if path.is_symlink() { fs::canonicalize(path)? } else { path.to_owned() })
 }
 
-fn write_whole(mut to: Destination, report: &Report) -> Result<()> {
+fn replace(path: &Path, report: &Report) -> Result<()> {
+    let mut to = replacement(path).with_context(|| format!("create {}", path.display()))?;
     write(&mut to, report)?;
-    to.finish()
+    to.commit().with_context(|| format!("write {}", path.display()))
 }
 
 fn write(to: &mut impl Write, report: &Report) -> Result<()> {

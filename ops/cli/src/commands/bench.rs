@@ -9,13 +9,12 @@ use std::time::Duration;
 use anyhow::Context;
 use bytesize::ByteSize;
 use cairn_bench::{ActorShare, Gauge, NodeUsage, Observer, Plan, Point, PointReport, Scope};
-use cairn_destination::Destination;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
 use cairn_node::{OwnProcess, Process};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 
-use crate::atomic_file;
+use crate::atomic_file::{self, OutputFile};
 use crate::client::cluster::connect;
 use crate::client::direct::NodeClient;
 use crate::global_options::GlobalOptions;
@@ -158,7 +157,7 @@ pub async fn run(arguments: &BenchArguments, options: &GlobalOptions) -> anyhow:
 }
 
 /// Prints the report. `json` is `Some(Some(_))` to also write a JSON file, and `Some(None)` to print JSON instead of the table.
-fn print_report(report: &cairn_bench::Report, json: Option<Option<Destination>>, options: &GlobalOptions) -> anyhow::Result<()> {
+fn print_report(report: &cairn_bench::Report, json: Option<Option<OutputFile>>, options: &GlobalOptions) -> anyhow::Result<()> {
     for ActorShare { point, of_same_events, of_bare_payload, standard_error } in &report.actor_shares {
         eprint_line(format_args!(
             "{point}: {of_same_events:.3} of the plain client's rate with the same events, {of_bare_payload:.3} with bare \

@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cairn_destination::Destination;
 use indicatif::ProgressBar;
 
+use crate::atomic_file::OutputFile;
 use crate::progress;
 
 /// Runs `export` into `to`, or into standard output if that is `None`, and shows a running count of `what`. Returns the result
@@ -15,7 +15,7 @@ use crate::progress;
 /// # Errors
 /// If the export fails or the file cannot be finalized.
 pub async fn write<T>(
-    to: Option<Destination>,
+    to: Option<OutputFile>,
     file: &Path,
     what: &str,
     export: impl AsyncFnOnce(&mut dyn Write, &dyn Fn(u64)) -> Result<T>,

@@ -4,13 +4,12 @@ use std::cell::Cell;
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
-use cairn_destination::Destination;
 use cairn_machine::{PersistenceId, WriteReply};
 use indicatif::ProgressBar;
 use serde::Serialize;
 
 use super::FromNode;
-use crate::atomic_file;
+use crate::atomic_file::{self, OutputFile};
 use crate::client::cluster::connect_for_upload;
 use crate::client::source::Source;
 use crate::exit::{Exit, ExitError};
@@ -134,7 +133,7 @@ async fn export_and_warn(
     source: &Source,
     prefix: &str,
     order: Order,
-    to: Option<Destination>,
+    to: Option<OutputFile>,
     file: &Path,
 ) -> anyhow::Result<Option<u64>> {
     let bar = progress::spinner("list the journals");
