@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
 use arguments::Arguments;
-use cairn_bench_peers::systems::{OURS, SystemName};
+use cairn_bench_peers::systems::{OURS, SystemName, built_binary, main_target_dir, main_workspace};
 use cairn_bench_peers::{
     Measure, Observer, Point, RealDisk, Report, Sample, figures_markdown, figures_text, number, pairs_text, replace_figures,
 };
@@ -116,21 +116,17 @@ fn print_report(arguments: &Arguments, report: &Report, json: Option<Json<'_>>) 
     Ok(())
 }
 
-/// Under cargo, rebuilds the cairn binary so that stale code is never measured. An optimized benchmark uses the `dist` profile and
-/// returns that binary's path. `None` selects the binary next to this program.
+/// Under cargo, rebuilds the cairn binary so that stale code is never measured, and returns its path.
 fn build_cairn() -> Result<Option<PathBuf>> {
     let Some(cargo) = std::env::var_os("CARGO") else { return Ok(None) };
     let mut command = without_package_variables(cargo, std::env::vars_os().map(|(name, _)| name));
-    command.args(["build", "--quiet", "--package", "cairn", "--bin", "cairn"]);
-    let mut binary = None;
+    command.args(["build", "--quiet", "--package", "cairn", "--bin", "cairn", "--manifest-path"]);
+    command.arg(main_workspace().join("Cargo.toml")).arg("--target-dir").arg(main_target_dir());
     if !cfg!(debug_assertions) {
         command.args(["--profile", "dist"]);
-        // This program may have been built with another optimized profile.
-        let program = std::env::current_exe().context("locate this program")?;
-        binary = program.ancestors().nth(2).map(|target| target.join("dist/cairn"));
     }
     ensure!(command.status().context("run cargo")?.success(), "failed to build the cairn binary");
-    Ok(binary)
+    Ok(Some(built_binary()))
 }
 
 /// A cargo command without this package's variables. The build script of `ring` watches them, so alternating with builds from a

@@ -40,9 +40,9 @@ pub struct Cairn {
 }
 
 impl Cairn {
-    /// Uses `binary`, or else the one next to the running program.
+    /// Uses `binary`, or else the one next to the running program, or else [`built_binary`].
     pub fn new(binary: Option<PathBuf>) -> Self {
-        Self { binary: binary.or_else(find_adjacent_binary), settings: Vec::new(), is_baseline: false }
+        Self { binary: binary.or_else(find_binary), settings: Vec::new(), is_baseline: false }
     }
 
     pub fn with_settings(self, settings: Vec<String>) -> Self {
@@ -54,10 +54,24 @@ impl Cairn {
     }
 }
 
-/// Also searches the parent directory, because test executables are one level below the binaries.
-fn find_adjacent_binary() -> Option<PathBuf> {
-    let program = std::env::current_exe().ok()?;
-    program.ancestors().skip(1).take(2).map(|dir| dir.join("cairn")).find(|binary| binary.is_file())
+fn find_binary() -> Option<PathBuf> {
+    let adjacent = std::env::current_exe().map(|program| program.with_file_name("cairn"));
+    adjacent.into_iter().chain([built_binary()]).find(|binary| binary.is_file())
+}
+
+/// The root of Cairn's workspace.
+pub fn main_workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("this crate is ops/bench/peers")
+}
+
+/// `CARGO_TARGET_DIR`, or else the target directory of Cairn's workspace.
+pub fn main_target_dir() -> PathBuf {
+    main_workspace().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
+/// Where cargo puts the cairn binary: the `dist` build if this program is optimized, otherwise the debug build.
+pub fn built_binary() -> PathBuf {
+    main_target_dir().join(if cfg!(debug_assertions) { "debug/cairn" } else { "dist/cairn" })
 }
 
 #[async_trait(?Send)]

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
+pub use self::cairn::{built_binary, main_target_dir, main_workspace};
 use crate::contender::Contender;
 
 /// The systems that can be selected.
