@@ -228,7 +228,7 @@ fn size_store_memory(loaded: &mut Loaded<Settings>, available_bytes: Option<u64>
 fn resolve_data_dir(loaded: &mut Loaded<Settings>) -> Result<(), Problem> {
     let Some(written) = loaded.settings.data_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) else { return Ok(()) };
     let expanded = values::in_home(&written);
-    // Version 0.1.0 took `~` for a name. A node that did so must not start again with an empty directory.
+    // A node whose data is in a directory literally named `~` must not start with an empty one.
     let is_literal = expanded.as_ref() != Ok(&written) && has_files(&written);
     let dir = if is_literal { written } else { expanded.map_err(|message| loaded.problem("data_dir", message))? };
     let dir = std::path::absolute(dir).map_err(|error| loaded.problem("data_dir", error.to_string()))?;

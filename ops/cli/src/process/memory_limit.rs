@@ -1,4 +1,6 @@
 //! The memory that this process may use: the machine's, or less if a control group (a container or a systemd unit) limits it.
+//!
+//! sysinfo 0.38 reads only the root control group, so it would miss a systemd unit's limit.
 
 use std::path::Path;
 

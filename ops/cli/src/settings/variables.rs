@@ -67,7 +67,7 @@ pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
                 .problems
                 .push(problem(format!("unknown variable; two underscores follow a section's name, as in `{example}`")));
         } else {
-            // This includes every `*_PORT`, because version 0.1.0 starts with them.
+            // This includes every `*_PORT`, because container platforms set such variables.
             sorted.warnings.push(problem("ignored, because it is not a setting".to_owned()));
         }
     }

@@ -106,7 +106,7 @@ pub async fn read(arguments: &ReadArguments, options: &GlobalOptions) -> anyhow:
         include_deleted: arguments.deleted,
     };
     if arguments.last.is_none() && !arguments.backward {
-        // A replay is faster, and nodes of version 0.1 have nothing else.
+        // A replay is faster.
         let events = source.replay(&persistence_id, range).take(arguments.max.unwrap_or(usize::MAX));
         return print(&persistence_id, events, options.output).await;
     }
