@@ -1,5 +1,7 @@
 //! Backup archives, and the agent that writes them.
 //!
+//! This crate is internal to Cairn, and its API may change in any release. Use `cairn backup`.
+//!
 //! An archive holds a *base* (a checkpoint) of each shard, and numbered *increments* with the log entries after the bases. An
 //! increment that ends at a cut that is consistent across shards is a *restore point*. Frames and entries are opaque here.
 //!

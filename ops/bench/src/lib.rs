@@ -1,5 +1,7 @@
 //! Load generator for a running cluster. Measures throughput, latency, and the nodes' CPU time and memory.
 //!
+//! This crate is internal to Cairn, and its API may change in any release. Use `cairn bench`.
+//!
 //! The load is closed-loop: each writer waits for an acknowledgement before it sends the next write. Latency is therefore what an
 //! actor sees, and throughput is not inflated by queueing. The load generator may share a machine with the cluster. CPU time per
 //! 1,000 events is the figure that compares best across machines.
