@@ -4,6 +4,9 @@
 //!
 //! A test that lacks a privilege or a tool is skipped and recorded: see [`support::skip`].
 
+// The simulation, whose clients these tests use, builds only on Linux.
+#![cfg(target_os = "linux")]
+
 mod addresses;
 mod backup;
 mod backup_damage;
