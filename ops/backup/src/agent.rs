@@ -148,7 +148,7 @@ impl Agent {
     /// retry without limit.
     ///
     /// # Errors
-    /// If the cluster or the store fails, or the archive is damaged or belongs to another cluster.
+    /// If the cluster or the store fails, or the archive is corrupt or belongs to another cluster.
     pub async fn check(&self) -> Result<(), Error> {
         self.open_archive().await.map(drop)
     }

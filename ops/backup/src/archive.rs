@@ -75,7 +75,7 @@ impl RestorePoint {
             Some(ShardPoint { base_index: base.index, base_bytes: base.bytes, base_time, index: shard.index, state_hash })
         });
         let shards = shards.collect::<Option<_>>().filter(|_| manifest.newest_point == number);
-        let shards = shards.ok_or_else(|| Error::damaged(Name::Increment(number), "is not a complete restore point"))?;
+        let shards = shards.ok_or_else(|| Error::corrupt(Name::Increment(number), "is not a complete restore point"))?;
         Ok(Self { number, time: Timestamp(manifest.time), shards, manifest })
     }
 }
@@ -89,7 +89,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::NoArchive`] if there is none. Like every method, it also fails if the store does, or if an object that it reads
-    /// is damaged or missing.
+    /// is corrupt or missing.
     pub async fn open(store: Arc<dyn ObjectStore>) -> Result<Self, Error> {
         Self::open_objects(Objects::new(store, TIMEOUT_DEFAULT)).await
     }
@@ -107,7 +107,7 @@ impl Archive {
         opened.body::<()>()?;
         let header: Header = opened.summary()?;
         let (Ok(cluster_id), Ok(shards @ 1..)) = (Uuid::from_slice(&header.cluster_id), u16::try_from(header.shards)) else {
-            return Err(Error::damaged(Name::Header, "is malformed"));
+            return Err(Error::corrupt(Name::Header, "is malformed"));
         };
         let manifest = Manifest { shards: vec![Default::default(); shards.into()], ..Manifest::default() };
         Self { objects, id: opened.label.archive_id, cluster_id, shards, last: 0, manifest }.refreshed().await
@@ -284,7 +284,7 @@ impl Archive {
         let is_valid = manifest.shards.len() == usize::from(self.shards)
             && manifest.oldest_point <= manifest.newest_point
             && manifest.newest_point <= number;
-        if is_valid { Ok(manifest) } else { Err(Error::damaged(Name::Increment(number), "has a malformed manifest")) }
+        if is_valid { Ok(manifest) } else { Err(Error::corrupt(Name::Increment(number), "has a malformed manifest")) }
     }
 
     /// Reads an increment. Also returns its size.
@@ -298,7 +298,7 @@ impl Archive {
                 new.entries.iter().rev().zip(0..).all(|(entry, back)| Some(entry.index) == shard.index.checked_sub(back))
             });
         if !is_valid {
-            return Err(Error::damaged(name, "has entries that do not match its manifest"));
+            return Err(Error::corrupt(name, "has entries that do not match its manifest"));
         }
         Ok((manifest, entries, object.len() as u64))
     }
@@ -312,7 +312,7 @@ impl Archive {
     fn open_object(&self, name: Name, object: &Bytes) -> Result<Opened, Error> {
         let opened = envelope::open(name, object)?;
         if opened.label.archive_id != self.id {
-            return Err(Error::damaged(name, format!("is from another archive than object {}", Name::Header)));
+            return Err(Error::corrupt(name, format!("is from another archive than object {}", Name::Header)));
         }
         Ok(opened)
     }

@@ -36,7 +36,7 @@ pub enum Error {
     },
     /// An object is corrupt, truncated or from another archive.
     #[error("object {object} {reason}")]
-    Damaged {
+    Corrupt {
         /// The object's name.
         object: String,
         /// Completes "the object ...".
@@ -101,7 +101,7 @@ pub enum Error {
     },
     /// The whole archive is gone. A running agent waits for it to return.
     #[error("the archive has disappeared; mount its volume again, or restart the agent to begin a new archive")]
-    Vanished,
+    ArchiveMissing,
 }
 
 /// HTTP errors leave their cause, such as an untrusted certificate, out of their own message.
@@ -119,8 +119,8 @@ fn with_causes(error: &object_store::Error) -> String {
 }
 
 impl Error {
-    pub(crate) fn damaged(object: impl ToString, reason: impl Into<String>) -> Self {
-        Self::Damaged { object: object.to_string(), reason: reason.into() }
+    pub(crate) fn corrupt(object: impl ToString, reason: impl Into<String>) -> Self {
+        Self::Corrupt { object: object.to_string(), reason: reason.into() }
     }
 
     /// Whether the same request may succeed later.

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `cairn-archive` | [`Header`] | Empty |
 //! | `cairn-reserve` | None: it only takes up space | |
-//! | `bases/<begun>-shard-<shard>-<id>-<part>` | Empty | [`Frames`] |
+//! | `bases/<first_increment>-shard-<shard>-<id>-<part>` | Empty | [`Frames`] |
 //! | `increments/<number>` | [`Manifest`] | [`Entries`] |
 //!
 //! Objects are immutable and written with create-if-absent. Increments are numbered densely from 1, so creating the next one is
@@ -31,7 +31,7 @@ pub(crate) const REQUEST_COST: u64 = 16 << 10;
 pub(crate) enum Name {
     Header,
     Reserve,
-    Part { begun: u64, shard: u16, id: u64, part: u32 },
+    Part { first_increment: u64, shard: u16, id: u64, part: u32 },
     Increment(u64),
 }
 
@@ -47,8 +47,8 @@ impl Name {
             ("", ["cairn", "archive"]) => Self::Header,
             ("", ["cairn", "reserve"]) => Self::Reserve,
             (INCREMENTS, [number]) => Self::Increment(number.parse().ok()?),
-            (BASES, [begun, "shard", shard, id, part]) => Self::Part {
-                begun: begun.parse().ok()?,
+            (BASES, [first_increment, "shard", shard, id, part]) => Self::Part {
+                first_increment: first_increment.parse().ok()?,
                 shard: shard.parse().ok()?,
                 id: u64::from_str_radix(id, 16).ok()?,
                 part: part.parse().ok()?,
@@ -64,7 +64,9 @@ impl fmt::Display for Name {
         match self {
             Self::Header => out.write_str("cairn-archive"),
             Self::Reserve => out.write_str("cairn-reserve"),
-            Self::Part { begun, shard, id, part } => write!(out, "{BASES}/{begun:012}-shard-{shard}-{id:016x}-{part:06}"),
+            Self::Part { first_increment, shard, id, part } => {
+                write!(out, "{BASES}/{first_increment:012}-shard-{shard}-{id:016x}-{part:06}")
+            }
             Self::Increment(number) => write!(out, "{INCREMENTS}/{number:012}"),
         }
     }
@@ -132,9 +134,11 @@ impl Manifest {
         match name {
             Name::Header | Name::Reserve => true,
             Name::Increment(number) => number >= self.first_needed(),
-            Name::Part { begun, shard, .. } => {
-                self.shards.get(usize::from(shard)).and_then(|shard| shard.base.as_ref()).is_none_or(|base| begun >= base.begun)
-            }
+            Name::Part { first_increment, shard, .. } => self
+                .shards
+                .get(usize::from(shard))
+                .and_then(|shard| shard.base.as_ref())
+                .is_none_or(|base| first_increment >= base.first_increment),
         }
     }
 }
@@ -161,8 +165,8 @@ pub(crate) struct Shard {
 pub(crate) struct Base {
     /// The number of the next increment when the base was requested.
     #[prost(uint64, tag = "1")]
-    pub begun: u64,
-    /// Tells apart the bases of a shard with the same `begun`.
+    pub first_increment: u64,
+    /// Tells apart the bases of a shard with the same `first_increment`.
     #[prost(fixed64, tag = "2")]
     pub id: u64,
     #[prost(uint32, tag = "3")]
@@ -190,7 +194,7 @@ pub(crate) struct Base {
 
 impl Base {
     pub(crate) fn part(&self, shard: u16, part: u32) -> Name {
-        Name::Part { begun: self.begun, shard, id: self.id, part }
+        Name::Part { first_increment: self.first_increment, shard, id: self.id, part }
     }
 }
 

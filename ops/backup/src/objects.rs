@@ -116,7 +116,7 @@ impl Objects {
             let object = self.store.get(&path).await?;
             if object.meta.size > OBJECT_BYTES_MAX { Ok(None) } else { object.bytes().await.map(Some) }
         };
-        self.existing(name, read).await?.ok_or_else(|| Error::damaged(name, "is too large to be part of a Cairn archive"))
+        self.existing(name, read).await?.ok_or_else(|| Error::corrupt(name, "is too large to be part of a Cairn archive"))
     }
 
     /// Reads the first `bytes` of an object, or all of a shorter one.

@@ -125,7 +125,7 @@ impl fmt::Display for Target {
 }
 
 /// Trusts the certificate authorities in a PEM file, besides the system's.
-fn trusting(path: &str) -> Result<ClientOptions, Error> {
+fn options_with_ca(path: &str) -> Result<ClientOptions, Error> {
     let invalid = |why: &dyn fmt::Display| Error::InvalidTarget(format!("AWS_CA_BUNDLE {path:?}: {why}"));
     let mut pem = Vec::new();
     File::open(path)
@@ -143,7 +143,7 @@ fn s3_builder(options: &TargetOptions) -> Result<AmazonS3Builder, Error> {
     let variable = |name: &str| options.variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
     let mut builder = AmazonS3Builder::new();
     if let Some(path) = variable("AWS_CA_BUNDLE") {
-        builder = builder.with_client_options(trusting(path)?);
+        builder = builder.with_client_options(options_with_ca(path)?);
     }
     // Object Lock requires a checksum. The variable is the AWS tools' switch for servers that reject one.
     if !variable("AWS_REQUEST_CHECKSUM_CALCULATION").is_some_and(|value| value.eq_ignore_ascii_case("when_required")) {

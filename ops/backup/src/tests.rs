@@ -1,7 +1,7 @@
 //! Tests against a model of a cluster and a store with faults, on Tokio's paused clock.
 
 mod agent;
-mod damage;
+mod corruption;
 mod loss;
 mod model;
 mod retention;
@@ -27,7 +27,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The payloads of each shard's log.
 type Logs = Vec<Vec<Bytes>>;
 
-struct World {
+struct Fixture {
     cluster: Arc<Model>,
     store: Arc<FaultyStore>,
     settings: AgentSettings,
@@ -35,14 +35,14 @@ struct World {
     agents: u64,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let started = Instant::now();
         // Small objects, so that bases have several parts and rounds have several increments.
         let settings = AgentSettings { object_bytes: 100, store_timeout: 10 * SECOND, ..AgentSettings::default() };
-        let world = Self { cluster: Arc::new(Model::new(started)), store: Arc::default(), settings, started, agents: 0 };
-        world.cluster.write(20);
-        world
+        let fixture = Self { cluster: Arc::new(Model::new(started)), store: Arc::default(), settings, started, agents: 0 };
+        fixture.cluster.write(20);
+        fixture
     }
 
     fn now(&self) -> Timestamp {

@@ -87,8 +87,8 @@ impl Comparison {
             let standard_error = same_events.standard_error.max(bare_payload.standard_error);
             Some(ActorShare { point, of_same_events: same_events.value, of_bare_payload: bare_payload.value, standard_error })
         };
-        let [_, of_asked, _, of_waiting] = self.points();
-        [(of_asked, asked), (of_waiting, waiting)].into_iter().filter_map(share).collect()
+        let [_, ask_point, _, waiting_point] = self.points();
+        [(ask_point, asked), (waiting_point, waiting)].into_iter().filter_map(share).collect()
     }
 }
 

@@ -7,7 +7,7 @@
 //! 1,000 events is the figure that compares best across machines.
 //!
 //! Where to start: [`Plan`] defines what to measure, [`run`] measures it, and [`Report`] holds the results. [`free_ports`] and
-//! [`asked_to_stop`] support programs that start the cluster under test.
+//! [`shutdown_signal`] support programs that start the cluster under test.
 //!
 //! Invariants
 //! - Rates count only operations acknowledged within the measurement window. Latencies also include operations in flight at its
@@ -30,7 +30,7 @@ pub use measure::{Counts, Gauge, Meter, NodeUsage, finish};
 pub use plan::{Commands, Comparison, Plan, Point, Readers, Scope};
 pub use ports::{KeptPorts, free_ports};
 pub use report::{ActorShare, Latency, PointReport, Report};
-pub use signals::asked_to_stop;
+pub use signals::shutdown_signal;
 
 use std::time::Duration;
 

@@ -29,8 +29,8 @@ pub(crate) async fn measure_replay(
     let load = async {
         let mut tasks = JoinSet::new();
         for reader in 0..journals.min(JOURNALS_IN_FLIGHT) {
-            let mine = (reader..journals).step_by(JOURNALS_IN_FLIGHT).map(|ordinal| journal_name(prefix, ordinal)).collect();
-            tasks.spawn(replay_all(run.cairn.clone(), mine, events_each, meter.clone()));
+            let assigned = (reader..journals).step_by(JOURNALS_IN_FLIGHT).map(|ordinal| journal_name(prefix, ordinal)).collect();
+            tasks.spawn(replay_all(run.cairn.clone(), assigned, events_each, meter.clone()));
         }
         finish(tasks).await
     };

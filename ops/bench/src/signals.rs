@@ -8,9 +8,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 ///
 /// # Errors
 /// If a signal handler cannot be installed.
-pub async fn asked_to_stop() -> io::Result<()> {
+pub async fn shutdown_signal() -> io::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let hangup = listen_to_hangup()?;
+    let hangup = listen_for_sighup()?;
     tokio::select! {
         biased;
         _ = interrupt.recv() => {}
@@ -21,7 +21,7 @@ pub async fn asked_to_stop() -> io::Result<()> {
 }
 
 /// Installs a SIGHUP handler, unless the signal is ignored (a handler would defeat `nohup`) or its disposition is unknown.
-fn listen_to_hangup() -> io::Result<Option<Signal>> {
+fn listen_for_sighup() -> io::Result<Option<Signal>> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     let is_fatal = ignored.is_some_and(|ignored| ignored & (1 << (SignalKind::hangup().as_raw_value() - 1)) == 0);

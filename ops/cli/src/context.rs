@@ -31,7 +31,7 @@ pub struct Applied {
     /// Its name.
     pub name: String,
     /// Whether the token or the client certificate is the context's.
-    pub gave_identity: bool,
+    pub supplied_identity: bool,
 }
 
 /// Checks a context's name.
@@ -74,7 +74,7 @@ pub fn apply(options: &mut GlobalOptions, needs_flag: bool) -> Result<(), ExitEr
         ));
     }
     options.endpoints.clone_from(&context.endpoints);
-    let gave_identity = options.credentials.fill_from(&context.credentials);
-    options.applied = Some(Applied { name: name.to_owned(), gave_identity });
+    let supplied_identity = options.credentials.fill_from(&context.credentials);
+    options.applied = Some(Applied { name: name.to_owned(), supplied_identity });
     Ok(())
 }

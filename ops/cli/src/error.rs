@@ -93,7 +93,7 @@ fn exit_of_backup(error: &cairn_backup::Error) -> Exit {
         Backup::OtherCluster { .. } | Backup::OtherHistory { .. } => Exit::Rejected,
         Backup::SecondAgent { .. } | Backup::Disappeared { .. } => Exit::Rejected,
         Backup::NoArchive | Backup::NoRestorePoint | Backup::TooEarly { .. } => Exit::NotFound,
-        Backup::Damaged { .. } | Backup::Missing { .. } | Backup::Pruned { .. } => Exit::Corrupt,
+        Backup::Corrupt { .. } | Backup::Missing { .. } | Backup::Pruned { .. } => Exit::Corrupt,
         _ => Exit::Failed,
     }
 }

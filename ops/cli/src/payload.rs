@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decoded_value_keeps_its_digits_and_is_left_out_if_parsers_refuse_it() {
+    fn decoded_value_is_exact_or_omitted() {
         let json = |bytes: &[u8]| serde_json::to_string(&Content::of(0, bytes)).expect("it serializes");
         let large = "123456789012345678901234567890";
         assert_eq!(json(large.as_bytes()), format!(r#"{{"text":"{large}","format":"json","decoded":{large}}}"#));

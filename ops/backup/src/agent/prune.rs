@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::format::Name;
 
 /// Deletes the objects that `archive`'s last manifest has given up. Returns the restore point that should become the oldest, which
-/// is the last one at or before `cutoff`, if that is a change. `copying` is the `begun` of a base that is being copied.
+/// is the last one at or before `cutoff`, if that is a change. `copying` is the `first_increment` of a base that is being copied.
 pub(super) async fn prune(archive: Archive, cutoff: Timestamp, copying: Option<u64>) -> Result<Option<RestorePoint>, Error> {
     let oldest = match archive.oldest_point().await {
         Err(Error::NoRestorePoint) => return Ok(None),
@@ -40,9 +40,9 @@ pub(super) async fn unneeded(archive: &Archive, oldest: &RestorePoint, copying: 
     // A later point never needs an earlier increment than the oldest point does. Deleting is final, so this does not rely on it:
     // a later base needs nothing from before it was begun.
     let later_bases = parts.keys().filter_map(|name| match *name {
-        Name::Part { begun, shard, .. } => {
-            (begun > oldest.manifest.shards.get(usize::from(shard))?.base.as_ref()?.begun).then_some(begun)
-        }
+        Name::Part { first_increment, shard, .. } => (first_increment
+            > oldest.manifest.shards.get(usize::from(shard))?.base.as_ref()?.first_increment)
+            .then_some(first_increment),
         _ => None,
     });
     let first_kept = later_bases.chain(copying).fold(oldest.manifest.first_needed(), u64::min);

@@ -65,14 +65,14 @@ pub(super) struct Writer {
     entries: Entries,
     entries_bytes: usize,
     /// Whether each shard's entries are being archived, which starts when a base is opened and ends at a gap.
-    is_followed: Vec<bool>,
+    is_tailed: Vec<bool>,
     bases_requested: u64,
-    /// The `begun` of the base that was requested last, until it is stored or has failed.
+    /// The `first_increment` of the base that was requested last, until it is stored or has failed.
     copying: Option<u64>,
     /// When the archive is next checked for missing objects.
     check_at: Instant,
     /// Suspends the jobs, so that a base cannot take the space of the reserve.
-    lacks_reserve: Arc<AtomicBool>,
+    is_reserve_missing: Arc<AtomicBool>,
     /// No base is replaced before this time, and the pause that the next failure adds.
     rebase_at: Instant,
     rebase_delay: Duration,
@@ -102,13 +102,13 @@ impl Writer {
             next.shards.iter_mut().for_each(|state| state.base = None);
         }
         let mut writer = Self {
-            is_followed: next.shards.iter().map(|state| state.base.is_some()).collect(),
+            is_tailed: next.shards.iter().map(|state| state.base.is_some()).collect(),
             entries: no_entries(&archive),
             entries_bytes: 0,
             bases_requested: 0,
             copying: None,
             check_at: Instant::now(),
-            lacks_reserve: Arc::default(),
+            is_reserve_missing: Arc::default(),
             rebase_at: Instant::now(),
             rebase_delay: RETRY_DELAY,
             stamp: None,
@@ -138,8 +138,8 @@ impl Writer {
             match take(&mut base) {
                 Some(Ok(Step::Opened { base: opened, state, frames })) => {
                     let at = usize::from(base_shard);
-                    if !self.is_followed[at] {
-                        (self.is_followed[at], self.next.shards[at]) = (true, state);
+                    if !self.is_tailed[at] {
+                        (self.is_tailed[at], self.next.shards[at]) = (true, state);
                     }
                     base = MaybeDone::Future(
                         self.agent.clone().store_base(self.archive.clone(), base_shard, opened, frames).boxed(),
@@ -178,7 +178,7 @@ impl Writer {
                 Some(Ok(Some(RestorePoint { number, .. }))) => self.next.oldest_point = number.max(self.next.oldest_point),
                 // A release can overtake a pass.
                 None | Some(Ok(None) | Err(Error::Pruned { .. })) => {}
-                // Backups matter more than pruning, so even damage does not stop the agent.
+                // Backups matter more than pruning, so even corruption does not stop the agent.
                 Some(Err(error)) => self.agent.note_failure(&error),
             }
 
@@ -194,15 +194,15 @@ impl Writer {
             }
 
             round_at = Instant::now() + if is_last { RETRY_DELAY.min(interval) } else { interval };
-            let was_followed = self.is_followed[usize::from(base_shard)];
+            let was_tailed = self.is_tailed[usize::from(base_shard)];
             let round = {
-                let lacks_reserve = self.lacks_reserve.clone();
+                let is_reserve_missing = self.is_reserve_missing.clone();
                 let mut jobs = pin!(async {
                     futures::join!(finished(&mut base), finished(&mut pruning));
                     std::future::pending().await
                 });
                 // The round sets the flag, and is polled first.
-                let jobs = std::future::poll_fn(|context| match lacks_reserve.load(Ordering::Relaxed) {
+                let jobs = std::future::poll_fn(|context| match is_reserve_missing.load(Ordering::Relaxed) {
                     true => Poll::Pending,
                     false => jobs.as_mut().poll(context),
                 });
@@ -212,7 +212,7 @@ impl Writer {
                     never = jobs => never,
                 }
             };
-            if was_followed && !self.is_followed[usize::from(base_shard)] {
+            if was_tailed && !self.is_tailed[usize::from(base_shard)] {
                 // The gap may be after the base that is being copied.
                 (base, self.copying) = (MaybeDone::Gone, None);
             }
@@ -274,30 +274,30 @@ impl Writer {
         let is_outdated = |base: &Base| {
             // A base that no restore point has used yet is never replaced, however short the interval.
             self.goal == Goal::Continuous
-                && base.begun <= self.archive.manifest.newest_point
+                && base.first_increment <= self.archive.manifest.newest_point
                 && Instant::now() >= self.rebase_at
                 // A base from the future was dated by a wrong clock.
                 && (now.saturating_sub(base.time).saturating_abs() >= micros(settings.base_interval)
                     || self.next.cost.saturating_sub(base.cost_before) > cost_max)
         };
         let due = (0..).zip(bases()).filter(|(_, base)| base.is_none_or(is_outdated));
-        due.min_by_key(|(_, base)| base.map(|base| base.begun)).map(|(shard, _)| shard)
+        due.min_by_key(|(_, base)| base.map(|base| base.first_increment)).map(|(shard, _)| shard)
     }
 
     fn request_base(&mut self, shard: u16) -> BoxFuture<'static, Result<Step, Error>> {
         let at = usize::from(shard);
         self.bases_requested += 1;
-        let begun = self.archive.last + 1;
-        self.copying = Some(begun);
+        let first_increment = self.archive.last + 1;
+        self.copying = Some(first_increment);
         let base = Base {
-            begun,
+            first_increment,
             id: xxhash_rust::xxh3::xxh3_64_with_seed(&self.bases_requested.to_be_bytes(), self.agent.id),
             time: self.now(),
-            entries_from: begun,
+            entries_from: first_increment,
             cost_before: self.next.cost,
             ..Base::default()
         };
-        let archived = self.is_followed[at].then_some(self.next.shards[at].index);
+        let archived = self.is_tailed[at].then_some(self.next.shards[at].index);
         self.agent.clone().open_base(shard, base, archived, self.next.shards[at].base.is_some()).boxed()
     }
 
@@ -318,7 +318,7 @@ impl Writer {
         let state = &mut self.next.shards[usize::from(shard)];
         tracing::warn!(shard, after = state.index, "the cluster has dropped entries that are not archived; taking a new base");
         state.base = None;
-        self.is_followed[usize::from(shard)] = false;
+        self.is_tailed[usize::from(shard)] = false;
         self.next.gaps += 1;
         self.agent.status.send_modify(|status| status.gaps += 1);
     }
@@ -376,7 +376,7 @@ impl Writer {
     /// `deadline` is that of the first call.
     async fn fetch(&mut self, shard: u16, end: Option<u64>, deadline: Option<Duration>) -> Result<(), Error> {
         let at = usize::from(shard);
-        if !self.is_followed[at] {
+        if !self.is_tailed[at] {
             return Ok(());
         }
         let mut archived = self.next.shards[at].index;

@@ -107,13 +107,13 @@ impl Replay {
         let mut contents = Vec::new();
         for (at, (new, state)) in entries.shards.into_iter().zip(&manifest.shards).enumerate() {
             let (shard, base, index) = (ShardId(at as u16), &self.bases[at], &mut self.indexes[at]);
-            let lacks = |index: u64| Error::damaged(name, format!("lacks entry {} of shard {at}", index + 1));
+            let missing_entry = |index: u64| Error::corrupt(name, format!("lacks entry {} of shard {at}", index + 1));
             if number < base.entries_from {
                 continue;
             }
             for entry in new.entries.into_iter().filter(|entry| entry.index > base.index) {
                 if entry.index != *index + 1 {
-                    return Err(lacks(*index));
+                    return Err(missing_entry(*index));
                 }
                 *index = entry.index;
                 contents.push((shard, Content::Entry(entry)));
@@ -123,7 +123,7 @@ impl Replay {
                     state_hash(&state.state_hash).map(|state_hash| (shard, Content::State { index: *index, state_hash })),
                 );
             } else if number == self.point {
-                return Err(lacks(*index));
+                return Err(missing_entry(*index));
             }
         }
         Ok(Piece { object: name.to_string(), bytes, contents })

@@ -26,7 +26,7 @@ impl Archive {
     /// Checks checksums and continuity. Calls `progress` after each object. Objects that are pruned meanwhile are skipped.
     ///
     /// # Errors
-    /// At the first object that is damaged or missing, and if there is no restore point.
+    /// At the first object that is corrupt or missing, and if there is no restore point.
     pub async fn verify(&self, mut progress: impl FnMut(&Verified)) -> Result<Verified, Error> {
         let oldest = self.oldest_point().await?;
         let mut first = oldest.manifest.first_needed();
@@ -57,7 +57,7 @@ impl Archive {
             }
             if number >= oldest.number {
                 for (shard, base) in manifest.bases() {
-                    bases.insert((base.begun, shard, base.id), base.clone());
+                    bases.insert((base.first_increment, shard, base.id), base.clone());
                 }
             }
             let is_retained_point = number >= oldest.number && manifest.newest_point == number;
@@ -94,7 +94,7 @@ fn check_continuity(point: &RestorePoint, runs: &[Option<RangeInclusive<u64>>]) 
     for (at, (shard, run)) in point.shards.iter().zip(runs).enumerate() {
         let is_covered = run.as_ref().is_some_and(|run| run.contains(&(shard.base_index + 1)) && *run.end() == shard.index);
         if shard.index > shard.base_index && !is_covered {
-            return Err(Error::damaged(
+            return Err(Error::corrupt(
                 Name::Increment(point.number),
                 format!("needs entries of shard {at} that the archive lacks"),
             ));

@@ -59,17 +59,17 @@ pub(crate) struct Opened {
 
 /// Checks the label at the start of `object`, whose body may be cut off.
 pub(crate) fn open(name: Name, object: &Bytes) -> Result<Opened, Error> {
-    let damaged = |reason: &str| Error::damaged(name, reason);
-    let prefix: &[u8; PREFIX_BYTES] = object.first_chunk().ok_or_else(|| damaged("is truncated"))?;
+    let corrupt = |reason: &str| Error::corrupt(name, reason);
+    let prefix: &[u8; PREFIX_BYTES] = object.first_chunk().ok_or_else(|| corrupt("is truncated"))?;
     let [magic @ .., v0, v1, l0, l1, l2, l3] = *prefix;
     if magic != MAGIC {
-        return Err(damaged("is corrupt, or not part of a Cairn archive"));
+        return Err(corrupt("is corrupt, or not part of a Cairn archive"));
     }
     let label_end = PREFIX_BYTES.saturating_add(u32::from_be_bytes([l0, l1, l2, l3]) as usize);
-    let stored = object.get(label_end..).and_then(<[u8]>::first_chunk).ok_or_else(|| damaged("is truncated or corrupt"))?;
+    let stored = object.get(label_end..).and_then(<[u8]>::first_chunk).ok_or_else(|| corrupt("is truncated or corrupt"))?;
     let checksum = xxh3_64(&object[..label_end]);
     if checksum != u64::from_be_bytes(*stored) {
-        return Err(damaged("is corrupt: the checksum of its label does not match"));
+        return Err(corrupt("is corrupt: the checksum of its label does not match"));
     }
     let version = u16::from_be_bytes([v0, v1]);
     if version > VERSION {
@@ -77,7 +77,7 @@ pub(crate) fn open(name: Name, object: &Bytes) -> Result<Opened, Error> {
     }
     let label: Label = decode(name, object.slice(PREFIX_BYTES..label_end))?;
     if label.name != name.to_string() {
-        return Err(damaged(&format!("is misplaced: it was written as {:?}", label.name)));
+        return Err(corrupt(&format!("is misplaced: it was written as {:?}", label.name)));
     }
     Ok(Opened { label, name, checksum, rest: object.slice(label_end + CHECKSUM_BYTES..) })
 }
@@ -92,16 +92,16 @@ impl Opened {
         let (found, expected) = (self.rest.len() as u64, self.label.body_bytes.saturating_add(CHECKSUM_BYTES as u64));
         if found != expected {
             let how = if found < expected { "truncated" } else { "too long" };
-            return Err(Error::damaged(self.name, format!("is {how} by {} bytes", found.abs_diff(expected))));
+            return Err(Error::corrupt(self.name, format!("is {how} by {} bytes", found.abs_diff(expected))));
         }
         let (body, stored) = self.rest.split_at(self.rest.len() - CHECKSUM_BYTES);
         if xxh3_64_with_seed(body, self.checksum).to_be_bytes() != stored {
-            return Err(Error::damaged(self.name, "is corrupt: the checksum of its body does not match"));
+            return Err(Error::corrupt(self.name, "is corrupt: the checksum of its body does not match"));
         }
         decode(self.name, self.rest.slice(..body.len()))
     }
 }
 
 fn decode<M: Message + Default>(name: Name, bytes: Bytes) -> Result<M, Error> {
-    M::decode(bytes).map_err(|error| Error::damaged(name, format!("is malformed: {error}")))
+    M::decode(bytes).map_err(|error| Error::corrupt(name, format!("is malformed: {error}")))
 }

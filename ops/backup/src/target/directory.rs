@@ -49,7 +49,7 @@ impl Directory {
         }
         let root = path.canonicalize().map_err(|error| unusable(&error))?;
         if is_writer && root.join(Name::Header.to_string()).is_file() {
-            tidy(&root);
+            clean_up(&root);
         }
         Ok(Self { files: LocalFileSystem::new_with_prefix(&root).map_err(|error| unusable(&error))?, root })
     }
@@ -75,7 +75,7 @@ fn sync(directory: &Path) -> io::Result<()> {
 
 /// Removes the partial files of killed writers, and closes what version 0.2 left open to other users. A running writer repeats a
 /// write whose file is removed. Failures are ignored, because some file systems have no permissions.
-fn tidy(root: &Path) {
+fn clean_up(root: &Path) {
     for (name, mode) in [(Name::Header.to_string().as_str(), 0o600), (BASES, 0o700), (INCREMENTS, 0o700)] {
         drop(fs::set_permissions(root.join(name), Permissions::from_mode(mode)));
     }
@@ -113,7 +113,7 @@ fn create(root: &Path, location: &Location, payload: &PutPayload) -> io::Result<
     let (path, header) = (root.join(location.as_ref()), root.join(Name::Header.to_string()));
     let folder = path.parent().unwrap_or(root);
     if path != header && !header.try_exists()? && !root.join(INCREMENTS).try_exists()? {
-        return Err(io::Error::other(Error::Vanished));
+        return Err(io::Error::other(Error::ArchiveMissing));
     }
     if folder != root && !folder.try_exists()? {
         DirBuilder::new().mode(0o700).create(folder)?;

@@ -43,7 +43,7 @@ pub(super) struct State {
     pub node_skew: i64,
     pub witness_skew: Option<i64>,
     /// How many more bases break before their last frame.
-    pub broken_bases: u32,
+    pub failing_bases: u32,
     pub frame_delay: Duration,
 }
 
@@ -115,8 +115,8 @@ impl Source for Model {
             return Err(unavailable());
         }
         let mut frames: Vec<_> = state.logs[usize::from(shard)].iter().cloned().map(Ok).collect();
-        if state.broken_bases > 0 {
-            state.broken_bases -= 1;
+        if state.failing_bases > 0 {
+            state.failing_bases -= 1;
             *frames.last_mut().unwrap() = Err(unavailable());
         }
         let delay = state.frame_delay;

@@ -7,39 +7,39 @@ use tokio::time::sleep;
 use crate::format::Name;
 use crate::objects::{Objects, PAGE};
 use crate::tests::store::Fault;
-use crate::tests::{SECOND, World};
+use crate::tests::{Fixture, SECOND};
 
 #[tokio::test(start_paused = true)]
 async fn idle_cluster_stores_nothing_and_stays_current() {
     for keep in [None, Some(20 * SECOND)] {
-        let mut world = World::new();
-        world.settings.keep = keep;
-        let (agent, _) = world.spawn();
-        world.write_for(20).await;
+        let mut fixture = Fixture::new();
+        fixture.settings.keep = keep;
+        let (agent, _) = fixture.spawn();
+        fixture.write_for(20).await;
         sleep(200 * SECOND).await;
-        let names = world.store.names().await;
+        let names = fixture.store.names().await;
         sleep(3_600 * SECOND).await;
-        assert_eq!(world.store.names().await, names);
+        assert_eq!(fixture.store.names().await, names);
         assert!(agent.status().borrow().last_point_taken.unwrap().elapsed() < 6 * SECOND);
 
-        world.cluster.state().is_down = true;
+        fixture.cluster.state().is_down = true;
         sleep(60 * SECOND).await;
         assert!(agent.status().borrow().last_point_taken.unwrap().elapsed() >= 60 * SECOND);
-        world.cluster.state().is_down = false;
-        world.write_for(1).await;
-        world.check_caught_up().await;
+        fixture.cluster.state().is_down = false;
+        fixture.write_for(1).await;
+        fixture.check_caught_up().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn long_archive_is_not_listed_in_full() {
-    let world = World::new();
-    let objects = Objects::new(world.store.clone(), SECOND);
-    let listed = || world.store.listed.swap(0, Ordering::Relaxed) as usize;
+    let fixture = Fixture::new();
+    let objects = Objects::new(fixture.store.clone(), SECOND);
+    let listed = || fixture.store.listed.swap(0, Ordering::Relaxed) as usize;
     let mut first = 5_001;
     for last in [5_001, 5_999, 6_000, 6_001, 7_000, 7_001, 40_123] {
         for number in first..=last {
-            world.store.replace(&Name::Increment(number).to_string(), "").await;
+            fixture.store.replace(&Name::Increment(number).to_string(), "").await;
         }
         first = last + 1;
         assert_eq!(objects.last_increment().await.unwrap(), last);
@@ -49,7 +49,7 @@ async fn long_archive_is_not_listed_in_full() {
     assert_eq!(objects.increments(20_000..=21_499).await.unwrap(), Vec::from_iter(20_000..=21_499));
     assert!(listed() <= 3 * PAGE);
     for lost in 6_500..30_000 {
-        world.store.remove(&Name::Increment(lost).to_string()).await;
+        fixture.store.remove(&Name::Increment(lost).to_string()).await;
     }
     assert_eq!(objects.last_increment().await.unwrap(), 40_123, "a hole is not the end");
 }
@@ -57,39 +57,39 @@ async fn long_archive_is_not_listed_in_full() {
 #[tokio::test(start_paused = true)]
 async fn full_target_is_pruned_once_points_expire() {
     for (seconds, is_restarted, has_gap) in [(60, false, false), (62, true, false), (64, true, true)] {
-        let mut world = World::new();
-        (world.settings.keep, world.settings.base_interval) = (Some(100 * SECOND), 15 * SECOND);
-        let (_, running) = world.spawn();
-        world.write_for(seconds).await;
-        world.store.inject(Fault::Capacity(world.store.bytes().await));
-        world.write_for(10).await;
-        let oldest = world.check_all_points().await.pop().unwrap();
+        let mut fixture = Fixture::new();
+        (fixture.settings.keep, fixture.settings.base_interval) = (Some(100 * SECOND), 15 * SECOND);
+        let (_, running) = fixture.spawn();
+        fixture.write_for(seconds).await;
+        fixture.store.inject(Fault::Capacity(fixture.store.bytes().await));
+        fixture.write_for(10).await;
+        let oldest = fixture.check_all_points().await.pop().unwrap();
         if has_gap {
-            world.cluster.drop_log(0);
+            fixture.cluster.drop_log(0);
         }
         if is_restarted {
             running.abort();
-            world.spawn();
+            fixture.spawn();
         }
         for _ in 0..8 {
             sleep(25 * SECOND).await;
-            let retained = world.check_all_points().await.pop().unwrap();
-            assert!(retained == oldest || world.now().0 - retained.time.0 >= 100_000_000, "a point was given up early");
+            let retained = fixture.check_all_points().await.pop().unwrap();
+            assert!(retained == oldest || fixture.now().0 - retained.time.0 >= 100_000_000, "a point was given up early");
         }
-        assert_eq!(world.restore_latest().await.unwrap(), world.cluster.logs(), "{seconds} {is_restarted} {has_gap}");
+        assert_eq!(fixture.restore_latest().await.unwrap(), fixture.cluster.logs(), "{seconds} {is_restarted} {has_gap}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn increment_that_arrives_after_its_failure_is_not_taken_for_a_second_agent() {
-    let mut world = World::new();
-    (world.settings.keep, world.settings.base_interval) = (Some(40 * SECOND), 15 * SECOND);
-    let (_, running) = world.spawn();
-    world.write_for(60).await;
-    let last = world.archive().await.unwrap().last;
-    world.store.inject(Fault::Delay);
-    world.write_for(60).await;
-    assert!(world.archive().await.unwrap().last > last && !running.is_finished());
-    world.store.inject(Fault::None);
-    world.check_caught_up().await;
+async fn delayed_increment_is_not_mistaken_for_a_second_agent() {
+    let mut fixture = Fixture::new();
+    (fixture.settings.keep, fixture.settings.base_interval) = (Some(40 * SECOND), 15 * SECOND);
+    let (_, running) = fixture.spawn();
+    fixture.write_for(60).await;
+    let last = fixture.archive().await.unwrap().last;
+    fixture.store.inject(Fault::Delay);
+    fixture.write_for(60).await;
+    assert!(fixture.archive().await.unwrap().last > last && !running.is_finished());
+    fixture.store.inject(Fault::None);
+    fixture.check_caught_up().await;
 }

@@ -21,7 +21,7 @@ pub(super) enum Fault {
     Fail,
     Stall,
     /// A write that succeeds is reported as failed.
-    LoseReply,
+    LoseResponse,
     IgnoreConditions,
     /// Writes fail if the objects would take more bytes than this.
     Capacity(u64),
@@ -85,7 +85,7 @@ impl ObjectStore for FaultyStore {
             Fault::None | Fault::Capacity(_) | Fault::Delay => self.inner.put_opts(location, payload, options).await,
             Fault::Fail => Err(failure),
             Fault::Stall => std::future::pending().await,
-            Fault::LoseReply => self.inner.put_opts(location, payload, options).await.and(Err(failure)),
+            Fault::LoseResponse => self.inner.put_opts(location, payload, options).await.and(Err(failure)),
             Fault::IgnoreConditions => self.inner.put(location, payload).await,
         }
     }

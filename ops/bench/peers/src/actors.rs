@@ -79,7 +79,7 @@ pub(crate) async fn append(system: &Arc<dyn System>, plan: &Plan, actors: Actors
 /// Restarts all servers, then recovers every actor once.
 pub(crate) async fn recover(system: &Arc<dyn System>, actors: Actors) -> Result<Sample> {
     Journals::prepare(system, actors, actors.journals * actors.events).await?;
-    system.tidy().await.context("tidy")?;
+    system.run_maintenance().await.context("tidy")?;
     system.restart_all().await.context("restart the servers")?;
     let (meter, next) = (Meter::start(Duration::ZERO, RECOVERY_DEADLINE), Arc::new(AtomicUsize::new(0)));
     let recoveries = async {
@@ -121,11 +121,11 @@ impl Journals {
         system.reserve(expected_events).await.context("reserve space")?;
         let tails = std::iter::repeat_with(Default::default).take(actors.journals).collect();
         let journals = Self { system: system.clone(), tails, payload: cairn_bench::payload(FILL_BYTES) };
-        let (start, begun) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+        let (start, started) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
         let may_begin = move || {
-            let progress = begun.load(Ordering::Relaxed) as f64 / (actors.journals * actors.events) as f64;
+            let progress = started.load(Ordering::Relaxed) as f64 / (actors.journals * actors.events) as f64;
             let is_on_time = start.elapsed() < PREPARATION_MAX.mul_f64(progress) + PREPARATION_LAG_MAX;
-            begun.fetch_add(is_on_time.into(), Ordering::Relaxed);
+            started.fetch_add(is_on_time.into(), Ordering::Relaxed);
             is_on_time
         };
         let writers = PREPARING_WRITERS.min(actors.journals);
@@ -179,8 +179,8 @@ impl Journals {
         let writers = Point::background().writers.min(journals);
         let share = |task: usize| {
             let (is_over, owned) = (is_over.clone(), (journals - task).div_ceil(writers));
-            (0_u64..).take_while(move |_| !is_over()).map(move |turn| {
-                task + writers * (BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, task, turn)) as usize % owned)
+            (0_u64..).take_while(move |_| !is_over()).map(move |iteration| {
+                task + writers * (BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, task, iteration)) as usize % owned)
             })
         };
         self.write((0..writers).map(share), Some(meter)).await

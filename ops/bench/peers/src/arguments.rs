@@ -8,7 +8,7 @@ use cairn_bench_peers::{Contender, Plan, Point, Sizes};
 use clap::{Parser, ValueEnum};
 
 /// Disk usage counts as settled once it is unchanged for this long. Longer than any system's cleanup interval.
-const SETTLE_TIME: Duration = Duration::from_secs(10);
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 /// Runs the same workloads on Cairn, etcd, NATS JetStream and PostgreSQL, and compares them.
 ///
@@ -97,7 +97,7 @@ impl Arguments {
             rounds: self.rounds.into(),
             warm_up: Duration::from_secs_f64(self.warm_up_seconds),
             duration: Duration::from_secs_f64(self.seconds),
-            calm: SETTLE_TIME,
+            quiet_period: QUIET_PERIOD,
             sizes: Sizes {
                 scattered_journals: self.journals as usize,
                 scattered_seconds: self.scattered_seconds,

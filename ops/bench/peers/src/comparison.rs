@@ -76,7 +76,7 @@ impl Measure {
     /// Longest wait of any single writer during failover.
     pub const WAIT: Self = lower("longest wait ms", |sample| Some(sample.failover.as_ref()?.longest_wait_millis));
     /// Longest time without any acknowledgement during failover.
-    pub const SILENCE: Self = lower("longest outage ms", |sample| Some(sample.failover.as_ref()?.silence_millis));
+    pub const OUTAGE: Self = lower("longest outage ms", |sample| Some(sample.failover.as_ref()?.silence_millis));
 
     /// The primary metric of a point.
     #[must_use]
@@ -139,7 +139,7 @@ pub struct Figure {
     /// Cairn's advantage: the median of the per-round ratios. `None` for Cairn itself.
     pub ours_is_better: Option<f64>,
     /// Why there is no result.
-    pub why_not: Option<String>,
+    pub missing_reason: Option<String>,
 }
 
 impl Comparison {
@@ -160,8 +160,8 @@ impl Comparison {
                     Better::Lower => ratios(&theirs, our_values),
                 })
             });
-            let why_not = samples.lacks.clone().or_else(|| samples.failed.as_ref().map(|_| "failed".to_owned()));
-            Figure { name: samples.name.clone(), median: median(&present), ours_is_better, why_not }
+            let missing_reason = samples.lacks.clone().or_else(|| samples.failed.as_ref().map(|_| "failed".to_owned()));
+            Figure { name: samples.name.clone(), median: median(&present), ours_is_better, missing_reason }
         });
         Some(Self { figures: figures.collect() })
     }
@@ -307,7 +307,7 @@ pub(crate) mod tests {
     #[test]
     fn missing_result_has_a_reason() {
         let comparison = Comparison::of(&report(), Point::Failover, &Measure::WAIT, "cairn").expect("the point exists");
-        assert_eq!(comparison.figure("other").and_then(|figure| figure.why_not.as_deref()), Some("no automatic failover"));
+        assert_eq!(comparison.figure("other").and_then(|figure| figure.missing_reason.as_deref()), Some("no automatic failover"));
         let ours = comparison.figure("cairn").expect("the system ran");
         assert_eq!(ours.median, Some(500.0));
         assert_eq!(Comparison::of(&report(), Point::Disk, &Measure::DISK, "cairn"), None);

@@ -46,7 +46,7 @@ pub trait Contender: Send + Sync {
     fn version(&self) -> Result<String, Skipped>;
 
     /// The reason why this system skips `point`, or `None` if it runs it.
-    fn lacks(&self, point: Point) -> Option<&'static str> {
+    fn skip_reason(&self, point: Point) -> Option<&'static str> {
         point.is_cairn_only().then_some(NOT_MEASURED)
     }
 
@@ -104,12 +104,12 @@ pub trait System: Send + Sync {
     }
 
     /// Runs routine maintenance before a point, so that the measurement neither pays for it nor suffers from its absence.
-    async fn tidy(&self) -> Result<()> {
+    async fn run_maintenance(&self) -> Result<()> {
         Ok(())
     }
 
     /// Makes every node flush its WAL contents and reclaim space. The caller waits for any background work.
-    async fn settle(&self) -> Result<()> {
+    async fn flush_and_reclaim(&self) -> Result<()> {
         Ok(())
     }
 
@@ -182,20 +182,20 @@ pub trait Writer: Send {
 }
 
 /// Retries a batch only after confirming that it is missing, for systems that reject only the first event of a duplicate batch.
-pub(crate) struct BatchesOnce<W> {
+pub(crate) struct IdempotentBatches<W> {
     writer: W,
     /// The outcome of the last append is unknown.
     is_in_doubt: bool,
 }
 
-impl<W> BatchesOnce<W> {
+impl<W> IdempotentBatches<W> {
     pub fn new(writer: W) -> Self {
         Self { writer, is_in_doubt: false }
     }
 }
 
 #[async_trait]
-impl<W: Writer> Writer for BatchesOnce<W> {
+impl<W: Writer> Writer for IdempotentBatches<W> {
     async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
         ensure!(events == 1 || !self.is_in_doubt, "the batch may be stored already");
         self.is_in_doubt = true;

@@ -14,7 +14,7 @@ use crate::process::ids;
 use crate::report::{Flow, Sample, Usage};
 
 /// Timeout for disk usage to settle.
-const SETTLE_DEADLINE: Duration = Duration::from_secs(180);
+const STABLE_SIZE_DEADLINE: Duration = Duration::from_secs(180);
 /// Polling interval for disk usage.
 const SIZE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -96,12 +96,12 @@ fn others_processors(before: ProcessorTime, after: ProcessorTime, between: Durat
 /// Disk usage per event and node for the events that `fill` writes. `fill` returns their count.
 pub(crate) async fn disk_bytes_per_event(
     system: &Arc<dyn System>,
-    calm: Duration,
+    quiet_period: Duration,
     fill: impl Future<Output = Result<u64>>,
 ) -> Result<f64> {
-    let before = settled(|| data_bytes(system), calm).await?;
+    let before = stable_size(|| data_bytes(system), quiet_period).await?;
     let events = fill.await.context("fill journals")?;
-    let after = settled(|| data_bytes(system), calm).await?;
+    let after = stable_size(|| data_bytes(system), quiet_period).await?;
     Ok(after.saturating_sub(before) as f64 / events as f64 / system.data_dirs().len() as f64)
 }
 
@@ -111,12 +111,12 @@ fn data_bytes(system: &Arc<dyn System>) -> u64 {
     system.data_dirs().iter().map(|dir| disk_bytes(dir).saturating_sub(log_bytes(dir))).sum()
 }
 
-/// Returns the size once it has been unchanged for `calm`.
-async fn settled(mut size: impl FnMut() -> u64, calm: Duration) -> Result<u64> {
-    let end = Instant::now() + SETTLE_DEADLINE;
+/// Returns the size once it has been unchanged for `quiet_period`.
+async fn stable_size(mut size: impl FnMut() -> u64, quiet_period: Duration) -> Result<u64> {
+    let end = Instant::now() + STABLE_SIZE_DEADLINE;
     let (mut last, mut since) = (size(), Instant::now());
-    while since.elapsed() < calm {
-        ensure!(since < end, "disk usage is still changing after {SETTLE_DEADLINE:?}");
+    while since.elapsed() < quiet_period {
+        ensure!(since < end, "disk usage is still changing after {STABLE_SIZE_DEADLINE:?}");
         tokio::time::sleep(SIZE_INTERVAL).await;
         let now = size();
         if now != last {
@@ -131,10 +131,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn changing_size_does_not_settle() {
+    async fn changing_size_is_never_stable() {
         for (grows_seconds, size) in [(50, Some(50)), (3_600, None)] {
             let started = Instant::now();
-            assert_eq!(settled(|| started.elapsed().as_secs().min(grows_seconds), Duration::from_secs(10)).await.ok(), size);
+            assert_eq!(stable_size(|| started.elapsed().as_secs().min(grows_seconds), Duration::from_secs(10)).await.ok(), size);
         }
     }
 

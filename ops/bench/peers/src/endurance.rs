@@ -18,7 +18,7 @@ use crate::work::{self, Appenders, FILL_BYTES};
 /// Enough writers that each write completes before that writer's next one is due, unless the system stalls.
 const STEADY_WRITERS: usize = 1024;
 /// How often the large and the empty cluster alternate. Machine speed drifts by more than the difference between them.
-const GROWTH_TURNS: usize = 4;
+const GROWTH_TRIALS: usize = 4;
 /// Timeout for replacing a node.
 const REPLACE_DEADLINE: Duration = Duration::from_secs(10 * 60);
 
@@ -43,17 +43,17 @@ pub(crate) async fn steady(system: &Arc<dyn System>, plan: &Plan) -> Result<Samp
 /// Fills `grown`, then runs the same load on it and on `empty` alternately.
 pub(crate) async fn growth(grown: &Arc<dyn System>, empty: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let fill = work::populate(grown, plan.sizes.grown_events, plan.sizes.journal_events);
-    let disk_bytes_per_event = Some(disk_bytes_per_event(grown, plan.calm, fill).await?);
+    let disk_bytes_per_event = Some(disk_bytes_per_event(grown, plan.quiet_period, fill).await?);
     let mut counts = [Counts::default(), Counts::default()];
-    for turn in 0..GROWTH_TURNS {
+    for trial in 0..GROWTH_TRIALS {
         // Alternate which cluster goes first.
-        for index in [turn % 2, 1 - turn % 2] {
+        for index in [trial % 2, 1 - trial % 2] {
             // Let the other cluster finish compacting, so that it does not slow this one.
-            tokio::time::sleep(plan.calm).await;
-            counts[index] += append_for_duration([grown, empty][index], &format!("growth-{turn}"), plan).await?;
+            tokio::time::sleep(plan.quiet_period).await;
+            counts[index] += append_for_duration([grown, empty][index], &format!("growth-{trial}"), plan).await?;
         }
     }
-    let [writes, baseline] = counts.map(|counts| Some(Flow::of(&counts, plan.duration.as_secs_f64() * GROWTH_TURNS as f64)));
+    let [writes, baseline] = counts.map(|counts| Some(Flow::of(&counts, plan.duration.as_secs_f64() * GROWTH_TRIALS as f64)));
     Ok(Sample { writes, baseline, disk_bytes_per_event, ..Sample::default() })
 }
 

@@ -37,20 +37,20 @@ struct Shared {
     killed: Option<Instant>,
     longest_wait_ended: Option<Instant>,
     last: Instant,
-    silence: Duration,
+    longest_outage: Duration,
     longest_wait: Duration,
     acknowledged: Vec<u64>,
 }
 
 impl Record {
     pub fn begin_at(begin: Instant) -> Self {
-        let (silence, longest_wait) = (Duration::ZERO, Duration::ZERO);
+        let (longest_outage, longest_wait) = (Duration::ZERO, Duration::ZERO);
         let shared = Shared {
             begin,
             killed: None,
             longest_wait_ended: None,
             last: begin,
-            silence,
+            longest_outage,
             longest_wait,
             acknowledged: Vec::new(),
         };
@@ -65,7 +65,7 @@ impl Record {
             if wait >= shared.longest_wait {
                 (shared.longest_wait, shared.longest_wait_ended) = (wait, Some(now));
             }
-            shared.silence = shared.silence.max(now.saturating_duration_since(shared.last));
+            shared.longest_outage = shared.longest_outage.max(now.saturating_duration_since(shared.last));
         }
         shared.last = shared.last.max(now);
         let Some(offset) = now.checked_duration_since(shared.begin) else { return };
@@ -82,7 +82,7 @@ impl Record {
     }
 
     /// End of the longest wait so far. `None` until a wait has ended after the kill.
-    pub fn back_since(&self) -> Option<Instant> {
+    pub fn recovered_at(&self) -> Option<Instant> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner).longest_wait_ended
     }
 
@@ -92,7 +92,7 @@ impl Record {
         let millis = |duration: Duration| duration.as_secs_f64() * 1_000.0;
         Failover {
             longest_wait_millis: millis(shared.longest_wait),
-            silence_millis: millis(shared.silence),
+            silence_millis: millis(shared.longest_outage),
             killed_at_millis: shared.killed.map_or(0.0, |killed| millis(killed - shared.begin)),
             back_at_millis: shared.longest_wait_ended.map_or(0.0, |back| millis(back - shared.begin)),
             bin_millis: u64::try_from(BIN.as_millis()).expect("milliseconds"),
@@ -113,10 +113,10 @@ mod tests {
         record.acknowledged(at(0), at(500)); // a long wait before the kill does not count
         record.acknowledged(at(490), at(510));
         record.killed(at(600));
-        assert_eq!(record.back_since(), None);
+        assert_eq!(record.recovered_at(), None);
         record.acknowledged(at(510), at(700)); // an unaffected shard
         record.acknowledged(at(500), at(1_000));
-        assert_eq!(record.back_since(), Some(at(1_000)));
+        assert_eq!(record.recovered_at(), Some(at(1_000)));
         let outcome = record.outcome();
         assert_eq!((outcome.longest_wait_millis, outcome.silence_millis, outcome.killed_at_millis), (500.0, 300.0, 600.0));
         assert_eq!(outcome.acknowledged.iter().sum::<u64>(), 4);

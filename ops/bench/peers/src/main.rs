@@ -76,8 +76,8 @@ async fn until_signal(arguments: &Arguments, progress: &Progress<'_>, cairn: Opt
     tokio::select! {
         biased;
         // The servers have their own process groups, so signals to this group do not reach them.
-        asked = cairn_bench::asked_to_stop() => {
-            asked.context("listen to signals")?;
+        received = cairn_bench::shutdown_signal() => {
+            received.context("listen to signals")?;
             bail!("interrupted; every server was stopped")
         }
         report = cairn_bench_peers::run(&contenders, &plan, dir, progress) => report,
@@ -149,7 +149,7 @@ impl Observer for Progress<'_> {
         eprintln!("{title}: skipped, {reason}");
     }
 
-    fn turn(&self, title: &str, round: usize, rounds: usize) {
+    fn trial_started(&self, title: &str, round: usize, rounds: usize) {
         eprintln!("[{}/{rounds}] {title}", round + 1);
     }
 

@@ -256,7 +256,7 @@ pub struct Plan {
     /// Measurement time per point.
     pub duration: Duration,
     /// How long disk usage must be unchanged to count as settled.
-    pub calm: Duration,
+    pub quiet_period: Duration,
     /// Workload sizes.
     pub sizes: Sizes,
 }

@@ -55,12 +55,12 @@ impl Server {
             id: AtomicU32::new(0),
             child: Mutex::new(None),
         };
-        server.start_again()?;
+        server.respawn()?;
         Ok(server)
     }
 
     /// Restarts the server with the same command after it has exited.
-    pub fn start_again(&self) -> Result<()> {
+    pub fn respawn(&self) -> Result<()> {
         let mut command = self.command.lock().unwrap_or_else(PoisonError::into_inner);
         let child = command.spawn().with_context(|| format!("start {}: {}", self.name, command.get_program().display()))?;
         self.id.store(child.id(), Ordering::Relaxed);
@@ -69,7 +69,7 @@ impl Server {
     }
 
     /// Uses `signal` instead of SIGTERM for a graceful stop.
-    pub fn stopped_with(mut self, signal: Signal) -> Self {
+    pub fn with_stop_signal(mut self, signal: Signal) -> Self {
         self.stop_signal = signal;
         self
     }
@@ -80,7 +80,7 @@ impl Server {
     }
 
     /// Fails with the last log lines if the server has exited.
-    pub fn still_runs(&self) -> Result<()> {
+    pub fn check_running(&self) -> Result<()> {
         let mut child = self.child.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(running) = child.as_mut() else { bail!("{} was stopped", self.name) };
         if let Some(status) = running.try_wait().context("check the server's status")? {
@@ -108,7 +108,7 @@ impl Server {
         Ok(())
     }
 
-    fn ask_to_stop(&self) {
+    fn request_stop(&self) {
         let child = self.child.lock().unwrap_or_else(PoisonError::into_inner);
         if let (Some(_), Some(pid)) = (child.as_ref(), pid(self.id())) {
             // The server may already have exited.
@@ -116,7 +116,7 @@ impl Server {
         }
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_exited(&self) -> bool {
         let mut child = self.child.lock().unwrap_or_else(PoisonError::into_inner);
         match child.as_mut().map(Child::try_wait) {
             Some(Ok(None)) => false,
@@ -134,8 +134,8 @@ pub fn ids(servers: &[Server]) -> Vec<u32> {
 }
 
 /// Fails if any server has exited. The other two would continue, and could be faster and smaller without it.
-pub fn all_still_run<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Result<()> {
-    servers.into_iter().try_for_each(Server::still_runs)
+pub fn check_all_running<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Result<()> {
+    servers.into_iter().try_for_each(Server::check_running)
 }
 
 impl Drop for Server {
@@ -153,10 +153,10 @@ impl Drop for Server {
 
 /// Signals all servers to stop and waits for them. Kills any that exceed the deadline.
 pub async fn stop_all(servers: &[Server]) {
-    servers.iter().for_each(Server::ask_to_stop);
+    servers.iter().for_each(Server::request_stop);
     let end = Instant::now() + STOP_DEADLINE;
     for server in servers {
-        while !server.has_ended() {
+        while !server.has_exited() {
             if Instant::now() >= end {
                 let _ = server.kill().await;
             }
@@ -167,9 +167,9 @@ pub async fn stop_all(servers: &[Server]) {
 
 /// Stops all servers gracefully and starts them again. Does not wait until they serve.
 pub async fn restart_all(servers: &[Server]) -> Result<()> {
-    all_still_run(servers)?;
+    check_all_running(servers)?;
     stop_all(servers).await;
-    servers.iter().try_for_each(Server::start_again)
+    servers.iter().try_for_each(Server::respawn)
 }
 
 /// Like [`until_ready`], for callers whose future must be `Send`.
@@ -195,7 +195,7 @@ pub async fn until_within<T, E: Into<anyhow::Error>, Probe: Future<Output = Resu
     let mut last_reason = anyhow!("none");
     let polling = async {
         loop {
-            all_still_run(servers.iter().copied())?;
+            check_all_running(servers.iter().copied())?;
             match probe().await {
                 Ok(value) => return Ok(value),
                 Err(reason) => last_reason = reason.into(),

@@ -1,6 +1,6 @@
 //! Runs every point on every system in rounds. Contains no system-specific code.
 //!
-//! Invariant: all clients share one runtime, so a client task that outlives its system's turn is reported as that system's
+//! Invariant: all clients share one runtime, so a client task that outlives its system's trial is reported as that system's
 //! failure.
 
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::cost::{disk_bytes_per_event, measured, with_background_load};
 use crate::failover::Record;
 use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
-use crate::process::{POLL_INTERVAL, all_still_run, ids, until_within};
+use crate::process::{POLL_INTERVAL, check_all_running, ids, until_within};
 use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
 use crate::work::{self, Appenders, Dataset, Datasets};
 use crate::{endurance, statistics};
@@ -40,8 +40,8 @@ const TASKS_END_MAX: Duration = Duration::from_secs(30);
 pub trait Observer {
     /// A system is skipped, entirely or at one point.
     fn skipped(&self, title: &str, reason: &str);
-    /// A system's turn begins.
-    fn turn(&self, title: &str, round: usize, rounds: usize);
+    /// A system's trial begins.
+    fn trial_started(&self, title: &str, round: usize, rounds: usize);
     /// A point was measured.
     fn measured(&self, point: Point, sample: &Sample);
     /// A point failed, or with `None`, all points on a cluster.
@@ -78,7 +78,7 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
     let samples = |point: &Point| {
         let of = |participant: &&dyn Contender| ContenderSamples {
             name: participant.name().to_owned(),
-            lacks: participant.lacks(*point).map(ToOwned::to_owned),
+            lacks: participant.skip_reason(*point).map(ToOwned::to_owned),
             failed: None,
             rounds: Vec::new(),
         };
@@ -96,11 +96,11 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
     };
     for round in 0..plan.rounds {
         report.points.iter_mut().flat_map(|point| &mut point.contenders).for_each(|samples| samples.rounds.push(None));
-        for turn in 0..participants.len() {
+        for trial in 0..participants.len() {
             // Rotate the order each round, so that machine drift favors no system.
-            let index = (turn + round) % participants.len();
-            observer.turn(participants[index].title(), round, plan.rounds);
-            Turn { plan, contender: participants[index], dir, index, observer, report: &mut report }.take().await?;
+            let index = (trial + round) % participants.len();
+            observer.trial_started(participants[index].title(), round, plan.rounds);
+            Trial { plan, contender: participants[index], dir, index, observer, report: &mut report }.run().await?;
         }
         report.rounds += 1;
         observer.round_ended(&report);
@@ -122,7 +122,7 @@ async fn until_tasks_end(before: usize) -> Result<()> {
 }
 
 /// One system in one round.
-struct Turn<'a> {
+struct Trial<'a> {
     plan: &'a Plan,
     contender: &'a dyn Contender,
     /// Parent of the data directories.
@@ -132,11 +132,11 @@ struct Turn<'a> {
     report: &'a mut Report,
 }
 
-impl Turn<'_> {
-    async fn take(&mut self) -> Result<()> {
-        let mine = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.index].lacks.is_none());
-        let mine: Vec<_> = mine.map(|(index, report)| (index, report.point)).collect();
-        for together in mine.chunk_by(|(_, one), (_, next)| !one.needs_own_cluster() && !next.needs_own_cluster()) {
+impl Trial<'_> {
+    async fn run(&mut self) -> Result<()> {
+        let selected = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.index].lacks.is_none());
+        let selected: Vec<_> = selected.map(|(index, report)| (index, report.point)).collect();
+        for together in selected.chunk_by(|(_, one), (_, next)| !one.needs_own_cluster() && !next.needs_own_cluster()) {
             let (data, indexes, tasks_before) = (self.folder()?, together.iter().map(|(index, _)| *index), tasks());
             self.measure_on_one_cluster(indexes.clone(), data.path()).await;
             if let Err(error) = until_tasks_end(tasks_before).await {
@@ -196,21 +196,21 @@ impl Turn<'_> {
     async fn measure_checked(&self, system: &Arc<dyn System>, datasets: &Datasets, point: Point) -> Result<Sample> {
         let sample = with_background_load(self.measure(system, datasets, point)).await?;
         if !matches!(point, Point::Failover | Point::Replace) {
-            all_still_run(system.servers())?;
+            check_all_running(system.servers())?;
         }
         Ok(sample)
     }
 
     async fn measure(&self, system: &Arc<dyn System>, datasets: &Datasets, point: Point) -> Result<Sample> {
         let (warm_up, duration, disk_events) = (self.plan.warm_up, self.plan.duration, self.plan.sizes.disk_events);
-        system.tidy().await.context("tidy")?;
+        system.run_maintenance().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
         }
         match (point, point.actors(&self.plan.sizes)) {
             (Point::ActorsRecovery, Some(stored)) => return actors::recover(system, stored).await,
             (_, Some(stored)) => {
-                let restarts = point == Point::Actors100k && self.contender.lacks(Point::Restart).is_none();
+                let restarts = point == Point::Actors100k && self.contender.skip_reason(Point::Restart).is_none();
                 return actors::append(system, self.plan, stored, restarts).await;
             }
             (_, None) => {}
@@ -278,7 +278,7 @@ impl Turn<'_> {
 
     async fn measure_idle(&self, system: &Arc<dyn System>) -> Result<Sample> {
         // Let startup work finish.
-        tokio::time::sleep(self.plan.calm).await;
+        tokio::time::sleep(self.plan.quiet_period).await;
         let servers = ids(system.servers());
         let (before, started) = (ProcessorTime::read(&servers)?, Instant::now());
         tokio::time::sleep(Duration::from_secs_f64(self.plan.sizes.idle_seconds)).await;
@@ -300,19 +300,19 @@ impl Turn<'_> {
         let data = self.folder()?;
         let empty = self.start(data.path()).await?;
         let sample = endurance::growth(system, &empty, self.plan).await;
-        let all_running = all_still_run(empty.servers());
+        let all_running = check_all_running(empty.servers());
         empty.stop().await;
         all_running.and(sample)
     }
 
     /// `fill` returns the number of events that it stored.
     async fn measure_disk(&self, system: &Arc<dyn System>, fill: impl Future<Output = Result<u64>>) -> Result<Sample> {
-        system.settle().await.context("settle")?;
+        system.flush_and_reclaim().await.context("settle")?;
         let fill = async {
             let events = fill.await?;
-            system.settle().await.context("settle").map(|()| events)
+            system.flush_and_reclaim().await.context("settle").map(|()| events)
         };
-        let bytes = disk_bytes_per_event(system, self.plan.calm, fill).await?;
+        let bytes = disk_bytes_per_event(system, self.plan.quiet_period, fill).await?;
         Ok(Sample { disk_bytes_per_event: Some(bytes), ..Sample::default() })
     }
 }

@@ -73,7 +73,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
             title: "Failover, 128 writers".to_owned(),
             rows: vec![
                 ("longest wait of a writer, ms".to_owned(), Point::Failover, Measure::WAIT),
-                ("longest time without any acknowledgement, ms".to_owned(), Point::Failover, Measure::SILENCE),
+                ("longest time without any acknowledgement, ms".to_owned(), Point::Failover, Measure::OUTAGE),
             ],
         },
         Section {
@@ -168,7 +168,7 @@ fn section_cells(report: &Report, section: &Section, ours: &str) -> Option<(Vec<
 }
 
 fn cell(figure: &Figure, measure: &Measure) -> String {
-    let Some(median) = figure.median else { return figure.why_not.clone().unwrap_or_else(|| NO_RESULT.to_owned()) };
+    let Some(median) = figure.median else { return figure.missing_reason.clone().unwrap_or_else(|| NO_RESULT.to_owned()) };
     // A ratio of background loads would be meaningless.
     match figure.ours_is_better.filter(|_| measure.title != Measure::OTHERS.title) {
         Some(times) => format!("{} ({}x)", number(median), number(times)),

@@ -158,7 +158,7 @@ impl Appenders {
     /// time, which avoids coordinated omission.
     pub async fn append_steadily(self, append: Append, writes_per_second: u32, meter: &Meter) -> Result<()> {
         let (begin, writers) = (Instant::now(), self.0.len());
-        let due_of = move |turn: usize| begin + Duration::from_secs_f64(turn as f64 / f64::from(writes_per_second));
+        let due_of = move |iteration: usize| begin + Duration::from_secs_f64(iteration as f64 / f64::from(writes_per_second));
         each(self.0, append, meter, |ordinal, mut writer, payload, meter| async move {
             for due in (ordinal..).step_by(writers).map(due_of).take_while(|due| *due < meter.end()) {
                 tokio::time::sleep_until(due).await;
@@ -179,8 +179,8 @@ impl Appenders {
             shares[share].push(writer);
         }
         each(shares, append, meter, |ordinal, mut share, payload, meter| async move {
-            for turn in (0_u64..).take_while(|_| !meter.is_over()) {
-                let picked = BuildHasherDefault::<DefaultHasher>::new().hash_one((ordinal, turn)) as usize % share.len();
+            for iteration in (0_u64..).take_while(|_| !meter.is_over()) {
+                let picked = BuildHasherDefault::<DefaultHasher>::new().hash_one((ordinal, iteration)) as usize % share.len();
                 let started = Instant::now();
                 share[picked].store(&payload, append.batch, Some(&meter)).await?;
                 meter.done(started, append.batch as u64);
@@ -218,8 +218,8 @@ pub(crate) async fn append_interleaved(system: &Arc<dyn System>, prefix: &str, e
     let mut writers = writers(system, prefix, events.div_ceil(INTERLEAVED_EVENTS), ATTEMPT_TIMEOUT).await?;
     let payload = cairn_bench::payload(FILL_BYTES);
     for _ in 0..INTERLEAVED_EVENTS {
-        let turns = futures::stream::iter(writers.iter_mut().map(Ok));
-        turns.try_for_each_concurrent(Point::background().writers, |writer| writer.store(&payload, 1, None)).await?;
+        let all_writers = futures::stream::iter(writers.iter_mut().map(Ok));
+        all_writers.try_for_each_concurrent(Point::background().writers, |writer| writer.store(&payload, 1, None)).await?;
     }
     Ok((writers.len() * INTERLEAVED_EVENTS) as u64)
 }
@@ -282,7 +282,7 @@ impl Dataset {
 
     /// Replays all short journals concurrently without claiming them, to open any lazy reader connections.
     async fn read_once(self, system: &Arc<dyn System>) -> Result<Self> {
-        system.tidy().await.context("tidy")?;
+        system.run_maintenance().await.context("tidy")?;
         let replays = self.many().map(async |(journal, events)| read_all(system.replay(&journal), &journal, events).await);
         futures::future::try_join_all(replays).await?;
         Ok(self)
@@ -354,7 +354,7 @@ pub(crate) async fn time_reading(
 /// Creates one single-event journal per client, then runs maintenance as for the replay datasets.
 pub(crate) async fn fill_highest(system: &Arc<dyn System>, prefix: &str, clients: usize) -> Result<()> {
     fill(system, (0..clients).map(|client| (journal_name(prefix, client), 1)).collect()).await?;
-    system.tidy().await.context("tidy")
+    system.run_maintenance().await.context("tidy")
 }
 
 /// Each client reads the highest sequence number of its own journal until the meter ends.
@@ -411,7 +411,7 @@ pub(crate) async fn run_failover(system: &Arc<dyn System>, prefix: &str, before:
         let (payload, record) = (payload.clone(), record.clone());
         tasks.spawn(async move {
             let mut last = Instant::now();
-            while record.back_since().is_none_or(|back| last <= back + after) {
+            while record.recovered_at().is_none_or(|back| last <= back + after) {
                 writer.store(&payload, append.batch, None).await?;
                 let now = Instant::now();
                 record.acknowledged(last, now);
@@ -432,14 +432,14 @@ pub(crate) async fn run_failover(system: &Arc<dyn System>, prefix: &str, before:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contender::BatchesOnce;
+    use crate::contender::IdempotentBatches;
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    struct TakesTwoSeconds;
+    struct SlowWriter;
 
     #[async_trait::async_trait]
-    impl Writer for TakesTwoSeconds {
+    impl Writer for SlowWriter {
         async fn append(&mut self, _: &Bytes, _: usize) -> Result<()> {
             tokio::time::sleep(2 * SECOND).await;
             Ok(())
@@ -448,7 +448,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn write_in_flight_at_the_end_counts_only_toward_latency() {
-        let appenders = Appenders(vec![RetryingWriter { writer: Box::new(TakesTwoSeconds), highest: 0 }]);
+        let appenders = Appenders(vec![RetryingWriter { writer: Box::new(SlowWriter), highest: 0 }]);
         let meter = Meter::start(Duration::ZERO, 60 * SECOND);
         let work = async {
             tokio::time::sleep(3 * SECOND).await;
@@ -477,7 +477,7 @@ mod tests {
         }
 
         async fn writer(&self, _: &str, _: Duration) -> Result<Box<dyn Writer>> {
-            Ok(Box::new(TakesTwoSeconds))
+            Ok(Box::new(SlowWriter))
         }
 
         async fn replay(&self, _: &str) -> Result<u64> {
@@ -523,7 +523,7 @@ mod tests {
     async fn unacknowledged_batch_is_stored_exactly_once() {
         for is_stored in [true, false] {
             let writer = LosesFirstAttempt { is_first_stored: Some(is_stored), stored: 0 };
-            let mut retrying = RetryingWriter { writer: Box::new(BatchesOnce::new(writer)), highest: 0 };
+            let mut retrying = RetryingWriter { writer: Box::new(IdempotentBatches::new(writer)), highest: 0 };
             let meter = Meter::start(SECOND, SECOND);
             retrying.store(&Bytes::new(), 100, Some(&meter)).await.expect("the outcome is resolved");
             assert_eq!(meter.counts().retried, 1);

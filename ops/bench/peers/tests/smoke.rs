@@ -45,7 +45,7 @@ impl Observer for TestObserver {
         println!("{title}: skipped, {reason}");
     }
 
-    fn turn(&self, _: &str, _: usize, _: usize) {}
+    fn trial_started(&self, _: &str, _: usize, _: usize) {}
 
     fn measured(&self, _: Point, _: &Sample) {
         if let Some(dir) = &self.kills_in {
@@ -74,8 +74,14 @@ async fn measure(name: SystemName, points: &[Point], dir: &Path) -> Report {
 async fn measure_rounds(name: SystemName, points: &[Point], rounds: usize, dir: &Path, observer: &TestObserver) -> Report {
     let contenders: Vec<Box<dyn Contender>> = vec![name.contender(None)];
     let millis = Duration::from_millis;
-    let plan =
-        Plan { points: points.to_vec(), rounds, warm_up: millis(50), duration: millis(300), calm: millis(200), sizes: SIZES };
+    let plan = Plan {
+        points: points.to_vec(),
+        rounds,
+        warm_up: millis(50),
+        duration: millis(300),
+        quiet_period: millis(200),
+        sizes: SIZES,
+    };
     run(&contenders, &plan, dir, observer).await.expect("create the data directories")
 }
 
@@ -83,8 +89,8 @@ async fn measure_rounds(name: SystemName, points: &[Point], rounds: usize, dir: 
 fn processes_of(dir: &Path) -> Vec<i32> {
     let name = dir.to_str().expect("a plain name");
     let all = procfs::process::all_processes().expect("/proc").filter_map(Result::ok);
-    let mine = all.filter(|process| process.cmdline().is_ok_and(|line| line.iter().any(|argument| argument.contains(name))));
-    mine.map(|process| process.pid).collect()
+    let selected = all.filter(|process| process.cmdline().is_ok_and(|line| line.iter().any(|argument| argument.contains(name))));
+    selected.map(|process| process.pid).collect()
 }
 
 async fn check(name: SystemName) {
@@ -108,8 +114,8 @@ async fn check(name: SystemName) {
         done_at_all += [&sample.writes, &sample.reads].into_iter().flatten().map(|flow| flow.events).sum::<u64>();
         if let Some(failover) = &sample.failover {
             assert!(failover.longest_wait_millis > 0.0 && failover.silence_millis > 0.0, "writes resumed: {failover:?}");
-            let drawn_millis = (failover.acknowledged.len() as u64 * failover.bin_millis) as f64;
-            assert!(drawn_millis > failover.back_at_millis + 250.0, "the timeline continues after the failover: {failover:?}");
+            let plotted_millis = (failover.acknowledged.len() as u64 * failover.bin_millis) as f64;
+            assert!(plotted_millis > failover.back_at_millis + 250.0, "the timeline continues after the failover: {failover:?}");
         }
         assert!(sample.others_processors.is_some(), "{}", point.point);
         if let (Some(seconds), Some(writes)) = (sample.storm_seconds, &sample.writes) {
@@ -178,7 +184,7 @@ async fn two_configurations_are_compared_in_pairs() {
         return println!("Cairn: skipped, {reason}");
     }
     let (warm_up, duration) = (Duration::from_millis(50), Duration::from_secs(2));
-    let plan = Plan { points: vec![Point::Actors100k], rounds: 1, warm_up, duration, calm: warm_up, sizes: SIZES };
+    let plan = Plan { points: vec![Point::Actors100k], rounds: 1, warm_up, duration, quiet_period: warm_up, sizes: SIZES };
     let report = run(&contenders, &plan, dir().path(), &TestObserver::default()).await.expect("create the data directories");
     for samples in &report.points[0].contenders {
         assert_eq!(samples.failed, None);

@@ -40,7 +40,7 @@ impl NodeClient {
     /// Also if they would go to an address that is neither an endpoint of the context nor a member's.
     pub async fn at_given_address(address: &str, options: &GlobalOptions) -> anyhow::Result<Self> {
         let node = Self::new(address, options.deadline, &options.credentials)?;
-        if let Some(context) = options.applied.as_ref().filter(|context| context.gave_identity)
+        if let Some(context) = options.applied.as_ref().filter(|context| context.supplied_identity)
             && !options.endpoints.contains(&node.address)
             && !connect(options).await?.cluster().status().await?.nodes.iter().any(|known| known.client_address == node.address)
         {

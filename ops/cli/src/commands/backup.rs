@@ -70,7 +70,7 @@ pub struct Origin {
 /// Runs `cairn backup`.
 ///
 /// # Errors
-/// If the cluster or the store fails, or the archive is damaged or belongs to another cluster.
+/// If the cluster or the store fails, or the archive is corrupt or belongs to another cluster.
 pub async fn run(command: &BackupCommand, options: &GlobalOptions) -> anyhow::Result<()> {
     match command {
         BackupCommand::Create(destination) => agent::create(destination, options).await.with_context(|| destination.name()),
@@ -137,7 +137,7 @@ fn target_options(instance_credentials: bool, deadline: Duration) -> TargetOptio
 /// The last restore point at or before the end of `at`, or else the newest.
 ///
 /// # Errors
-/// If there is none, `at` is in the future, or the archive is damaged.
+/// If there is none, `at` is in the future, or the archive is corrupt.
 pub async fn point_at(archive: &Archive, at: Option<Period>) -> anyhow::Result<RestorePoint> {
     let timestamp = |milliseconds: i64| Timestamp(milliseconds.saturating_mul(1_000));
     if let Some(start) = at.filter(|at| at.is_future()).map(|at| timestamp(at.first)) {

@@ -98,7 +98,9 @@ impl SettingsArguments {
                 let located = loaded.problem(&problem.key, &problem.reason);
                 match problem.beside {
                     // The key has its default value and conflicts with another key: point to that one.
-                    Some(beside) if located.place.is_empty() => Problem { place: loaded.problem(beside, "").place, ..located },
+                    Some(beside) if located.location.is_empty() => {
+                        Problem { location: loaded.problem(beside, "").location, ..located }
+                    }
                     _ => located,
                 }
             })

@@ -149,7 +149,7 @@ fn add(name: &str, select: bool, force: bool, options: &GlobalOptions) -> anyhow
     })?;
     let saved = format!("Saved context {name} in {} (credentials: {}).", path.display(), view.credentials());
     let next = if view.current {
-        warn_of_variables(Some(name));
+        warn_about_variables(Some(name));
         "It is the current context.".to_owned()
     } else {
         format!("Select it with `cairn context use {name}` or `--context {name}`.")
@@ -164,13 +164,13 @@ fn for_saving(mut credentials: Credentials) -> Result<Credentials, ExitError> {
     }
     let Credentials { tls_ca, tls_cert, tls_key, token_file, .. } = &mut credentials;
     for path in [tls_ca, tls_cert, tls_key, token_file].into_iter().flatten() {
-        *path = lasting_path(path)?;
+        *path = persistent_path(path)?;
     }
     Ok(credentials)
 }
 
 /// Symlinks are kept, because rotation often replaces them.
-fn lasting_path(path: &Path) -> Result<PathBuf, ExitError> {
+fn persistent_path(path: &Path) -> Result<PathBuf, ExitError> {
     if path.to_str().is_some_and(is_token) {
         return Err(ExitError::input("a token was given in place of a file; put it into a file, or into CAIRN_TOKEN"));
     }
@@ -187,16 +187,16 @@ fn lasting_path(path: &Path) -> Result<PathBuf, ExitError> {
 }
 
 fn select(name: Option<&str>, options: &GlobalOptions) -> anyhow::Result<()> {
-    let mut told = "No context is current.".to_owned();
+    let mut message = "No context is current.".to_owned();
     Contexts::edit(|contexts| {
         if let Some(name) = name {
-            told = format!("The current context is {name}, at {}.", contexts.get(name)?.endpoints.join(", "));
+            message = format!("The current context is {name}, at {}.", contexts.get(name)?.endpoints.join(", "));
         }
         contexts.current = name.map(str::to_owned);
         Ok(())
     })?;
-    warn_of_variables(name);
-    options.output.record_or_lines(&serde_json::json!({ "current": name }), &[told])
+    warn_about_variables(name);
+    options.output.record_or_lines(&serde_json::json!({ "current": name }), &[message])
 }
 
 fn list(options: &GlobalOptions) -> anyhow::Result<()> {
@@ -205,7 +205,7 @@ fn list(options: &GlobalOptions) -> anyhow::Result<()> {
     if let Some(Err(missing)) = current.map(|name| contexts.get(name)) {
         eprint_line(format_args!("cairn: warning: {missing}"));
     }
-    warn_of_variables(current);
+    warn_about_variables(current);
     let views = contexts.all.iter().map(|(name, context)| ContextView::of(name, context, current == Some(name.as_str())));
     options.output.rows(&Vec::from_iter(views))
 }
@@ -218,12 +218,12 @@ fn remove(name: &str, options: &GlobalOptions) -> anyhow::Result<()> {
         was_current = contexts.current.take_if(|current| current == name).is_some();
         Ok(())
     })?;
-    let told = format!("Removed context {name}.{}", if was_current { " No context is current." } else { "" });
-    options.output.record_or_lines(&serde_json::json!({ "removed": name, "was_current": was_current }), &[told])
+    let message = format!("Removed context {name}.{}", if was_current { " No context is current." } else { "" });
+    options.output.record_or_lines(&serde_json::json!({ "removed": name, "was_current": was_current }), &[message])
 }
 
 /// Says so if commands in this shell will not use the `current` context.
-fn warn_of_variables(current: Option<&str>) {
+fn warn_about_variables(current: Option<&str>) {
     let named = std::env::var(context::VARIABLE).ok().filter(|name| !name.is_empty());
     let has_endpoints = std::env::var_os("CAIRN_ENDPOINTS").is_some();
     if has_endpoints && named.is_some() {

@@ -124,14 +124,14 @@ async fn run_scenario(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow:
     cluster.start()?;
     let statuses = cluster.ready(READY_DEADLINE).await?;
     let shards = u16::try_from(statuses[0].shards).context("the number of shards")?;
-    reporter.say(format_args!(
+    reporter.print_line(format_args!(
         "three nodes are up at {}, {shards} shard(s), files in {}",
         cluster.endpoints().join(", "),
         dir.display()
     ));
     let record = Record::new(shards);
     let (imported, kills) = import_and_kill(&mut cluster, &record, &reporter, events, total).await?;
-    reporter.say(format_args!(
+    reporter.print_line(format_args!(
         "imported {} events in {} atomic writes; reading everything back from every node",
         imported.events, imported.atomic_writes
     ));
@@ -142,15 +142,15 @@ async fn run_scenario(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow:
     read_back(&cluster, &journals, &reporter).await?;
     cluster.stop(STOP_DEADLINE).await;
     for (ordinal, kill) in kills.iter().enumerate() {
-        reporter.say(format_args!("kill {}: {kill}", ordinal + 1));
+        reporter.print_line(format_args!("kill {}: {kill}", ordinal + 1));
     }
-    reporter.say(format_args!(
+    reporter.print_line(format_args!(
         "{} journals are identical on all three nodes, after {:.1} s",
         journals.len(),
         started.elapsed().as_secs_f64()
     ));
     let gap = kills.iter().map(|kill| kill.gap).max().unwrap_or_default();
-    reporter.say(format_args!(
+    reporter.print_line(format_args!(
         "demo: ok: {total} events acknowledged, 0 lost, {} leaders killed, longest gap {} ms",
         kills.len(),
         gap.as_millis()
@@ -206,7 +206,7 @@ async fn read_back(cluster: &LocalCluster, journals: &Journals, reporter: &Repor
         let found = verify::compare_node(&node.client, journals, |events| reporter.add(events))
             .await
             .with_context(|| format!("read back from node {}", node.node_id))?;
-        reporter.say(format_args!("node {}: {} differences", node.node_id, found.len()));
+        reporter.print_line(format_args!("node {}: {} differences", node.node_id, found.len()));
         differences.extend(found.into_iter().map(|difference| format!("node {}: {difference}", node.node_id)));
     }
     ensure!(differences.is_empty(), "the data read back differs from what was acknowledged:\n  {}", differences.join("\n  "));

@@ -52,17 +52,17 @@ async fn serve(settings: Settings, network: Option<DualStackNetwork>, stop_with_
     if let Some(network) = network {
         components.network = Arc::new(network);
     }
-    let mut signalled = std::pin::pin!(signalled());
+    let mut signaled = std::pin::pin!(signaled());
     // Startup may wait a long time for peers, and is safe to cancel at any point.
     let node = tokio::select! {
         biased;
-        result = &mut signalled => return result,
+        result = &mut signaled => return result,
         started = Node::start(settings, components) => started.with_context(|| format!("start {name}"))?,
     };
     let node_id = node.identity().node_id;
     tokio::select! {
         biased;
-        result = signalled => result?,
+        result = signaled => result?,
         () = parent_gone(stop_with_parent) => tracing::info!("stopping because the parent process exited"),
         failure = node.failed() => {
             return Err(anyhow!(failure).context(format!("node {node_id} failed")));
@@ -75,7 +75,7 @@ async fn serve(settings: Settings, network: Option<DualStackNetwork>, stop_with_
         .map_or(Ok(()), |failure| Err(anyhow!(failure).context(format!("node {node_id} failed during shutdown"))))
 }
 
-async fn signalled() -> anyhow::Result<()> {
+async fn signaled() -> anyhow::Result<()> {
     signals::stop().await.inspect(|()| tracing::info!("stopping on a signal"))
 }
 

@@ -29,7 +29,7 @@ pub struct Contexts {
 }
 
 /// A dotted key, and what is wrong with it.
-type Mistake = (String, String);
+type KeyError = (String, String);
 
 /// The file's path, unless there is no home directory. The XDG specification says to ignore a relative path.
 fn path() -> Option<PathBuf> {
@@ -96,14 +96,14 @@ impl Contexts {
         let invalid = |problem: String| ExitError::input(format!("{} (correct or delete the file)", one_line(&problem)));
         let file = SettingsFile::read(path).map_err(|problem| invalid(problem.to_string()))?;
         let contexts = Self::parse(file.table(), path.parent().unwrap_or(path))
-            .map_err(|(key, message)| invalid(format!("{}: {key}: {message}", file.place(&key))))?;
+            .map_err(|(key, message)| invalid(format!("{}: {key}: {message}", file.location(&key))))?;
         if mode & 0o077 != 0 && contexts.all.values().any(|context| !context.credentials.token.is_empty()) {
             eprint_line(format_args!("cairn: warning: {} holds a token and is open to others; chmod it to 600", path.display()));
         }
         Ok(contexts)
     }
 
-    fn parse(table: &Table, dir: &Path) -> Result<Self, Mistake> {
+    fn parse(table: &Table, dir: &Path) -> Result<Self, KeyError> {
         let mut contexts = Self::default();
         for (key, value) in table {
             let mistake = |message: &str| (key.clone(), message.to_owned());
@@ -129,7 +129,7 @@ impl Contexts {
     }
 }
 
-fn parse_context(name: &str, value: &Value, dir: &Path) -> Result<Context, Mistake> {
+fn parse_context(name: &str, value: &Value, dir: &Path) -> Result<Context, KeyError> {
     let mistake = |message: &str| (format!("contexts.{name}"), message.to_owned());
     super::name(name).map_err(mistake)?;
     let mut context = Context::default();

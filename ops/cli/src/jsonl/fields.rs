@@ -16,9 +16,9 @@ const QUOTED_MAX: usize = 40;
 /// An integer that may be written as text or with a zero fraction. It never passes through a float.
 #[derive(Clone, Copy, Serialize)]
 #[serde(transparent)]
-pub struct Whole<T>(pub T);
+pub struct Integer<T>(pub T);
 
-impl<'de, T: FromStr> Deserialize<'de> for Whole<T> {
+impl<'de, T: FromStr> Deserialize<'de> for Integer<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = <&RawValue>::deserialize(deserializer)?.get();
         whole(json).map(Self).map_err(|remedy| D::Error::custom(format_args!("found {json:.QUOTED_MAX$}, but {remedy}")))
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_number_is_exact_or_refused() {
+    fn integer_is_exact_or_refused() {
         for json in ["9007199254740993", "9007199254740993.0", "\"9007199254740993\"", "\" 9007199254740993.000 \""] {
             assert_eq!(whole(json), Ok(9_007_199_254_740_993_u64), "{json}");
         }

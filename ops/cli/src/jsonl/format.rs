@@ -19,7 +19,7 @@ use cairn_machine::{Event, Payload, PersistenceId, SequenceNumber, StoredEvent};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-use super::fields::{self, Kind, Whole, or_default};
+use super::fields::{self, Integer, Kind, or_default};
 use crate::output::{escape_json, is_unsafe, one_line};
 use crate::text::values;
 
@@ -57,9 +57,9 @@ pub struct Line {
 struct Text<'a> {
     #[serde(borrow)]
     persistence_id: Cow<'a, str>,
-    sequence_number: Whole<u64>,
+    sequence_number: Integer<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    write: Option<Whole<u64>>,
+    write: Option<Integer<u64>>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     timestamp_ms: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -93,7 +93,7 @@ struct LinePayload<'a> {
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct PayloadText {
-    serializer_id: Whole<i32>,
+    serializer_id: Integer<i32>,
     #[serde(default, deserialize_with = "or_default")]
     manifest: String,
     base64: String,
@@ -213,8 +213,8 @@ impl Line {
         let line = line_payload(&event.payload);
         let text = Text {
             persistence_id: Cow::Borrowed(self.persistence_id.as_str()),
-            sequence_number: Whole(event.sequence_number.0),
-            write: Some(Whole(self.write.0)),
+            sequence_number: Integer(event.sequence_number.0),
+            write: Some(Integer(self.write.0)),
             timestamp_ms: line.as_ref().map(|line| line.timestamp_ms),
             event: line.as_ref().map(|line| line.event),
             payload: line.is_none().then(|| PayloadText::encode(&event.payload)),
@@ -252,7 +252,7 @@ impl PayloadText {
     /// Encodes a payload for a line.
     pub fn encode(payload: &Payload) -> Self {
         Self {
-            serializer_id: Whole(payload.serializer_id),
+            serializer_id: Integer(payload.serializer_id),
             manifest: payload.manifest.clone(),
             base64: BASE64_STANDARD.encode(&payload.bytes),
         }

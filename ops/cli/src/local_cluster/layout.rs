@@ -74,7 +74,7 @@ impl Layout {
         }
         let text = input::read_file(&path, FILE_BYTES_MAX).with_context(|| format!("read {}", path.display()))?;
         let mut layout: Self = serde_json::from_slice(&text).with_context(|| format!("read {}", path.display()))?;
-        layout.place(dir)?;
+        layout.write_to(dir)?;
         Ok(Some(layout))
     }
 
@@ -103,7 +103,7 @@ impl Layout {
         }
         std::fs::create_dir_all(dir).map_err(|error| ExitError::input(format!("create {}: {error}", dir.display())))?;
         let mut layout = Self { cluster_id: Uuid::new_v4(), shards, nodes };
-        layout.place(dir)?;
+        layout.write_to(dir)?;
         if let Some(path) = layout.nodes.iter().find_map(NodeFiles::conflicting_path) {
             bail!(ExitError::input(format!(
                 "{} already exists and does not belong to a local cluster: choose another directory",
@@ -120,7 +120,7 @@ impl Layout {
         Ok(layout)
     }
 
-    fn place(&mut self, dir: &Path) -> anyhow::Result<()> {
+    fn write_to(&mut self, dir: &Path) -> anyhow::Result<()> {
         let dir = std::path::absolute(dir).with_context(|| format!("find {}", dir.display()))?;
         for node in &mut self.nodes {
             node.settings = dir.join(format!("node-{}.toml", node.node_id));

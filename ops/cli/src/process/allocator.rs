@@ -97,10 +97,10 @@ mod tests {
 
     #[test]
     fn large_blocks_freed_by_another_thread_are_reused_promptly() {
-        let (blocks, handed_on) = std::sync::mpsc::sync_channel::<Vec<u8>>(0);
+        let (blocks, received) = std::sync::mpsc::sync_channel::<Vec<u8>>(0);
         let places: BTreeSet<usize> = std::thread::scope(|scope| {
             scope.spawn(move || (0..200).try_for_each(|_| blocks.send(Vec::with_capacity(COLLECT_EACH_BYTES))));
-            handed_on.iter().map(|block| block.as_ptr().addr()).collect()
+            received.iter().map(|block| block.as_ptr().addr()).collect()
         });
         assert!(places.len() <= 20, "{} distinct addresses for two live blocks", places.len());
     }

@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_applies() {
+    fn lowest_limit_applies() {
         assert_eq!(available("0::/", &[]), Some(1_024_000));
         assert_eq!(available("0::/", &[("memory.max", "max")]), Some(1_024_000));
         assert_eq!(available("0::/", &[("memory.max", "500")]), Some(500));

@@ -18,7 +18,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the signal handlers cannot be installed.
 pub async fn stop() -> anyhow::Result<()> {
-    cairn_bench::asked_to_stop().await.context("install signal handlers")
+    cairn_bench::shutdown_signal().await.context("install signal handlers")
 }
 
 /// Runs `work` until it completes or a stop signal arrives. On a signal the future is dropped, so that its destructors can clean

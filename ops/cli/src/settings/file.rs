@@ -23,7 +23,7 @@ impl SettingsFile {
     pub fn read(path: &Path) -> Result<Self, Problem> {
         let text = input::read_file(path, FILE_BYTES_MAX).and_then(|bytes| input::text(&bytes).map(str::to_owned));
         let mut text =
-            text.map_err(|error| Problem { place: input::shown(path), key: String::new(), message: error.to_string() })?;
+            text.map_err(|error| Problem { location: input::shown(path), key: String::new(), message: error.to_string() })?;
         let mut parsed = toml::from_str::<toml::Table>(&text);
         if parsed.is_err() {
             text = text.split_inclusive('\n').map(|line| repair(line).unwrap_or_else(|| line.to_owned())).collect();
@@ -33,7 +33,7 @@ impl SettingsFile {
             Ok(table) => Ok(Self { path: path.to_owned(), text, table }),
             Err(error) => {
                 let line = error.span().map(|span| line_at(&text, span.start));
-                let place = line.map_or_else(|| path.display().to_string(), |line| format!("{}:{line}", path.display()));
+                let location = line.map_or_else(|| path.display().to_string(), |line| format!("{}:{line}", path.display()));
                 // The parser's message may quote the value, so suppress it on a line that may hold a secret.
                 let written = line.and_then(|line| text.lines().nth(line - 1));
                 let is_safe_to_quote = written.is_some_and(|line| !line.contains("secret") && !line.contains("token"));
@@ -44,7 +44,7 @@ impl SettingsFile {
                 } else {
                     "invalid TOML; is a quote missing?"
                 };
-                Err(Problem { place, key: String::new(), message: message.to_owned() })
+                Err(Problem { location, key: String::new(), message: message.to_owned() })
             }
         }
     }
@@ -60,7 +60,7 @@ impl SettingsFile {
     }
 
     /// Formats `path:line` for a key, or for its nearest enclosing section in the file.
-    pub fn place(&self, key: &str) -> String {
+    pub fn location(&self, key: &str) -> String {
         match self.offsets(key).last() {
             Some(offset) => format!("{}:{}", self.path.display(), line_at(&self.text, *offset)),
             None => self.path.display().to_string(),

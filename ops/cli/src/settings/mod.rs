@@ -65,7 +65,7 @@ pub struct Flag {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// The line of the file, the variable or the flag; empty if the value is missing or the default.
-    pub place: String,
+    pub location: String,
     /// The dotted key. Empty if the file as a whole is unreadable.
     pub key: String,
     /// Description of the problem.
@@ -74,7 +74,7 @@ pub struct Problem {
 
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (part, bytes_max) in [(&self.place, MESSAGE_BYTES_MAX), (&self.key, KEY_BYTES_MAX)] {
+        for (part, bytes_max) in [(&self.location, MESSAGE_BYTES_MAX), (&self.key, KEY_BYTES_MAX)] {
             if !part.is_empty() {
                 write!(f, "{}: ", one_line(&brief(part, bytes_max)))?;
             }
@@ -92,7 +92,7 @@ pub struct Loaded<S> {
     pub warnings: Vec<Problem>,
     /// The keys whose values were computed after loading, each with its source.
     pub derived: BTreeMap<&'static str, &'static str>,
-    places: Places,
+    locations: Locations,
 }
 
 /// Merges all layers.
@@ -108,18 +108,18 @@ pub fn load<S: Serialize + DeserializeOwned + Default>(sources: &Sources) -> Res
         file = Some(read);
     }
     let keys: Vec<_> = listing::effective(&S::default(), |_| String::new()).into_iter().map(|each| each.key).collect();
-    let variables::Sorted { layer, mut problems, warnings, mut flags } = variables::sort(&sources.variables, &keys);
+    let variables::Classified { layer, mut problems, warnings, mut flags } = variables::classify(&sources.variables, &keys);
     figment = figment.merge(WithUnits(layer));
     flags.extend(sources.flags.iter().cloned());
     for flag in &flags {
         figment = figment.merge(WithUnits(FlagLayer(flag)));
     }
-    let places = Places { figment, file, flags };
+    let locations = Locations { figment, file, flags };
     // Lossy extraction reads numbers and booleans from text, such as `"3"` and `TRUE`.
-    match places.figment.extract_lossy::<S>() {
-        Ok(settings) if problems.is_empty() => return Ok(Loaded { settings, warnings, derived: BTreeMap::new(), places }),
+    match locations.figment.extract_lossy::<S>() {
+        Ok(settings) if problems.is_empty() => return Ok(Loaded { settings, warnings, derived: BTreeMap::new(), locations }),
         Ok(_) => {}
-        Err(first) => problems.extend(places.problems::<S>(first)),
+        Err(first) => problems.extend(locations.problems::<S>(first)),
     }
     Err(problems)
 }
@@ -142,30 +142,30 @@ impl<S: Serialize> Loaded<S> {
     pub fn problem(&self, key: &str, message: impl Into<String>) -> Problem {
         // Validators address array elements as `[index]`.
         let path = key.replace('[', ".").replace(']', "");
-        Problem { place: self.places.of(&path).unwrap_or_default(), key: key.to_owned(), message: message.into() }
+        Problem { location: self.locations.of(&path).unwrap_or_default(), key: key.to_owned(), message: message.into() }
     }
 
     /// Whether no layer sets `key`.
     pub fn is_default(&self, key: &str) -> bool {
-        self.places.of(key).is_none()
+        self.locations.of(key).is_none()
     }
 
     /// Every value with its key and source, sorted by key.
     pub fn effective(&self) -> Vec<Effective> {
         let unset = |key: &str| self.derived.get(key).copied().unwrap_or("default").to_owned();
-        listing::effective(&self.settings, |key| self.places.of(key).unwrap_or_else(|| unset(key)))
+        listing::effective(&self.settings, |key| self.locations.of(key).unwrap_or_else(|| unset(key)))
     }
 }
 
 /// Maps keys to the location of their values.
 #[derive(Debug)]
-struct Places {
+struct Locations {
     figment: Figment,
     file: Option<SettingsFile>,
     flags: Vec<Flag>,
 }
 
-impl Places {
+impl Locations {
     /// The location of a key's effective value, or `None` if it is the default.
     fn of(&self, key: &str) -> Option<String> {
         let mut sourced = key;
@@ -186,7 +186,7 @@ impl Places {
             return self.flag(key).map(|flag| flag.name.clone());
         }
         if let (Some(file), Some(_)) = (&self.file, metadata.source.as_ref().and_then(|source| source.file_path())) {
-            return Some(file.place(key));
+            return Some(file.location(key));
         }
         (metadata.name == VariableLayer::NAME).then(|| variable(key))
     }
@@ -198,7 +198,7 @@ impl Places {
             return flag.name.clone();
         }
         match &self.file {
-            Some(file) if file.has(key) => file.place(key),
+            Some(file) if file.has(key) => file.location(key),
             _ => variable(key),
         }
     }
@@ -243,14 +243,14 @@ impl Places {
             Kind::UnknownField(name, expected) => {
                 let key = join(name);
                 let message = format!("unknown key; expected one of: {}", expected.join(", "));
-                Problem { place: self.of_unknown(&key), key, message }
+                Problem { location: self.of_unknown(&key), key, message }
             }
             Kind::MissingField(name) => {
-                let place = self.of(&parents).unwrap_or_default();
-                Problem { place, key: join(name), message: "missing".to_owned() }
+                let location = self.of(&parents).unwrap_or_default();
+                Problem { location, key: join(name), message: "missing".to_owned() }
             }
             kind => {
-                let place = match &error.metadata {
+                let location = match &error.metadata {
                     Some(metadata) => self.in_layer(metadata, &parents),
                     None => self.of(&parents),
                 };
@@ -260,7 +260,11 @@ impl Places {
                     Kind::InvalidType(Actual::Str(text), _) => units::convert(&parents, text).and_then(Result::err),
                     _ => None,
                 };
-                Problem { place: place.unwrap_or_default(), message: message.unwrap_or_else(|| kind.to_string()), key: parents }
+                Problem {
+                    location: location.unwrap_or_default(),
+                    message: message.unwrap_or_else(|| kind.to_string()),
+                    key: parents,
+                }
             }
         }
     }

@@ -127,7 +127,7 @@ fn invalid_toml_is_reported_with_its_line() {
 fn missing_file_is_reported() {
     let file = PathBuf::from("/nowhere/node.toml");
     let problems = load::<Sample>(&Sources { file: Some(file), ..Sources::default() }).expect_err("there is no file");
-    assert_eq!(problems[0].place, "/nowhere/node.toml");
+    assert_eq!(problems[0].location, "/nowhere/node.toml");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn units_and_capitals_are_read_in_every_layer() {
         let loaded = loaded.expect("the settings are valid");
         assert_eq!(loaded.settings.limits, Limits { bytes_max: 1 << 30, wait_ms: Some(10_000) });
         assert_eq!((loaded.settings.insecure, loaded.settings.name.as_str()), (true, "10s"));
-        assert!(loaded.problem("limits.wait_ms", "").place.ends_with(source));
+        assert!(loaded.problem("limits.wait_ms", "").location.ends_with(source));
     };
     for text in [
         "name = '10s'\ninsecure = 'TRUE'\n[limits]\nbytes_max = '1 GiB'\nwait_ms = '10s'\n",

@@ -24,7 +24,7 @@ const LETTERS_PER_EDIT: usize = 5;
 
 /// The `CAIRN_*` variables by what they mean.
 #[derive(Default)]
-pub(super) struct Sorted {
+pub(super) struct Classified {
     pub layer: VariableLayer,
     /// The variables of [`SHORT_KEYS`], which rank between the others and the real flags.
     pub flags: Vec<Flag>,
@@ -32,9 +32,9 @@ pub(super) struct Sorted {
     pub warnings: Vec<Problem>,
 }
 
-/// Sorts `variables` by comparing their names with the dotted `keys` of all settings.
-pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
-    let mut sorted = Sorted::default();
+/// Classifies `variables` by comparing their names with the dotted `keys` of all settings.
+pub(super) fn classify(variables: &[(String, String)], keys: &[String]) -> Classified {
+    let mut classified = Classified::default();
     for (name, value) in variables {
         let Some(rest) = name.strip_prefix(VARIABLE_PREFIX).map(str::to_lowercase) else { continue };
         if [CLI_VARIABLES, credentials::OPTIONS].concat().contains(&rest.as_str()) || is_kubernetes_variable(&rest, value) {
@@ -43,11 +43,11 @@ pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
         if let Some(key) = keys.iter().find(|key| short_name(key) == Some(&rest)) {
             // Always text, so that a name may be a number. An empty variable counts as unset.
             let flag = Flag { key: key.clone(), value: toml::Value::String(value.clone()).to_string(), name: name.clone() };
-            sorted.flags.extend((!value.is_empty()).then_some(flag));
+            classified.flags.extend((!value.is_empty()).then_some(flag));
             continue;
         }
         let key = rest.replace("__", ".");
-        let problem = |message: String| Problem { place: name.clone(), key: String::new(), message };
+        let problem = |message: String| Problem { location: name.clone(), key: String::new(), message };
         let is_known = keys.iter().any(|known| *known == key || known.strip_prefix(&key).is_some_and(|end| end.starts_with('.')));
         let in_section =
             |known: &&String| known.split_once('.').is_some_and(|(section, _)| rest.starts_with(&format!("{section}_")));
@@ -57,21 +57,21 @@ pub(super) fn sort(variables: &[(String, String)], keys: &[String]) -> Sorted {
             similar.push(format!("`{}`", variable("config")));
         }
         if !is_known && !similar.is_empty() {
-            sorted.problems.push(problem(format!("unknown variable; did you mean {}?", similar.join(" or "))));
+            classified.problems.push(problem(format!("unknown variable; did you mean {}?", similar.join(" or "))));
         } else if is_known || key.contains('.') {
             // An unknown key is reported later, with the keys of its section.
-            sorted.layer.0.push((key, value.clone()));
+            classified.layer.0.push((key, value.clone()));
         } else if let Some(example) = keys.iter().find(in_section).filter(|_| !rest.ends_with("_port")) {
             let example = variable(example);
-            sorted
+            classified
                 .problems
                 .push(problem(format!("unknown variable; two underscores follow a section's name, as in `{example}`")));
         } else {
             // This includes every `*_PORT`, because container platforms set such variables.
-            sorted.warnings.push(problem("ignored, because it is not a setting".to_owned()));
+            classified.warnings.push(problem("ignored, because it is not a setting".to_owned()));
         }
     }
-    sorted
+    classified
 }
 
 /// The variables, in backticks, of the keys that are closest to `name`, if they nearly match it or it lacks only their section.
@@ -163,15 +163,15 @@ fn is_kubernetes_variable(rest: &str, value: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn sorted(name: &str, value: &str) -> Sorted {
+    fn classified(name: &str, value: &str) -> Classified {
         let all = crate::settings::listing::effective(&cairn_node::Settings::default(), |_| String::new());
-        sort(&[(name.to_owned(), value.to_owned())], &all.into_iter().map(|each| each.key).collect::<Vec<_>>())
+        classify(&[(name.to_owned(), value.to_owned())], &all.into_iter().map(|each| each.key).collect::<Vec<_>>())
     }
 
     #[test]
     fn variable_names_map_to_keys() {
         for key in ["limits.replays_max", "insecure", "data_dir", "advertise.client", "cluster.founders", "node", "listen.port"] {
-            assert_eq!(sorted(&variable(key), "1").layer.0, [(key.to_owned(), "1".to_owned())]);
+            assert_eq!(classified(&variable(key), "1").layer.0, [(key.to_owned(), "1".to_owned())]);
         }
         assert_eq!(variable("limits.replays_max"), "CAIRN_LIMITS__REPLAYS_MAX");
     }
@@ -194,8 +194,8 @@ mod tests {
             "CAIRN_NODE_PORT_PORT_7101_TCP",
             "CAIRN_PORT_FORWARD_PORT_7101_TCP_PROTO",
         ] {
-            let Sorted { layer, problems, warnings, .. } =
-                sorted(name, if name == "CAIRN_PORT" { "tcp://10.0.0.1:7101" } else { "1" });
+            let Classified { layer, problems, warnings, .. } =
+                classified(name, if name == "CAIRN_PORT" { "tcp://10.0.0.1:7101" } else { "1" });
             assert!(layer.0.is_empty() && problems.is_empty() && warnings.is_empty(), "{name}");
         }
     }
@@ -213,9 +213,9 @@ mod tests {
             ("CAIRN_CLUSTER__NAME", "did you mean `CAIRN_CLUSTER_NAME`?"),
             ("CAIRN_NODE_NAME", "as in `CAIRN_NODE__ID`"),
         ] {
-            let problems = sorted(name, "1").problems;
+            let problems = classified(name, "1").problems;
             assert!(
-                matches!(&problems[..], [problem] if problem.place == name && problem.message.ends_with(hint)),
+                matches!(&problems[..], [problem] if problem.location == name && problem.message.ends_with(hint)),
                 "{problems:?}"
             );
         }
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn unrelated_variable_is_a_warning() {
         for name in ["CAIRN_VERSION", "CAIRN_HOME", "CAIRN_NAME", "CAIRN_IP", "CAIRN_IMAGE", "CAIRN_PORT", "CAIRN_LISTEN_PORT"] {
-            let Sorted { layer, problems, warnings, .. } = sorted(name, "1");
+            let Classified { layer, problems, warnings, .. } = classified(name, "1");
             assert!(layer.0.is_empty() && problems.is_empty() && warnings.len() == 1, "{name}");
         }
     }
@@ -232,8 +232,8 @@ mod tests {
     #[test]
     fn misspelled_config_variable_is_an_error() {
         for name in ["CAIRN_CONFG", "CAIRN_CONFIG_FILE"] {
-            let sorted = sort(&[(name.to_owned(), "cairn.toml".to_owned())], &["data_dir".to_owned()]);
-            assert!(matches!(&sorted.problems[..], [problem] if problem.message.contains("`CAIRN_CONFIG`")), "{name}");
+            let classified = classify(&[(name.to_owned(), "cairn.toml".to_owned())], &["data_dir".to_owned()]);
+            assert!(matches!(&classified.problems[..], [problem] if problem.message.contains("`CAIRN_CONFIG`")), "{name}");
         }
     }
 }

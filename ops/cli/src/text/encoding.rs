@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn truncated_or_damaged_gzip_is_an_error() {
+    async fn truncated_or_corrupt_gzip_is_an_error() {
         let member = gzip(TEXT.as_bytes()).await;
         let mut both = member.repeat(2);
         for length in (GZIP.len()..both.len()).filter(|length| *length != member.len()) {

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn bound_needs_a_clear_unit_and_a_time_that_has_begun() {
+    fn bound_needs_a_unit_and_must_not_be_in_the_future() {
         for text in ["1769860800", "1769860800123456", "9000-01-01", "9000-01-01T00:00:00Z", "99000000000000"] {
             assert!(since(text).is_err() && until(text).is_err() && timestamp(text).is_ok(), "{text}");
         }

@@ -52,7 +52,7 @@ fn each_event_is_exported_once_after_killing_two_leaders_and_then_all_nodes() {
     for [before, without] in KILLS {
         allowed.store(bytes(before.fed), Ordering::SeqCst);
         wait_for_position(&cluster, &mut import, events(before.stored));
-        let leader = leader_of_most(&cluster);
+        let leader = busiest_leader(&cluster);
         assert!(
             import.try_wait().expect("wait for the child process").is_none(),
             "the import still runs when a leader is killed"
@@ -139,7 +139,7 @@ fn wait_for_position(cluster: &Cluster, import: &mut Child, events: u64) {
     });
 }
 
-fn leader_of_most(cluster: &Cluster) -> usize {
+fn busiest_leader(cluster: &Cluster) -> usize {
     wait_for("a leader is known", || {
         let status = cluster.status()?;
         let nodes = status["nodes"].as_array().expect("nodes is a list");

@@ -303,11 +303,11 @@ fn endpoints_of_different_clusters_cause_a_warning_and_fail_the_check() {
 fn check_connects_to_an_unresponsive_endpoint_once() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let endpoints = format!("{},{}", silent.local_addr().expect("is bound"), cluster.endpoints);
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoints = format!("{},{}", unresponsive.local_addr().expect("is bound"), cluster.endpoints);
     cluster.run(&["--endpoints", &endpoints, "cluster", "status", "--check"]);
-    silent.set_nonblocking(true).expect("is a socket");
-    assert_eq!(silent.incoming().map_while(Result::ok).count(), 1);
+    unresponsive.set_nonblocking(true).expect("is a socket");
+    assert_eq!(unresponsive.incoming().map_while(Result::ok).count(), 1);
 }
 
 #[test]

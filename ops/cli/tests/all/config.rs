@@ -266,12 +266,12 @@ fn writing(file: &str, address: &str) -> [Vec<String>; 3] {
 #[test]
 fn failed_or_interrupted_command_leaves_the_output_file_unchanged() {
     // A listener that never responds.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let silent = (silent.local_addr().expect("it is bound").to_string(), silent);
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let unresponsive = (unresponsive.local_addr().expect("it is bound").to_string(), unresponsive);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = write(dir.path(), "an earlier one");
     let files = || std::fs::read_dir(dir.path()).expect("it exists").count();
-    let left_alone = |command: &[String]| {
+    let assert_unchanged = |command: &[String]| {
         assert_eq!(std::fs::read_to_string(&file).expect("it exists"), "an earlier one", "{command:?}");
         assert_eq!(files(), 1, "{command:?}: nothing else is left behind");
     };
@@ -279,14 +279,14 @@ fn failed_or_interrupted_command_leaves_the_output_file_unchanged() {
         let ended: support::RunResult =
             cairn().args(&command).args(["--deadline", "300ms"]).output().expect("the binary runs").into();
         assert_eq!(ended.code, 5, "{command:?}: {ended:?}");
-        left_alone(&command);
+        assert_unchanged(&command);
     }
-    for command in writing(&file, &silent.0) {
+    for command in writing(&file, &unresponsive.0) {
         let mut running = support::Process(cairn().args(&command).spawn().expect("the binary runs"));
         support::wait_for("the temporary file is created", || (files() == 2).then_some(()));
         support::send(&running.0, Signal::TERM);
         assert_eq!(running.0.wait().expect("wait for the child process").code(), Some(130), "{command:?}");
-        left_alone(&command);
+        assert_unchanged(&command);
     }
 }
 

@@ -24,7 +24,7 @@ fn read_with_key(address: &str, key: &str) -> String {
 }
 
 #[test]
-fn journals_need_the_key_that_dev_prints_and_the_node_keeps_private() {
+fn journals_need_the_private_console_key() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let endpoints = Cluster::lay_out(dir.path(), &["--nodes", "1"]);
     let file = dir.path().join("node-1/console-key");

@@ -227,7 +227,7 @@ fn concurrent_changes_are_all_kept_and_a_symlink_stays() {
 }
 
 #[test]
-fn file_is_read_as_people_save_it() {
+fn file_is_read_in_any_encoding_and_spelling() {
     let user = User::new();
     let text = "# Zoë's\r\ncurrent = 'a'\r\n\r\n[contexts.a]\r\nendpoints = \"http://localhost:1/, localhost:2\"\r\n\
                 tls_ca = '~/ca.crt'\r\ntoken_file = 'token'\r\nallow_plaintext_token = TRUE";

@@ -47,24 +47,24 @@ impl Site {
         texts
     }
 
-    fn follow(&self, line: &str) -> Follower {
+    fn follow(&self, line: &str) -> Subscriber {
         let mut command = self.cluster.command(&["-o", "json", "journal"]);
         let mut child = command.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
         let (sender, lines) = channel();
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
         let forward = move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line));
         std::thread::Builder::new().spawn(forward).expect("a thread");
-        Follower { process: Process(child), lines }
+        Subscriber { process: Process(child), lines }
     }
 }
 
 /// A command that prints events until it is interrupted.
-struct Follower {
+struct Subscriber {
     process: Process,
     lines: Receiver<String>,
 }
 
-impl Follower {
+impl Subscriber {
     fn next(&self) -> Value {
         parse(&self.lines.recv_timeout(DEADLINE).expect("an event is printed"))
     }

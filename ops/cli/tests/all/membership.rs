@@ -151,7 +151,7 @@ fn dev_restarts_a_cluster_with_a_removed_node() {
 }
 
 #[test]
-fn check_fails_after_a_wiped_sole_initial_member_bootstraps_again() {
+fn check_detects_a_wiped_sole_initial_member() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
     let founder = Cluster::lay_out(&dir, &["--nodes", "1"]);

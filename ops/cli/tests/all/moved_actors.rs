@@ -21,8 +21,8 @@ async fn deposit(cluster: &Cluster, name: &str, cents: u64) -> u64 {
     let kind = account::kind().retention(Retention::snapshot_every(4, 1).deleting_events());
     let (actor, mut balance) = (system.spawn(&kind, name).expect("a valid name"), 0);
     for _ in 0..cents {
-        let answer = actor.ask(TIMEOUT, |reply_to| Command::Deposit { cents: 1, reply_to }).await;
-        balance = answer.expect("it responds").expect("it is open");
+        let response = actor.ask(TIMEOUT, |reply_to| Command::Deposit { cents: 1, reply_to }).await;
+        balance = response.expect("it responds").expect("it is open");
     }
     actor.stop();
     actor.stopped().await;

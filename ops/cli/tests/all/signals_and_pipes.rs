@@ -53,12 +53,12 @@ fn full_pipe() -> (PipeWriter, impl Sized) {
 #[test]
 fn command_blocked_on_stderr_exits_on_a_signal() {
     let (pipe, _kept_full) = full_pipe();
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    silent.set_nonblocking(true).expect("it is open");
-    let endpoint = silent.local_addr().expect("it has one").to_string();
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    unresponsive.set_nonblocking(true).expect("it is open");
+    let endpoint = unresponsive.local_addr().expect("it has one").to_string();
     let export = cairn().args(["--endpoints", &endpoint, "--deadline", "1s", "journal", "export", "-"]).stderr(pipe).spawn();
     let mut export = Process(export.expect("the binary runs"));
-    let (mut connection, _) = wait_for("the command connects", || silent.accept().ok());
+    let (mut connection, _) = wait_for("the command connects", || unresponsive.accept().ok());
     connection.read_to_end(&mut Vec::new()).expect("it closes the connection after failing");
     let ended = wait_for("the process exits", || {
         send(&export.0, Signal::TERM);
@@ -152,13 +152,13 @@ fn command_exits_on_a_signal_as_pid_1() {
         return crate::support::skip("PID namespaces are not available");
     }
     for command in [["cluster", "remove", "2"], ["journal", "highest", "a"], ["snapshot", "ls", "a"]] {
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        silent.set_nonblocking(true).expect("it is open");
-        let endpoint = silent.local_addr().expect("it has one").to_string();
+        let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        unresponsive.set_nonblocking(true).expect("it is open");
+        let endpoint = unresponsive.local_addr().expect("it has one").to_string();
         let process =
             contained(env!("CARGO_BIN_EXE_cairn")).args(["--endpoints", &endpoint, "--deadline", "1h"]).args(command).spawn();
         let mut process = Process(process.expect("it runs"));
-        let _connection = wait_for("the command connects", || silent.accept().ok());
+        let _connection = wait_for("the command connects", || unresponsive.accept().ok());
         kill_process(child_of(&process.0), Signal::TERM).expect("it runs");
         assert_eq!(
             wait_for("the process exits", || process.0.try_wait().expect("wait for the child process")).code(),

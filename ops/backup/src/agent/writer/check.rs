@@ -83,7 +83,7 @@ impl Writer {
             if self.goal == Goal::FullBackup || (objects.exists(Name::Header).await? && !objects.exists(last).await?) {
                 return Err(Error::Disappeared { object: last.to_string() });
             }
-            self.agent.note_failure(&Error::Vanished);
+            self.agent.note_failure(&Error::ArchiveMissing);
             sleep(RETRY_DELAY).await;
         }
         Ok(())

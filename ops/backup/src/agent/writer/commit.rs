@@ -124,7 +124,7 @@ impl Writer {
     /// Frees the reserve and stores a release. Returns `false` if `replaced` has turned out to be stored instead.
     async fn store_release(&mut self, release: &Sealed, replaced: Option<&Sealed>) -> Result<bool, Error> {
         tracing::warn!("writes to the target keep failing; using the reserve to prune, in case it is full");
-        self.lacks_reserve.store(true, Ordering::Relaxed);
+        self.is_reserve_missing.store(true, Ordering::Relaxed);
         self.agent.free_reserve().await;
         let name = Name::Increment(self.archive.last + 1);
         let found = self.agent.objects.create_or_read(name, release.object.clone()).await?;
@@ -146,10 +146,12 @@ impl Writer {
 
     /// Returns once the reserve exists, if this writer keeps one.
     pub(super) async fn restore_reserve(&mut self) -> Result<(), Error> {
-        if !self.prunes() || (!self.lacks_reserve.load(Ordering::Relaxed) && self.agent.objects.exists(Name::Reserve).await?) {
+        if !self.prunes()
+            || (!self.is_reserve_missing.load(Ordering::Relaxed) && self.agent.objects.exists(Name::Reserve).await?)
+        {
             return Ok(());
         }
-        self.lacks_reserve.store(true, Ordering::Relaxed);
+        self.is_reserve_missing.store(true, Ordering::Relaxed);
         // Random bytes, so that a file system cannot compress them.
         let words = (0..RESERVE_BYTES / 8).map(|word| xxhash_rust::xxh3::xxh3_64(&word.to_be_bytes()));
         let (content, mut backoff) = (PutPayload::from_iter(words.flat_map(u64::to_be_bytes)), Backoff::default());
@@ -166,7 +168,7 @@ impl Writer {
                 self.store_release(&release, None).await?;
             }
         }
-        self.lacks_reserve.store(false, Ordering::Relaxed);
+        self.is_reserve_missing.store(false, Ordering::Relaxed);
         Ok(())
     }
 }

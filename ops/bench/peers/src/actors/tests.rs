@@ -79,7 +79,8 @@ impl Writer for FakeWriter {
 async fn appends_go_to_existing_journals_with_128_in_flight() {
     let (fake, system) = Fake::new(10, false);
     let second = Duration::from_secs(1);
-    let plan = Plan { points: Vec::new(), rounds: 1, warm_up: second, duration: second, calm: second, sizes: Sizes::default() };
+    let plan =
+        Plan { points: Vec::new(), rounds: 1, warm_up: second, duration: second, quiet_period: second, sizes: Sizes::default() };
     let sample = append(&system, &plan, Actors { journals: 2_000, events: 1 }, false).await.expect("nothing is lost");
     assert_eq!(sample.writes.expect("measured").events, 128 * 100);
     let numbers = fake.numbers.lock().expect("not poisoned");

@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::contender::{Contender, Skipped, System, Tail, Writer};
 use crate::plan::Point;
-use crate::process::{Server, all_still_run, restart_all, stop_all, until_ready, version_of};
+use crate::process::{Server, check_all_running, restart_all, stop_all, until_ready, version_of};
 
 /// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -93,7 +93,7 @@ impl Contender for Cairn {
         Ok([&[version], &self.settings[..]].concat().join(", "))
     }
 
-    fn lacks(&self, _: Point) -> Option<&'static str> {
+    fn skip_reason(&self, _: Point) -> Option<&'static str> {
         None
     }
 
@@ -259,7 +259,7 @@ impl System for Cluster {
     }
 
     /// Restarts the nodes, because a node flushes its state store on shutdown.
-    async fn settle(&self) -> Result<()> {
+    async fn flush_and_reclaim(&self) -> Result<()> {
         restart_all(&self.servers).await?;
         for index in 0..self.servers.len() {
             self.until_serving(index).await?;
@@ -268,7 +268,7 @@ impl System for Cluster {
     }
 
     async fn restart_all(&self) -> Result<()> {
-        self.settle().await?;
+        self.flush_and_reclaim().await?;
         // Reconnect, and find the new leaders.
         for ordinal in 0..RECONNECTING_READS {
             self.recover(&cairn_bench::journal_name("unused", ordinal)).await?;
@@ -282,10 +282,10 @@ impl System for Cluster {
     }
 
     async fn restart_node(&self) -> Result<Duration> {
-        all_still_run(&self.servers)?;
+        check_all_running(&self.servers)?;
         self.servers[0].kill().await?;
         let started = Instant::now();
-        self.servers[0].start_again()?;
+        self.servers[0].respawn()?;
         self.until_serving(0).await?;
         Ok(started.elapsed())
     }
@@ -298,7 +298,7 @@ impl System for Cluster {
         self.client()?.cluster().replace(NodeId(lost as u64 + 1), node.peer).await.context("replace the node")?;
         let took = started.elapsed();
         // Keep it running: stopping it would affect the writes in flight.
-        self.replacement.get_or_init(|| server).still_runs()?;
+        self.replacement.get_or_init(|| server).check_running()?;
         Ok(took)
     }
 

@@ -69,7 +69,7 @@ impl Contender for Echo {
         Ok("tonic".to_owned())
     }
 
-    fn lacks(&self, point: Point) -> Option<&'static str> {
+    fn skip_reason(&self, point: Point) -> Option<&'static str> {
         point.append().is_none_or(|append| append.batch > 1).then_some(super::FLOOR_REASON)
     }
 

@@ -213,11 +213,11 @@ impl System for Cluster {
     }
 
     /// After a batch, etcd 3.4 keeps a large read buffer and copies it for every request. Defragmenting drops it.
-    async fn tidy(&self) -> Result<()> {
-        self.settle().await
+    async fn run_maintenance(&self) -> Result<()> {
+        self.flush_and_reclaim().await
     }
 
-    async fn settle(&self) -> Result<()> {
+    async fn flush_and_reclaim(&self) -> Result<()> {
         for connections in &self.members {
             MaintenanceClient::new(connections[0].clone()).defragment(api::DefragmentRequest {}).await?;
         }

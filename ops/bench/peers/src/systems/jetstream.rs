@@ -26,7 +26,7 @@ use cairn_bench::free_ports;
 use futures::{StreamExt, TryStreamExt};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::contender::{BatchesOnce, Contender, NOT_MEASURED, Skipped, System, Tail, Writer};
+use crate::contender::{Contender, IdempotentBatches, NOT_MEASURED, Skipped, System, Tail, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, restart_all, stop_all, until_ready, until_restarted, version_of};
 
@@ -111,7 +111,7 @@ impl Contender for Jetstream {
         })
     }
 
-    fn lacks(&self, point: Point) -> Option<&'static str> {
+    fn skip_reason(&self, point: Point) -> Option<&'static str> {
         match point {
             _ if point.is_cairn_only() => Some(NOT_MEASURED),
             _ if self.sync == Sync::Periodic || point.append().is_some() => None,
@@ -268,7 +268,7 @@ impl System for Cluster {
         let context = self.context();
         let stream = context.get_stream_no_info(STREAM).await?;
         let writer = Publisher { subject: subject(journal), context, stream, sequence: 0, highest: 0, attempt_timeout };
-        Ok(Box::new(BatchesOnce::new(writer)))
+        Ok(Box::new(IdempotentBatches::new(writer)))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {

@@ -95,11 +95,11 @@ mod tests {
     #[test]
     fn cairn_runs_every_point_and_floors_only_append() {
         for point in Point::value_variants() {
-            assert_eq!(SystemName::Cairn.contender(None).lacks(*point), None);
+            assert_eq!(SystemName::Cairn.contender(None).skip_reason(*point), None);
             let is_single = Point::GROWING.contains(point) || *point == Point::AppendLarge;
-            assert_eq!(SystemName::EchoStream.contender(None).lacks(*point).is_none(), is_single);
+            assert_eq!(SystemName::EchoStream.contender(None).skip_reason(*point).is_none(), is_single);
             let is_synced = is_single || matches!(point, Point::AppendBatch | Point::Steady);
-            assert_eq!(SystemName::SyncFloor.contender(None).lacks(*point).is_none(), is_synced);
+            assert_eq!(SystemName::SyncFloor.contender(None).skip_reason(*point).is_none(), is_synced);
         }
     }
 }

@@ -111,7 +111,7 @@ impl Contender for Postgresql {
         Ok(version.trim_start_matches("postgres (PostgreSQL) ").to_owned())
     }
 
-    fn lacks(&self, point: Point) -> Option<&'static str> {
+    fn skip_reason(&self, point: Point) -> Option<&'static str> {
         match point {
             Point::Failover => Some("no automatic failover"),
             _ if point.is_cairn_only() => Some(NOT_MEASURED),
@@ -152,7 +152,7 @@ impl Contender for Postgresql {
             }
             let log = dir.join(format!("log-{index}"));
             // Fast shutdown: connections are not waited for.
-            Ok::<_, anyhow::Error>(Server::start(format!("PostgreSQL {index}"), command, log)?.stopped_with(Signal::INT))
+            Ok::<_, anyhow::Error>(Server::start(format!("PostgreSQL {index}"), command, log)?.with_stop_signal(Signal::INT))
         };
         let mut servers = vec![server(0, &["synchronous_standby_names=ANY 1 (standby1, standby2)".to_owned()])?];
         let client = until_ready("the primary serves", &[&servers[0]], async || Ok(connect(ports[0]).await?)).await?;
@@ -348,12 +348,12 @@ impl System for Cluster {
         self.sessions.session().await?.highest(journal).await
     }
 
-    async fn tidy(&self) -> Result<()> {
+    async fn run_maintenance(&self) -> Result<()> {
         connect(self.ports[0]).await?.batch_execute("VACUUM ANALYZE event").await?;
-        self.settle().await
+        self.flush_and_reclaim().await
     }
 
-    async fn settle(&self) -> Result<()> {
+    async fn flush_and_reclaim(&self) -> Result<()> {
         for port in &self.ports {
             connect(*port).await?.batch_execute("CHECKPOINT").await?;
         }
@@ -367,8 +367,8 @@ impl System for Cluster {
         }
         preallocate(&connect(self.ports[0]).await?, segments).await?;
         // A standby recycles segments only once it has replayed the primary's checkpoint.
-        self.settle().await?;
-        self.settle().await
+        self.flush_and_reclaim().await?;
+        self.flush_and_reclaim().await
     }
 
     async fn restart_all(&self) -> Result<()> {

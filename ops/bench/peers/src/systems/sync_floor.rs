@@ -46,7 +46,7 @@ impl Contender for SyncFloor {
         Ok("fdatasync".to_owned())
     }
 
-    fn lacks(&self, point: Point) -> Option<&'static str> {
+    fn skip_reason(&self, point: Point) -> Option<&'static str> {
         // The steady point uses the disk's own stalls as its baseline.
         (point.append().is_none() && point != Point::Steady).then_some(super::FLOOR_REASON)
     }

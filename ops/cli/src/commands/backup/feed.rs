@@ -12,7 +12,7 @@ use crate::progress;
 /// Brings every shard to `point`, and checks the recorded state hashes on the way.
 ///
 /// # Errors
-/// If an object is damaged or cannot be read, or the engine fails. The error names the object.
+/// If an object is corrupt or cannot be read, or the engine fails. The error names the object.
 pub async fn feed(archive: &Archive, point: &RestorePoint, restore: &mut Restore) -> anyhow::Result<()> {
     let bar = progress::of_file("restore", point.bytes_to_read());
     // Downloads make progress only while their stream is polled, so that happens alongside the engine's work.

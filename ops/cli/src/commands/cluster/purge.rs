@@ -53,12 +53,12 @@ struct Member {
     routes: VecDeque<NodeClient>,
     progress: PurgeResponse,
     /// When the current series of failed polls began, and their reasons.
-    silence: Option<(Instant, Vec<String>)>,
+    unreachable: Option<(Instant, Vec<String>)>,
 }
 
 impl Member {
     fn has_ended(&self) -> bool {
-        self.progress.state() == State::Failed || self.progress.state() == State::Done && self.silence.is_none()
+        self.progress.state() == State::Failed || self.progress.state() == State::Done && self.unreachable.is_none()
     }
 
     /// Gives up once every route has failed and `deadline` has passed without a response. Only a denial is an error.
@@ -69,13 +69,13 @@ impl Member {
         let started = Instant::now();
         let error = match self.routes[0].purge(self.request.clone()).await {
             Ok(progress) => {
-                (self.progress, self.silence) = (progress, None);
+                (self.progress, self.unreachable) = (progress, None);
                 return Ok(());
             }
             Err(denied @ Error::Denied { .. }) => return Err(denied),
             Err(error) => error,
         };
-        let (since, reasons) = self.silence.get_or_insert((started, Vec::new()));
+        let (since, reasons) = self.unreachable.get_or_insert((started, Vec::new()));
         reasons.push(if let Error::Invalid { message } = error { message } else { failure_reason(error) });
         self.routes.rotate_left(1);
         if reasons.len() >= self.routes.len() && since.elapsed() >= deadline {
@@ -129,7 +129,7 @@ async fn purge(options: &GlobalOptions) -> anyhow::Result<BTreeMap<u64, Member>>
             routes.extend(NodeClient::new(&node.client_address, deadline, &options.credentials).ok());
         }
         let request = PurgeRequest { node_id: node.node_id, ..request.clone() };
-        Member { request, routes, progress: PurgeResponse::default(), silence: None }
+        Member { request, routes, progress: PurgeResponse::default(), unreachable: None }
     };
     let (mut members, mut nodes, mut had_ended) = (BTreeMap::new(), status.nodes, false);
     let bar = progress::steps("purge");
@@ -159,7 +159,7 @@ fn show_progress(bar: &indicatif::ProgressBar, members: &BTreeMap<u64, Member>) 
     bar.set_position(members.values().map(|member| u64::from(member.progress.steps_done)).sum());
     let running = members.iter().filter(|(_, member)| !member.has_ended());
     if let Some((node_id, slowest)) = running.min_by_key(|(_, member)| member.progress.steps_done) {
-        let detail = if slowest.silence.is_some() { "no response" } else { &slowest.progress.detail };
+        let detail = if slowest.unreachable.is_some() { "no response" } else { &slowest.progress.detail };
         bar.set_message(format!("node {node_id}: {}", crate::output::one_line(detail)));
     }
 }

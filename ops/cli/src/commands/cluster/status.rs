@@ -161,7 +161,7 @@ pub async fn run(check: bool, options: &GlobalOptions) -> anyhow::Result<()> {
         if check { every_status(options, deadline).await? } else { (any_status(options, deadline).await?, Vec::new()) };
     check_same_cluster(&all)?;
     // A wiped sole initial member bootstraps again and reports itself as the whole cluster.
-    if let Some(other) = all.into_iter().find(|(_, other)| first.nodes.len() == 1 && disowns(other, &first)) {
+    if let Some(other) = all.into_iter().find(|(_, other)| first.nodes.len() == 1 && has_conflicting_instance_id(other, &first)) {
         (endpoint, first) = other;
     }
     if first.nodes.is_empty() {
@@ -414,7 +414,7 @@ fn has_other_instance_id(status: &StatusResponse, member: &Node) -> bool {
 }
 
 /// Whether `status` records a different instance id for one of the members in `other`.
-fn disowns(status: &StatusResponse, other: &StatusResponse) -> bool {
+fn has_conflicting_instance_id(status: &StatusResponse, other: &StatusResponse) -> bool {
     status.cluster_id == other.cluster_id && other.nodes.iter().any(|member| has_other_instance_id(status, member))
 }
 
@@ -539,7 +539,8 @@ mod tests {
         );
         let foreign = StatusResponse { cluster_id: "theirs".to_owned(), ..with_instance("first") };
         assert_eq!(
-            [with_instance("first"), with_instance("second"), foreign].map(|other| disowns(&other, &with_instance("second"))),
+            [with_instance("first"), with_instance("second"), foreign]
+                .map(|other| has_conflicting_instance_id(&other, &with_instance("second"))),
             [true, false, false]
         );
     }
@@ -564,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn follower_that_is_dead_or_cut_off_from_its_leader_shows_no_lag() {
+    fn unreachable_follower_shows_no_lag() {
         let mut leader = status(1, 4, 1, 0, b"");
         leader.shard_states[0].lags = [2, 3, 4].map(|node_id| cairn_api::v1::shard::Lag { node_id, entries: 0 }).to_vec();
         leader.peers = vec![cairn_api::v1::PeerStatus { node_id: 3, reachable: false, ..Default::default() }];

@@ -25,7 +25,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(10);
 /// Number of writes released just before a kill.
 const BURST: usize = 192;
 /// Number of writes in flight to wait for. It exceeds the minimum because some complete before the signal is sent.
-const IN_FLIGHT_WANTED: usize = 40;
+const IN_FLIGHT_TARGET: usize = 40;
 /// Number of the burst's writes that must be acknowledged before the kill.
 const BURST_ACKNOWLEDGED: usize = 8;
 /// Maximum number of bursts. A fast cluster may complete a burst before it is observed.
@@ -137,8 +137,10 @@ pub async fn kill_a_leader(
     cluster.node(node_id)?.kill()?;
     let started = Instant::now();
     ensure!(in_flight >= IN_FLIGHT_MIN, "only {in_flight} writes were in flight at the kill");
-    reporter
-        .say(format_args!("killed node {node_id} with SIGKILL: it led {} shard(s), {in_flight} writes in flight", shards.len()));
+    reporter.print_line(format_args!(
+        "killed node {node_id} with SIGKILL: it led {} shard(s), {in_flight} writes in flight",
+        shards.len()
+    ));
     record.reset_acknowledgements();
     let failover = async {
         record.until(|record| record.events() - events_before >= EVENTS_WHILE_DEAD_MIN).await;
@@ -158,7 +160,7 @@ pub async fn kill_a_leader(
     let events_while_dead = record.events() - events_before;
     cluster.node(node_id)?.start()?;
     limiter.set(WRITES_PER_SECOND_SLOW);
-    reporter.say(format_args!(
+    reporter.print_line(format_args!(
         "restarted node {node_id} after {} ms; {events_while_dead} events were acknowledged without it",
         started.elapsed().as_millis()
     ));
@@ -169,7 +171,7 @@ pub async fn kill_a_leader(
     }
     limiter.set(WRITES_PER_SECOND);
     let gap = record.gap_longest(&shards);
-    reporter.say(format_args!("node {node_id} is back; longest gap on its shards {} ms", gap.as_millis()));
+    reporter.print_line(format_args!("node {node_id} is back; longest gap on its shards {} ms", gap.as_millis()));
     Ok(Kill { node_id, shards, in_flight, in_flight_led, events_while_dead, gap })
 }
 
@@ -194,11 +196,11 @@ async fn send_burst(record: &Record, shards: &[ShardId]) -> anyhow::Result<()> {
         record.add_permits(BURST);
         let is_enough = |record: &Record| {
             record.acknowledged() >= sent_before + BURST_ACKNOWLEDGED
-                && record.in_flight_total() >= IN_FLIGHT_WANTED
+                && record.in_flight_total() >= IN_FLIGHT_TARGET
                 && record.in_flight(shards) > 0
         };
         // Too few writes of this burst remain to exceed the target.
-        let is_missed = |record: &Record| record.acknowledged() >= sent_before + BURST - IN_FLIGHT_WANTED;
+        let is_missed = |record: &Record| record.acknowledged() >= sent_before + BURST - IN_FLIGHT_TARGET;
         let seen = record.until(|record| is_enough(record) || is_missed(record));
         tokio::time::timeout(BURST_DEADLINE, seen).await.with_context(too_few)?;
         if !is_enough(record) {

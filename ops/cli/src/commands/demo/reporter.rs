@@ -29,7 +29,7 @@ impl Reporter {
     }
 
     /// Prints a line above the progress bar.
-    pub fn say(&self, text: std::fmt::Arguments<'_>) {
+    pub fn print_line(&self, text: std::fmt::Arguments<'_>) {
         // Ignore a closed pipe. The exit code still reports the result.
         self.bar.suspend(|| drop(line(text)));
     }
@@ -55,7 +55,7 @@ impl Reporter {
             self.bar.set_message(format!("{} in flight", record.in_flight_total()));
             let lines = events * LINES / self.total.max(1);
             if self.bar.is_hidden() && lines > self.lines.swap(lines, Ordering::Relaxed) {
-                self.say(format_args!("imported {events} of {} events", self.total));
+                self.print_line(format_args!("imported {events} of {} events", self.total));
             }
         }
     }

@@ -77,9 +77,10 @@ impl FromNode {
             return Err(anyhow!(ExitError::new(Exit::Unavailable, reason)));
         }
         // A node that was removed while it was down has not applied the removal. It learns of it from its peers.
-        let says = |reason: NotReady| status.not_ready.contains(&reason.to_string());
-        let has_left =
-            |shard| says(NotReady::Removed) || u16::try_from(shard).is_ok_and(|shard| says(NotReady::Leaving(ShardId(shard))));
+        let reports = |reason: NotReady| status.not_ready.contains(&reason.to_string());
+        let has_left = |shard| {
+            reports(NotReady::Removed) || u16::try_from(shard).is_ok_and(|shard| reports(NotReady::Leaving(ShardId(shard))))
+        };
         let without_vote =
             status.shard_states.iter().filter(|shard| !shard.voters.contains(&status.node_id) || has_left(shard.shard));
         let without_vote: Vec<_> = without_vote.map(|shard| shard.shard.to_string()).collect();

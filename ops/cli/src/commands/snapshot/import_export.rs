@@ -26,7 +26,7 @@ use crate::client::cluster::connect_for_upload;
 use crate::client::source::Source;
 use crate::commands::journal::FromNode;
 use crate::global_options::GlobalOptions;
-use crate::jsonl::fields::{self, Kind, Whole};
+use crate::jsonl::fields::{self, Integer, Kind};
 use crate::jsonl::format::{LineError, PayloadText};
 use crate::jsonl::import::InputLines;
 use crate::jsonl::{input_file, output_file};
@@ -48,7 +48,7 @@ const WRITER: &str = "cairn-import-emptied";
 /// Maximum number of concurrent saves.
 const SAVES_IN_FLIGHT_MAX: usize = 32;
 /// Maximum total size of concurrent saves. A larger snapshot is saved alone.
-const SAVED_AT_ONCE_BYTES_MAX: u32 = 32 * 1024 * 1024;
+const CONCURRENT_SAVE_BYTES_MAX: u32 = 32 * 1024 * 1024;
 /// Maximum record length in bytes: the largest snapshot in base64, plus a margin for the other fields.
 const LINE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2 * 3;
 
@@ -73,11 +73,11 @@ struct EmptiedText {
 #[serde(deny_unknown_fields)]
 struct InputText {
     persistence_id: String,
-    sequence_number: Option<Whole<u64>>,
-    timestamp: Option<Whole<i64>>,
+    sequence_number: Option<Integer<u64>>,
+    timestamp: Option<Integer<i64>>,
     payload: Option<PayloadText>,
     metadata: Option<PayloadText>,
-    deleted_to: Option<Whole<u64>>,
+    deleted_to: Option<Integer<u64>>,
 }
 
 /// The content of one line.
@@ -183,11 +183,11 @@ pub(super) async fn import_file(file: &Path, options: &GlobalOptions, connected:
 
 /// Imports every line of `input`.
 async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Result<Counts> {
-    let budget = &Semaphore::new(SAVED_AT_ONCE_BYTES_MAX as usize);
+    let budget = &Semaphore::new(CONCURRENT_SAVE_BYTES_MAX as usize);
     let admitted = stream::try_unfold(InputLines::new(input, LINE_BYTES_MAX), |mut lines| async move {
         let Some((line, (persistence_id, parsed))) = lines.next(parse).await? else { return anyhow::Ok(None) };
         let bytes = if let ParsedLine::Snapshot(snapshot) = &parsed { snapshot.payload.bytes.len() } else { 0 };
-        let permit = budget.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(SAVED_AT_ONCE_BYTES_MAX)).await;
+        let permit = budget.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(CONCURRENT_SAVE_BYTES_MAX)).await;
         Ok(Some(((line, persistence_id, parsed, permit.expect("it is never closed")), lines)))
     });
     let failed = Notify::new();
@@ -239,7 +239,7 @@ impl InputText {
     fn content(self) -> Result<(PersistenceId, ParsedLine), LineError> {
         let content = match self {
             Self {
-                deleted_to: Some(Whole(number)),
+                deleted_to: Some(Integer(number)),
                 sequence_number: None,
                 timestamp: None,
                 payload: None,

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn error_names_its_place_in_the_file() {
+    async fn error_names_its_location_in_the_file() {
         let rest = "{}\n".repeat(100);
         for (text, start, end) in [
             (format!("{{}}\n{{\"a\":1\n{rest}"), "line 2: ", "truncated"),

@@ -136,7 +136,7 @@ impl Shard {
         // For each journal in the batch, whether its writes are new, and their last sequence number.
         let mut taken = HashMap::<PersistenceId, (bool, SequenceNumber)>::new();
         // The cost that may still be added to the last request.
-        let mut request_room = 0;
+        let mut request_bytes_left = 0;
         while let Some((_, write)) = self.waiting.front().filter(|(index, _)| *index <= end) {
             let id = &write.persistence_id;
             let journal = self.journals.get_mut(id).expect("a queued write has a journal");
@@ -147,7 +147,7 @@ impl Shard {
             }
             let mut added = cost::of_write(write);
             let extends = |last: &Request| last.header.persistence_id == *id && last.writes.len() < writes_per_request_max;
-            if !batch.requests.last().is_some_and(extends) || added > request_room {
+            if !batch.requests.last().is_some_and(extends) || added > request_bytes_left {
                 added += cost::of_request(id);
                 if batch.requests.len() == requests_max || !batch.fits(added) {
                     break;
@@ -158,10 +158,10 @@ impl Shard {
                 };
                 batch.requests.push(Request::new(header, write.line));
                 batch.is_closed = added > cost::REQUEST_MAX;
-                request_room =
+                request_bytes_left =
                     if batch.is_closed { cost::BATCH_MAX } else { cost::REQUEST_MAX.min(cost::BATCH_MAX - batch.cost) };
             }
-            request_room = request_room.saturating_sub(added);
+            request_bytes_left = request_bytes_left.saturating_sub(added);
             batch.cost += added;
             taken.insert(id.clone(), (is_new, write.atomic_write.last()));
             let (index, write) = self.waiting.pop_front().expect("it was at the front");

@@ -18,7 +18,7 @@ struct MemoryTarget {
     store: RefCell<MemoryStore>,
     /// The shard of each request in flight.
     in_flight: RefCell<Vec<ShardId>>,
-    in_flight_most: Cell<usize>,
+    in_flight_peak: Cell<usize>,
     /// Number of responses to deliver before they start getting lost.
     responses_left: Cell<usize>,
 }
@@ -32,7 +32,7 @@ impl MemoryTarget {
         Self {
             store: RefCell::new(MemoryStore::new()),
             in_flight: RefCell::default(),
-            in_flight_most: Cell::new(0),
+            in_flight_peak: Cell::new(0),
             responses_left: Cell::new(responses_left),
         }
     }
@@ -95,7 +95,7 @@ impl Target for MemoryTarget {
         let commands: Vec<_> = writes.iter().map(command).collect();
         order::assert_order_is_kept(&commands);
         self.in_flight.borrow_mut().extend(writes.iter().map(|_| shard));
-        self.in_flight_most.set(self.in_flight_most.get().max(self.in_flight.borrow().len()));
+        self.in_flight_peak.set(self.in_flight_peak.get().max(self.in_flight.borrow().len()));
         tokio::task::yield_now().await;
         let replies = commands.into_iter().map(|write| self.apply(write)).collect();
         tokio::task::yield_now().await;
@@ -145,7 +145,7 @@ async fn concurrent_import_round_trips() {
     let imported = run(&target, SAMPLE).await.expect("the import succeeds");
     assert_eq!(imported.events, SAMPLE.lines().count() as u64);
     assert!(target.exported() == sorted(SAMPLE), "the export differs");
-    assert_eq!(target.in_flight_most.get(), LIMITS.requests_in_flight_max);
+    assert_eq!(target.in_flight_peak.get(), LIMITS.requests_in_flight_max);
 }
 
 #[tokio::test]
@@ -226,14 +226,14 @@ async fn claim_alone_is_not_reported_as_foreign_events() {
 }
 
 /// A target on which something else happens just before one of this run's batches. The first batch is a check.
-struct Overtaken<'a, F> {
+struct RacingTarget<'a, F> {
     target: &'a MemoryTarget,
     batches_before: Cell<usize>,
     /// Receives the batch's first request.
     first: F,
 }
 
-impl<F: Fn(Write)> Target for Overtaken<'_, F> {
+impl<F: Fn(Write)> Target for RacingTarget<'_, F> {
     type Error = Lost;
 
     async fn write_batch(&self, writes: Vec<cairn_client::Write>) -> Result<Vec<WriteReply>, Lost> {
@@ -251,7 +251,7 @@ async fn import_tolerates_late_writes_of_an_earlier_run() {
         write.atomic_writes.truncate(5);
         target.apply(write).all_stored().expect("is stored");
     };
-    let late = Overtaken { target: &target, batches_before: Cell::new(1), first };
+    let late = RacingTarget { target: &target, batches_before: Cell::new(1), first };
     let imported = import(InputWrites::new(whole.as_bytes()), &late, SHARDS, &ForeignEvents::default(), LIMITS)
         .await
         .expect("the same writes");
@@ -269,8 +269,8 @@ async fn import_stops_at_events_that_an_actor_wrote_during_the_run() {
         let event = Event { sequence_number: SequenceNumber(2), ..Event::default() };
         target.apply(foreign_write(&write.persistence_id, event)).all_stored().expect("is stored");
     };
-    let overtaken = Overtaken { target: &target, batches_before: Cell::new(1), first };
-    let error = import(InputWrites::new(text.as_bytes()), &overtaken, SHARDS, &ForeignEvents::default(), LIMITS)
+    let racing = RacingTarget { target: &target, batches_before: Cell::new(1), first };
+    let error = import(InputWrites::new(text.as_bytes()), &racing, SHARDS, &ForeignEvents::default(), LIMITS)
         .await
         .expect_err("another writer has the journal");
     assert!(matches!(&error, ImportError::Refused { line: 2, .. }), "{error}");

@@ -106,7 +106,8 @@ async fn write_that_a_claim_delays_is_reported_as_out_of_order() {
     run(&target, &text.split_inclusive('\n').take(2).collect::<String>()).await.expect("the journals are empty");
     let rest: String = text.split_inclusive('\n').skip(2).collect();
     // The second batch has the first write and the other journal's check. The third has all other writes.
-    let claimed = Overtaken { target: &target, batches_before: Cell::new(2), first: |_: Write| target.claim(&ids[0], "actor") };
+    let claimed =
+        RacingTarget { target: &target, batches_before: Cell::new(2), first: |_: Write| target.claim(&ids[0], "actor") };
     let limits = ImportLimits { requests_in_flight_max: 1_024, ..LIMITS };
     let imported = import(InputWrites::new(rest.as_bytes()), &claimed, SHARDS, &ForeignEvents::default(), limits).await;
     let imported = imported.expect("a claim alone does not stop the import");
@@ -123,15 +124,15 @@ async fn events_that_were_stored_in_another_order_are_reported() {
 }
 
 #[tokio::test]
-async fn later_request_of_a_batch_does_not_follow_an_actors_event_with_the_same_number() {
+async fn batch_does_not_continue_after_a_conflicting_actor_event() {
     let target = MemoryTarget::new(usize::MAX);
     let first = |write: Write| {
         let event = Event { sequence_number: SequenceNumber(1), ..Event::default() };
         target.apply(foreign_write(&write.persistence_id, event)).all_stored().expect("is stored");
     };
-    let overtaken = Overtaken { target: &target, batches_before: Cell::new(1), first };
+    let racing = RacingTarget { target: &target, batches_before: Cell::new(1), first };
     let (text, limits) = (lines(1..=5), ImportLimits { writes_per_request_max: 1, ..LIMITS });
-    let error = import(InputWrites::new(text.as_bytes()), &overtaken, SHARDS, &ForeignEvents::default(), limits).await;
+    let error = import(InputWrites::new(text.as_bytes()), &racing, SHARDS, &ForeignEvents::default(), limits).await;
     assert!(matches!(&error, Err(ImportError::Refused { line: 1, .. })), "{error:?}");
     assert_eq!(target.exported().lines().count(), 1, "only the actor's event is there");
 }
