@@ -33,7 +33,6 @@ struct State {
 impl SimulatedBlocking {
     /// Delays each job by up to `time_max` on either side, with the given probability. If `is_on_disk`, jobs also wait while
     /// `disk` is stalled.
-    #[must_use]
     pub fn new(rng: SimRng, time_max: Duration, probability: f64, disk: SimulatedDisk, is_on_disk: bool) -> Self {
         Self { state: Arc::new(Mutex::new(State { rng, time_max, probability })), disk, is_on_disk }
     }

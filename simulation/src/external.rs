@@ -42,7 +42,6 @@ pub struct OutcomeCounts {
 impl ExternalWorkload {
     /// Generates a workload from `seed`. `addresses` are the nodes' client addresses, in node id order from 1. The cluster must
     /// never have stored other events, because the checker accounts for every position.
-    #[must_use]
     pub fn new(seed: u64, addresses: impl IntoIterator<Item = String>, shards: u16) -> Self {
         let addresses: Arc<[String]> = addresses.into_iter().collect();
         let plan = Plan { shards, ..Plan::generate_with_nodes(seed, addresses.len() as u64) };
@@ -50,7 +49,6 @@ impl ExternalWorkload {
     }
 
     /// Returns the handle that stops the clients.
-    #[must_use]
     pub fn until(&self) -> Until {
         self.until.clone()
     }
@@ -63,13 +61,11 @@ impl ExternalWorkload {
     }
 
     /// All operations in order of their start. Violations refer to them by index.
-    #[must_use]
     pub fn history(&self) -> Vec<Operation> {
         self.history.operations()
     }
 
     /// Counts the operations so far by outcome.
-    #[must_use]
     pub fn outcome_counts(&self) -> OutcomeCounts {
         let operations = self.history.operations();
         let count = |is: fn(&Operation) -> bool| operations.iter().filter(|operation| is(operation)).count();

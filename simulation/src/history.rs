@@ -34,7 +34,6 @@ pub struct Operation {
 }
 
 /// Formats a history for a file: one line per operation, with its index followed by its JSON.
-#[must_use]
 pub fn history_lines(operations: &[Operation]) -> String {
     let line = |(id, operation)| format!("{id} {}\n", serde_json::to_string(operation).expect("an operation is plain data"));
     operations.iter().enumerate().map(line).collect()
@@ -65,13 +64,11 @@ pub struct Bounds {
 
 impl Bounds {
     /// Whether a sequence number is within the bounds.
-    #[must_use]
     pub fn admit_number(&self, number: u64) -> bool {
         (self.numbers.0..=self.numbers.1).contains(&number)
     }
 
     /// Whether a snapshot is within the bounds.
-    #[must_use]
     pub fn admit(&self, number: u64, timestamp: i64) -> bool {
         self.admit_number(number) && (self.timestamps.0..=self.timestamps.1).contains(&timestamp)
     }
@@ -346,7 +343,6 @@ pub struct ReadSnapshot {
 
 impl Operation {
     /// Whether it was acknowledged as storing or deleting something.
-    #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         let Outcome::Ok(answer) = &self.outcome else { return false };
         match answer {
@@ -382,13 +378,11 @@ pub struct History {
 
 impl History {
     /// Creates a history that uses real time.
-    #[must_use]
     pub fn in_real_time() -> Self {
         Self { began: Some(tokio::time::Instant::now()), ..Self::default() }
     }
 
     /// Time since the start of the history.
-    #[must_use]
     pub fn now(&self) -> Duration {
         self.began.map_or_else(now, |began| began.elapsed())
     }
@@ -423,7 +417,6 @@ impl History {
     }
 
     /// All operations in order of start.
-    #[must_use]
     pub fn operations(&self) -> Vec<Operation> {
         self.lock().clone()
     }

@@ -50,19 +50,16 @@ macro_rules! bugs {
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// The bug's name on the command line.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
             }
 
             /// A description of the bug.
-            #[must_use]
             pub fn what(self) -> &'static str {
                 match self { $(Self::$variant => $what,)* }
             }
 
             /// Whether `property` is one of those meant to catch this bug. A violation of any other says nothing about them.
-            #[must_use]
             pub fn is_caught_by(self, property: &str) -> bool {
                 match self { $(Self::$variant => matches!(property, $($property)|+),)* }
             }
@@ -247,19 +244,16 @@ bugs! {
 
 impl Bug {
     /// Looks up a bug by name.
-    #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 
     /// Whether only a backup shows the bug.
-    #[must_use]
     pub fn needs_backup(self) -> bool {
         ["B1", "B2", "B3", "B4", "B5", "B6"].into_iter().any(|property| self.is_caught_by(property))
     }
 
     /// Whether only bootstrap or self-repair shows the bug.
-    #[must_use]
     pub fn needs_discovery(self) -> bool {
         self == Self::IgnoresOwners || ["D1", "D2", "D3", "D4"].into_iter().any(|property| self.is_caught_by(property))
     }
@@ -312,7 +306,6 @@ mod tests {
 
     use super::*;
     use crate::plan::Plan;
-    use crate::trace::Detail;
 
     #[test]
     fn at_least_thirty_bugs_exist_with_unique_names() {
@@ -336,7 +329,7 @@ mod tests {
     fn short_backup_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
             let plan = Plan { bug, backup: true, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::generate(seed) };
-            crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation
+            crate::simulator::report_of(plan).violation
         };
         assert_eq!(violation(1, None), None);
         // This one needs a deposed leader, and is left to the harness.
@@ -351,7 +344,7 @@ mod tests {
         for bug in [Bug::KeepsConfiguredId, Bug::IgnoresOwners] {
             let is_caught = |seed| {
                 let plan = Plan { bug: Some(bug), fjall: false, ..Plan::generate_with_nodes(seed, 3) };
-                let report = crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic");
+                let report = crate::simulator::report_of(plan);
                 report.violation.is_some_and(|violation| bug.is_caught_by(violation.property))
             };
             assert!((1..=5).any(is_caught), "{}", bug.name());
@@ -363,7 +356,7 @@ mod tests {
         let violation = |seed, bug| {
             let faults_end = Duration::from_secs(14);
             let plan = Plan { bug, discovery: true, faults: Vec::new(), faults_end, ..Plan::generate_with_nodes(seed, 3) };
-            crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation
+            crate::simulator::report_of(plan).violation
         };
         assert_eq!(violation(1, None), None);
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_discovery()) {
@@ -377,7 +370,7 @@ mod tests {
         for bug in [Bug::RetryAnsweredAnew, Bug::WriteSplit, Bug::DeleteNotDone] {
             let is_caught = |seed| {
                 let plan = Plan { bug: Some(bug), faults_end: Duration::from_secs(20), ..Plan::generate(seed) };
-                let violation = crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation;
+                let violation = crate::simulator::report_of(plan).violation;
                 violation.is_some_and(|violation| bug.is_caught_by(violation.property))
             };
             assert!((1..=10).any(is_caught), "{}", bug.name());

@@ -85,7 +85,6 @@ pub enum ExitReason {
 
 impl Machine {
     /// Creates a machine that is not running yet.
-    #[must_use]
     pub fn new(id: u64, settings: Settings, state_store: Backend, rng: &SimRng, checker: InvariantChecker, plan: &Plan) -> Self {
         let rng = rng.stream(&format!("machine-{id}"));
         let disk_rng = rng.stream("disk");
@@ -113,19 +112,16 @@ impl Machine {
     }
 
     /// The machine's number. It is also the node's id, except in a run with discovery.
-    #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.id
     }
 
     /// The machine's host name.
-    #[must_use]
     pub fn host(&self) -> String {
         host_name(self.inner.id)
     }
 
     /// Its disk.
-    #[must_use]
     pub fn disk(&self) -> &SimulatedDisk {
         &self.inner.disk
     }
@@ -136,43 +132,36 @@ impl Machine {
     }
 
     /// Its storage engine.
-    #[must_use]
     pub fn state_store(&self) -> &Backend {
         &self.inner.state_store
     }
 
     /// Its clock.
-    #[must_use]
     pub fn clock(&self) -> &SimulatedClock {
         &self.inner.clock
     }
 
     /// The clock rate and pause control of its Raft groups.
-    #[must_use]
     pub fn time_control(&self) -> &SimulatedTimeControl {
         &self.inner.time_control
     }
 
     /// Its connections.
-    #[must_use]
     pub fn network(&self) -> &SimulatedNetwork {
         &self.inner.network
     }
 
     /// The node, while it runs.
-    #[must_use]
     pub fn node(&self) -> Option<Node> {
         self.state().node.clone()
     }
 
     /// How often the node was started.
-    #[must_use]
     pub fn incarnations(&self) -> u64 {
         self.state().incarnations
     }
 
     /// Samples the node's status, if it is running.
-    #[must_use]
     pub(crate) fn sample(&self) -> Option<StatusSample> {
         let (node, incarnation) = (self.node()?, self.incarnations());
         let limits = self.inner.settings.limits.clone();
@@ -186,7 +175,6 @@ impl Machine {
     }
 
     /// Takes the reason for the node's last exit, if it was not killed.
-    #[must_use]
     pub fn take_ended(&self) -> Option<ExitReason> {
         self.state().ended.take()
     }
@@ -197,7 +185,6 @@ impl Machine {
     }
 
     /// Whether the node is running and has not been asked to stop.
-    #[must_use]
     pub fn keeps_running(&self) -> bool {
         self.state().stop.is_some()
     }
@@ -310,19 +297,16 @@ impl cairn_node::Process for NoProcess {
 }
 
 /// A node's host name.
-#[must_use]
 pub fn host_name(id: u64) -> String {
     format!("node-{id}")
 }
 
 /// A node's address for clients.
-#[must_use]
 pub fn client_address(id: u64) -> String {
     format!("{}:{CLIENT_PORT}", host_name(id))
 }
 
 /// A node's address for peers.
-#[must_use]
 pub fn peer_address(id: u64) -> String {
     format!("{}:{PEER_PORT}", host_name(id))
 }

@@ -117,7 +117,6 @@ pub struct Load {
 
 impl Plan {
     /// Generates the plan of a seed.
-    #[must_use]
     pub fn generate(seed: u64) -> Self {
         let rng = SimRng::new(seed).stream("plan");
         let nodes = *rng.stream("nodes").weighted(&[(7, 3), (2, 5), (1, 7)]);
@@ -125,7 +124,6 @@ impl Plan {
     }
 
     /// Generates the plan of a seed for the given number of nodes.
-    #[must_use]
     pub fn generate_with_nodes(seed: u64, nodes: u64) -> Self {
         Self::generate_with(seed, nodes, None, 0)
     }

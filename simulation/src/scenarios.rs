@@ -43,7 +43,6 @@ pub struct Scenario {
 
 impl Scenario {
     /// Replaces the plan's faults with this scenario's steps.
-    #[must_use]
     pub fn plan(&self, plan: Plan) -> Plan {
         (self.shape)(Plan { faults: Vec::new(), remainder: Vec::new(), ..plan })
     }

@@ -122,6 +122,11 @@ pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
     run_with(if plan.discovery { plan.for_discovery() } else { plan }, detail, UserTest::default())
 }
 
+#[cfg(test)]
+pub(crate) fn report_of(plan: Plan) -> Report {
+    run(plan, Detail::Lines).expect("runs are deterministic")
+}
+
 /// Like [`run`], with the user's closures, if any, instead of the built-in workload.
 pub(crate) fn run_with(plan: Plan, detail: Detail, user_clients: UserTest) -> Result<Report, NotDeterministic> {
     entropy::check_determinism()?;

@@ -49,7 +49,6 @@ pub struct ViolationReport {
 
 impl Summary {
     /// Summarizes a report.
-    #[must_use]
     pub fn of(report: &Report) -> Self {
         let mut operations = BTreeMap::<_, u64>::new();
         for operation in &report.history {
@@ -76,7 +75,6 @@ impl Summary {
     }
 
     /// The summary of a run that crashed its process or hung. `log_lines` holds its log lines.
-    #[must_use]
     pub fn of_crashed_worker(plan: Plan, what: String, log_lines: &[String]) -> Self {
         let property = "panic".to_owned();
         let timeline = log_lines[log_lines.len().saturating_sub(LINES_SHOWN)..].to_vec();
@@ -93,7 +91,6 @@ impl Summary {
     }
 
     /// Formats the failure report, or returns an empty string if the run passed. `again` says how to reproduce the run.
-    #[must_use]
     pub fn describe(&self, again: &str) -> String {
         let mut text = String::new();
         let Some(violation) = &self.violation else { return text };

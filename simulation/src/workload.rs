@@ -56,7 +56,6 @@ impl Until {
     }
 
     /// Whether [`Self::stop`] has been called.
-    #[must_use]
     pub fn is_over(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -115,7 +114,6 @@ pub(crate) async fn run(client: u16, plan: &Plan, site: &Site, history: History,
 }
 
 /// The workload's persistence ids. Some are prefixes of others, look alike, or contain typical separator characters.
-#[must_use]
 pub fn journals(count: usize) -> Vec<PersistenceId> {
     let odd = ["a", "a|b", "a\u{0}b", "ab", "caf\u{e9}", "cafe\u{301}", "100%", " a "];
     let plain = (odd.len()..count.max(odd.len())).map(|number| format!("account-{number}"));

@@ -36,7 +36,6 @@ fn names_failed_call(why: &str, had_fatal_enospc: bool) -> bool {
 mod tests {
     use super::*;
     use crate::plan::Plan;
-    use crate::trace::Detail;
 
     #[test]
     fn full_disk_justifies_an_exit_only_on_the_node_that_ran_out_of_space() {
@@ -49,8 +48,7 @@ mod tests {
     fn exit_without_an_injected_fault_is_a_violation() {
         // These settings are invalid, so no node starts.
         let plan = Plan { memtable_bytes: 0, ..Plan::generate_with_nodes(1, 3) };
-        let violation =
-            crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic").violation.expect("the run fails");
+        let violation = crate::simulator::report_of(plan).violation.expect("the run fails");
         assert_eq!(violation.property, "giving up");
         assert!(violation.what.contains("memtable_bytes"), "{}", violation.what);
     }

@@ -202,7 +202,7 @@ mod tests {
         let (second, fault) = (Duration::from_secs, Fault::Crash { who: Who::Node(3), power_cut: true });
         let faults = vec![Scheduled { at: second(4), lasts: second(60), fault }];
         let plan = Plan { fjall: false, faults, faults_end: second(12), ..Plan::generate_with_nodes(1, 3) };
-        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::simulator::report_of(plan);
         assert_eq!(report.violation, None);
         let when = |text: &str| report.log.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
         let (served, started) = (when("a quorum served").expect("logged"), when("node-3 starts").expect("logged"));
@@ -217,7 +217,7 @@ mod tests {
         for (faults, is_healed) in [(&[apart][..], false), (&[apart, down], true)] {
             let faults = faults.iter().map(|fault| Scheduled { at: second(4), lasts: second(60), fault: *fault }).collect();
             let plan = Plan { fjall: false, faults, faults_end: second(8), ..Plan::generate_with_nodes(1, 5) };
-            let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+            let report = crate::simulator::report_of(plan);
             assert_eq!(report.violation, None);
             let out = if is_healed { "nodes that stay faulty: {1, 2}" } else { "nodes that stay faulty: {2, 3}" };
             assert!(report.log.lines.iter().any(|line| line.text == out), "{out}");
@@ -245,8 +245,7 @@ mod tests {
         // The outcome depends on the seed: with some the probe wins the permit immediately, and with others so few requests
         // succeed that the run is vacuous.
         let is_served_late = |seed| {
-            let report =
-                crate::simulator::run(Plan { seed, ..plan.clone() }, crate::Detail::Lines).expect("runs are deterministic");
+            let report = crate::simulator::report_of(Plan { seed, ..plan.clone() });
             assert!(report.violation.as_ref().is_none_or(|violation| violation.property == "H1"), "{:?}", report.violation);
             report.violation.is_none() && report.log.marks.get("clients stopped for the probe") == Some(&1)
         };
@@ -257,7 +256,7 @@ mod tests {
     fn leader_that_no_client_reaches_serves_through_a_follower() {
         let (remainder, faults_end) = (vec![Fault::LostResponses { who: Who::Leader(0) }], Duration::from_secs(5));
         let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::generate_with_nodes(1, 3) };
-        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::simulator::report_of(plan);
         assert_eq!(report.violation, None);
         assert_eq!(report.log.marks.get("probe served through one node"), Some(&1));
     }
@@ -268,7 +267,7 @@ mod tests {
         let remainder = vec![Fault::CrashQuorum { power_cut: false }];
         let faults_end = Duration::from_secs(5);
         let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::generate_with_nodes(1, 3) };
-        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::simulator::report_of(plan);
         assert_eq!(report.violation.map(|violation| violation.property), Some("L2"));
     }
 }

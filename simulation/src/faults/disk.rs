@@ -135,7 +135,6 @@ struct State {
 
 impl SimulatedDisk {
     /// Creates an empty disk.
-    #[must_use]
     pub fn new(rng: SimRng, speed: DiskSpeed, tap: LogTap) -> Self {
         let state = State {
             rng,
@@ -159,7 +158,6 @@ impl SimulatedDisk {
     }
 
     /// Direct access to the files, for changing them while the node is down.
-    #[must_use]
     pub fn files(&self) -> &MemoryFs {
         &self.files
     }
@@ -225,7 +223,6 @@ impl SimulatedDisk {
     }
 
     /// Whether the node is blocked at its crash point, waiting to be killed.
-    #[must_use]
     pub fn has_crashed(&self) -> bool {
         self.lock().has_crashed
     }

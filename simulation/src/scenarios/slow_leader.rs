@@ -26,8 +26,7 @@ mod tests {
 
     #[test]
     fn leader_behind_slow_links_steps_down_and_the_others_serve() {
-        let report = crate::simulator::run(SCENARIO.plan(Plan::generate_with_nodes(1, 3)), crate::Detail::Lines)
-            .expect("runs are deterministic");
+        let report = crate::simulator::report_of(SCENARIO.plan(Plan::generate_with_nodes(1, 3)));
         assert_eq!(report.violation, None);
         assert!(report.log.marks["heartbeats suspended behind slow links"] > 0);
     }

@@ -380,7 +380,7 @@ mod tests {
         let faults = vec![Scheduled { at: second(4), lasts: second(4), fault }];
         let remainder = vec![Fault::Crash { who: Who::Node(1), power_cut: false }];
         let plan = Plan { spares: 1, fjall: false, faults, faults_end: second(5), remainder, ..Plan::generate_with_nodes(1, 3) };
-        let report = crate::simulator::run(plan, crate::Detail::Lines).expect("runs are deterministic");
+        let report = crate::simulator::report_of(plan);
         // No fault takes effect, so the run is vacuous, but it completes.
         assert_eq!(report.violation.map(|violation| violation.property), Some("H1"));
         let has_logged = |text: &str| report.log.lines.iter().any(|line| line.text.starts_with(text));

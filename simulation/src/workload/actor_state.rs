@@ -17,7 +17,6 @@ pub struct Fold {
 
 impl Fold {
     /// An empty state that starts after `number`.
-    #[must_use]
     pub fn since(number: u64) -> Self {
         Self { since: number, hash: 0 }
     }
@@ -30,7 +29,6 @@ impl Fold {
     }
 
     /// Parses the `Display` format.
-    #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         let (since, hash) = word.split_once(':')?;
         Some(Self { since: since.parse().ok()?, hash: u64::from_str_radix(hash, 16).ok()? })

@@ -47,7 +47,6 @@ impl std::fmt::Display for Stamp {
 
 impl Stamp {
     /// The payload bytes for this journal and sequence number.
-    #[must_use]
     pub fn bytes(self, persistence_id: &PersistenceId, number: SequenceNumber) -> Bytes {
         let Self { client, operation, index, padding, fold } = self;
         let id_hash = xxh3_64(persistence_id.as_str().as_bytes());
@@ -67,7 +66,6 @@ impl Stamp {
     }
 
     /// The payload for this journal and sequence number.
-    #[must_use]
     pub fn payload(self, persistence_id: &PersistenceId, number: SequenceNumber) -> Payload {
         let manifest = if (u32::from(self.index) + self.operation).is_multiple_of(2) {
             String::new()
@@ -78,7 +76,6 @@ impl Stamp {
     }
 
     /// The event for this journal and sequence number. Across stamps, every event field is exercised.
-    #[must_use]
     pub fn event(self, persistence_id: &PersistenceId, number: SequenceNumber) -> Event {
         let mut rng = self.rng();
         let metadata = rng.chance(0.2).then(|| self.metadata());
@@ -88,7 +85,6 @@ impl Stamp {
     }
 
     /// The tags of its event.
-    #[must_use]
     pub fn tags(self) -> Vec<String> {
         let mut rng = self.rng().stream("tags");
         let mut tags: Vec<String> = (0..rng.count(0, 2)).map(|_| any_tag(&mut rng)).collect();
@@ -106,14 +102,12 @@ impl Stamp {
     }
 
     /// The snapshot for this journal and sequence number, with an optional timestamp.
-    #[must_use]
     pub fn snapshot(self, persistence_id: &PersistenceId, number: SequenceNumber, timestamp: Option<i64>) -> NewSnapshot {
         let metadata = self.operation.is_multiple_of(3).then(|| self.metadata());
         NewSnapshot { sequence_number: number, payload: self.payload(persistence_id, number), metadata, timestamp }
     }
 
     /// Like [`Stamp::event`], for a writer that assigns sequence numbers itself and will assign `number`.
-    #[must_use]
     pub fn new_event(self, persistence_id: &PersistenceId, number: SequenceNumber) -> NewEvent {
         let Event { payload, adapter_manifest, metadata, tags, .. } = self.event(persistence_id, number);
         NewEvent { payload, adapter_manifest, metadata, tags }

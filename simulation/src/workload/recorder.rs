@@ -25,13 +25,11 @@ pub struct Recorder {
 
 impl Recorder {
     /// Creates the recorder of a client.
-    #[must_use]
     pub fn new(client: u16, history: History, bug: Option<Bug>) -> Self {
         Self { client, history, bug }
     }
 
     /// Time since the start of the history.
-    #[must_use]
     pub fn now(&self) -> Duration {
         self.history.now()
     }
@@ -192,7 +190,6 @@ pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Response {
 }
 
 /// Classifies a response or an error of the client library.
-#[must_use]
 pub fn outcome_of(outcome: Result<Response, Error>) -> Outcome {
     match outcome {
         Ok(answer) => Outcome::Ok(answer),

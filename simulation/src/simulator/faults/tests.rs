@@ -155,7 +155,7 @@ fn stop_of_a_down_node_is_ignored_and_the_quorum_check_waits_for_a_stopping_node
     ];
     let remainder = vec![Fault::Pause { who: Who::Node(3) }];
     let plan = Plan { fjall: false, faults, faults_end, remainder, ..Plan::generate_with_nodes(1, 3) };
-    let report = crate::simulator::run(plan, Detail::Lines).expect("runs are deterministic");
+    let report = crate::simulator::report_of(plan);
     assert_eq!(report.violation, None);
     let when = |text: &str| report.log.lines.iter().find(|line| line.text.starts_with(text)).map(|line| line.at);
     assert_eq!(when("node-1 ended"), None);
