@@ -119,7 +119,7 @@ mod tests {
             let call = Call::DeleteTo { to: 1, permanent: false, epoch: None };
             let id = workload.history.begin(1, "account-1", call);
             tokio::time::advance(workload.plan.load.deadline + late).await;
-            workload.history.end(id, Outcome::Unknown("no answer".to_owned()));
+            workload.history.end(id, Outcome::Unknown("no response".to_owned()));
             workload.check_history()
         };
         assert_eq!(checked(LATE_MAX).await, Ok(()));

@@ -63,7 +63,7 @@ impl FjallFiles {
     pub fn new() -> io::Result<Self> {
         // A name collision would draw again from the simulation's generator. The process id avoids collisions with leftovers of a
         // killed process.
-        let dir = tempfile::Builder::new().prefix(&format!("cairn-world-{}-", std::process::id())).tempdir()?;
+        let dir = tempfile::Builder::new().prefix(&format!("cairn-simulation-{}-", std::process::id())).tempdir()?;
         Ok(Self { dir: Arc::new(dir), sizes: Sizes::default() })
     }
 }

@@ -344,8 +344,8 @@ pub struct ReadSnapshot {
 impl Operation {
     /// Whether it was acknowledged as storing or deleting something.
     pub fn is_acknowledged(&self) -> bool {
-        let Outcome::Ok(answer) = &self.outcome else { return false };
-        match answer {
+        let Outcome::Ok(response) = &self.outcome else { return false };
+        match response {
             Response::Written(outcomes) => outcomes.iter().any(|outcome| matches!(outcome, Written::Stored { .. })),
             Response::Deleted { .. } | Response::Saved { .. } | Response::SnapshotsDeleted => true,
             _ => false,
@@ -356,14 +356,14 @@ impl Operation {
 #[cfg(test)]
 impl Operation {
     /// A test operation on `account-1`, with times in seconds. Without a response, its outcome is unknown.
-    pub(crate) fn of_test((began, ended): (u64, u64), call: Call, answer: Option<Response>) -> Self {
+    pub(crate) fn of_test((began, ended): (u64, u64), call: Call, response: Option<Response>) -> Self {
         Self {
             client: 1,
             began: Duration::from_secs(began),
             ended: Some(Duration::from_secs(ended)),
             persistence_id: "account-1".to_owned(),
             call,
-            outcome: answer.map_or_else(|| Outcome::Unknown("no answer".to_owned()), Outcome::Ok),
+            outcome: response.map_or_else(|| Outcome::Unknown("no response".to_owned()), Outcome::Ok),
         }
     }
 }

@@ -132,8 +132,8 @@ mod tests {
     #[test]
     fn every_failure_report_includes_the_linearizability_result() {
         let read = |times, epoch| {
-            let answer = Response::Highest { highest: 0, deleted_to: epoch, epoch, saves: 0 };
-            Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
+            let response = Response::Highest { highest: 0, deleted_to: epoch, epoch, saves: 0 };
+            Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(response))
         };
         let described = |property, history| {
             let violation = Violation { property, at: Duration::ZERO, what: "something".to_owned() };

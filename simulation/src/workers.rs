@@ -106,7 +106,7 @@ impl Worker {
         };
         // The thread exits when the worker's output ends.
         std::thread::Builder::new()
-            .name("answers".to_owned())
+            .name("responses".to_owned())
             .spawn(move || output.lines().map_while(Result::ok).try_for_each(on_line))
             .context("start the thread that reads worker output")?;
         Ok(Self { child, jobs, responses, log_lines, runs: 0 })

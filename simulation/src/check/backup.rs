@@ -114,8 +114,8 @@ fn shown_by(operation: &Operation) -> Vec<((&str, Numbered), u64)> {
     fn read<'a>(journal: &'a str, event: &ReadEvent) -> Option<((&'a str, Numbered), u64)> {
         (event.number == event.write_first).then_some(((journal, (event.number, event.stamp)), event.position))
     }
-    let (journal, Outcome::Ok(answer)) = (operation.persistence_id.as_str(), &operation.outcome) else { return Vec::new() };
-    match (&operation.call, answer) {
+    let (journal, Outcome::Ok(response)) = (operation.persistence_id.as_str(), &operation.outcome) else { return Vec::new() };
+    match (&operation.call, response) {
         (Call::Write { atomic_writes, .. }, Response::Written(outcomes)) => {
             let stored = atomic_writes.iter().zip(outcomes).filter_map(|(events, outcome)| match outcome {
                 Written::Stored { position, .. } => Some(((journal, *events.first()?), *position)),
@@ -145,8 +145,8 @@ mod tests {
     /// The first write of a shard.
     fn write(shard: u16, times: (u64, u64), is_acknowledged: bool) -> Operation {
         let call = Call::Write { writer: "w".to_owned(), epoch: None, after: None, atomic_writes: vec![vec![(1, STAMP)]] };
-        let answer = Response::Written(vec![Written::Stored { previous: 0, position: 1, timestamp: 0 }]);
-        in_shard(shard, Operation::of_test(times, call, is_acknowledged.then_some(answer)))
+        let response = Response::Written(vec![Written::Stored { previous: 0, position: 1, timestamp: 0 }]);
+        in_shard(shard, Operation::of_test(times, call, is_acknowledged.then_some(response)))
     }
 
     fn is_consistent(operations: &[Operation], requested: Option<u64>, positions: [u64; 2]) -> bool {
@@ -174,8 +174,8 @@ mod tests {
             timestamp: 0,
             deleted: false,
         };
-        let answer = Response::Replayed { events: vec![event], end: Ending::Broken, waited: Duration::ZERO };
-        let read = in_shard(0, Operation::of_test((1, 2), Call::Follow { from: 1 }, Some(answer)));
+        let response = Response::Replayed { events: vec![event], end: Ending::Broken, waited: Duration::ZERO };
+        let read = in_shard(0, Operation::of_test((1, 2), Call::Follow { from: 1 }, Some(response)));
         assert!(!is_consistent(&[write(0, (0, 9), false), read, write(1, (3, 4), true)], None, [0, 1]));
     }
 }

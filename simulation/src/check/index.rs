@@ -300,7 +300,7 @@ impl<'a> Evidence<'a> {
             | Call::FollowShard { .. }
             | Call::FollowBeginnings { .. } => {}
         }
-        let (Outcome::Ok(answer), Some(ended)) = (&operation.outcome, operation.ended) else { return };
+        let (Outcome::Ok(response), Some(ended)) = (&operation.outcome, operation.ended) else { return };
         let seen = |at_least, is_exact| Observation { operation: id, began: operation.began, ended, at_least, is_exact };
         let followed = |what, events, to: &u64, is_complete: &bool| Followed {
             operation: id,
@@ -311,7 +311,7 @@ impl<'a> Evidence<'a> {
             to: *to,
             is_complete: *is_complete,
         };
-        match (&operation.call, answer) {
+        match (&operation.call, response) {
             (Call::Claim { .. }, Response::Claimed { epoch, highest }) => {
                 let journal = self.journals.entry(persistence_id).or_default();
                 journal.epochs_seen.push(seen(*epoch, true));

@@ -305,7 +305,7 @@ pub(crate) fn wipe_state_store(state_store: &MemoryDisk) {
     let engine = MemoryEngine::open(state_store.clone());
     let wiped: Result<(), EngineError> =
         engine.tables().and_then(|names| names.iter().try_for_each(|name| engine.drop_table(name)));
-    wiped.expect("tables in memory are dropped");
+    wiped.expect("keyspaces in memory are dropped");
 }
 
 fn copy_state_store(from: &MemoryDisk, to: &MemoryDisk) {
@@ -318,7 +318,7 @@ fn copy_state_store(from: &MemoryDisk, to: &MemoryDisk) {
             to.open(name)?.ingest(&mut rows.into_iter().map(|(key, value)| (key, Some(value))))
         })
     });
-    copied.expect("tables in memory are copied");
+    copied.expect("keyspaces in memory are copied");
 }
 
 #[cfg(test)]

@@ -129,8 +129,8 @@ async fn recover_as(
         request = request.former_epoch(former);
     }
     let recovered = request.start().await;
-    let answer = recovered.as_ref().map(|recovered| recorder::claimed(recovered.writer.as_ref().expect("asked for a claim")));
-    session.recorder.end(claiming, answer.map_err(Clone::clone));
+    let response = recovered.as_ref().map(|recovered| recorder::claimed(recovered.writer.as_ref().expect("asked for a claim")));
+    session.recorder.end(claiming, response.map_err(Clone::clone));
     let recovered = recovered?;
     let mut owner = Owner::of(recovered.writer.expect("asked for a claim"));
     let newest = recorder::bounds(&Criteria::LATEST);

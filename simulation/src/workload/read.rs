@@ -214,7 +214,7 @@ fn filter(session: &Session) -> Filter {
 
 fn end_follow(session: &Session, id: OperationId, seen: Result<Response, String>) {
     match seen {
-        Ok(answer) => session.recorder.end(id, Ok(answer)),
+        Ok(response) => session.recorder.end(id, Ok(response)),
         Err(wrong) => session.recorder.end_wrong(id, wrong),
     }
 }

@@ -192,7 +192,7 @@ pub(crate) fn replayed(drained: Drained, replay: &Replay) -> Response {
 /// Classifies a response or an error of the client library.
 pub fn outcome_of(outcome: Result<Response, Error>) -> Outcome {
     match outcome {
-        Ok(answer) => Outcome::Ok(answer),
+        Ok(response) => Outcome::Ok(response),
         // Server and client must always understand each other, and no fault corrupts the state store.
         Err(error @ (Error::Protocol { .. } | Error::Invalid { .. } | Error::Damaged { .. })) => {
             Outcome::Wrong(error.to_string())

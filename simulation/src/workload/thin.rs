@@ -163,7 +163,7 @@ impl Pipeline<'_> {
 }
 
 fn outcome_of(response: Option<response::Kind>) -> Outcome {
-    let answer = match response {
+    let parsed = match response {
         Some(response::Kind::Write(write)) => WriteReply::try_from(write)
             .map(|reply| Response::Written(reply.outcomes.into_iter().map(recorder::written).collect())),
         Some(response::Kind::Highest(highest)) => HighestReply::try_from(highest).map(|reply| recorder::highest(&reply)),
@@ -177,5 +177,5 @@ fn outcome_of(response: Option<response::Kind>) -> Outcome {
         }
         other => return Outcome::Wrong(format!("unexpected response: {other:?}")),
     };
-    answer.map_or_else(|invalid| Outcome::Wrong(invalid.to_string()), Outcome::Ok)
+    parsed.map_or_else(|invalid| Outcome::Wrong(invalid.to_string()), Outcome::Ok)
 }

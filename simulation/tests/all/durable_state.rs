@@ -29,8 +29,8 @@ async fn add_items(cluster: &Cluster, id: &PersistenceId, process: u64) -> Vec<O
         let mut list = value.unwrap_or_default();
         assert_eq!(revision, Revision(list.len() as u64));
         list.push(process * ROUNDS + round);
-        let answer = lists.upsert(id, revision.next(), &list).await;
-        offers.push((list, answer));
+        let response = lists.upsert(id, revision.next(), &list).await;
+        offers.push((list, response));
     }
     offers
 }
@@ -43,11 +43,11 @@ fn durable_state_keeps_acknowledged_updates_and_never_applies_rejected_ones() {
             let offers = join_all((0..PROCESSES).map(|process| add_items(&cluster, &id, process))).await.concat();
             cluster.heal_for_good().await;
             let last = lists(&cluster, PROCESSES).get(&id).await?.value.unwrap_or_default();
-            for (list, answer) in offers.iter().filter(|(_, answer)| !matches!(answer, Err(StateError::Unknown(_)))) {
-                assert_eq!(last.starts_with(list), answer.is_ok(), "{answer:?} to {list:?}, and in the end {last:?}");
+            for (list, response) in offers.iter().filter(|(_, response)| !matches!(response, Err(StateError::Unknown(_)))) {
+                assert_eq!(last.starts_with(list), response.is_ok(), "{response:?} to {list:?}, and in the end {last:?}");
             }
-            assert!(offers.iter().filter(|(_, answer)| answer.is_ok()).count() as u64 >= ROUNDS / 2);
-            assert!(offers.iter().any(|(_, answer)| matches!(answer, Err(StateError::Conflict { .. }))));
+            assert!(offers.iter().filter(|(_, response)| response.is_ok()).count() as u64 >= ROUNDS / 2);
+            assert!(offers.iter().any(|(_, response)| matches!(response, Err(StateError::Conflict { .. }))));
             Ok(())
         });
         assert!(!report.faults.is_empty(), "seed {seed} injected no fault");

@@ -247,8 +247,8 @@ mod tests {
         (1..).zip(stored).map(write).collect()
     }
 
-    fn is_allowed(mut before: Vec<Operation>, call: Call, answer: Response) -> bool {
-        before.push(Operation::of_test((7, 8), call, Some(answer)));
+    fn is_allowed(mut before: Vec<Operation>, call: Call, response: Response) -> bool {
+        before.push(Operation::of_test((7, 8), call, Some(response)));
         check(&Evidence::new(&before, 1)).is_ok()
     }
 
@@ -274,8 +274,8 @@ mod tests {
             let deletion = Call::DeleteTo { to: deleted_to, permanent: false, epoch: None };
             let deletion = Operation::of_test((5, 6), deletion, Some(Response::Deleted { to: deleted_to }));
             let call = Call::FollowShard { shard: 0, after: 0, filter: Filter::default() };
-            let answer = Response::Followed { events: read([STAMP; 3], shown), to, is_complete: true };
-            is_allowed([writes([STAMP; 3]), vec![deletion]].concat(), call, answer)
+            let response = Response::Followed { events: read([STAMP; 3], shown), to, is_complete: true };
+            is_allowed([writes([STAMP; 3]), vec![deletion]].concat(), call, response)
         };
         assert!(sees(0, &[1, 2, 3], 3) && sees(1, &[2, 3], 3));
         assert!(!sees(0, &[1, 2], 2) && !sees(0, &[], 0), "it ends early");
@@ -288,9 +288,9 @@ mod tests {
     fn auditor_receives_writes_acknowledged_while_it_waits() {
         for call in [Call::Follow { from: 1 }, Call::FollowShard { shard: 0, after: 0, filter: Filter::default() }] {
             let sees = |client, shown: &[u64], to| {
-                let answer = Response::Followed { events: read([STAMP; 3], shown), to, is_complete: false };
+                let response = Response::Followed { events: read([STAMP; 3], shown), to, is_complete: false };
                 let mut history = writes([STAMP; 3]);
-                history.push(Operation { client, ..Operation::of_test((3, 14), call.clone(), Some(answer)) });
+                history.push(Operation { client, ..Operation::of_test((3, 14), call.clone(), Some(response)) });
                 check(&Evidence::new(&history, 1)).is_ok()
             };
             assert!(sees(AUDITOR, &[1, 2, 3], 3));
@@ -302,8 +302,8 @@ mod tests {
     #[test]
     fn first_position_is_bounded_when_its_response_was_lost_and_no_journal_is_invented() {
         let mut before = writes([STAMP; 3]);
-        before[0].outcome = Outcome::Unknown("no answer".to_owned());
-        let holds = |answer| is_allowed(before.clone(), Call::FollowBeginnings { shard: 0, after: 0 }, answer);
+        before[0].outcome = Outcome::Unknown("timed out".to_owned());
+        let holds = |response| is_allowed(before.clone(), Call::FollowBeginnings { shard: 0, after: 0 }, response);
         assert!(holds(first_positions("account-1", &[1], 3)) && holds(first_positions("account-1", &[], 1)));
         assert!(!holds(first_positions("account-1", &[], 2)) && !holds(first_positions("account-1", &[3], 3)));
         assert!(!holds(first_positions("never written", &[1], 1)));

@@ -38,8 +38,8 @@ mod tests {
     #[test]
     fn response_below_the_minimum_sequence_number_is_a_violation() {
         let holds = |fresh, highest| {
-            let answer = Response::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
-            let operations = [Operation::of_test((0, 1), Call::Highest { fresh, node: Some(2) }, Some(answer))];
+            let response = Response::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
+            let operations = [Operation::of_test((0, 1), Call::Highest { fresh, node: Some(2) }, Some(response))];
             check(&Evidence::new(&operations, 1)).is_ok()
         };
         assert!(holds(Fresh::AtLeast(7), 7));
@@ -53,8 +53,8 @@ mod tests {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: Some(7) };
             let end = Ending::Whole { highest, deleted_to: highest };
-            let answer = Response::Replayed { events: Vec::new(), end, waited: std::time::Duration::ZERO };
-            check(&Evidence::new(&[Operation::of_test((0, 1), call, Some(answer))], 1)).is_ok()
+            let response = Response::Replayed { events: Vec::new(), end, waited: std::time::Duration::ZERO };
+            check(&Evidence::new(&[Operation::of_test((0, 1), call, Some(response))], 1)).is_ok()
         };
         assert_eq!([6, 7, 8].map(holds), [false, true, true]);
     }

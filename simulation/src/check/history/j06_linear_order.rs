@@ -97,8 +97,8 @@ mod tests {
     #[test]
     fn reading_a_number_before_its_write_started_is_a_violation() {
         let read = |times, highest| {
-            let answer = Response::Highest { highest, deleted_to: 0, epoch: 1, saves: 0 };
-            Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
+            let response = Response::Highest { highest, deleted_to: 0, epoch: 1, saves: 0 };
+            Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(response))
         };
         assert!(holds(&[write((2, 5), 1, 1), read((1, 3), 1), read((0, 1), 0)]));
         assert!(!holds(&[write((4, 5), 1, 1), read((1, 3), 1)]));

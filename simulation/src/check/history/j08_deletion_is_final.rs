@@ -112,12 +112,12 @@ mod tests {
             let event = ReadEvent { number, stamp, position: 1, write_first: number, writer, timestamp, deleted };
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, true, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
-            let answer = Response::Replayed {
+            let response = Response::Replayed {
                 events: vec![event],
                 end: Ending::Whole { highest: 9, deleted_to: 9 },
                 waited: Duration::ZERO,
             };
-            let replay = Operation::of_test((4, 5), call, Some(answer));
+            let replay = Operation::of_test((4, 5), call, Some(response));
             check(&Evidence::new(&[read_of_five_events(), delete(true), delete(false), replay], 1)).is_ok()
         };
         assert!(holds(6), "event 6 was written later, and only the soft deletion covers it");

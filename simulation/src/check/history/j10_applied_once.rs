@@ -168,9 +168,9 @@ mod tests {
     }
 
     fn claim(times: (u64, u64), writer: Option<&str>, epoch: Option<u64>) -> Operation {
-        let answer = epoch.map(|epoch| Response::Claimed { epoch, highest: 0 });
+        let response = epoch.map(|epoch| Response::Claimed { epoch, highest: 0 });
         let call = Call::Claim { writer: writer.map(str::to_owned), recovers: writer.is_some(), former: None };
-        Operation::of_test(times, call, answer)
+        Operation::of_test(times, call, response)
     }
 
     fn save(times: (u64, u64), save_number: Option<u64>) -> Operation {
@@ -185,8 +185,8 @@ mod tests {
     }
 
     fn read(times: (u64, u64), deleted_to: u64, epoch: u64, saves: u64) -> Operation {
-        let answer = Response::Highest { highest: 9, deleted_to, epoch, saves };
-        Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
+        let response = Response::Highest { highest: 9, deleted_to, epoch, saves };
+        Operation::of_test(times, Call::Highest { fresh: Fresh::Strong, node: None }, Some(response))
     }
 
     fn holds(operations: &[Operation]) -> bool {

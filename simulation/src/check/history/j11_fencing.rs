@@ -169,8 +169,8 @@ mod tests {
     }
 
     fn read(at: u64, epoch: u64) -> Operation {
-        let answer = Response::Highest { highest: 0, deleted_to: 0, epoch, saves: 0 };
-        Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
+        let response = Response::Highest { highest: 0, deleted_to: 0, epoch, saves: 0 };
+        Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(response))
     }
 
     fn holds(operations: &[Operation]) -> bool {
@@ -238,8 +238,8 @@ mod tests {
     #[test]
     fn superseded_owner_cannot_save_a_snapshot() {
         let stamp = Stamp { client: 1, operation: 1, index: 0, padding: 0, fold: None };
-        let save = |epoch, answer| {
-            Operation::of_test((5, 6), Call::SaveSnapshot { number: 1, timestamp: None, stamp, epoch: Some(epoch) }, answer)
+        let save = |epoch, response| {
+            Operation::of_test((5, 6), Call::SaveSnapshot { number: 1, timestamp: None, stamp, epoch: Some(epoch) }, response)
         };
         let saved = || Some(Response::Saved { timestamp: 1, save_number: 1 });
         let found = Response::Loaded(Some(ReadSnapshot { number: 1, timestamp: 1, stamp }));

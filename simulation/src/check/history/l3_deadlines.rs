@@ -50,10 +50,10 @@ mod tests {
 
     #[test]
     fn call_that_ends_after_its_deadline_is_a_violation_for_any_outcome() {
-        for answer in [None, Some(Response::Deleted { to: 1 })] {
+        for response in [None, Some(Response::Deleted { to: 1 })] {
             let deletion = |ended| {
                 let call = Call::DeleteTo { to: 1, permanent: false, epoch: None };
-                Operation::of_test((3, ended), call, answer.clone())
+                Operation::of_test((3, ended), call, response.clone())
             };
             assert!(holds(deletion(7)));
             assert!(!holds(deletion(8)));
@@ -65,12 +65,12 @@ mod tests {
         let replay = |waited| {
             let (from, to, max, include_deleted, fresh) = (1, u64::MAX, u64::MAX, false, Fresh::Strong);
             let call = Call::Replay { from, to, max, include_deleted, fresh, node: None, after: None, claimed_at: None };
-            let answer = Response::Replayed {
+            let response = Response::Replayed {
                 events: Vec::new(),
                 end: Ending::Whole { highest: 0, deleted_to: 0 },
                 waited: Duration::from_secs(waited),
             };
-            Operation::of_test((0, 100), call, Some(answer))
+            Operation::of_test((0, 100), call, Some(response))
         };
         assert!(holds(replay(8)));
         assert!(!holds(replay(9)));

@@ -184,8 +184,8 @@ mod tests {
     }
 
     fn read(at: u64, highest: u64, epoch: u64) -> Operation {
-        let answer = Response::Highest { highest, deleted_to: 0, epoch, saves: 0 };
-        Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
+        let response = Response::Highest { highest, deleted_to: 0, epoch, saves: 0 };
+        Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(response))
     }
 
     fn holds(operations: &[Operation]) -> bool {

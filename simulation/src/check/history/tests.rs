@@ -28,10 +28,10 @@ fn stamp(operation: u32) -> Stamp {
 }
 
 /// One atomic write. `events` holds (sequence number, operation) pairs.
-fn write(times: (u64, u64), events: &[(u64, u32)], answer: Written) -> Operation {
+fn write(times: (u64, u64), events: &[(u64, u32)], response: Written) -> Operation {
     let atomic_writes = vec![events.iter().map(|(number, operation)| (*number, stamp(*operation))).collect()];
     let call = Call::Write { writer: "writer".to_owned(), epoch: None, after: None, atomic_writes };
-    Operation::of_test(times, call, Some(Response::Written(vec![answer])))
+    Operation::of_test(times, call, Some(Response::Written(vec![response])))
 }
 
 fn stored(previous: u64) -> Written {
@@ -165,12 +165,12 @@ fn deletion_with_unknown_outcome_excuses_nothing_above_the_replay_watermark() {
 #[test]
 fn deletion_with_unknown_outcome_excuses_nothing_above_a_later_watermark() {
     let lacks_its_first_event = |times, fresh, deleted_to| {
-        let answer = Response::Highest { highest: 2, deleted_to, epoch: 1, saves: 0 };
+        let response = Response::Highest { highest: 2, deleted_to, epoch: 1, saves: 0 };
         let history = [
             write((0, 1), &[(1, 1), (2, 2)], stored(0)),
             Operation::of_test((2, 3), Call::DeleteTo { to: 1, permanent: false, epoch: None }, None),
             replay((4, 6), 1, &[(2, 2)], None),
-            Operation::of_test(times, Call::Highest { fresh, node: None }, Some(answer)),
+            Operation::of_test(times, Call::Highest { fresh, node: None }, Some(response)),
         ];
         holds(j01_durability::check, &history)
     };
@@ -219,8 +219,8 @@ fn event_with_the_wrong_writer_violates_j2() {
 #[test]
 fn decreasing_epoch_or_save_count_violates_j5() {
     let read = |at, epoch, saves| {
-        let answer = Response::Highest { highest: 0, deleted_to: 0, epoch, saves };
-        Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(answer))
+        let response = Response::Highest { highest: 0, deleted_to: 0, epoch, saves };
+        Operation::of_test((at, at + 1), Call::Highest { fresh: Fresh::Strong, node: None }, Some(response))
     };
     let then = |epoch, saves| holds(j05_highest_never_decreases::check, &[read(0, 2, 2), read(2, epoch, saves)]);
     assert!(then(2, 2));
@@ -230,16 +230,16 @@ fn decreasing_epoch_or_save_count_violates_j5() {
 #[test]
 fn unexplained_gap_violates_positions() {
     let second = || write((2, 3), &[(2, 2)], stored(1));
-    let in_doubt = Operation { outcome: Outcome::Unknown("no answer".to_owned()), ..write((0, 1), &[(1, 1)], stored(0)) };
+    let in_doubt = Operation { outcome: Outcome::Unknown("timed out".to_owned()), ..write((0, 1), &[(1, 1)], stored(0)) };
     assert!(holds(positions::check, &[in_doubt, second()]));
     assert!(!holds(positions::check, &[second()]));
 }
 
 #[test]
 fn write_that_conflicts_with_itself_violates_j10() {
-    let second = |answer| {
+    let second = |response| {
         let read = replay((4, 5), 1, &[(1, 1)], Some((1, 0)));
-        holds(j10_applied_once::check, &[write((0, 1), &[(1, 1)], stored(0)), write((0, 3), &[(1, 1)], answer), read])
+        holds(j10_applied_once::check, &[write((0, 1), &[(1, 1)], stored(0)), write((0, 3), &[(1, 1)], response), read])
     };
     assert!(second(stored(0)));
     assert!(second(Written::Refused("Fenced".to_owned())));
@@ -249,7 +249,7 @@ fn write_that_conflicts_with_itself_violates_j10() {
 #[test]
 fn unknown_write_that_replaces_an_acknowledged_one_violates_j12() {
     let shows = |operation| {
-        let lost = Operation { outcome: Outcome::Unknown("no answer".to_owned()), ..write((0, 1), &[(1, 1)], stored(0)) };
+        let lost = Operation { outcome: Outcome::Unknown("timed out".to_owned()), ..write((0, 1), &[(1, 1)], stored(0)) };
         let read = replay((4, 5), 1, &[(1, operation)], Some((1, 0)));
         holds(j12_unknown_is_superseded::check, &[lost, write((2, 3), &[(1, 2)], stored(0)), read])
     };

@@ -21,8 +21,8 @@ fn unknown(number: u64) -> Operation {
 }
 
 fn highest(highest: u64) -> Operation {
-    let answer = Response::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
-    operation(Call::Highest { fresh: Fresh::Strong, node: None }, Outcome::Ok(answer))
+    let response = Response::Highest { highest, deleted_to: 0, epoch: 0, saves: 0 };
+    operation(Call::Highest { fresh: Fresh::Strong, node: None }, Outcome::Ok(response))
 }
 
 /// The violated property, if the log holds the writes with these sequence numbers.

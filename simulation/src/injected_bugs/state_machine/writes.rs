@@ -203,10 +203,10 @@ pub(super) fn refuse_large(view: &Applying<'_>, write: &Write, mut decided: Deci
 }
 
 pub(super) fn share_epoch(view: &Applying<'_>, claim: &Claim, mut decided: Decision) -> Decided {
-    if let (Reply::Claim(answer @ Err(Refusal::EpochMoved { .. })), Some(head)) =
+    if let (Reply::Claim(response @ Err(Refusal::EpochMoved { .. })), Some(head)) =
         (&mut decided.reply, view.head(&claim.persistence_id)?)
     {
-        *answer = Ok(ClaimReply { epoch: head.epoch, highest: head.highest });
+        *response = Ok(ClaimReply { epoch: head.epoch, highest: head.highest });
     }
     Ok(decided)
 }

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::fault::Scheduled;
 use crate::plan::Plan;
-use crate::{Access, Cluster, Cut, Detail, Fault, Moment, Simulation, Who};
+use crate::{Access, Cluster, Cut, Fault, Moment, Simulation, Who};
 
 const WHO: Who = Who::Node(1);
 const SECOND: Duration = Duration::from_secs(1);
