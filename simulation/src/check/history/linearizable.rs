@@ -9,6 +9,9 @@ mod snapshots;
 mod watermarks;
 
 use std::cell::Cell;
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::marker::PhantomData;
 
 use todc_utils::{Action, History, Specification, WGLChecker};
 
@@ -49,8 +52,8 @@ pub(crate) enum Verdict {
 /// Checks one journal's events and snapshots.
 pub(crate) fn check(evidence: &Evidence<'_>, persistence_id: &str, effort: Effort) -> Verdict {
     let Some(journal) = evidence.journals.get(persistence_id) else { return Verdict::Linearizable };
-    let of_events = check_spec::<watermarks::WatermarkSpec>(watermarks::operations(evidence, journal), effort);
-    of_events.max(check_spec::<snapshots::SnapshotSpec>(snapshots::operations(&journal.snapshots), effort))
+    let of_events = check_spec(watermarks::operations(evidence, journal), effort);
+    of_events.max(check_spec(snapshots::operations(&journal.snapshots), effort))
 }
 
 /// An operation with its start and end in nanoseconds of simulated time. Without an end, the outcome is unknown.
@@ -61,9 +64,11 @@ struct Done<Step> {
 }
 
 /// An operation together with its result, reduced to what the search needs.
-trait ObservedStep: Clone {
+trait ObservedStep: Copy + Debug {
+    type State: Clone + Debug + Default + Eq + Hash;
     /// Marks the end of all operations with a known outcome. Operations that are ordered after it never took effect.
     const END: Self;
+    const APPLY: fn(Self, &Self::State) -> Option<Self::State>;
 
     /// The same operation with an unknown outcome. `None` if it has no effect on the state.
     fn without_outcome(self) -> Option<Self>;
@@ -83,23 +88,34 @@ fn prefix<Step: ObservedStep>(mut done: Vec<Done<Step>>, count_max: usize) -> Ve
     done.into_iter().filter_map(at_cut).collect()
 }
 
-/// Evaluates a step for the library: whether it is valid, and the next state. No step is valid once the budget is exhausted.
-fn within_budget<State: Clone>(state: &State, next: impl FnOnce() -> Option<State>) -> (bool, State) {
-    let left = BUDGET_LEFT.get();
-    BUDGET_LEFT.set(left.saturating_sub(1));
-    let next = if left == 0 { None } else { next() };
-    (next.is_some(), next.unwrap_or_else(|| state.clone()))
+/// The library's view of a model. No step is valid once the budget is exhausted.
+struct Spec<Step>(PhantomData<Step>);
+
+impl<Step: ObservedStep> Specification for Spec<Step> {
+    type State = Step::State;
+    type Operation = Step;
+
+    fn init() -> Step::State {
+        Step::State::default()
+    }
+
+    fn apply(step: &Step, state: &Step::State) -> (bool, Step::State) {
+        let left = BUDGET_LEFT.get();
+        BUDGET_LEFT.set(left.saturating_sub(1));
+        let next = if left == 0 { None } else { Step::APPLY(*step, state) };
+        (next.is_some(), next.unwrap_or_else(|| state.clone()))
+    }
 }
 
-fn check_spec<Spec: Specification<Operation: ObservedStep>>(done: Vec<Done<Spec::Operation>>, effort: Effort) -> Verdict {
+fn check_spec<Step: ObservedStep>(done: Vec<Done<Step>>, effort: Effort) -> Verdict {
     let is_complete = done.len() <= effort.operations_max;
-    match search::<Spec>(prefix(done, effort.operations_max), effort.budget) {
+    match search(prefix(done, effort.operations_max), effort.budget) {
         Verdict::Linearizable if !is_complete => Verdict::PrefixLinearizable,
         verdict => verdict,
     }
 }
 
-fn search<Spec: Specification<Operation: ObservedStep>>(done: Vec<Done<Spec::Operation>>, budget: u32) -> Verdict {
+fn search<Step: ObservedStep>(done: Vec<Done<Step>>, budget: u32) -> Verdict {
     // If one operation ends exactly when another starts, treat them as concurrent, which is the more lenient reading.
     let mut times: Vec<(u128, bool, usize)> = Vec::with_capacity(done.len() * 2);
     for (process, operation) in done.iter().enumerate() {
@@ -111,17 +127,17 @@ fn search<Spec: Specification<Operation: ObservedStep>>(done: Vec<Done<Spec::Ope
     let end = done.len();
     for (at, is_response, process) in times {
         if at == u128::MAX && actions.iter().all(|(process, _)| *process != end) {
-            actions.push((end, Action::Call(Spec::Operation::END)));
-            actions.push((end, Action::Response(Spec::Operation::END)));
+            actions.push((end, Action::Call(Step::END)));
+            actions.push((end, Action::Response(Step::END)));
         }
-        let step = done[process].step.clone();
+        let step = done[process].step;
         actions.push((process, if is_response { Action::Response(step) } else { Action::Call(step) }));
     }
     if actions.is_empty() {
         return Verdict::Linearizable;
     }
     BUDGET_LEFT.set(budget);
-    match (WGLChecker::<Spec>::is_linearizable(History::from_actions(actions)), BUDGET_LEFT.get()) {
+    match (WGLChecker::<Spec<Step>>::is_linearizable(History::from_actions(actions)), BUDGET_LEFT.get()) {
         (true, _) => Verdict::Linearizable,
         (false, 0) => Verdict::Undecided,
         (false, _) => Verdict::NotLinearizable,

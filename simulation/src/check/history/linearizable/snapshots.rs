@@ -4,13 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use todc_utils::Specification;
-
 use crate::check::index::{Snapshots, UNREPORTED};
 use crate::history::Bounds;
 use crate::workload::payload::Stamp;
 
-use super::{Done, ObservedStep, within_budget};
+use super::{Done, ObservedStep};
 
 /// An operation with the result that its client observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +31,9 @@ pub(super) enum Step {
 }
 
 impl ObservedStep for Step {
+    type State = State;
     const END: Self = Self::End;
+    const APPLY: fn(Self, &State) -> Option<State> = applied;
 
     fn without_outcome(self) -> Option<Self> {
         match self {
@@ -53,21 +53,6 @@ pub(super) struct State {
     /// The snapshots that each deletion in progress has listed.
     pending_deletes: BTreeMap<usize, BTreeSet<Stamp>>,
     ended: bool,
-}
-
-pub(super) struct SnapshotSpec;
-
-impl Specification for SnapshotSpec {
-    type State = State;
-    type Operation = Step;
-
-    fn init() -> State {
-        State::default()
-    }
-
-    fn apply(step: &Step, state: &State) -> (bool, State) {
-        within_budget(state, || applied(*step, state))
-    }
 }
 
 /// The state after a step, or `None` if the step is not valid here.
@@ -145,7 +130,7 @@ mod tests {
     const ALL: Bounds = Bounds { numbers: (0, u64::MAX), timestamps: (i64::MIN, i64::MAX) };
 
     fn search(done: Vec<Done<Step>>) -> Verdict {
-        super::super::search::<SnapshotSpec>(done, super::super::Effort::SAMPLE.budget)
+        super::super::search(done, super::super::Effort::SAMPLE.budget)
     }
 
     fn stamp(operation: u32) -> Stamp {

@@ -6,11 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use todc_utils::Specification;
-
 use crate::check::index::{Evidence, Journal, WriteResult};
 
-use super::{Done, ObservedStep, within_budget};
+use super::{Done, ObservedStep};
 
 /// An operation with the result that its client observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +32,9 @@ pub(super) enum Step {
 }
 
 impl ObservedStep for Step {
+    type State = Watermarks;
     const END: Self = Self::End;
+    const APPLY: fn(Self, &Watermarks) -> Option<Watermarks> = applied;
 
     fn without_outcome(self) -> Option<Self> {
         match self {
@@ -61,21 +61,6 @@ enum Deletion {
     /// Will delete up to this sequence number.
     Of(u64),
     Done,
-}
-
-pub(super) struct WatermarkSpec;
-
-impl Specification for WatermarkSpec {
-    type State = Watermarks;
-    type Operation = Step;
-
-    fn init() -> Watermarks {
-        Watermarks::default()
-    }
-
-    fn apply(step: &Step, state: &Watermarks) -> (bool, Watermarks) {
-        within_budget(state, || applied(*step, state))
-    }
 }
 
 /// The state after a step, or `None` if the step is not valid here.
@@ -182,7 +167,7 @@ mod tests {
     use super::*;
 
     fn search(done: Vec<Done<Step>>) -> Verdict {
-        super::super::search::<WatermarkSpec>(done, super::super::Effort::SAMPLE.budget)
+        super::super::search(done, super::super::Effort::SAMPLE.budget)
     }
 
     fn stored(previous: u64) -> Step {
