@@ -20,8 +20,8 @@ use crate::type_config::{Ballot, Members, RaftPayload};
 
 /// The format version of every record in this file. Persisted: never reuse a value.
 const VERSION: u8 = 1;
-/// The version of the record of used node ids if ancestors follow them. Only a restored cluster has it, so the files of every
-/// other cluster stay readable by version 0.1.
+/// The version of the record of used node ids if ancestors follow them. Only a restored cluster has it: every other cluster
+/// writes [`VERSION`].
 const VERSION_WITH_ANCESTORS: u8 = 2;
 /// Payload kinds. Persisted: never reuse a value.
 const KIND_BLANK: u8 = 0;

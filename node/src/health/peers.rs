@@ -145,11 +145,11 @@ impl Peer {
     }
 
     /// `own` is this node's clock when the response arrived.
-    fn record_response(&mut self, theirs: Option<Timestamp>, own: Timestamp, round_trip: Duration) {
+    fn record_response(&mut self, theirs: Timestamp, own: Timestamp, round_trip: Duration) {
         (self.heard_at, self.has_responded, self.failures) = (Instant::now(), true, 0);
         if round_trip <= ROUND_TRIP_MAX {
             let way_back = i64::try_from(round_trip.as_micros() / 2).expect("the round trip is short");
-            self.clock_offset_micros = theirs.map(|theirs| theirs.0.saturating_sub(own.0).saturating_add(way_back));
+            self.clock_offset_micros = Some(theirs.0.saturating_sub(own.0).saturating_add(way_back));
         }
     }
 
@@ -216,7 +216,7 @@ mod tests {
         let mut peer = Peer::new();
         peer.record_failure("refused");
         assert_eq!(seen(&peer), None);
-        peer.record_response(Some(Timestamp(5)), Timestamp(0), Duration::ZERO);
+        peer.record_response(Timestamp(5), Timestamp(0), Duration::ZERO);
         for expected in [(true, Some(5)), (true, Some(5)), (false, None)] {
             tokio::time::advance(Duration::from_secs(1)).await;
             peer.record_failure("refused");
@@ -227,17 +227,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn offset_allows_for_the_round_trip_and_is_unknown_for_old_versions() {
+    async fn offset_allows_for_the_round_trip() {
         let mut peer = Peer::new();
-        peer.record_response(Some(Timestamp(9_000)), Timestamp(3_000), Duration::from_millis(2));
+        peer.record_response(Timestamp(9_000), Timestamp(3_000), Duration::from_millis(2));
         assert_eq!(seen(&peer), Some((true, Some(7_000))));
         // This node was paused before it read the response.
-        peer.record_response(Some(Timestamp(9_000)), Timestamp(60_000_000), Duration::from_secs(60));
+        peer.record_response(Timestamp(9_000), Timestamp(60_000_000), Duration::from_secs(60));
         assert_eq!(seen(&peer), Some((true, Some(7_000))));
-        peer.record_response(Some(Timestamp(i64::MIN)), Timestamp(3_000), Duration::ZERO);
+        peer.record_response(Timestamp(i64::MIN), Timestamp(3_000), Duration::ZERO);
         assert_eq!(seen(&peer), Some((true, Some(i64::MIN))));
-        peer.record_response(None, Timestamp(3_000), Duration::ZERO);
-        assert_eq!(seen(&peer), Some((true, None)));
     }
 
     #[test]

@@ -120,5 +120,5 @@ fn ancestor_format_is_stable_and_survives_membership_changes() {
     assert_eq!(record.succeeded_by(members(4)).ancestors, ancestors);
 
     let never_restored = MembersRecord::default().succeeded_by(members(3));
-    assert_eq!(never_restored.encode_seen(), [1, 1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0][..], "version 0.1 must read it");
+    assert_eq!(never_restored.encode_seen(), [1, 1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0][..], "no ancestors, so version 1");
 }

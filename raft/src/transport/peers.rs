@@ -90,7 +90,7 @@ pub struct Hello {
     pub unsound_shards: Vec<ShardId>,
     /// The shards whose state store it knows to be corrupt.
     pub corrupt_shards: Vec<ShardId>,
-    /// Whether its disk is nearly full. Earlier versions first check this when they start serving.
+    /// Whether its disk is nearly full.
     pub disk_nearly_full: bool,
     /// Whether its client address differs from the one in the membership, to which clients are sent. Set by
     /// [`Self::held_against`].

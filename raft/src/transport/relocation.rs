@@ -16,7 +16,7 @@ use crate::transport::wire::take_node;
 pub(crate) struct Process {
     /// Its ids, and the addresses that it advertises.
     pub node: NodeInfo,
-    /// Random for each start. Version 0.1 reports 0, so only the addresses tell two of its processes apart.
+    /// Random for each start.
     pub id: u64,
 }
 

@@ -190,7 +190,7 @@ pub(crate) fn take_transfer(request: &proto::TransferLeaderRequest) -> Result<Tr
     Ok(TransferLeaderRequest::new(from, request.to_node_id, request.last.as_ref().map(take_log_id)))
 }
 
-fn missing(what: &str) -> Status {
+pub(crate) fn missing(what: &str) -> Status {
     Status::invalid_argument(format!("{what} is missing"))
 }
 

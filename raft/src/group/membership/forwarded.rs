@@ -56,10 +56,6 @@ pub(crate) fn put_members_error(error: &MembersError) -> Status {
 pub(super) fn take_members_error(status: &Status, leader: NodeInfo) -> MembersError {
     match status.code() {
         Code::FailedPrecondition => refused(status.message()),
-        // A change that was added after its version decodes as none.
-        Code::InvalidArgument => {
-            refused(format!("node {} does not support this change ({}): upgrade it", leader.node_id, status.message()))
-        }
         NOT_NOW => MembersError::Busy { reason: status.message().to_owned() },
         NOT_LEADER | Code::PermissionDenied => MembersError::NotLeader { leader: Some(leader) },
         // Includes UNAVAILABLE: the change may have been delivered before the connection broke.

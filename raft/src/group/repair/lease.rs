@@ -101,7 +101,7 @@ async fn request(group: &Group, renews: bool) -> Result<Instant, String> {
         group.peers().call_member(&leader, FIRST_REQUEST_TIMEOUT, proto::RepairLeaseRequest { renews }, rpc).await.map(drop)
     };
     match outcome {
-        // A leader of an earlier release keeps no lease, and a rolling upgrade waits for this repair.
+        // A leader of version 0.2 keeps no lease, and a rolling upgrade waits for this repair.
         Err(status) if status.code() != Code::Unimplemented => Err(status.message().to_owned()),
         _ => Ok(until),
     }

@@ -14,7 +14,7 @@ use super::clock::ClockReport;
 use super::{Peers, client_over, with_cause};
 use crate::identity::{NodeInfo, Party};
 use crate::proto;
-use crate::transport::wire::take_node;
+use crate::transport::wire::{missing, take_node};
 
 /// Probes one member repeatedly.
 pub struct Pinger {
@@ -30,11 +30,11 @@ impl Pinger {
         Self { peers, connection: None }
     }
 
-    /// Probes `member` and returns its wall clock, or `None` if its version does not report it.
+    /// Probes `member` and returns its wall clock.
     ///
     /// # Errors
     /// The RPC's status, or `PermissionDenied` if another node responds at the member's address.
-    pub async fn ping(&mut self, member: &NodeInfo, timeout: Duration) -> Result<Option<Timestamp>, Status> {
+    pub async fn ping(&mut self, member: &NodeInfo, timeout: Duration) -> Result<Timestamp, Status> {
         let channel = self.channel(&self.peers.address_of(member))?;
         let result = tokio::time::timeout(timeout, self.hello(channel, member)).await;
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {timeout:?}"))));
@@ -54,7 +54,7 @@ impl Pinger {
         Ok(channel)
     }
 
-    async fn hello(&self, channel: Channel, member: &NodeInfo) -> Result<Option<Timestamp>, Status> {
+    async fn hello(&self, channel: Channel, member: &NodeInfo) -> Result<Timestamp, Status> {
         // Names no recipient, because a node's bootstrap depends on how it is addressed.
         let request = self.peers.request(proto::HelloRequest::default(), None);
         let sent = Instant::now();
@@ -67,6 +67,6 @@ impl Pinger {
             return Err(Status::permission_denied("the address belongs to a node with this id but another data directory"));
         }
         self.peers.observe_clock(member, ClockReport::take(reply.clock_micros, reply.confirmed_micros), sent);
-        Ok(reply.clock_micros.map(Timestamp))
+        reply.clock_micros.map(Timestamp).ok_or_else(|| missing("clock"))
     }
 }
