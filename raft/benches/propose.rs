@@ -69,7 +69,7 @@ impl Shard {
 
     /// Proposes all batches concurrently and waits for their responses.
     async fn propose(&self, batches: Vec<Batch>) {
-        let responses: Vec<_> = batches.into_iter().map(|batch| self.group.propose_start(batch)).collect();
+        let responses: Vec<_> = batches.into_iter().map(|batch| self.group.propose(batch)).collect();
         for response in responses {
             assert_stored(&response.await.expect("the proposal commits"));
         }

@@ -149,22 +149,15 @@ impl Group {
         self.inner.raft.metrics().borrow_watched().current_term
     }
 
-    /// Proposes a batch and waits for its replies.
+    /// Submits a batch immediately and returns a future of its replies. Batches are appended in the order of these calls.
     ///
     /// # Errors
     /// See [`ProposeError`]. The caller sets the deadline. Dropping the future does not cancel the proposal.
-    pub async fn propose(&self, batch: Batch) -> Result<Vec<Reply>, ProposeError> {
-        self.propose_start(batch).await
-    }
-
-    /// Submits a batch immediately and returns a future of its replies. Batches are appended in the order of these calls.
-    ///
-    /// The future has the same result as [`Self::propose`]. Dropping it does not cancel the proposal.
-    pub fn propose_start(&self, batch: Batch) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
+    pub fn propose(&self, batch: Batch) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send + use<> {
         self.propose_in_term(self.term(), batch)
     }
 
-    /// Like [`Self::propose_start`], for commands that were [registered](Self::take_in) in `term`. Fails with
+    /// Like [`Self::propose`], for commands that were [registered](Self::take_in) in `term`. Fails with
     /// [`ProposeError::NotLeader`] in any other term.
     pub fn propose_in_term(
         &self,
@@ -291,10 +284,7 @@ impl Group {
 
     /// Flushes the state store, then purges the flushed entries that no follower needs. Used when this shard pins old WAL
     /// segments.
-    ///
-    /// # Errors
-    /// Returns a description if the state store or the Raft core has failed.
-    pub async fn compact_log(&self) -> Result<(), String> {
+    pub(crate) async fn compact_log(&self) -> Result<(), String> {
         self.inner.store.flush().await.map_err(|error| error.to_string())?;
         self.purge_log().await
     }

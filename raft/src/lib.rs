@@ -1,6 +1,8 @@
 //! Consensus for Cairn: openraft on top of Cairn's WAL, state store and state machine. Only this crate imports openraft, and it
 //! exposes none of openraft's types.
 //!
+//! This crate is internal to Cairn, and its API may change in any release. Applications use `cairn-node` or `cairn-client`.
+//!
 //! Start with [`Group`], the handle to one shard's Raft group. `group/start.rs` assembles it from the log store, the state
 //! machine and the network. [`Groups`] is the registry of a node's open shards, [`PeerService`] serves the peer RPCs, and
 //! [`Peers`] sends them.
@@ -32,7 +34,7 @@ mod tests;
 
 pub use cluster::address_overrides::find_moved_members;
 pub use cluster::bootstrap::{read_initial_members, write_initial_members};
-pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved, preferred_leader};
+pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved};
 pub use cluster::peer_service::PeerService;
 pub use cluster::registry::{Groups, NodeDescriptor};
 pub use cluster::segment_gc::release_log_pins;

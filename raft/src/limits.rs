@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Maximum size of a peer message, in bytes. The largest entry fits.
-pub const PEER_MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const PEER_MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum HTTP/2 frame size, in bytes. Each frame costs a system call.
 pub const PEER_FRAME_BYTES: u32 = 64 * 1024;
 /// Target size of an append request, in bytes. A single entry may be larger.

@@ -24,7 +24,6 @@ use crate::type_config::{Ballot, Members};
 
 /// A cluster that a shard was restored from, directly or through other restores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Ancestor {
     /// Its cluster id.
     pub cluster_id: Uuid,

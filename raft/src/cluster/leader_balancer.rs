@@ -48,7 +48,7 @@ impl Default for BalanceSettings {
 
 /// Returns the preferred leader of a shard.
 #[must_use]
-pub fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
+pub(crate) fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<NodeId> {
     let mut voters = voters.to_vec();
     voters.sort_unstable();
     let at = usize::from(shard.0).checked_rem(voters.len())?;

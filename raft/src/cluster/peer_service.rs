@@ -65,23 +65,11 @@ impl PeerService {
         Self { groups, clock }
     }
 
-    /// Serves peers on the `incoming` connections, with all limits applied, until `stop` completes.
+    /// Serves peers on the `incoming` connections, with all limits applied, until `stop` completes. `routes` are further
+    /// services on the same port, which must [check their callers](Self::caller).
     ///
     /// TCP connections need `TCP_NODELAY` on both sides. Otherwise a small response waits 40 ms for a delayed ACK, and so does a
     /// lone writer.
-    ///
-    /// # Errors
-    /// Returns the transport's error.
-    pub async fn serve<I, IO, E>(self, incoming: I, stop: impl Future<Output = ()>) -> Result<(), tonic::transport::Error>
-    where
-        I: Stream<Item = Result<IO, E>>,
-        IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
-        E: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        self.serve_with(Routes::default(), incoming, stop).await
-    }
-
-    /// Like [`Self::serve`], with further services on the same port. They must [check their callers](Self::caller).
     ///
     /// # Errors
     /// Returns the transport's error.

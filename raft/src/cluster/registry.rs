@@ -62,8 +62,7 @@ impl Groups {
     }
 
     /// The node's identity.
-    #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         Identity { cluster_id: self.card.cluster_id, node_id: self.card.node.node_id, birth_id: self.card.node.birth_id }
     }
 
@@ -90,8 +89,7 @@ impl Groups {
     }
 
     /// Whether this node has been initialized as part of a cluster.
-    #[must_use]
-    pub fn is_born(&self) -> bool {
+    fn is_born(&self) -> bool {
         if !self.born.load(Ordering::Relaxed) && self.all().iter().any(Group::is_initialized) {
             self.born.store(true, Ordering::Relaxed);
         }

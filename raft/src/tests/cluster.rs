@@ -101,7 +101,7 @@ async fn isolated_leader_serves_no_linearizable_read_and_its_writes_are_discarde
     let group = cluster.nodes[leader].group();
     let before = group.status().last;
     cluster.network.isolate(&cluster.nodes[leader].info.peer_address);
-    let stale = group.propose_start(super::harness::write("stale", 1));
+    let stale = group.propose(super::harness::write("stale", 1));
     let refused = group.read_barrier(Duration::from_millis(500)).await;
     assert!(matches!(refused, Err(ReadError::NoLeader { .. } | ReadError::Deadline)), "{refused:?}");
     assert!(group.status().last > before, "the entry is in its log");
@@ -204,7 +204,7 @@ async fn proposals_are_applied_in_submission_order() {
     // A leader accepts no proposal before a quorum has responded to it.
     cluster.write("b", 1).await;
     let group = cluster.nodes[cluster.leader().await].group().clone();
-    let proposals: Vec<_> = (1..=200).map(|number| group.propose_start(super::harness::write("a", number))).collect();
+    let proposals: Vec<_> = (1..=200).map(|number| group.propose(super::harness::write("a", number))).collect();
     for (proposal, number) in proposals.into_iter().zip(1..) {
         let replies = proposal.await.unwrap_or_else(|error| panic!("event {number}: {error}"));
         super::harness::assert_stored(&replies);
@@ -224,7 +224,7 @@ async fn nothing_is_acknowledged_before_a_quorum_has_synced_it() {
         // Converge first: a node could otherwise learn of the previous commit only with the entry that is held now.
         cluster.converge("a", &(1..number).collect::<Vec<_>>()).await;
         held.iter().for_each(|index| cluster.nodes[*index].hold_syncs(true));
-        let mut proposal = Box::pin(cluster.nodes[leader].group().propose_start(super::harness::write("a", number)));
+        let mut proposal = Box::pin(cluster.nodes[leader].group().propose(super::harness::write("a", number)));
         let early = tokio::time::timeout(Duration::from_millis(500), &mut proposal).await;
         assert!(early.is_err(), "acknowledged while {held:?} have not synced: {early:?}");
         for node in &cluster.nodes {
@@ -264,7 +264,7 @@ async fn ack_from_before_a_read_does_not_confirm_it() {
     let (group, address) = (cluster.nodes[old].group(), |index: usize| cluster.nodes[index].info.peer_address.as_str());
     let before = group.status().last;
     others.iter().for_each(|index| cluster.nodes[*index].hold_syncs(true));
-    let _uncertain = group.propose_start(super::harness::write("a", 2));
+    let _uncertain = group.propose(super::harness::write("a", 2));
     let has_entry = |index: &usize| cluster.nodes[*index].group().status().last > before;
     until("the followers have the entry but have not acknowledged it", || others.iter().all(has_entry).then_some(())).await;
     for other in others {

@@ -20,6 +20,7 @@ use cairn_storage::{Engine, MemoryDisk, MemoryEngine, ShardStore, StoreSettings}
 use openraft::RaftNetworkFactory;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
+use tonic::service::Routes;
 use uuid::Uuid;
 
 use super::network::{Connector, Network};
@@ -297,7 +298,7 @@ impl Start {
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
         let peers = Peers::new(self.identity, Arc::new(connector), None);
         let incoming = self.network.listen(&self.info.peer_address);
-        tokio::spawn(PeerService::new(groups.clone(), None).serve(incoming, std::future::pending()));
+        tokio::spawn(PeerService::new(groups.clone(), None).serve_with(Routes::default(), incoming, std::future::pending()));
         let parts =
             GroupComponents { log: shard_log, store, peers: peers.clone(), time_control: self.time_control, seed: self.seed };
         let group = Group::start(self.settings, parts).await?;

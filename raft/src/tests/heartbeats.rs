@@ -72,7 +72,7 @@ async fn reads_ignore_follower_syncs_and_a_stalled_follower_stops_responding() {
     let (group, followers) = (cluster.nodes[leader].group(), [1, 2].map(|step| &cluster.nodes[(leader + step) % 3]));
     let heartbeat = cluster.nodes[leader].settings.timing.heartbeat;
     followers.iter().for_each(|follower| follower.hold_syncs(true));
-    let _waits = group.propose_start(write("a", 2));
+    let _waits = group.propose(write("a", 2));
     tokio::time::sleep(heartbeat / 10).await;
     assert!(followers.iter().all(|follower| follower.group().status().last > follower.group().log().durable_index()));
     group.read_barrier(heartbeat / 10).await.expect("the followers respond");

@@ -42,7 +42,7 @@ async fn stays_under_writes(event_bytes: usize) -> bool {
     let group = cluster.nodes[0].group();
     for number in 2..322 {
         delay(&cluster, 0, if number % 28 < 14 { ROUND_TRIP } else { ROUND_TRIP / 5 });
-        drop(group.propose_start(batch("a", number, vec![7; event_bytes].into())));
+        drop(group.propose(batch("a", number, vec![7; event_bytes].into())));
         sleep(Duration::from_millis(25)).await;
     }
     group.is_leader()
@@ -112,7 +112,7 @@ async fn balanced_under_writes(cluster: &TestCluster, slow: usize) -> u64 {
     delay(cluster, slow, second.settings.timing.heartbeat + Duration::from_millis(10));
     tokio::spawn(balance_leaders(second.groups().clone(), BalanceSettings::default()));
     for number in 3..400 {
-        drop(second.group().propose_start(write("a", number)));
+        drop(second.group().propose(write("a", number)));
         sleep(Duration::from_millis(25)).await;
     }
     term

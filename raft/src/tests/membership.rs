@@ -9,8 +9,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use uuid::Uuid;
 
 use super::harness::{Node, SHARD, TIMEOUT, TestCluster, assert_stored, until, write};
+use crate::cluster::leader_balancer::preferred_leader;
 use crate::group::{leave_joint, take_change};
-use crate::{Group, MembersError, NodeInfo, preferred_leader, proto};
+use crate::{Group, MembersError, NodeInfo, proto};
 
 /// Starts a node that belongs to no cluster yet, and returns its index.
 async fn new_node(cluster: &mut TestCluster, id: u64) -> usize {

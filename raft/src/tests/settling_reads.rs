@@ -53,7 +53,7 @@ async fn does_not_wait_for_entries_that_the_next_leader_lacks() {
     cluster.network.isolate(&cluster.nodes[away].info.peer_address);
     cluster.nodes[old].hold_syncs(true);
     let _never_resolved = leader.take_in();
-    (1..=LOST).for_each(|number| drop(leader.propose_start(write("a", number))));
+    (1..=LOST).for_each(|number| drop(leader.propose(write("a", number))));
     until("one follower has them", || (follower.status().last == Some(before + LOST)).then_some(())).await;
     let settling = waiting(&follower, before).await;
     drop(leader);
@@ -123,7 +123,7 @@ async fn read_does_not_wait_for_the_lost_first_entry_of_a_failed_leader() {
     let (address, group) = (|index: usize| &cluster.nodes[index].info.peer_address, cluster.nodes[next].group());
     let before = group.settling_barrier(TIMEOUT).await.expect("nothing is pending");
     others.iter().for_each(|other| cluster.network.isolate(address(*other)));
-    (1..=LOST).for_each(|number| drop(cluster.nodes[old].group().propose_start(write("a", number))));
+    (1..=LOST).for_each(|number| drop(cluster.nodes[old].group().propose(write("a", number))));
     until("one follower has them", || (group.status().last == Some(before + LOST)).then_some(())).await;
     cluster.network.heal();
     cluster.network.isolate(address(old));

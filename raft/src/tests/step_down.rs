@@ -79,7 +79,7 @@ async fn unresponsive_core_with_a_working_disk_is_fatal() {
     });
     let mut proposals = Vec::new();
     for number in 1..=1100 {
-        proposals.push(group.propose_start(write("a", number)));
+        proposals.push(group.propose(write("a", number)));
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let stuck_since = Instant::now();
@@ -104,7 +104,7 @@ async fn stalled_leader_transfers_leadership_and_recovers_as_a_follower() {
     tokio::time::sleep(election_max * 6).await;
     assert_eq!(cluster.leader().await, old);
     let held = Instant::now();
-    let _uncertain = cluster.nodes[old].group().propose_start(write("a", 2));
+    let _uncertain = cluster.nodes[old].group().propose(write("a", 2));
     super::harness::until("another node leads", || others.iter().find(|index| cluster.nodes[**index].group().is_leader())).await;
     assert!(held.elapsed() < election_max * 10, "{:?}", held.elapsed());
     cluster.write_among(&others, "a", 2, "a/2".into()).await;
@@ -127,7 +127,7 @@ async fn stalled_leader_transfers_leadership_under_continuous_writes() {
     let mut uncertain = Vec::new();
     while !others.iter().any(|index| cluster.nodes[*index].group().is_leader()) {
         assert!(held.elapsed() < election_max * 20, "it is still the leader");
-        uncertain.push(group.propose_start(write("a", 2 + uncertain.len() as u64)));
+        uncertain.push(group.propose(write("a", 2 + uncertain.len() as u64)));
         tokio::time::sleep(election_max / 20).await;
     }
     cluster.nodes[old].hold_syncs(false);
@@ -171,7 +171,7 @@ async fn assert_transfers_with_a_lagging_follower(entries: u64, third_serves: bo
     cluster.nodes[old].hold_reads(true);
     cluster.nodes[old].hold_syncs(true);
     cluster.nodes[behind].start_here(&cluster.network).await;
-    let _uncertain = cluster.nodes[old].group().propose_start(write("a", entries + 1));
+    let _uncertain = cluster.nodes[old].group().propose(write("a", entries + 1));
     let rest: Vec<usize> = (0..3).filter(|index| *index != old).collect();
     super::harness::until("another node leads", || rest.iter().find(|index| cluster.nodes[**index].group().is_leader())).await;
     cluster.write_among(&rest, "a", entries + 1, format!("a/{}", entries + 1).into()).await;
@@ -204,7 +204,7 @@ async fn assert_leader_stalled_since_election_steps_down(is_written_to: bool) {
     let rest = [1, 2].map(|step| (next + step) % 3);
     rest.iter().for_each(|index| cluster.nodes[*index].kill());
     let (group, log) = (cluster.nodes[next].group(), cluster.nodes[next].group().log());
-    let (common_index, _never_committed) = (log.state().last.map(|id| id.index), group.propose_start(write("b", 1)));
+    let (common_index, _never_committed) = (log.state().last.map(|id| id.index), group.propose(write("b", 1)));
     super::harness::until("only the leader has the entry", || (log.durable_index() > common_index).then_some(())).await;
     cluster.nodes[next].kill();
     restart(&mut cluster, &[next]).await;
@@ -215,7 +215,7 @@ async fn assert_leader_stalled_since_election_steps_down(is_written_to: bool) {
     cluster.nodes[rest[1]].start_here(&cluster.network).await;
     let _uncertain = is_written_to.then(|| {
         cluster.nodes[next].hold_syncs(true);
-        cluster.nodes[next].group().propose_start(write("a", 21))
+        cluster.nodes[next].group().propose(write("a", 21))
     });
     super::harness::until("another node leads", || rest.iter().find(|index| cluster.nodes[**index].group().is_leader())).await;
     cluster.write_among(&rest, "a", 21, "a/21".into()).await;
@@ -234,7 +234,7 @@ async fn stalled_leader_stays_if_the_quorum_needs_it() {
     let (term, election_max) = (cluster.nodes[leader].group().status().term, cluster.nodes[leader].settings.timing.election_max);
     cluster.network.isolate(&cluster.nodes[(leader + 1) % 3].info.peer_address);
     cluster.nodes[leader].hold_syncs(true);
-    let waiting = cluster.nodes[leader].group().propose_start(write("a", 2));
+    let waiting = cluster.nodes[leader].group().propose(write("a", 2));
     tokio::time::sleep(election_max * 10).await;
     let group = cluster.nodes[leader].group();
     group.read_barrier(election_max).await.expect("reads need no disk");
@@ -277,7 +277,7 @@ async fn leader_stays_while_its_followers_disks_are_stalled() {
     let (group, election_max) = (cluster.nodes[leader].group(), cluster.nodes[leader].settings.timing.election_max);
     let (term, others) = (group.status().term, [(leader + 1) % 3, (leader + 2) % 3]);
     others.iter().for_each(|index| cluster.nodes[*index].hold_syncs(true));
-    let waiting = group.propose_start(write("a", 2));
+    let waiting = group.propose(write("a", 2));
     tokio::time::sleep(election_max * 14).await;
     others.iter().for_each(|index| cluster.nodes[*index].hold_syncs(false));
     assert_stored(&waiting.await.expect("the disks recover"));
@@ -334,7 +334,7 @@ async fn assert_failover_in_a_partial_partition(cluster: &TestCluster, old: usiz
     for away in &others[1..] {
         cluster.network.partition(address(old), address(*away));
     }
-    let _uncertain = has_pending_write.then(|| cluster.nodes[old].group().propose_start(write("a", 2)));
+    let _uncertain = has_pending_write.then(|| cluster.nodes[old].group().propose(write("a", 2)));
     super::harness::until("another node leads", || others.iter().find(|index| cluster.nodes[**index].group().is_leader())).await;
     cluster.write_among(&others, "a", 2, "a/2".into()).await;
 }
@@ -355,7 +355,7 @@ async fn flapping_quorum_that_stores_nothing_loses_trust() {
     let address = |index: usize| cluster.nodes[index % 3].info.peer_address.as_str();
     cluster.network.isolate(address(leader + 2));
     stalled.hold_syncs(true);
-    let _uncertain = group.propose_start(write("a", 1));
+    let _uncertain = group.propose(write("a", 1));
     let election_max = Timing::default().election_max;
     let flapping = async {
         for _ in 0..5 {
@@ -391,7 +391,7 @@ async fn suspended_leader_resumes_as_soon_as_a_quorum_is_back() {
     let others = [1, 2].map(|step| cluster.nodes[(leader + step) % 3].info.peer_address.as_str());
     others.iter().for_each(|address| cluster.network.isolate(address));
     let group = cluster.nodes[leader].group().clone();
-    let waiting = group.propose_start(write("a", 2));
+    let waiting = group.propose(write("a", 2));
     for _ in 0..3 {
         until("it suspends", || group.is_suspended()).await;
         until("it resumes", || !group.is_suspended()).await;

@@ -68,7 +68,7 @@ async fn assert_stalled_leader_stays(fault: impl FnOnce(&TestCluster, usize)) {
     let group = cluster.nodes[leader].group();
     let term = group.status().term;
     fault(&cluster, leader);
-    let waiting = group.propose_start(write("b", 1));
+    let waiting = group.propose(write("b", 1));
     sleep(election_max * 20).await;
     cluster.nodes.iter().for_each(|node| node.store_gate.hold(false));
     assert_stored(&waiting.await.expect("the disk recovers"));
@@ -77,7 +77,7 @@ async fn assert_stalled_leader_stays(fault: impl FnOnce(&TestCluster, usize)) {
 
 #[tokio::test(start_paused = true)]
 async fn leader_stalled_in_an_apply_transfers_leadership() {
-    assert_transfers_after(|group| drop(group.propose_start(write("b", 1)))).await;
+    assert_transfers_after(|group| drop(group.propose(write("b", 1)))).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +96,7 @@ async fn leader_stalled_in_a_read_transfers_leadership_under_writes() {
     while group.is_leader() {
         assert!(started.elapsed() < election_max * 10, "it is still the leader");
         number += 1;
-        drop(group.propose_start(write("a", number)));
+        drop(group.propose(write("a", number)));
         sleep(Duration::from_millis(5)).await;
     }
     assert!(group.status().applied > Some(100), "{:?}", group.status());
@@ -193,7 +193,7 @@ async fn leader_with_a_slow_store_stays() {
     for round in 0..10 {
         node.store_gate.hold(true);
         read_unknown_journal(node.group());
-        let waiting = node.group().propose_start(write(&format!("new-{round}"), 1));
+        let waiting = node.group().propose(write(&format!("new-{round}"), 1));
         sleep(election_max * 2).await;
         node.store_gate.hold(false);
         assert_stored(&waiting.await.expect("the disk recovers"));

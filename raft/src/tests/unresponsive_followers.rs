@@ -15,7 +15,7 @@ async fn heartbeat_response_resets_the_replication_backoff() {
         let leader = cluster.leader().await;
         let (group, follower) = (cluster.nodes[leader].group(), &cluster.nodes[1 - leader].info);
         cluster.network.isolate(&follower.peer_address);
-        let waiting = group.propose_start(write("a", 2));
+        let waiting = group.propose(write("a", 2));
         sleep(Duration::from_millis(800 + 50 * phase)).await;
         cluster.network.heal();
         let silent = || group.status().replication.get(&follower.node_id).and_then(|follower| follower.silent);

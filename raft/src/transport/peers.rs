@@ -128,8 +128,7 @@ impl Hello {
     }
 
     /// Whether it would serve clients immediately as a leader.
-    #[must_use]
-    pub fn is_fit_to_lead(&self) -> bool {
+    pub(crate) fn is_fit_to_lead(&self) -> bool {
         self.fitness() == Fitness::Fit
     }
 }
