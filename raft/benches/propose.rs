@@ -59,8 +59,8 @@ impl Shard {
         let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), birth_id: Uuid::from_u128(2) };
         let (time_control, seed) = (None, [7; 32]);
         let peers = Peers::new(identity, Arc::new(NoPeers), None);
-        let parts = GroupComponents { log: shard_log, store, peers, time_control, seed };
-        let group = Group::start(GroupSettings::new(SHARD), parts).await.expect("start the group");
+        let components = GroupComponents { log: shard_log, store, peers, time_control, seed };
+        let group = Group::start(GroupSettings::new(SHARD), components).await.expect("start the group");
         let node = NodeInfo { node_id: identity.node_id, birth_id: identity.birth_id, ..NodeInfo::default() };
         group.initialize(vec![node]).await.expect("bootstrap the group");
         group.watch().wait_for(|now| now.is_leader).await.expect("the group is running");

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::identity::NodeInfo;
 use crate::restore::Ancestor;
-use crate::type_config::{Ballot, Members, RaftPayload};
+use crate::type_config::{Members, RaftPayload, Vote};
 
 /// The format version of every record in this file. Persisted: never reuse a value.
 const VERSION: u8 = 1;
@@ -120,27 +120,27 @@ pub(crate) fn decode_payload(bytes: &Bytes) -> Result<RaftPayload, RecordError> 
 }
 
 /// Encodes a vote for the log.
-pub(crate) fn encode_ballot(ballot: &Ballot) -> Bytes {
+pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     let mut bytes = BytesMut::with_capacity(18);
     bytes.put_u8(VERSION);
-    bytes.put_u64_le(ballot.leader_id.term);
-    bytes.put_u64_le(ballot.leader_id.node_id);
-    bytes.put_u8(u8::from(ballot.committed));
+    bytes.put_u64_le(vote.leader_id.term);
+    bytes.put_u64_le(vote.leader_id.node_id);
+    bytes.put_u8(u8::from(vote.committed));
     bytes.freeze()
 }
 
 /// Returns the log's saved vote. Returns `None` for an undecodable vote too, which the Raft core reports.
-pub(crate) fn ballot_of(state: &ShardLogState) -> Option<Ballot> {
-    decode_ballot(state.vote.as_ref()?).ok()
+pub(crate) fn vote_of(state: &ShardLogState) -> Option<Vote> {
+    decode_vote(state.vote.as_ref()?).ok()
 }
 
-/// Whether `voted` is higher than `ballot`.
-pub(crate) fn is_superseded(ballot: &Ballot, voted: Option<Ballot>) -> bool {
-    voted.is_some_and(|voted| voted > *ballot)
+/// Whether `voted` is higher than `vote`.
+pub(crate) fn is_superseded(vote: &Vote, voted: Option<Vote>) -> bool {
+    voted.is_some_and(|voted| voted > *vote)
 }
 
 /// Decodes a vote from the log.
-pub(crate) fn decode_ballot(bytes: &Bytes) -> Result<Ballot, RecordError> {
+pub(crate) fn decode_vote(bytes: &Bytes) -> Result<Vote, RecordError> {
     let mut rest = bytes.clone();
     version(&mut rest)?;
     let term = take_u64(&mut rest, "vote's term")?;
@@ -148,8 +148,8 @@ pub(crate) fn decode_ballot(bytes: &Bytes) -> Result<Ballot, RecordError> {
     let committed = take_u8(&mut rest, "vote's state")?;
     finished(&rest)?;
     match committed {
-        0 => Ok(Ballot::new(term, node_id)),
-        1 => Ok(Ballot::new_committed(term, node_id)),
+        0 => Ok(Vote::new(term, node_id)),
+        1 => Ok(Vote::new_committed(term, node_id)),
         _ => Err(RecordError::Malformed { what: "vote's state" }),
     }
 }

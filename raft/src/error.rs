@@ -113,7 +113,7 @@ pub enum StartError {
     },
     /// The log or the state store failed.
     #[error("shard {shard}: open: {reason}")]
-    Broken {
+    Failed {
         /// The shard.
         shard: ShardId,
         /// What failed.

@@ -49,7 +49,7 @@ use crate::status::{self, GroupStatus, Leadership, Replication};
 use crate::store::log_store::{LogMeter, LogStore};
 use crate::store::state_machine::{Shared, StateMachineAdapter};
 use crate::transport::peers::Peers;
-use crate::type_config::{Ballot, RaftLogId, Replies, Types};
+use crate::type_config::{RaftLogId, Replies, Types, Vote};
 
 pub use leadership::transfer::TransferBackoff;
 pub use repair::repair_stores;
@@ -100,7 +100,7 @@ struct Inner {
     pending_proposals: PendingProposals,
     reads: mpsc::Sender<read_index::Waiter>,
     /// Batched separately, so that ordinary reads do not wait for commits.
-    settling_reads: mpsc::Sender<read_index::Waiter>,
+    resolving_reads: mpsc::Sender<read_index::Waiter>,
     leadership: watch::Receiver<Leadership>,
     /// A scheduled early election, after the leader disconnected.
     election: watch::Sender<Option<leadership::early_election::EarlyElection>>,
@@ -186,7 +186,7 @@ impl Group {
         self.check_consistent().map_err(|_| ProposeError::NotLeader { leader: None })?;
         let permit = self.inner.proposal_permits.clone().try_acquire_owned().map_err(|_| ProposeError::Overloaded)?;
         let (responder, result) = ProgressResponder::complete_only();
-        let leader = Ballot::new_committed(term, self.node_id().0).leader_id;
+        let leader = Vote::new_committed(term, self.node_id().0).leader_id;
         let write = self.inner.raft.write(Record::new(batch)).responder(responder).with_leader(leader).into_future();
         // Submitting blocks only if the core's queue is full. Poll once, outside the task's cooperative budget, so that the log
         // order is the call order. The future uses neither timers nor tasks, so it needs no runtime scope.
@@ -333,7 +333,7 @@ impl Group {
     /// Whether this node is a suspended leader.
     #[cfg(test)]
     pub(crate) fn is_suspended(&self) -> bool {
-        self.inner.replication.suspension.covers(&Ballot::new_committed(self.term(), 0))
+        self.inner.replication.suspension.covers(&Vote::new_committed(self.term(), 0))
     }
 
     /// Whether it is suspended because it lost its quorum.
@@ -347,9 +347,9 @@ impl Group {
         &self.inner.raft
     }
 
-    /// Stops the shard on this node if it lacks an entry that it acknowledged to the leader of `ballot`.
-    pub(crate) fn check_holds(&self, ballot: &Ballot, acknowledged: &RaftLogId) -> Result<(), Status> {
-        match rollback_check::missing(&self.inner.log, &self.inner.store, ballot, acknowledged) {
+    /// Stops the shard on this node if it lacks an entry that it acknowledged to the leader of `vote`.
+    pub(crate) fn check_holds(&self, vote: &Vote, acknowledged: &RaftLogId) -> Result<(), Status> {
+        match rollback_check::missing(&self.inner.log, &self.inner.store, vote, acknowledged) {
             None => Ok(()),
             Some(missing) => {
                 self.note_lost(missing);
@@ -437,7 +437,7 @@ impl Group {
     fn live_voters<'a>(&self, status: &'a GroupStatus) -> impl Iterator<Item = (&'a NodeInfo, &'a Replication)> + use<'a> {
         let lease = self.inner.settings.timing.election_max;
         let others = status.members.voters.iter().filter_map(|voter| Some((voter, status.replication.get(&voter.node_id)?)));
-        others.filter(move |(_, follower)| follower.silent.is_some_and(|silent| silent < lease))
+        others.filter(move |(_, follower)| follower.silent.is_some_and(|elapsed| elapsed < lease))
     }
 }
 

@@ -25,15 +25,15 @@ pub(crate) const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The connection is closed if a keepalive ping gets no response within this time.
 pub(crate) const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A vote whose term exceeds the local term by more than this is forged or corrupt, and is rejected.
-pub(crate) const TERM_LEAP_MAX: u64 = 1 << 40;
+pub(crate) const TERM_JUMP_MAX: u64 = 1 << 40;
 /// How long a commit notification waits for entries to piggyback on. A linearizable read on a follower flushes it.
 pub(crate) const COMMIT_HELD_MAX: Duration = Duration::from_millis(2);
 /// Maximum heartbeats queued for one peer.
-pub(crate) const BEATS_QUEUED_MAX: usize = 256;
+pub(crate) const HEARTBEATS_QUEUED_MAX: usize = 256;
 /// Maximum unanswered heartbeats to one peer: more than all shards send while a disk stalls for [`STREAM_STALL_MAX`].
-pub(crate) const BEATS_IN_FLIGHT_MAX: usize = 1024;
+pub(crate) const HEARTBEATS_IN_FLIGHT_MAX: usize = 1024;
 /// Maximum heartbeats in one message.
-pub(crate) const BEATS_PER_MESSAGE_MAX: usize = 128;
+pub(crate) const HEARTBEATS_PER_MESSAGE_MAX: usize = 128;
 /// Minimum interval between reconnects to a peer that rejects this node.
 pub(crate) const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How long RPCs to a peer are skipped after it was found unreachable.
@@ -61,8 +61,8 @@ pub(crate) const CHECKPOINT_FRAMES_QUEUED_MAX: usize = 4;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The same, plus one second to establish a new connection.
 pub(crate) const FIRST_REQUEST_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_mul(2);
-/// Replaces [`REQUEST_TIMEOUT`] for a settling read. Such a read waits for commits, and a retry starts the wait again.
-pub(crate) const SETTLING_MAX: Duration = Duration::from_secs(10);
+/// Replaces [`REQUEST_TIMEOUT`] for a resolving read. Such a read waits for commits, and a retry starts the wait again.
+pub(crate) const RESOLVING_READ_MAX: Duration = Duration::from_secs(10);
 /// Timeout for a membership change, including a forwarded one.
 pub(crate) const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(60);
 /// Maximum proposals in flight per shard.
@@ -71,16 +71,16 @@ pub(crate) const PROPOSALS_IN_FLIGHT_MAX: usize = 4096;
 pub(crate) const READS_WAITING_MAX: usize = 65_536;
 /// Maximum heartbeat messages queued for the transport. A full queue means that the peer is not reading, and further ones are
 /// dropped.
-pub(crate) const BEAT_MESSAGES_QUEUED_MAX: usize = 64;
+pub(crate) const HEARTBEAT_MESSAGES_QUEUED_MAX: usize = 64;
 
 /// The transmission time allowed for `bytes`, in addition to the timeouts above.
-pub(crate) fn travel_time(bytes: usize) -> Duration {
+pub(crate) fn transmission_time(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 * 1_000_000 / LINK_BYTES_PER_SECOND_MIN as u64)
 }
 
 /// The same while all `shards` send concurrently. The transport interleaves their streams, so all of them arrive late.
-pub(crate) fn shared_travel_time(bytes: usize, shards: u16) -> Duration {
-    travel_time(bytes) * u32::from(shards)
+pub(crate) fn shared_transmission_time(bytes: usize, shards: u16) -> Duration {
+    transmission_time(bytes) * u32::from(shards)
 }
 
 /// Delay before another checkpoint is sent to a node that had no disk space for the last one.

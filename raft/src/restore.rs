@@ -17,10 +17,10 @@ use cairn_storage::{EntryId, ShardStore, StoreError};
 use openraft::EntryPayload;
 use uuid::Uuid;
 
-use crate::entry::{MembersRecord, decode_payload, encode_ballot};
+use crate::entry::{MembersRecord, decode_payload, encode_vote};
 use crate::identity::NodeInfo;
 use crate::store::state_machine::decode_members;
-use crate::type_config::{Ballot, Members};
+use crate::type_config::{Members, Vote};
 
 /// A cluster that a shard was restored from, directly or through other restores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub fn batch_of(record: &Bytes) -> Result<Option<Batch>, String> {
 /// # Errors
 /// If the WAL fails.
 pub async fn save_vote(log: &ShardLog, term: u64, node_id: NodeId) -> Result<(), LogError> {
-    log.save_vote(encode_ballot(&Ballot::new(term, node_id.0))).await
+    log.save_vote(encode_vote(&Vote::new(term, node_id.0))).await
 }
 
 /// Applies, as `entry`, a membership whose only voter is `node`, and flushes. It forgets the old node ids, and adds `parent` to the

@@ -139,11 +139,11 @@ fn arrival(instant: NodeInstant) -> Instant {
 }
 
 /// The instant on tokio's clock at which `duration` has passed on the node's clock.
-pub(crate) fn moment_after(duration: Duration) -> Instant {
+pub(crate) fn deadline_after(duration: Duration) -> Instant {
     arrival_after(duration).unwrap_or_else(|| Instant::now() + duration)
 }
 
-/// Like [`moment_after`]; `None` without a [`TimeControl`] or on overflow.
+/// Like [`deadline_after`]; `None` without a [`TimeControl`] or on overflow.
 fn arrival_after(duration: Duration) -> Option<Instant> {
     with_time_control(|clock| Some(clock.arrival(clock.now().checked_add(duration)?))).flatten()
 }

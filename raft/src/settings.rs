@@ -47,7 +47,7 @@ pub struct GroupSettings {
     pub log_keep_bytes: u64,
     /// For each multiple of this state store size, the log retains at least 20,000 entries and 64 MiB. This overrides the two
     /// limits above, as far as the node's WAL limits allow.
-    pub tables_step_bytes: u64,
+    pub store_step_bytes: u64,
     /// Entries written within this time are retained, subject to the limits above. Older ones are retained only up to the size of
     /// the state store.
     pub log_keep_time: Duration,
@@ -59,7 +59,7 @@ pub struct GroupSettings {
     /// The same limit for the number of entries in the WAL. Each takes 32 bytes of memory.
     pub log_entries_max: usize,
     /// Interval of the maintenance loop, which runs log compaction.
-    pub upkeep_interval: Duration,
+    pub maintenance_interval: Duration,
     /// Log compaction also runs whenever the log has grown by this many bytes.
     pub upkeep_bytes: u64,
     /// Addresses of the peers to fetch a checkpoint from if the state store is lost.
@@ -81,12 +81,12 @@ impl GroupSettings {
             log_keep_entries: 20_000,
             log_keep_bytes: 64 * 1024 * 1024,
             // About 40 seconds of checkpoint transfer.
-            tables_step_bytes: 4 * 1024 * 1024 * 1024,
+            store_step_bytes: 4 * 1024 * 1024 * 1024,
             log_keep_time: Duration::from_secs(15),
             log_behind_bytes_max: 512 * 1024 * 1024,
             log_segments_max: 2_048,
             log_entries_max: 8_000_000,
-            upkeep_interval: Duration::from_millis(1_000),
+            maintenance_interval: Duration::from_millis(1_000),
             upkeep_bytes: 4 * 1024 * 1024,
             recovery_peers: Vec::new(),
             recovery_deadline: Duration::from_secs(60),

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use cairn_machine::{NodeId, ShardId};
 use openraft::{Instant, RaftMetrics, ServerState};
 
-use crate::entry::decode_ballot;
+use crate::entry::decode_vote;
 use crate::identity::NodeInfo;
-use crate::type_config::{Ballot, StoredMembers, Types};
+use crate::type_config::{StoredMembers, Types, Vote};
 
 /// A node's role in a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,13 +140,13 @@ impl Voted {
     /// Decodes a vote as stored in the log; `None` if the bytes are invalid. For tools that inspect a log.
     #[must_use]
     pub fn decode(bytes: &Bytes) -> Option<Self> {
-        decode_ballot(bytes).ok().map(|ballot| voted(&ballot))
+        decode_vote(bytes).ok().map(|vote| voted(&vote))
     }
 }
 
-pub(crate) fn voted(ballot: &Ballot) -> Voted {
-    let leader = &ballot.leader_id;
-    Voted { term: leader.term, node_id: NodeId(leader.node_id), is_elected: ballot.committed }
+pub(crate) fn voted(vote: &Vote) -> Voted {
+    let leader = &vote.leader_id;
+    Voted { term: leader.term, node_id: NodeId(leader.node_id), is_elected: vote.committed }
 }
 
 pub(crate) fn role(state: ServerState) -> Role {
@@ -184,7 +184,7 @@ pub(crate) fn voter_sets<'a>(newest: &'a StoredMembers, committed: &'a StoredMem
 pub(crate) fn replication(metrics: &RaftMetrics<Types>) -> BTreeMap<NodeId, Replication> {
     let Some(replication) = &metrics.replication else { return BTreeMap::new() };
     let next = metrics.last_log_index.map_or(0, |index| index + 1);
-    let silent = |id: &u64| {
+    let since_response = |id: &u64| {
         let last_response = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
         Some(last_response.elapsed())
     };
@@ -194,7 +194,7 @@ pub(crate) fn replication(metrics: &RaftMetrics<Types>) -> BTreeMap<NodeId, Repl
         .map(|(id, matched)| {
             let matched = matched.as_ref().map(|id| id.index);
             let has = matched.map_or(0, |index| index + 1);
-            (NodeId(*id), Replication { matched, lag_entries: next.saturating_sub(has), silent: silent(id) })
+            (NodeId(*id), Replication { matched, lag_entries: next.saturating_sub(has), silent: since_response(id) })
         })
         .collect()
 }

@@ -2,7 +2,7 @@
 
 use cairn_machine::Reply;
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::{EntryPayload, LogId, Membership, StoredMembership, Vote};
+use openraft::{EntryPayload, LogId, Membership, StoredMembership};
 
 use crate::entry::Record;
 use crate::identity::NodeInfo;
@@ -25,7 +25,7 @@ openraft::declare_raft_types!(
 pub(crate) type RaftPayload = EntryPayload<Record, Members>;
 pub(crate) type RaftEntry = openraft::alias::EntryOf<Types>;
 pub(crate) type RaftLogId = LogId<LeaderId<u64, u64>>;
-pub(crate) type Ballot = Vote<LeaderId<u64, u64>>;
+pub(crate) type Vote = openraft::Vote<LeaderId<u64, u64>>;
 pub(crate) type Members = Membership<u64, NodeInfo>;
 pub(crate) type StoredMembers = StoredMembership<LeaderId<u64, u64>, Members>;
 pub(crate) type CheckpointMeta = openraft::alias::SnapshotMetaOf<Types>;

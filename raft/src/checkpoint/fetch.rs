@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
 use super::transfer::{meta_of, take_frames, take_head};
-use crate::entry::{decode_ballot, encode_ballot};
+use crate::entry::{decode_vote, encode_vote};
 use crate::error::StartError;
 use crate::identity::Party;
 use crate::limits::NO_SPACE_PAUSE;
@@ -29,9 +29,9 @@ use crate::proto;
 use crate::settings::GroupSettings;
 use crate::store::log_store::entry_id;
 use crate::transport::peers::{Peers, TransferConnection};
-use crate::transport::wire::check_response_ballot;
-use crate::transport::wire::{take_ballot, take_log_id};
-use crate::type_config::Ballot;
+use crate::transport::wire::check_response_vote;
+use crate::transport::wire::{take_log_id, take_vote};
+use crate::type_config::Vote;
 
 /// Pause between two rounds of checkpoint requests.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
@@ -60,14 +60,14 @@ pub(crate) async fn restore_if_lost(
     let Some(applied) = store.applied() else { return Ok(()) };
     // Otherwise the node could be elected in a term below that of its last entry. Nothing would commit, and the log would not
     // open again.
-    if raise_vote(settings, log, Ballot::new(applied.term, applied.leader)).await? {
+    if raise_vote(settings, log, Vote::new(applied.term, applied.leader)).await? {
         tracing::error!(shard = %settings.shard, %applied, "the log is an older copy than the state store: later entries are lost on this node");
     }
-    align_log(log, applied).await.map_err(|error| broken(settings, format_args!("truncate the log: {error}")))
+    align_log(log, applied).await.map_err(|error| open_failed(settings, format_args!("truncate the log: {error}")))
 }
 
-fn broken(settings: &GroupSettings, reason: impl Display) -> StartError {
-    StartError::Broken { shard: settings.shard, reason: reason.to_string() }
+fn open_failed(settings: &GroupSettings, reason: impl Display) -> StartError {
+    StartError::Failed { shard: settings.shard, reason: reason.to_string() }
 }
 
 /// Fetches a checkpoint that reaches the log's purge point.
@@ -133,7 +133,7 @@ impl Fetch<'_> {
             };
             // The local store has failed, so no other peer can help.
             if let Some(failure) = &*self.store.failed().borrow() {
-                return Err(broken(settings, failure));
+                return Err(open_failed(settings, failure));
             }
             if is_no_space(&status) {
                 tracing::warn!(%shard, %address, %status, "not enough disk space for a peer's checkpoint");
@@ -157,7 +157,7 @@ impl Fetch<'_> {
             Ok(offer) => offer,
             Err(status) => return Ok(Err(status)),
         };
-        raise_vote(self.settings, self.log, offer.ballot).await?;
+        raise_vote(self.settings, self.log, offer.vote).await?;
         let started = Instant::now();
         let taken = offer.take(self.store, self.settings.shards).await;
         // A checkpoint rejected for lack of space does not count as a transfer.
@@ -204,7 +204,7 @@ pub(crate) struct Offer {
     pub applied: EntryId,
     /// The peer's vote. It is at least that of the leader that committed the checkpoint, which may be later than the leader of
     /// its last entry.
-    ballot: Ballot,
+    vote: Vote,
     parts: Streaming<proto::CheckpointPart>,
     _connection: Arc<TransferConnection>,
 }
@@ -217,8 +217,8 @@ pub(crate) async fn request_checkpoint(
     head_max: Duration,
 ) -> Result<Offer, Status> {
     let (Need::Lost(needed) | Need::Repair(needed)) = need;
-    let hello = peers.hello(address).await?;
-    let to = Party::from(&hello.node);
+    let probed = peers.hello(address).await?;
+    let to = Party::from(&probed.node);
     if to.node_id == peers.identity().node_id {
         return Err(Status::invalid_argument("the address belongs to this node"));
     }
@@ -234,10 +234,10 @@ pub(crate) async fn request_checkpoint(
     if applied.index < needed.index {
         return Err(Status::failed_precondition(format!("its checkpoint ends at {}", applied.index)));
     }
-    let (applied, ballot) = (entry_id(&applied), take_ballot(head.ballot.as_ref())?);
+    let (applied, vote) = (entry_id(&applied), take_vote(head.vote.as_ref())?);
     // Validate against a locally known term, because the vote is raised permanently before any frame is verified.
-    check_response_ballot(&ballot, &Ballot::new(needed.term, needed.leader))?;
-    Ok(Offer { head, applied, ballot, parts, _connection: connection })
+    check_response_vote(&vote, &Vote::new(needed.term, needed.leader))?;
+    Ok(Offer { head, applied, vote, parts, _connection: connection })
 }
 
 impl Offer {
@@ -264,12 +264,14 @@ impl Offer {
 ///
 /// This grants no vote: a candidate's log is still checked. The vote is saved as uncommitted, so a leader still detects a
 /// rollback to an older copy.
-async fn raise_vote(settings: &GroupSettings, log: &ShardLog, Ballot { leader_id, .. }: Ballot) -> Result<bool, StartError> {
-    let ballot = Ballot::new(leader_id.term, leader_id.node_id);
+async fn raise_vote(settings: &GroupSettings, log: &ShardLog, Vote { leader_id, .. }: Vote) -> Result<bool, StartError> {
+    let vote = Vote::new(leader_id.term, leader_id.node_id);
     // An undecodable vote is left for the Raft core to report.
-    let is_behind = log.state().vote.is_none_or(|vote| decode_ballot(&vote).is_ok_and(|voted| voted < ballot));
+    let is_behind = log.state().vote.is_none_or(|bytes| decode_vote(&bytes).is_ok_and(|voted| voted < vote));
     if is_behind {
-        log.save_vote(encode_ballot(&ballot)).await.map_err(|error| broken(settings, format_args!("raise the vote: {error}")))?;
+        log.save_vote(encode_vote(&vote))
+            .await
+            .map_err(|error| open_failed(settings, format_args!("raise the vote: {error}")))?;
     }
     Ok(is_behind)
 }

@@ -16,16 +16,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
 use crate::limits::{
-    CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAME_MAX, CHECKPOINT_FRAMES_QUEUED_MAX, PEER_MESSAGE_BYTES_MAX, shared_travel_time,
+    CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAME_MAX, CHECKPOINT_FRAMES_QUEUED_MAX, PEER_MESSAGE_BYTES_MAX, shared_transmission_time,
 };
 use crate::proto;
 use crate::proto::checkpoint_part::Part;
 use crate::store::checkpoint_handle::{CheckpointHandle, Frames};
 use crate::store::log_store::raft_log_id;
 use crate::store::state_machine::decode_members;
-use crate::transport::peers::{NOT_NOW, PeerLink};
-use crate::transport::wire::{put_ballot, put_log_id, take_ballot, take_log_id};
-use crate::type_config::{Ballot, CheckpointMeta, StoredMembers};
+use crate::transport::peers::{PeerLink, RETRY_LATER};
+use crate::transport::wire::{put_log_id, put_vote, take_log_id, take_vote};
+use crate::type_config::{CheckpointMeta, StoredMembers, Vote};
 
 /// Sends a checkpoint from the leader to a follower. Returns the follower's vote.
 pub(crate) async fn send(
@@ -33,17 +33,17 @@ pub(crate) async fn send(
     request: impl FnOnce(ReceiverStream<proto::CheckpointPart>) -> Request<ReceiverStream<proto::CheckpointPart>>,
     shard: ShardId,
     shards: u16,
-    ballot: &Ballot,
+    vote: &Vote,
     handle: CheckpointHandle,
-) -> Result<Ballot, Status> {
+) -> Result<Vote, Status> {
     let CheckpointHandle::Local(store) = handle else {
         return Err(Status::internal("a received checkpoint cannot be forwarded"));
     };
     let checkpoint = store.checkpoint().await.map_err(|error| store_failed(&error))?;
     let (parts, stream) = mpsc::channel(CHECKPOINT_FRAMES_QUEUED_MAX);
-    let head = put_head(shard, ballot, &checkpoint)?;
+    let head = put_head(shard, vote, &checkpoint)?;
     // Allow time for the queued frames, plus one that is encoded and one in transit.
-    let time_max = finish_max(&head).max(travel_max(shards) * (CHECKPOINT_FRAMES_QUEUED_MAX as u32 + 2));
+    let time_max = finish_max(&head).max(transmission_max(shards) * (CHECKPOINT_FRAMES_QUEUED_MAX as u32 + 2));
     let reading = async {
         match put_parts(head, checkpoint, shards, &parts, |part| part).await {
             // If the receiver ended the RPC, its response carries the reason.
@@ -52,14 +52,14 @@ pub(crate) async fn send(
         }
         // Everything is sent. The follower's response ends this wait.
         tokio::time::sleep(time_max).await;
-        Err::<Ballot, _>(Status::deadline_exceeded("the follower did not install the checkpoint in time"))
+        Err::<Vote, _>(Status::deadline_exceeded("the follower did not install the checkpoint in time"))
     };
     let connection = link.transfer_connection()?;
     let mut client = connection.client();
     let response = client.checkpoint(request(ReceiverStream::new(stream)));
     tokio::select! {
         biased;
-        response = response => take_ballot(response?.into_inner().ballot.as_ref()),
+        response = response => take_vote(response?.into_inner().vote.as_ref()),
         failed = reading => failed,
     }
 }
@@ -91,13 +91,13 @@ fn frame_max(head: &proto::CheckpointHead) -> Duration {
 
 /// Time allowed to transmit the largest frame while `shards` shards send concurrently. A frame holds at least one row of any
 /// size.
-fn travel_max(shards: u16) -> Duration {
-    shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards)
+fn transmission_max(shards: u16) -> Duration {
+    shared_transmission_time(PEER_MESSAGE_BYTES_MAX, shards)
 }
 
 /// How long either side waits for the other to send or accept the next part.
 fn part_max(head: &proto::CheckpointHead, shards: u16) -> Duration {
-    frame_max(head).max(travel_max(shards))
+    frame_max(head).max(transmission_max(shards))
 }
 
 /// Timeout for finishing an install, which writes the remaining data.
@@ -161,11 +161,11 @@ async fn next_part(parts: &mut Streaming<proto::CheckpointPart>, time_max: Durat
     part.and_then(|part| part.part).ok_or_else(|| Status::data_loss("the checkpoint ended early"))
 }
 
-pub(crate) fn put_head(shard: ShardId, ballot: &Ballot, checkpoint: &Checkpoint) -> Result<proto::CheckpointHead, Status> {
+pub(crate) fn put_head(shard: ShardId, vote: &Vote, checkpoint: &Checkpoint) -> Result<proto::CheckpointHead, Status> {
     let applied = checkpoint.applied().ok_or_else(|| Status::failed_precondition("the state store is empty"))?;
     Ok(proto::CheckpointHead {
         shard: u32::from(shard.0),
-        ballot: Some(put_ballot(ballot)),
+        vote: Some(put_vote(vote)),
         applied: Some(put_log_id(&raft_log_id(applied))),
         disk_bytes: checkpoint.disk_bytes(),
     })
@@ -190,7 +190,7 @@ fn install_error(error: &CheckpointError) -> Status {
     }
     match error {
         CheckpointError::NoRoom { .. } => Status::resource_exhausted(error.to_string()),
-        CheckpointError::Tables(StoreError::TooMany { .. }) => Status::new(NOT_NOW, error.to_string()),
+        CheckpointError::Tables(StoreError::TooMany { .. }) => Status::new(RETRY_LATER, error.to_string()),
         CheckpointError::Refused { .. } | CheckpointError::Tables(_) => store_failed(error),
     }
 }

@@ -7,10 +7,10 @@ use cairn_storage::log::{LogEntry, LogError, ShardLog};
 use openraft::EntryPayload;
 use tokio::sync::oneshot;
 
-use crate::entry::{decode_payload, encode_ballot, encode_payload};
+use crate::entry::{decode_payload, encode_payload, encode_vote};
 use crate::group::is_initialized;
 use crate::identity::NodeInfo;
-use crate::type_config::{Ballot, Members};
+use crate::type_config::{Members, Vote};
 
 /// Writes the first entry of a new cluster to an empty log, before its group opens. Does nothing if the log has entries or
 /// `members` is empty.
@@ -24,7 +24,7 @@ pub async fn write_initial_members(log: &ShardLog, members: &[NodeInfo]) -> Resu
     let nodes: BTreeMap<_, _> = members.iter().map(|node| (node.node_id.0, node.clone())).collect();
     let Some(&lowest) = nodes.keys().next().filter(|_| !is_initialized(log)) else { return Ok(()) };
     if log.state().vote.is_none() {
-        log.save_vote(encode_ballot(&Ballot::new(0, lowest))).await?;
+        log.save_vote(encode_vote(&Vote::new(0, lowest))).await?;
     }
     let members = Members::new(vec![nodes.keys().copied().collect()], nodes).expect("every voter has a node");
     let entry = LogEntry {

@@ -6,13 +6,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::checkpoint::transfer::{meta_of, put_head, put_parts, store_failed, take_frames};
-use crate::entry::ballot_of;
+use crate::entry::vote_of;
 use crate::group::Group;
 use crate::limits::{CHECKPOINT_FINISH_MAX, CHECKPOINT_FRAMES_QUEUED_MAX};
 use crate::proto;
 use crate::store::checkpoint_handle::CheckpointHandle;
-use crate::transport::peers::NOT_NOW;
-use crate::type_config::{Ballot, Types};
+use crate::transport::peers::RETRY_LATER;
+use crate::type_config::{Types, Vote};
 
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 type Parts = ReceiverStream<Result<proto::CheckpointPart, Status>>;
@@ -33,8 +33,8 @@ pub(crate) fn serve(group: &Group, request: &proto::FetchCheckpointRequest) -> R
             let checkpoint = store.checkpoint().await.map_err(|error| store_failed(&error))?;
             // Read the vote after taking the checkpoint: everything in it was committed under this vote or a lower one. A zero
             // vote raises nothing on the receiver.
-            let vote = ballot_of(&log.state());
-            let head = put_head(shard, &vote.unwrap_or_else(|| Ballot::new(0, 0)), &checkpoint)?;
+            let vote = vote_of(&log.state());
+            let head = put_head(shard, &vote.unwrap_or_else(|| Vote::new(0, 0)), &checkpoint)?;
             put_parts(head, checkpoint, shards, &parts, Ok).await
         };
         if let Err(status) = reading.await {
@@ -47,23 +47,23 @@ pub(crate) fn serve(group: &Group, request: &proto::FetchCheckpointRequest) -> R
 /// Receives and installs a checkpoint from the leader. Returns this node's vote.
 pub(crate) async fn receive(
     group: &Group,
-    ballot: Ballot,
+    vote: Vote,
     head: proto::CheckpointHead,
     parts: &mut Streaming<proto::CheckpointPart>,
-) -> Result<Ballot, Status> {
+) -> Result<Vote, Status> {
     let installed = take_frames(group.store(), &head, group.settings().shards, parts).await?;
     let meta = meta_of(&installed, &head)?;
     // Check after the transfer, which may take long. openraft panics on a snapshot of a later term that ends below the local
     // commit index.
-    group.divergence().compare_with_leader(&ballot, meta.last_log_id);
+    group.divergence().compare_with_leader(&vote, meta.last_log_id);
     group.check_consistent()?;
     let snapshot = Snapshot { meta, snapshot: CheckpointHandle::Received(Box::new(installed)) };
     let install = async {
-        let response = group.runtime().scope(group.raft().install_full_snapshot(ballot, snapshot)).await;
-        let response = response.map_err(|fatal| Status::new(NOT_NOW, fatal.to_string()))?;
+        let response = group.runtime().scope(group.raft().install_full_snapshot(vote, snapshot)).await;
+        let response = response.map_err(|fatal| Status::new(RETRY_LATER, fatal.to_string()))?;
         // The response counts toward a quorum, so sync explicitly. If openraft already has these entries it drops the checkpoint,
         // and we do not rely on it to wait for the fsync then.
-        group.log().synced().await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
+        group.log().synced().await.map_err(|error| Status::new(RETRY_LATER, error.to_string()))?;
         Ok(response.vote)
     };
     let installed = tokio::time::timeout(CHECKPOINT_FINISH_MAX, install).await;

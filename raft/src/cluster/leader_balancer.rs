@@ -35,14 +35,14 @@ pub struct BalanceSettings {
     /// Interval between balancing rounds, and so the minimum pause after a transfer.
     pub interval: Duration,
     /// Minimum time that a leader keeps a shard after its election. This gives a node that has just returned time to recover.
-    pub settle: Duration,
+    pub tenure_min: Duration,
     /// Maximum replication lag of a target, in entries.
     pub lag_entries_max: u64,
 }
 
 impl Default for BalanceSettings {
     fn default() -> Self {
-        Self { interval: Duration::from_secs(2), settle: Duration::from_secs(3), lag_entries_max: 64 }
+        Self { interval: Duration::from_secs(2), tenure_min: Duration::from_secs(3), lag_entries_max: 64 }
     }
 }
 
@@ -71,7 +71,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
         let candidates = all.into_iter().filter(Group::is_leader).filter_map(|group| {
             let since = *led_since.entry(group.shard()).or_insert(now);
             let successor = successor(&group, me, settings).filter(|node| !failures.is_left_alone(node.node_id, now))?;
-            (now.duration_since(since) >= settings.settle).then_some((group, successor))
+            (now.duration_since(since) >= settings.tenure_min).then_some((group, successor))
         });
         let Some((group, successor)) = first_ready(candidates.collect(), me, &other_timing).await else { continue };
         match group.transfer_own_leadership(successor).await {
@@ -153,8 +153,8 @@ async fn first_ready(candidates: Vec<(Group, NodeInfo)>, me: NodeId, other_timin
     if probed.is_empty() && peers.probe_near(others(), heartbeat).await.is_empty() {
         probed = peers.greet(successors()).await;
     }
-    probed.retain(|node, hello| {
-        let theirs = hello.heartbeat.filter(|theirs| *theirs != heartbeat);
+    probed.retain(|node, response| {
+        let theirs = response.heartbeat.filter(|theirs| *theirs != heartbeat);
         if let Some(theirs) = theirs.filter(|_| other_timing.is_due()) {
             tracing::warn!(%node, ?theirs, own = ?heartbeat, "a node has a different raft.heartbeat_interval_ms: no shard is transferred to it");
         }
@@ -173,6 +173,6 @@ fn successor(group: &Group, me: NodeId, settings: BalanceSettings) -> Option<Nod
     let lease = group.settings().timing.election_max;
     let fit = !status.members.changing
         && follower.lag_entries <= settings.lag_entries_max
-        && follower.silent.is_some_and(|silent| silent < lease);
+        && follower.silent.is_some_and(|elapsed| elapsed < lease);
     status.members.get(preferred).filter(|_| fit).cloned()
 }

@@ -33,21 +33,22 @@ use crate::cluster::registry::Groups;
 use crate::group::{Group, put_members_error, read_core_state, take_change};
 use crate::identity::Party;
 use crate::limits::{
-    BEAT_MESSAGES_QUEUED_MAX, BEATS_IN_FLIGHT_MAX, BEATS_PER_MESSAGE_MAX, CHECKPOINT_FRAME_MAX, PEER_CONNECTION_WINDOW_BYTES,
-    PEER_FRAME_BYTES, PEER_HEADERS_BYTES_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_MESSAGE_BYTES_MAX,
-    PEER_STREAM_WINDOW_BYTES, PEER_STREAMS_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_LEAP_MAX, shared_travel_time,
+    CHECKPOINT_FRAME_MAX, HEARTBEAT_MESSAGES_QUEUED_MAX, HEARTBEATS_IN_FLIGHT_MAX, HEARTBEATS_PER_MESSAGE_MAX,
+    PEER_CONNECTION_WINDOW_BYTES, PEER_FRAME_BYTES, PEER_HEADERS_BYTES_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT,
+    PEER_MESSAGE_BYTES_MAX, PEER_STREAM_WINDOW_BYTES, PEER_STREAMS_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX, TERM_JUMP_MAX,
+    shared_transmission_time,
 };
 use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::replication::divergence_check::applied_state;
 use crate::transport::append_timeout;
 use crate::transport::peers::clock::{ClockExchange, ClockReport};
-use crate::transport::peers::{CLUSTER_KEY, FROM_KEY, NOT_NOW, ReadKind, TO_KEY, put_hello};
+use crate::transport::peers::{CLUSTER_KEY, FROM_KEY, RETRY_LATER, ReadKind, TO_KEY, put_probe_response};
 use crate::transport::wire::{
-    put_append_result, put_ballot, put_log_id, put_vote_response, take_append, take_ballot, take_log_id, take_shard,
-    take_transfer, take_vote_request,
+    put_append_result, put_log_id, put_vote, put_vote_response, take_append, take_log_id, take_shard, take_transfer, take_vote,
+    take_vote_request,
 };
-use crate::type_config::{Ballot, Types};
+use crate::type_config::{Types, Vote};
 
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -144,7 +145,7 @@ impl PeerService {
     fn group(&self, shard: u32) -> Result<Group, Status> {
         let shard = take_shard(shard)?;
         let group = self.groups.get(shard);
-        let group = group.ok_or_else(|| Status::new(NOT_NOW, format!("shard {shard} is not open on this node")))?;
+        let group = group.ok_or_else(|| Status::new(RETRY_LATER, format!("shard {shard} is not open on this node")))?;
         group.check_consistent()?;
         Ok(group)
     }
@@ -153,9 +154,9 @@ impl PeerService {
         let from = self.admit(request.metadata())?;
         let message = request.into_inner();
         let group = self.group(message.shard)?;
-        let vote = take_vote_request(&message)?;
-        check_ballot(&group, &vote.vote, from)?;
-        let response = async { if pre { group.raft().pre_vote(vote).await } else { group.raft().vote(vote).await } };
+        let request = take_vote_request(&message)?;
+        check_vote(&group, &request.vote, from)?;
+        let response = async { if pre { group.raft().pre_vote(request).await } else { group.raft().vote(request).await } };
         let response = group.runtime().scope(response).await;
         let response = response.map_err(|error| stopped(&error))?;
         let (clock_micros, confirmed_micros) = self.clock_fields();
@@ -175,7 +176,7 @@ impl Peer for PeerService {
         Ok(Response::new(proto::HelloReply {
             clock_micros,
             confirmed_micros,
-            ..put_hello(&self.groups.hello(), self.groups.process().id)
+            ..put_probe_response(&self.groups.hello(), self.groups.process().id)
         }))
     }
 
@@ -227,7 +228,7 @@ impl Peer for PeerService {
 
     async fn beat(&self, request: Request<Streaming<proto::Beats>>) -> Result<Response<Self::BeatStream>, Status> {
         let from = self.admit(request.metadata())?;
-        let (replies, outgoing) = mpsc::channel(BEAT_MESSAGES_QUEUED_MAX);
+        let (replies, outgoing) = mpsc::channel(HEARTBEAT_MESSAGES_QUEUED_MAX);
         let service = self.clone();
         tokio::spawn(async move {
             serve_heartbeats(&service, from, request.into_inner(), replies).await;
@@ -252,18 +253,18 @@ impl Peer for PeerService {
         let message = request.into_inner();
         let group = self.group(message.shard)?;
         let transfer = take_transfer(&message)?;
-        check_ballot(&group, transfer.from_leader(), from)?;
+        check_vote(&group, transfer.from_leader(), from)?;
         let response =
             group.runtime().scope(group.raft().handle_transfer_leader(transfer)).await.map_err(|error| stopped(&error))?;
         Ok(Response::new(match response {
             Ok(()) => proto::TransferLeaderReply { accepted: true, ..Default::default() },
             Err(error) => {
                 let reason = error.to_string();
-                let (ballot, flushed) = match error {
-                    TransferLeaderError::VoteChanged { actual, .. } => (Some(put_ballot(&actual)), None),
+                let (vote, flushed) = match error {
+                    TransferLeaderError::VoteChanged { actual, .. } => (Some(put_vote(&actual)), None),
                     TransferLeaderError::LogNotFlushed { actual, .. } => (None, actual.as_ref().map(put_log_id)),
                 };
-                proto::TransferLeaderReply { accepted: false, reason, ballot, flushed }
+                proto::TransferLeaderReply { accepted: false, reason, vote, flushed }
             }
         }))
     }
@@ -276,10 +277,10 @@ impl Peer for PeerService {
         let mut parts = request.into_inner();
         let head = transfer::take_head(&mut parts, CHECKPOINT_FRAME_MAX).await?;
         let group = self.group(head.shard)?;
-        let ballot = take_ballot(head.ballot.as_ref())?;
-        check_ballot(&group, &ballot, from)?;
-        let response = checkpoint_rpc::receive(&group, ballot, head, &mut parts).await?;
-        Ok(Response::new(proto::CheckpointReply { ballot: Some(put_ballot(&response)) }))
+        let vote = take_vote(head.vote.as_ref())?;
+        check_vote(&group, &vote, from)?;
+        let response = checkpoint_rpc::receive(&group, vote, head, &mut parts).await?;
+        Ok(Response::new(proto::CheckpointReply { vote: Some(put_vote(&response)) }))
     }
 
     type FetchCheckpointStream = ReceiverStream<Result<proto::CheckpointPart, Status>>;
@@ -309,8 +310,8 @@ impl Peer for PeerService {
         let from = self.admit(request.metadata())?;
         let group = self.group(request.get_ref().shard)?;
         check_member(&group, from)?;
-        let kind = if request.get_ref().settles { ReadKind::Settling } else { ReadKind::Acknowledged };
-        let index = group.leader_read_index(kind).await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
+        let kind = if request.get_ref().waits_for_pending { ReadKind::Resolving } else { ReadKind::Acknowledged };
+        let index = group.leader_read_index(kind).await.map_err(|error| Status::new(RETRY_LATER, error.to_string()))?;
         Ok(Response::new(proto::ReadIndexReply { index }))
     }
 
@@ -318,7 +319,7 @@ impl Peer for PeerService {
         let from = self.admit(request.metadata())?;
         let group = self.group(request.get_ref().shard)?;
         let reply = group.removal_status(from.node_id).await;
-        reply.map(Response::new).map_err(|error| Status::new(NOT_NOW, error.to_string()))
+        reply.map(Response::new).map_err(|error| Status::new(RETRY_LATER, error.to_string()))
     }
 
     async fn change_members(
@@ -356,9 +357,9 @@ async fn serve_heartbeats(
                     return;
                 }
             }
-            message = incoming.message(), if in_flight.len() < BEATS_IN_FLIGHT_MAX => {
+            message = incoming.message(), if in_flight.len() < HEARTBEATS_IN_FLIGHT_MAX => {
                 let Ok(Some(message)) = message else { return };
-                if message.beats.len() > BEATS_PER_MESSAGE_MAX {
+                if message.beats.len() > HEARTBEATS_PER_MESSAGE_MAX {
                     let _ = replies.send(Err(Status::invalid_argument("too many heartbeats in one message"))).await;
                     return;
                 }
@@ -395,7 +396,7 @@ async fn handle_heartbeat(service: &PeerService, from: Party, beat: proto::Beat)
 
 /// Waits for a stream's first request, at most as long as the largest request may take to arrive.
 async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u16) -> Result<proto::AppendRequest, Status> {
-    let time_max = STREAM_OPEN_MAX + shared_travel_time(PEER_MESSAGE_BYTES_MAX, shards);
+    let time_max = STREAM_OPEN_MAX + shared_transmission_time(PEER_MESSAGE_BYTES_MAX, shards);
     let first = tokio::time::timeout(time_max, incoming.message()).await;
     let first =
         first.map_err(|_| Status::deadline_exceeded("timed out waiting for the first request of the append stream"))??;
@@ -407,7 +408,7 @@ async fn first_append(incoming: &mut Streaming<proto::AppendRequest>, shards: u1
 async fn wait_for_core(group: &Group) -> Result<(), Status> {
     match tokio::time::timeout(STREAM_OPEN_MAX, group.runtime().scope(read_core_state(group.raft(), |_| ()))).await {
         Ok(response) => response.map_err(|fatal| stopped(&fatal)),
-        Err(_) => Err(Status::new(NOT_NOW, "the Raft core is busy with earlier requests")),
+        Err(_) => Err(Status::new(RETRY_LATER, "the Raft core is busy with earlier requests")),
     }
 }
 
@@ -418,7 +419,7 @@ fn admit_append(
     from: Party,
     applied_beyond_index: Option<u64>,
 ) -> Result<AppendEntriesRequest<Types>, Status> {
-    check_ballot(group, &take_ballot(message.ballot.as_ref())?, from)?;
+    check_vote(group, &take_vote(message.ballot.as_ref())?, from)?;
     if let Some(index) = applied_beyond_index {
         group.divergence().note_beyond(index);
     }
@@ -445,18 +446,18 @@ fn check_member(group: &Group, from: Party) -> Result<(), Status> {
 }
 
 /// Rejects a vote that is not the sender's own, or whose term is implausibly high.
-fn check_ballot(group: &Group, ballot: &Ballot, from: Party) -> Result<(), Status> {
-    if ballot.leader_id.node_id != from.node_id.0 {
-        return Err(Status::permission_denied(format!("node {} sent a vote of node {}", from.node_id, ballot.leader_id.node_id)));
+fn check_vote(group: &Group, vote: &Vote, from: Party) -> Result<(), Status> {
+    if vote.leader_id.node_id != from.node_id.0 {
+        return Err(Status::permission_denied(format!("node {} sent a vote of node {}", from.node_id, vote.leader_id.node_id)));
     }
-    if ballot.leader_id.term > group.term().saturating_add(TERM_LEAP_MAX) {
-        return Err(Status::permission_denied(format!("term {} is implausibly high", ballot.leader_id.term)));
+    if vote.leader_id.term > group.term().saturating_add(TERM_JUMP_MAX) {
+        return Err(Status::permission_denied(format!("term {} is implausibly high", vote.leader_id.term)));
     }
     Ok(())
 }
 
 fn stopped(error: &impl std::fmt::Display) -> Status {
-    Status::new(NOT_NOW, format!("the Raft core does not respond: {error}"))
+    Status::new(RETRY_LATER, format!("the Raft core does not respond: {error}"))
 }
 
 fn text<'a>(metadata: &'a MetadataMap, key: &str) -> Option<&'a str> {

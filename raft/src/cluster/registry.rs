@@ -26,10 +26,10 @@ pub struct NodeDescriptor {
 
 /// The registry of a node's open shards. A shard that is not registered neither votes nor responds.
 pub struct Groups {
-    card: NodeDescriptor,
+    descriptor: NodeDescriptor,
     process_id: u64,
     /// Whether any shard is initialized, including shards whose group is not open yet.
-    born: AtomicBool,
+    initialized: AtomicBool,
     serves: AtomicBool,
     disk_nearly_full: AtomicBool,
     open: RwLock<BTreeMap<ShardId, Group>>,
@@ -39,12 +39,12 @@ impl Groups {
     /// Creates an empty registry. `logs` are the logs of all shards. `process_id` is random for each start, so that peers can
     /// tell this node from a copy of its data directory.
     #[must_use]
-    pub fn new(card: NodeDescriptor, process_id: u64, logs: &[ShardLog]) -> Self {
-        let born = logs.iter().any(is_initialized);
+    pub fn new(descriptor: NodeDescriptor, process_id: u64, logs: &[ShardLog]) -> Self {
+        let initialized = logs.iter().any(is_initialized);
         Self {
-            card,
+            descriptor,
             process_id,
-            born: AtomicBool::new(born),
+            initialized: AtomicBool::new(initialized),
             serves: AtomicBool::default(),
             disk_nearly_full: AtomicBool::default(),
             open: RwLock::default(),
@@ -52,18 +52,22 @@ impl Groups {
     }
 
     pub(crate) fn process(&self) -> Process {
-        Process { node: self.card.node.clone(), id: self.process_id }
+        Process { node: self.descriptor.node.clone(), id: self.process_id }
     }
 
     /// The node's static description.
     #[must_use]
     pub fn card(&self) -> &NodeDescriptor {
-        &self.card
+        &self.descriptor
     }
 
     /// The node's identity.
     pub(crate) fn identity(&self) -> Identity {
-        Identity { cluster_id: self.card.cluster_id, node_id: self.card.node.node_id, birth_id: self.card.node.birth_id }
+        Identity {
+            cluster_id: self.descriptor.cluster_id,
+            node_id: self.descriptor.node.node_id,
+            birth_id: self.descriptor.node.birth_id,
+        }
     }
 
     /// Registers a shard, so that peers can reach it.
@@ -89,11 +93,11 @@ impl Groups {
     }
 
     /// Whether this node has been initialized as part of a cluster.
-    fn is_born(&self) -> bool {
-        if !self.born.load(Ordering::Relaxed) && self.all().iter().any(Group::is_initialized) {
-            self.born.store(true, Ordering::Relaxed);
+    fn is_initialized(&self) -> bool {
+        if !self.initialized.load(Ordering::Relaxed) && self.all().iter().any(Group::is_initialized) {
+            self.initialized.store(true, Ordering::Relaxed);
         }
-        self.born.load(Ordering::Relaxed)
+        self.initialized.load(Ordering::Relaxed)
     }
 
     /// Sets whether the node is serving clients (initially false). While it is not, peers prefer other targets for a leadership
@@ -112,10 +116,10 @@ impl Groups {
     pub fn hello(&self) -> Hello {
         let all = self.all();
         Hello {
-            cluster_id: self.card.cluster_id,
-            node: self.card.node.clone(),
-            born: self.is_born(),
-            shards: self.card.shards,
+            cluster_id: self.descriptor.cluster_id,
+            node: self.descriptor.node.clone(),
+            born: self.is_initialized(),
+            shards: self.descriptor.shards,
             serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
             applies_behind: all.iter().any(Group::applies_behind),
             unsound_shards: all.iter().filter(|group| group.check_consistent().is_err()).map(Group::shard).collect(),

@@ -24,30 +24,30 @@ use crate::group::Group;
 
 /// Number of segments without live entries that are tolerated, in addition to as many as the live entries fill.
 const SEGMENTS_EMPTY_MAX: u32 = 3;
-/// The WAL is at rest if it has started no segment for this many polls. A busy WAL frees segments by itself, and should not force
-/// the other shards to flush all the time.
-const AT_REST_POLLS: u32 = 5;
+/// The WAL is quiescent if it has started no segment for this many polls. A busy WAL frees segments by itself, and should not
+/// force the other shards to flush all the time.
+const QUIESCENT_POLLS: u32 = 5;
 /// The WAL is idle if it has written nothing for this many polls.
 const IDLE_POLLS: u32 = 2;
 
 /// Frees WAL segments until it is dropped. The node spawns it.
 ///
-/// A shard is compacted only if it pins more than `segments_max` segments before the current one, unless the WAL is at rest or
+/// A shard is compacted only if it pins more than `segments_max` segments before the current one, unless the WAL is quiescent or
 /// short of disk space, file descriptors or memory. `segments_max` must exceed what all shards together retain for their
 /// followers, or busy shards would be flushed constantly.
 pub async fn release_log_pins(log: Log, groups: Arc<Groups>, segments_max: u32, interval: Duration) {
-    let (mut at_rest, mut idle) = (Unchanged::default(), Unchanged::default());
+    let (mut quiescent, mut idle) = (Unchanged::default(), Unchanged::default());
     let mut flushed_at = BTreeMap::new();
     loop {
         tokio::time::sleep(interval).await;
         if idle.polls(log.operations()) >= IDLE_POLLS {
             shrink(&log, &groups, &mut flushed_at).await;
         }
-        let is_at_rest = at_rest.polls(log.current_segment().into()) >= AT_REST_POLLS;
-        let segments_min = if is_at_rest || groups.all().iter().any(Group::is_log_under_pressure) { 0 } else { segments_max };
+        let is_quiescent = quiescent.polls(log.current_segment().into()) >= QUIESCENT_POLLS;
+        let segments_min = if is_quiescent || groups.all().iter().any(Group::is_log_under_pressure) { 0 } else { segments_max };
         for Pin { shard, segments_behind, .. } in log.pins() {
-            let twice_what_is_live = log.segments_filled().saturating_mul(2).saturating_add(SEGMENTS_EMPTY_MAX);
-            if segments_behind > twice_what_is_live.max(segments_min) {
+            let segments_tolerated = log.segments_filled().saturating_mul(2).saturating_add(SEGMENTS_EMPTY_MAX);
+            if segments_behind > segments_tolerated.max(segments_min) {
                 release(&log, shard, groups.get(shard)).await;
             }
         }

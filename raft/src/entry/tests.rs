@@ -35,17 +35,17 @@ proptest! {
 
     #[test]
     fn votes_round_trip(term in any::<u64>(), node_id in any::<u64>(), committed in any::<bool>()) {
-        let ballot = if committed { Ballot::new_committed(term, node_id) } else { Ballot::new(term, node_id) };
-        prop_assert_eq!(decode_ballot(&encode_ballot(&ballot)), Ok(ballot));
+        let vote = if committed { Vote::new_committed(term, node_id) } else { Vote::new(term, node_id) };
+        prop_assert_eq!(decode_vote(&encode_vote(&vote)), Ok(vote));
         let voted = crate::Voted { term, node_id: NodeId(node_id), is_elected: committed };
-        prop_assert_eq!(crate::Voted::decode(&encode_ballot(&ballot)), Some(voted));
+        prop_assert_eq!(crate::Voted::decode(&encode_vote(&vote)), Some(voted));
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..4) {
         let raw = Bytes::from(bytes.clone());
         let _ = decode_payload(&raw);
-        let _ = decode_ballot(&raw);
+        let _ = decode_vote(&raw);
         let _ = MembersRecord::decode(&raw, &raw);
         // Repeat after a valid header, to reach the rest of the decoder.
         let mut plausible = vec![VERSION, kind];
@@ -87,8 +87,8 @@ fn long_addresses_round_trip() {
 #[test]
 fn version_one_format_is_stable() {
     assert_eq!(decode_payload(&Bytes::from_static(&[1, 0])), Ok(EntryPayload::Blank));
-    let ballot = [1, 5, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1];
-    assert_eq!(decode_ballot(&Bytes::copy_from_slice(&ballot)), Ok(Ballot::new_committed(5, 2)));
+    let vote = [1, 5, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1];
+    assert_eq!(decode_vote(&Bytes::copy_from_slice(&vote)), Ok(Vote::new_committed(5, 2)));
     let mut members = vec![1, 2, 1, 0, 0, 0, 1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0];
     members.extend([3, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, b'p', 1, 0, 0, 0, b'c', 9]);
     members.extend([0; 15]);

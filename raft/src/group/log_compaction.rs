@@ -87,7 +87,7 @@ pub(super) struct RecentEntries {
 
 impl RecentEntries {
     pub(super) fn update(&mut self, inner: &Inner) {
-        self.age += inner.settings.upkeep_interval;
+        self.age += inner.settings.maintenance_interval;
         if self.age >= inner.settings.log_keep_time {
             let next = inner.log.state().last.map_or(0, |id| id.index + 1);
             *self = Self { from: self.next, next, age: Duration::ZERO };
@@ -187,7 +187,7 @@ fn steps(settings: &GroupSettings, store_bytes: u64) -> u64 {
     let steps_at_limit =
         (settings.log_entries_max / RETENTION_PER_STEP.entries as usize).min(settings.log_segments_max / SEGMENTS_PER_STEP);
     let steps_max = steps_at_limit / STEPS_DIVISOR / usize::from(settings.shards);
-    (store_bytes / settings.tables_step_bytes).min(steps_max as u64)
+    (store_bytes / settings.store_step_bytes).min(steps_max as u64)
 }
 
 /// The index from which the log holds `bytes_max` bytes, or 0 if it holds less.

@@ -26,7 +26,7 @@ pub(super) async fn run(group: Weak<Inner>) {
     let mut recent = RecentEntries::default();
     loop {
         let Some(inner) = group.upgrade() else { return };
-        let (stop, meter, interval) = (inner.stop.clone(), inner.meter.clone(), inner.settings.upkeep_interval);
+        let (stop, meter, interval) = (inner.stop.clone(), inner.meter.clone(), inner.settings.maintenance_interval);
         disk_progress.check_stall(&inner).await;
         recent.update(&inner);
         compact(&inner, &recent).await;

@@ -433,7 +433,7 @@ impl Group {
         if follower.matched.is_none() || is_far_behind(follower, &status) {
             return busy(format!("node {id} still lacks {} entries", follower.lag_entries));
         }
-        if follower.silent.is_none_or(|silent| silent >= self.silent_max()) {
+        if follower.silent.is_none_or(|elapsed| elapsed >= self.silent_max()) {
             return busy(format!("node {id} does not respond"));
         }
         Ok(())
@@ -485,13 +485,14 @@ impl Group {
             return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
         }
         let responsive =
-            |id| status.replication.get(id).filter(|follower| follower.silent.is_some_and(|silent| silent < silent_max));
-        let silent = Vec::from_iter(voters.iter().filter(|id| **id != me && responsive(*id).is_none()).map(ToString::to_string));
-        let healthy = all - silent.len();
+            |id| status.replication.get(id).filter(|follower| follower.silent.is_some_and(|elapsed| elapsed < silent_max));
+        let unreachable =
+            Vec::from_iter(voters.iter().filter(|id| **id != me && responsive(*id).is_none()).map(ToString::to_string));
+        let healthy = all - unreachable.len();
         if !is_majority(healthy, all) {
             return Err(refused(format!(
                 "only {healthy} of the {all} remaining voters respond: the shard would stop without node(s) {}",
-                silent.join(", ")
+                unreachable.join(", ")
             )));
         }
         let caught_up =

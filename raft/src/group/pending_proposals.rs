@@ -1,6 +1,6 @@
 //! Pending proposals: commands that a leader has admitted but that are not yet applied or rejected.
 //!
-//! A settling read waits for them (see `ops/docs/design/reads.md`).
+//! A resolving read waits for them (see `ops/docs/design/reads.md`).
 //!
 //! Invariants
 //! - The holder of a [`PendingProposal`] proposes its commands in that term or never, and keeps it until the proposal has a
@@ -79,15 +79,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settled_waits_for_all_clones_of_earlier_proposals_only() {
+    fn resolved_waits_for_all_clones_of_earlier_proposals_only() {
         let pending_proposals = PendingProposals::default();
         let (first, second) = (pending_proposals.take_in(1), pending_proposals.take_in(1));
-        let mut settled = Box::pin(pending_proposals.settled());
+        let mut resolved = Box::pin(pending_proposals.settled());
         let _later = pending_proposals.take_in(1);
         for proposal in [second, first.clone(), first] {
-            assert!(settled.as_mut().now_or_never().is_none());
+            assert!(resolved.as_mut().now_or_never().is_none());
             drop(proposal);
         }
-        assert!(settled.now_or_never().is_some());
+        assert!(resolved.now_or_never().is_some());
     }
 }

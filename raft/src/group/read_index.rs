@@ -5,7 +5,7 @@
 //! Invariants
 //! - A read is served only by a round that started after the read arrived.
 //! - On a follower, a round asks the leader for its read index, and the read waits until that index is applied locally.
-//! - A round of settling reads contacts the quorum only after all proposals that the leader admitted before the round are
+//! - A round of resolving reads contacts the quorum only after all proposals that the leader admitted before the round are
 //!   resolved. It counts only once the leader's first entry is committed, which resolves the proposals of earlier leaders.
 
 use std::sync::Weak;
@@ -20,7 +20,7 @@ use tonic::Status;
 use super::{Group, Inner, unless_own};
 use crate::error::ReadError;
 use crate::identity::NodeInfo;
-use crate::limits::SETTLING_MAX;
+use crate::limits::RESOLVING_READ_MAX;
 use crate::transport::peers::ReadKind;
 
 /// Delay before a retry after a round found no leader.
@@ -56,7 +56,7 @@ impl Group {
     /// # Errors
     /// See [`ReadError`]. A failed barrier has no effect.
     pub async fn settling_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
-        self.barrier(ReadKind::Settling, deadline).await
+        self.barrier(ReadKind::Resolving, deadline).await
     }
 
     async fn barrier(&self, kind: ReadKind, deadline: Duration) -> Result<u64, ReadError> {
@@ -115,7 +115,7 @@ impl Group {
     async fn read_index(&self, kind: ReadKind, end: Instant) -> Result<u64, ReadError> {
         let reads = match kind {
             ReadKind::Acknowledged => &self.inner.reads,
-            ReadKind::Settling => &self.inner.settling_reads,
+            ReadKind::Resolving => &self.inner.resolving_reads,
         };
         loop {
             let (respond, response) = oneshot::channel();
@@ -186,7 +186,7 @@ async fn round(inner: &Inner, kind: ReadKind) -> Result<u64, ReadError> {
         let leader = inner.leadership.borrow().leader.clone();
         return ask_leader(inner, leader, kind).await;
     }
-    if kind == ReadKind::Settling {
+    if kind == ReadKind::Resolving {
         wait_for_pending(inner).await?;
     }
     match inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
@@ -215,7 +215,7 @@ async fn wait_for_pending(inner: &Inner) -> Result<(), ReadError> {
     leadership.mark_unchanged();
     tokio::select! {
         biased;
-        settled = timeout(SETTLING_MAX, inner.pending_proposals.settled()) => settled.map_err(|_| ReadError::NoLeader { leader: None }),
+        resolved = timeout(RESOLVING_READ_MAX, inner.pending_proposals.settled()) => resolved.map_err(|_| ReadError::NoLeader { leader: None }),
         _ = leadership.changed() => Err(ReadError::NoLeader { leader: inner.leader_elsewhere() }),
     }
 }

@@ -183,9 +183,9 @@ impl Group {
         let reached = self.wait_applied(index, Instant::now() + REACH_MAX).await;
         reached.map_err(|_| Status::deadline_exceeded("this node lags behind its checkpoint"))?;
 
-        self.approach(&replacement, &held).await?;
+        self.catch_up_in_rounds(&replacement, &held).await?;
         replacement.flush().await.map_err(|error| store_failed(&error))?;
-        self.approach(&replacement, &held).await?;
+        self.catch_up_in_rounds(&replacement, &held).await?;
         let pause = store.pause_apply().await;
         self.catch_up(&replacement, &held).await?;
         log.synced().await.map_err(|error| store_failed(&error))?;
@@ -193,7 +193,7 @@ impl Group {
     }
 
     /// Catches up in rounds, each with the entries that arrived during the previous one.
-    async fn approach(&self, replacement: &Replacement, held: &HeldLog<'_>) -> Result<(), Status> {
+    async fn catch_up_in_rounds(&self, replacement: &Replacement, held: &HeldLog<'_>) -> Result<(), Status> {
         for _ in 0..ROUNDS_MAX {
             if self.catch_up(replacement, held).await? <= PAUSED_ENTRIES_MAX {
                 break;

@@ -66,15 +66,15 @@ impl Group {
     /// See [`StartError`].
     // Boxed, so that openraft's core is compiled here, and not in each crate that awaits this.
     #[inline(never)]
-    pub fn start(settings: GroupSettings, parts: GroupComponents) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(settings, parts))
+    pub fn start(settings: GroupSettings, components: GroupComponents) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open(settings, components))
     }
 
-    async fn open(settings: GroupSettings, parts: GroupComponents) -> Result<Self, StartError> {
-        let GroupComponents { log, store, peers, time_control, seed } = parts;
+    async fn open(settings: GroupSettings, components: GroupComponents) -> Result<Self, StartError> {
+        let GroupComponents { log, store, peers, time_control, seed } = components;
         let runtime = ShardRuntime::new(time_control, seed);
         let shard = settings.shard;
-        let broken = |reason: String| StartError::Broken { shard, reason };
+        let open_failed = |reason: String| StartError::Failed { shard, reason };
         let config = config(&settings)?;
         fetch::restore_if_lost(&settings, &log, &store, &peers).await?;
         let meter = Arc::new(LogMeter::of(&log, settings.upkeep_bytes));
@@ -83,19 +83,19 @@ impl Group {
         let networks =
             PeerNetworks { peers: peers.clone(), shard, shards: settings.shards, replication: replication.clone(), reconnected };
         let log_store = LogStore::new(log.clone(), store.clone(), meter.clone(), replication.append_coalescer.clone());
-        let state_machine =
-            StateMachineAdapter::new(store.clone(), log_store.clone()).map_err(|error| broken(format!("members: {error}")))?;
+        let state_machine = StateMachineAdapter::new(store.clone(), log_store.clone())
+            .map_err(|error| open_failed(format!("members: {error}")))?;
         let shared = state_machine.shared();
         let log_reads = log_store.reads();
         let id = peers.identity().node_id.0;
         let raft = runtime.scope(Raft::new(id, Arc::new(config), networks, log_store.clone(), state_machine)).await;
-        let raft: RaftGroup = raft.map_err(|error| broken(error.to_string()))?;
+        let raft: RaftGroup = raft.map_err(|error| open_failed(error.to_string()))?;
         replication.cancellation.listen_to(raft.server_metrics());
         // The core responds only after publishing its state. Until then its metrics show no vote and no members.
-        runtime.scope(raft.with_raft_state(|_| ())).await.map_err(|_| broken(core_failure(&raft)))?;
+        runtime.scope(raft.with_raft_state(|_| ())).await.map_err(|_| open_failed(core_failure(&raft)))?;
         let store_bytes = store.opened_bytes();
         let (reads, reading) = mpsc::channel(READS_WAITING_MAX);
-        let (settling_reads, settling) = mpsc::channel(READS_WAITING_MAX);
+        let (resolving_reads, resolving) = mpsc::channel(READS_WAITING_MAX);
         let (leadership_sender, leadership) = watch::channel(leadership(&raft.server_metrics().borrow_watched()));
         let (failed_sender, failed) = watch::channel(None);
         let inner = Arc::new(Inner {
@@ -121,7 +121,7 @@ impl Group {
             proposal_permits: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
             pending_proposals: PendingProposals::default(),
             reads,
-            settling_reads,
+            resolving_reads,
             leadership,
             election: watch::Sender::default(),
             failed,
@@ -131,7 +131,7 @@ impl Group {
         });
         let runtime = &inner.runtime;
         runtime.spawn(read_index::serve(Arc::downgrade(&inner), ReadKind::Acknowledged, reading));
-        runtime.spawn(read_index::serve(Arc::downgrade(&inner), ReadKind::Settling, settling));
+        runtime.spawn(read_index::serve(Arc::downgrade(&inner), ReadKind::Resolving, resolving));
         runtime.spawn(maintenance::run(Arc::downgrade(&inner)));
         runtime.spawn(publish_leadership(inner.raft.clone(), inner.stop.clone(), leadership_sender));
         runtime.spawn(reset_backoffs(inner.raft.clone(), inner.stop.clone(), reconnects));

@@ -9,7 +9,7 @@
 //!   therefore never delayed, and a follower that responds before one of its members takes that member's place.
 //! - A follower that is catching up is not delayed: a pause follows only a request that reaches the end of the log.
 //! - A pause never exceeds its bound. All pauses end when a commit is late, when entries stop arriving, or on a
-//!   [flush](AppendCoalescer::flush). No follower is then delayed for [`QUICK_COMMITS_MIN`] commits.
+//!   [flush](AppendCoalescer::flush). No follower is then delayed for [`FAST_COMMITS_MIN`] commits.
 //! - A pause delays a commit by at most half the bound plus one timer tick.
 //! - A stream that a commit wakes and that has no entries to send yields first, so that client responses leave before it.
 
@@ -30,10 +30,10 @@ use crate::type_config::Types;
 
 /// Consecutive fast commits required before coalescing starts. If commits are occasionally slow, racing two followers is worth
 /// more.
-const QUICK_COMMITS_MIN: u32 = 8;
+const FAST_COMMITS_MIN: u32 = 8;
 /// The streak resets after this many, so that followers race on equal terms. With larger batches to store, the faster follower
 /// might otherwise never win again.
-const QUICK_COMMITS_MAX: u32 = 512;
+const FAST_COMMITS_MAX: u32 = 512;
 /// A commit is fast if this many like it fit into one pause. Fewer would save little.
 const COMMITS_PER_PAUSE_MIN: u32 = 4;
 /// A larger append ends the streak: its bytes cost more than its round trip, and a delayed follower would have much to fetch when
@@ -57,7 +57,7 @@ struct Commits {
     committed: Option<u64>,
     /// The one entry whose commit is being timed.
     timed: Option<Appended>,
-    quick_streak: u32,
+    fast_streak: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -91,8 +91,8 @@ impl AppendCoalescer {
         let mut commits = self.commits();
         commits.committed = Some(index);
         let Some(timed) = commits.timed.filter(|timed| timed.index <= index) else { return };
-        commits.quick_streak += 1;
-        if timed.late_at <= NodeInstant::now() || commits.quick_streak == QUICK_COMMITS_MAX {
+        commits.fast_streak += 1;
+        if timed.late_at <= NodeInstant::now() || commits.fast_streak == FAST_COMMITS_MAX {
             self.end_streak(&mut commits);
         }
         commits.timed = commits.last.filter(|last| last.index > index);
@@ -113,7 +113,7 @@ impl AppendCoalescer {
     }
 
     fn end_streak(&self, commits: &mut Commits) {
-        if std::mem::take(&mut commits.quick_streak) >= QUICK_COMMITS_MIN {
+        if std::mem::take(&mut commits.fast_streak) >= FAST_COMMITS_MIN {
             self.changed.notify_waiters();
         }
     }
@@ -132,7 +132,7 @@ struct Follower {
 
 impl Follower {
     fn may_delay(&self, commits: &Commits) -> bool {
-        self.is_outrun.load(Ordering::Relaxed) && commits.quick_streak >= QUICK_COMMITS_MIN
+        self.is_outrun.load(Ordering::Relaxed) && commits.fast_streak >= FAST_COMMITS_MIN
     }
 
     /// The pause, if any, after a request whose last entry is `sent`.

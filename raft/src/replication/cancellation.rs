@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::SetOnce;
 
-use crate::type_config::{Ballot, Types};
+use crate::type_config::{Types, Vote};
 
 type ServerMetrics = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 
@@ -25,15 +25,15 @@ impl Cancellation {
         assert!(self.0.set(metrics_watch).is_ok(), "a shard has one core");
     }
 
-    /// Waits until this node no longer leads under `ballot`, the follower has left the membership, or the core has stopped.
-    pub async fn closed(&self, ballot: Ballot, NodeId(follower): NodeId) {
+    /// Waits until this node no longer leads under `vote`, the follower has left the membership, or the core has stopped.
+    pub async fn closed(&self, vote: Vote, NodeId(follower): NodeId) {
         // The core may publish its election, or a new member, only after the first RPC has started.
         let (mut metrics_watch, mut was_member) = (self.0.wait().await.clone(), false);
         loop {
             {
                 let now = metrics_watch.borrow_and_update();
                 let is_member = now.membership_config.get_node(&follower).is_some();
-                if now.vote > ballot || now.vote == ballot && now.state != ServerState::Leader || was_member && !is_member {
+                if now.vote > vote || now.vote == vote && now.state != ServerState::Leader || was_member && !is_member {
                     return;
                 }
                 was_member = is_member;

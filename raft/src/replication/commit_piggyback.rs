@@ -64,7 +64,7 @@ impl<S: Stream<Item = Append> + Unpin> Piggybacked<S> {
             // Keep the older notification's deadline.
             return;
         }
-        let until = runtime::moment_after(COMMIT_HELD_MAX);
+        let until = runtime::deadline_after(COMMIT_HELD_MAX);
         match &mut self.timer {
             Some(timer) => timer.as_mut().reset(until),
             None => self.timer = Some(Box::pin(tokio::time::sleep_until(until))),
@@ -107,7 +107,7 @@ mod tests {
     use tokio_stream::wrappers::UnboundedReceiverStream;
 
     use super::*;
-    use crate::type_config::{Ballot, RaftEntry, log_id};
+    use crate::type_config::{RaftEntry, Vote, log_id};
 
     /// The input and output of one follower's stream.
     struct Follower {
@@ -144,7 +144,7 @@ mod tests {
     /// A commit notification after entries up to `previous`.
     fn notification(previous: u64, committed: u64) -> Append {
         Append {
-            vote: Ballot::new_committed(1, 1),
+            vote: Vote::new_committed(1, 1),
             prev_log_id: Some(log_id(1, 1, previous)),
             entries: Vec::new(),
             leader_commit: Some(log_id(1, 1, committed)),

@@ -24,10 +24,10 @@ use cairn_storage::ShardStore;
 use cairn_storage::log::ShardLog;
 use tonic::Status;
 
-use crate::entry::{ballot_of, is_superseded};
+use crate::entry::{is_superseded, vote_of};
 use crate::proto::AppliedState;
 use crate::store::log_store::{entry_id, raft_log_id};
-use crate::type_config::{Ballot, RaftLogId};
+use crate::type_config::{RaftLogId, Vote};
 
 /// A replica's applied index and state hash; `None` before its first entry.
 pub(crate) fn applied_state(store: &ShardStore) -> Option<AppliedState> {
@@ -41,7 +41,7 @@ pub(crate) struct Divergence {
     store: ShardStore,
     differing: Mutex<BTreeSet<NodeId>>,
     /// Followers that responded, under the given vote, with an applied index beyond this leader's log.
-    beyond: Mutex<BTreeMap<NodeId, (Ballot, u64)>>,
+    beyond: Mutex<BTreeMap<NodeId, (Vote, u64)>>,
     /// Describes how this replica is ahead of a leader.
     ahead: OnceLock<String>,
 }
@@ -51,14 +51,14 @@ impl Divergence {
         Self { log, store, differing: Mutex::default(), beyond: Mutex::default(), ahead: OnceLock::new() }
     }
 
-    /// Compares this replica with the state that a follower had before it accepted a heartbeat of `ballot`.
-    pub fn compare(&self, follower: NodeId, ballot: &Ballot, theirs: AppliedState) {
+    /// Compares this replica with the state that a follower had before it accepted a heartbeat of `vote`.
+    pub fn compare(&self, follower: NodeId, vote: &Vote, theirs: AppliedState) {
         let own = applied_state(&self.store);
         // Check the vote too: a deposed leader may have truncated its log.
         let state = self.log.state();
-        let is_beyond = state.last.is_some_and(|last| last.index < theirs.index) && ballot_of(&state) == Some(*ballot);
+        let is_beyond = state.last.is_some_and(|last| last.index < theirs.index) && vote_of(&state) == Some(*vote);
         if is_beyond {
-            lock(&self.beyond).insert(follower, (*ballot, theirs.index));
+            lock(&self.beyond).insert(follower, (*vote, theirs.index));
         }
         let differs = is_beyond || own.is_some_and(|own| own.index == theirs.index && own != theirs);
         if differs && lock(&self.differing).insert(follower) {
@@ -71,9 +71,9 @@ impl Divergence {
         }
     }
 
-    /// The applied index that a follower reported under `ballot`, if it was beyond this leader's log at the time.
-    pub fn beyond(&self, follower: NodeId, ballot: &Ballot) -> Option<u64> {
-        lock(&self.beyond).get(&follower).filter(|(reported_under, _)| reported_under == ballot).map(|(_, index)| *index)
+    /// The applied index that a follower reported under `vote`, if it was beyond this leader's log at the time.
+    pub fn beyond(&self, follower: NodeId, vote: &Vote) -> Option<u64> {
+        lock(&self.beyond).get(&follower).filter(|(reported_under, _)| reported_under == vote).map(|(_, index)| *index)
     }
 
     /// Handles the leader's report that its log did not reach an index applied here. Both nodes may have advanced since.
@@ -85,13 +85,13 @@ impl Divergence {
 
     /// Compares the log ids in a leader's append or checkpoint with the last entry applied here. Every later leader has that
     /// entry, and its ids increase with the index.
-    pub fn compare_with_leader(&self, leader: &Ballot, sent: impl IntoIterator<Item = RaftLogId>) {
+    pub fn compare_with_leader(&self, leader: &Vote, sent: impl IntoIterator<Item = RaftLogId>) {
         let Some(applied) = self.store.applied() else { return };
         let is_out_of_order = |id: &RaftLogId| id.cmp(&raft_log_id(applied)) != id.index.cmp(&applied.index);
         let Some(other) = sent.into_iter().find(is_out_of_order) else { return };
         // A deposed leader may have such entries. Read the vote last: the vote for its successor is saved before anything is
         // applied under that vote.
-        if !is_superseded(leader, ballot_of(&self.log.state())) {
+        if !is_superseded(leader, vote_of(&self.log.state())) {
             self.note_ahead(format_args!("entry {applied}, and its leader has entry {}", entry_id(&other)));
         }
     }

@@ -57,8 +57,8 @@ impl State {
     /// Whether the leader has a quorum without this follower that is no slower.
     fn can_spare(&self, follower: NodeId, round_trip: Duration, now: NodeInstant) -> bool {
         let can_substitute = |(id, other): &(&NodeId, &Follower)| {
-            let is_quick = other.latency(now).is_some_and(|latency| latency <= round_trip);
-            **id != follower && self.voters.contains(id) && !other.is_delayed && is_quick
+            let is_fast = other.latency(now).is_some_and(|latency| latency <= round_trip);
+            **id != follower && self.voters.contains(id) && !other.is_delayed && is_fast
         };
         !self.voters.is_empty() && self.followers.iter().filter(can_substitute).count() >= self.voters.len() / 2
     }

@@ -30,7 +30,7 @@ use tonic::{Code, Status, Streaming};
 use crate::checkpoint::transfer;
 use crate::identity::{NodeInfo, Party};
 use crate::limits::NO_SPACE_PAUSE;
-use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, STREAM_OPEN_MAX, STREAM_STALL_MAX, shared_travel_time};
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, STREAM_OPEN_MAX, STREAM_STALL_MAX, shared_transmission_time};
 use crate::proto;
 use crate::replication::append_coalescing::Acks;
 use crate::replication::in_flight::InFlight;
@@ -39,13 +39,13 @@ use crate::runtime::{self, NodeRuntime};
 use crate::store::checkpoint_handle::CheckpointHandle;
 use crate::store::log_store::LogFloor;
 use crate::transport::peers::clock::ClockReport;
-use crate::transport::peers::{NOT_NOW, PeerLink, Peers};
+use crate::transport::peers::{PeerLink, Peers, RETRY_LATER};
 use crate::transport::revocable_stream::{StreamOwner, revocable};
-use crate::transport::wire::check_response_ballot;
+use crate::transport::wire::check_response_vote;
 use crate::transport::wire::{
-    AppendResult, put_append, put_transfer, put_vote_request, take_append_result, take_ballot, take_log_id, take_vote_response,
+    AppendResult, put_append, put_transfer, put_vote_request, take_append_result, take_log_id, take_vote, take_vote_response,
 };
-use crate::type_config::{Ballot, RaftEntry, Types};
+use crate::type_config::{RaftEntry, Types, Vote};
 
 type BoxFuture<'a, T> = openraft::base::BoxFuture<'a, T>;
 type BoxStream<'a, T> = openraft::base::BoxStream<'a, T>;
@@ -53,7 +53,7 @@ type Appended = Result<AppendResult, RPCError<Types>>;
 type Snapshot = openraft::alias::SnapshotOf<Types, CheckpointHandle>;
 
 /// Delay before another checkpoint is sent to a follower that cannot accept one now, for example while it installs another.
-pub(crate) const NOT_NOW_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_LATER_PAUSE: Duration = Duration::from_secs(1);
 /// This many failed transfers are retried without a delay. After that the delay doubles, up to [`TRANSFER_PAUSE_MAX`].
 const TRANSFERS_WITHOUT_PAUSE: u32 = 16;
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -129,8 +129,8 @@ impl PeerNetwork {
         self.shared.peers.request(message, Some(self.party()))
     }
 
-    fn check_not_suspended(&self, ballot: &Ballot) -> Result<(), RPCError<Types>> {
-        if self.shared.replication.suspension.covers(ballot) { Err(unreachable(&suspended_error())) } else { Ok(()) }
+    fn check_not_suspended(&self, vote: &Vote) -> Result<(), RPCError<Types>> {
+        if self.shared.replication.suspension.covers(vote) { Err(unreachable(&suspended_error())) } else { Ok(()) }
     }
 
     async fn send_vote(&self, request: VoteRequest<Types>, option: &RPCOption, pre: bool) -> Result<VoteResponse<Types>, Status> {
@@ -146,7 +146,7 @@ impl PeerNetwork {
             .await?;
         self.shared.peers.observe_clock(&self.node, ClockReport::take(reply.clock_micros, reply.confirmed_micros), sent);
         let response = take_vote_response(&reply)?;
-        check_response_ballot(&response.vote, &request.vote)?;
+        check_response_vote(&response.vote, &request.vote)?;
         Ok(response)
     }
 
@@ -218,7 +218,7 @@ impl PeerNetwork {
         let link = self.link()?;
         link.check_open()?;
         let in_flight = Arc::new(InFlight::default());
-        let (shard, to, ballot) = (self.shared.shard, self.party(), first.vote);
+        let (shard, to, vote) = (self.shared.shard, self.party(), first.vote);
         let (first_bytes, stored_index) = (entry_bytes(&first), first.prev_log_id.map_or(0, |id| id.index));
         in_flight.sent(first_bytes);
         let replication = self.shared.replication.clone();
@@ -234,7 +234,7 @@ impl PeerNetwork {
         });
         let mut client = link.client();
         // The stream opens only after the whole first request has arrived.
-        let time_max = STREAM_OPEN_MAX + shared_travel_time(first_bytes, self.shared.shards);
+        let time_max = STREAM_OPEN_MAX + shared_transmission_time(first_bytes, self.shared.shards);
         let opening = tokio::time::timeout(time_max, client.append(self.request(borrowed)));
         let replies = match above_floor(&self.shared.replication.log_floor, stored_index, opening).await? {
             Ok(Ok(response)) => response.into_inner(),
@@ -252,7 +252,7 @@ impl PeerNetwork {
             shards: self.shared.shards,
             stored_index,
             to,
-            ballot,
+            vote,
             replication: self.shared.replication.clone(),
         })
     }
@@ -271,8 +271,8 @@ impl NetStreamAppend<Types> for PeerNetwork {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, Appended>);
             };
-            let (replication, ballot, to) = (self.shared.replication.clone(), first.vote, self.node.node_id);
-            let closed = Box::pin(async move { replication.cancellation.closed(ballot, to).await });
+            let (replication, vote, to) = (self.shared.replication.clone(), first.vote, self.node.node_id);
+            let closed = Box::pin(async move { replication.cancellation.closed(vote, to).await });
             let responses = std::pin::pin!(self.responses(first, input, option.hard_ttl()));
             match futures::future::select(responses, closed).await {
                 Either::Left((responses, closed)) => Ok(responses?.take_until(closed).boxed()),
@@ -295,7 +295,7 @@ struct AppendSession {
     stored_index: u64,
     to: Party,
     /// The vote of every request on the stream.
-    ballot: Ballot,
+    vote: Vote,
     replication: Arc<ReplicationState>,
 }
 
@@ -304,7 +304,7 @@ impl AppendSession {
     async fn next(&mut self) -> Result<Option<AppendResult>, Status> {
         let mut was_in_flight = false;
         loop {
-            let time_max = STREAM_STALL_MAX + shared_travel_time(self.in_flight.largest_bytes(), self.shards);
+            let time_max = STREAM_STALL_MAX + shared_transmission_time(self.in_flight.largest_bytes(), self.shards);
             let reply = tokio::time::timeout(time_max, self.replies.message());
             match above_floor(&self.replication.log_floor, self.stored_index, reply).await? {
                 Ok(Ok(Some(reply))) => {
@@ -312,16 +312,16 @@ impl AppendSession {
                         return Err(Status::internal("the peer sent a response without a request"));
                     }
                     let result = take_append_result(&reply)?;
-                    check_appended(&result, &self.ballot)?;
+                    check_appended(&result, &self.vote)?;
                     if let Ok(Some(stored)) = &result {
-                        self.replication.acknowledged.note(self.to, self.ballot, *stored);
+                        self.replication.acknowledged.note(self.to, self.vote, *stored);
                         self.acks.stored(stored.index);
                         self.stored_index = stored.index;
                         check_floor(&self.replication.log_floor, stored.index)?;
                     }
                     return Ok(Some(result));
                 }
-                Ok(Ok(None)) if self.replication.suspension.covers(&self.ballot) => return Err(suspended_error()),
+                Ok(Ok(None)) if self.replication.suspension.covers(&self.vote) => return Err(suspended_error()),
                 Ok(Ok(None)) if self.in_flight.has_ended() && !self.in_flight.is_waiting() => return Ok(None),
                 Ok(Ok(None)) => return Err(Status::unavailable("the peer ended the append stream")),
                 Ok(Err(status)) => return Err(status),
@@ -387,10 +387,10 @@ fn take_transfer_reply(
         return Ok(Ok(()));
     }
     let flushed = reply.flushed.as_ref().map(take_log_id);
-    Ok(Err(match &reply.ballot {
-        Some(ballot) => {
-            let actual: Ballot = take_ballot(Some(ballot))?;
-            check_response_ballot(&actual, request.from_leader())?;
+    Ok(Err(match &reply.vote {
+        Some(vote) => {
+            let actual: Vote = take_vote(Some(vote))?;
+            check_response_vote(&actual, request.from_leader())?;
             TransferLeaderError::VoteChanged { expected: *request.from_leader(), actual }
         }
         None => TransferLeaderError::LogNotFlushed { expected: request.last_log_id().copied(), actual: flushed },
@@ -402,7 +402,7 @@ impl NetSnapshot<Types> for PeerNetwork {
 
     async fn full_snapshot(
         &mut self,
-        vote: Ballot,
+        vote: Vote,
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
@@ -410,7 +410,14 @@ impl NetSnapshot<Types> for PeerNetwork {
         let link = self.link().map_err(|status| StreamingError::from(unreachable(&status)))?;
         // Probe first, because a checkpoint starts with a flush. The peer may be absent, replaced at its address, or
         // inconsistent.
-        if !self.shared.peers.greet(vec![self.node.clone()]).await.values().any(|hello| hello.is_sound_in(self.shared.shard)) {
+        if !self
+            .shared
+            .peers
+            .greet(vec![self.node.clone()])
+            .await
+            .values()
+            .any(|response| response.is_sound_in(self.shared.shard))
+        {
             let why = "the peer does not respond at its address, or does not participate in the shard";
             return Err(StreamingError::Unreachable(Unreachable::from_string(why)));
         }
@@ -421,7 +428,7 @@ impl NetSnapshot<Types> for PeerNetwork {
             let (receivers, node_id) = (&self.shared.replication.receivers, self.node.node_id.0);
             let sending = receivers.send(node_id, last.map_or(0, |last| last.index + 1));
             let sent = transfer::send(&link, message, self.shared.shard, self.shared.shards, &vote, snapshot.snapshot).await;
-            if sent.as_ref().is_ok_and(|ballot| *ballot == vote) {
+            if sent.as_ref().is_ok_and(|returned| *returned == vote) {
                 receivers.arrived(node_id);
             }
             drop(sending);
@@ -445,21 +452,21 @@ impl NetSnapshot<Types> for PeerNetwork {
             Err(_) => self.transfers.failed += 1,
             Ok(_) => self.transfers.declined = 0,
         }
-        let ballot = sent.and_then(|ballot| check_response_ballot(&ballot, &vote).map(|()| ballot));
-        let ballot = ballot.map_err(|status| StreamingError::Unreachable(Unreachable::from_string(describe(&status))))?;
-        if let Some(last) = last.filter(|_| ballot == vote) {
+        let returned = sent.and_then(|returned| check_response_vote(&returned, &vote).map(|()| returned));
+        let returned = returned.map_err(|status| StreamingError::Unreachable(Unreachable::from_string(describe(&status))))?;
+        if let Some(last) = last.filter(|_| returned == vote) {
             self.shared.replication.acknowledged.note(self.party(), vote, last);
         }
-        Ok(SnapshotResponse::new(ballot))
+        Ok(SnapshotResponse::new(returned))
     }
 }
 
 /// The delay before the next transfer. Each attempt costs a flush here and a keyspace on the follower, of which fjall keeps
 /// remnants until it restarts.
 fn pause_after(status: &Status, before: Transfers) -> Duration {
-    let doubled = |times| NOT_NOW_PAUSE.saturating_mul(2_u32.saturating_pow(times)).min(TRANSFER_PAUSE_MAX);
+    let doubled = |times| RETRY_LATER_PAUSE.saturating_mul(2_u32.saturating_pow(times)).min(TRANSFER_PAUSE_MAX);
     // A follower may decline for hours while it fetches its state store. A fixed delay would cause a flush here every second.
-    let grown = NOT_NOW_PAUSE.saturating_mul(before.declined / TRANSFERS_WITHOUT_PAUSE).min(DECLINED_PAUSE_MAX);
+    let grown = RETRY_LATER_PAUSE.saturating_mul(before.declined / TRANSFERS_WITHOUT_PAUSE).min(DECLINED_PAUSE_MAX);
     decline_pause(status)
         .map(|requested| requested.max(grown))
         .or(before.failed.checked_sub(TRANSFERS_WITHOUT_PAUSE).map(doubled))
@@ -470,7 +477,7 @@ fn pause_after(status: &Status, before: Transfers) -> Duration {
 fn decline_pause(status: &Status) -> Option<Duration> {
     match status.code() {
         Code::ResourceExhausted => Some(NO_SPACE_PAUSE),
-        NOT_NOW => Some(NOT_NOW_PAUSE),
+        RETRY_LATER => Some(RETRY_LATER_PAUSE),
         _ => None,
     }
 }
@@ -491,9 +498,9 @@ fn entry_bytes(request: &AppendEntriesRequest<Types>) -> usize {
 }
 
 /// Validates the vote in an append response, if it carries one.
-fn check_appended(result: &AppendResult, requested: &Ballot) -> Result<(), Status> {
+fn check_appended(result: &AppendResult, requested: &Vote) -> Result<(), Status> {
     match result {
-        Err(AppendError::HigherVote(returned)) => check_response_ballot(returned, requested),
+        Err(AppendError::HigherVote(returned)) => check_response_vote(returned, requested),
         Ok(_) | Err(AppendError::Conflict { .. }) => Ok(()),
     }
 }
@@ -516,7 +523,7 @@ fn describe(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::TERM_LEAP_MAX;
+    use crate::limits::TERM_JUMP_MAX;
 
     #[test]
     fn repeated_transfer_failures_back_off_exponentially() {
@@ -529,18 +536,18 @@ mod tests {
 
     #[test]
     fn response_with_an_implausible_term_is_rejected() {
-        let requested = Ballot::new(7, 1);
-        let returned = |term| check_response_ballot(&Ballot::new_committed(term, 2), &requested);
-        assert!(returned(3).is_ok() && returned(7).is_ok() && returned(7 + TERM_LEAP_MAX).is_ok());
-        for term in [8 + TERM_LEAP_MAX, u64::MAX] {
+        let requested = Vote::new(7, 1);
+        let returned = |term| check_response_vote(&Vote::new_committed(term, 2), &requested);
+        assert!(returned(3).is_ok() && returned(7).is_ok() && returned(7 + TERM_JUMP_MAX).is_ok());
+        for term in [8 + TERM_JUMP_MAX, u64::MAX] {
             assert_eq!(returned(term).expect_err("the term is implausible").code(), Code::PermissionDenied);
         }
-        assert!(check_response_ballot(&requested, &Ballot::new(u64::MAX, 1)).is_ok(), "nothing overflows");
+        assert!(check_response_vote(&requested, &Vote::new(u64::MAX, 1)).is_ok(), "nothing overflows");
     }
 
     #[test]
     fn repeatedly_declined_transfers_back_off() {
-        let seconds = |declined| pause_after(&Status::new(NOT_NOW, ""), Transfers { failed: 0, declined }).as_secs();
+        let seconds = |declined| pause_after(&Status::new(RETRY_LATER, ""), Transfers { failed: 0, declined }).as_secs();
         assert_eq!([0, 31, 32, 160, u32::MAX].map(seconds), [1, 1, 2, 10, 60]);
     }
 }

@@ -15,55 +15,55 @@ use std::sync::Mutex;
 use cairn_storage::log::ShardLog;
 use cairn_storage::{EntryId, ShardStore};
 
-use crate::entry::{ballot_of, is_superseded};
+use crate::entry::{is_superseded, vote_of};
 use crate::identity::Party;
 use crate::store::log_store::entry_id;
-use crate::type_config::{Ballot, RaftLogId};
+use crate::type_config::{RaftLogId, Vote};
 
 /// The last entry that each follower of a shard has acknowledged, and under which vote.
 #[derive(Default)]
 pub(crate) struct Acknowledged {
-    followers: Mutex<BTreeMap<Party, (Ballot, RaftLogId)>>,
+    followers: Mutex<BTreeMap<Party, (Vote, RaftLogId)>>,
 }
 
 impl Acknowledged {
     /// Records that `follower` has durably stored everything up to `last`.
-    pub fn note(&self, follower: Party, ballot: Ballot, last: RaftLogId) {
+    pub fn note(&self, follower: Party, vote: Vote, last: RaftLogId) {
         let mut followers = self.followers.lock().expect("lock is not poisoned");
         match followers.get_mut(&follower) {
-            Some((known, until)) if *known == ballot => *until = (*until).max(last),
+            Some((known, until)) if *known == vote => *until = (*until).max(last),
             // A late response from the stream of an earlier term.
-            Some((known, _)) if *known > ballot => {}
-            Some(other) => *other = (ballot, last),
+            Some((known, _)) if *known > vote => {}
+            Some(other) => *other = (vote, last),
             None => {
-                followers.insert(follower, (ballot, last));
+                followers.insert(follower, (vote, last));
             }
         }
     }
 
-    /// The last entry that `follower` acknowledged under `ballot`.
-    pub fn to(&self, follower: Party, ballot: &Ballot) -> Option<RaftLogId> {
+    /// The last entry that `follower` acknowledged under `vote`.
+    pub fn to(&self, follower: Party, vote: &Vote) -> Option<RaftLogId> {
         let followers = self.followers.lock().expect("lock is not poisoned");
-        followers.get(&follower).filter(|(known, _)| known == ballot).map(|(_, last)| *last)
+        followers.get(&follower).filter(|(known, _)| known == vote).map(|(_, last)| *last)
     }
 }
 
-/// Describes the loss if this node lacks an entry that it acknowledged to the leader of `ballot`. Returns `None` if nothing is
+/// Describes the loss if this node lacks an entry that it acknowledged to the leader of `vote`. Returns `None` if nothing is
 /// missing, or if the node has a later vote.
-pub(crate) fn missing(log: &ShardLog, store: &ShardStore, ballot: &Ballot, acknowledged: &RaftLogId) -> Option<String> {
-    let voted = ballot_of(&log.state());
-    if is_superseded(ballot, voted) {
+pub(crate) fn missing(log: &ShardLog, store: &ShardStore, vote: &Vote, acknowledged: &RaftLogId) -> Option<String> {
+    let voted = vote_of(&log.state());
+    if is_superseded(vote, voted) {
         return None;
     }
     let acknowledged = entry_id(acknowledged);
-    if voted.is_some_and(|voted| voted == *ballot) && holds(log, store, acknowledged) {
+    if voted.is_some_and(|voted| voted == *vote) && holds(log, store, acknowledged) {
         return None;
     }
     // If the vote changed meanwhile, a new leader may have truncated the entry.
     let state = log.state();
-    (ballot_of(&state) == voted).then(|| {
+    (vote_of(&state) == voted).then(|| {
         format!(
-            "this node has acknowledged entry {acknowledged} to the leader of {ballot}, but its log ends at {} and its \
+            "this node has acknowledged entry {acknowledged} to the leader of {vote}, but its log ends at {} and its \
              vote is {}: the data directory is an older copy. Wipe it and replace the node under a new id. If you are \
              restoring all nodes from backup, keep it instead: that leader must not be running yet",
             state.last.or(state.purged).map_or_else(|| "the beginning".to_owned(), |last| last.to_string()),
@@ -90,7 +90,7 @@ mod tests {
     fn acknowledgements_are_tracked_per_vote_and_instance() {
         let acknowledged = Acknowledged::default();
         let follower = Party { node_id: NodeId(2), birth_id: Uuid::from_u128(2) };
-        let (first, second) = (Ballot::new_committed(1, 1), Ballot::new_committed(3, 1));
+        let (first, second) = (Vote::new_committed(1, 1), Vote::new_committed(3, 1));
         acknowledged.note(follower, first, log_id(1, 1, 9));
         acknowledged.note(follower, first, log_id(1, 1, 7));
         assert_eq!(acknowledged.to(follower, &first), Some(log_id(1, 1, 9)), "responses may arrive late");

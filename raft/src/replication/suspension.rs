@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::runtime;
-use crate::type_config::Ballot;
+use crate::type_config::Vote;
 
 /// Length of a suspension, in election timeouts. Followers wait out the lease and their own election timeout, and then vote.
 pub(crate) const SUSPENSION_ELECTIONS: u32 = 3;
@@ -44,8 +44,8 @@ pub(crate) struct Suspension {
 
 impl Suspension {
     /// Whether sending is suspended under this vote.
-    pub fn covers(&self, ballot: &Ballot) -> bool {
-        self.terms.iter().any(|term| term.load(Ordering::Relaxed) == ballot.leader_id.term)
+    pub fn covers(&self, vote: &Vote) -> bool {
+        self.terms.iter().any(|term| term.load(Ordering::Relaxed) == vote.leader_id.term)
     }
 
     /// Whether it is suspended for a lost quorum, regardless of other causes.
@@ -78,12 +78,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn suspensions_with_different_causes_end_independently() {
-        let (suspension, ballot, election_max) = (Suspension::default(), Ballot::new_committed(7, 1), Duration::from_millis(240));
+        let (suspension, vote, election_max) = (Suspension::default(), Vote::new_committed(7, 1), Duration::from_millis(240));
         let mut stalled = Box::pin(suspension.suspend(Cause::DiskStall, 7, election_max, std::future::pending()));
         assert!(futures::poll!(&mut stalled).is_pending());
         suspension.suspend(Cause::LostQuorum, 7, election_max, std::future::ready(())).await;
-        assert!(suspension.covers(&ballot), "the disk is still stalled");
+        assert!(suspension.covers(&vote), "the disk is still stalled");
         stalled.await;
-        assert!(!suspension.covers(&ballot));
+        assert!(!suspension.covers(&vote));
     }
 }

@@ -10,8 +10,8 @@ use crate::tests::time_control::TestClock;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn runtime(pace: &Arc<TestClock>) -> ShardRuntime {
-    ShardRuntime::new(Some(pace.clone()), [7; 32])
+fn runtime(clock: &Arc<TestClock>) -> ShardRuntime {
+    ShardRuntime::new(Some(clock.clone()), [7; 32])
 }
 
 /// How long `wait` takes on tokio's clock.
@@ -34,9 +34,9 @@ fn passes_openrafts_runtime_suite() {
 #[tokio::test(start_paused = true)]
 async fn sleeps_and_timeouts_follow_the_rate_of_the_nodes_clock() {
     for (rate, expected) in [(1.25, 0.8), (0.8, 1.25), (1.0, 1.0)] {
-        let pace = Arc::new(TestClock::new());
-        pace.set_rate(rate);
-        let runtime = runtime(&pace);
+        let clock = Arc::new(TestClock::new());
+        clock.set_rate(rate);
+        let runtime = runtime(&clock);
         let expected = SECOND.mul_f64(expected);
         about(time_taken(&runtime, async { NodeRuntime::sleep(SECOND).await }).await, expected);
         about(time_taken(&runtime, async { NodeRuntime::sleep_until(now() + SECOND).await }).await, expected);
@@ -58,15 +58,15 @@ fn now() -> NodeInstant {
 
 #[tokio::test(start_paused = true)]
 async fn overflowing_timeout_falls_back_to_tokio() {
-    let pace = Arc::new(TestClock::new());
-    let runtime = runtime(&pace);
+    let clock = Arc::new(TestClock::new());
+    let runtime = runtime(&clock);
     let waited = time_taken(&runtime, async { NodeRuntime::timeout(Duration::MAX, tokio::time::sleep(SECOND)).await });
     about(waited.await, SECOND);
 }
 
 #[tokio::test(start_paused = true)]
 async fn paused_node_stops_its_tasks_and_their_children() {
-    let pace = Arc::new(TestClock::new());
+    let clock = Arc::new(TestClock::new());
     let count = Arc::new(AtomicU64::new(0));
     let counting = {
         let count = count.clone();
@@ -80,50 +80,50 @@ async fn paused_node_stops_its_tasks_and_their_children() {
             drop(counting);
         }
     };
-    runtime(&pace).spawn(counting).await.expect("the task completes");
+    runtime(&clock).spawn(counting).await.expect("the task completes");
     tokio::time::sleep(SECOND).await;
     let before = count.load(Ordering::Relaxed);
     assert!(before > 50, "{before}");
-    pace.pause();
+    clock.pause();
     tokio::time::sleep(SECOND).await;
     assert_eq!(count.load(Ordering::Relaxed), before);
-    pace.resume();
+    clock.resume();
     tokio::time::sleep(SECOND).await;
     assert!(count.load(Ordering::Relaxed) > before + 50);
 }
 
 #[tokio::test(start_paused = true)]
 async fn bound_stream_uses_the_clock_of_its_creator() {
-    let pace = Arc::new(TestClock::new());
-    pace.set_rate(2.0);
+    let clock = Arc::new(TestClock::new());
+    clock.set_rate(2.0);
     let times = futures::stream::repeat_with(|| (now().0, Instant::now()));
-    let mut times = runtime(&pace).enter(|| Box::pin(bind_stream(times)));
+    let mut times = runtime(&clock).enter(|| Box::pin(bind_stream(times)));
     let (nodes, runtimes) = times.next().await.expect("the stream is endless");
     tokio::time::sleep(SECOND).await;
     let (later_nodes, later_runtimes) = times.next().await.expect("the stream is endless");
     about(later_runtimes - runtimes, SECOND);
     about(later_nodes - nodes, 2 * SECOND);
-    pace.pause();
+    clock.pause();
     tokio::time::timeout(SECOND, times.next()).await.expect_err("the node is paused");
-    pace.resume();
+    clock.resume();
     times.next().await.expect("the stream is endless");
 }
 
 #[tokio::test]
 async fn election_timeouts_are_determined_by_the_seed() {
-    async fn drawn(seed: u8) -> Vec<u64> {
+    async fn timeouts(seed: u8) -> Vec<u64> {
         let runtime = ShardRuntime::new(None, [seed; 32]);
-        let draws = async {
+        let sampled = async {
             let config = Config { election_timeout_min: 1_000, election_timeout_max: 1_000_000, ..Config::default() };
-            let draw = move || config.new_rand_election_timeout::<NodeRuntime>();
-            let mut drawn = vec![draw(), draw()];
-            drawn.push(NodeRuntime::spawn(async move { draw() }).await.expect("the task completes"));
-            drawn
+            let next_timeout = move || config.new_rand_election_timeout::<NodeRuntime>();
+            let mut timeouts = vec![next_timeout(), next_timeout()];
+            timeouts.push(NodeRuntime::spawn(async move { next_timeout() }).await.expect("the task completes"));
+            timeouts
         };
-        runtime.spawn(draws).await.expect("the task completes")
+        runtime.spawn(sampled).await.expect("the task completes")
     }
-    let (first, again, other) = (drawn(1).await, drawn(1).await, drawn(2).await);
+    let (first, again, other) = (timeouts(1).await, timeouts(1).await, timeouts(2).await);
     assert_eq!(first, again);
-    assert!(first.iter().all(|draw| !other.contains(draw)), "{first:?} {other:?}");
+    assert!(first.iter().all(|timeout| !other.contains(timeout)), "{first:?} {other:?}");
     assert!(first[0] != first[1] && first[1] != first[2], "{first:?}");
 }

@@ -21,10 +21,10 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::sync::Notify;
 
-use crate::entry::{Record, decode_ballot, decode_payload, encode_ballot, encode_payload};
+use crate::entry::{Record, decode_payload, decode_vote, encode_payload, encode_vote};
 use crate::limits::APPEND_BYTES_TARGET;
 use crate::replication::append_coalescing::AppendCoalescer;
-use crate::type_config::{Ballot, RaftEntry, RaftLogId, Types, log_id};
+use crate::type_config::{RaftEntry, RaftLogId, Types, Vote, log_id};
 
 /// Maximum bytes per chunk when a whole range is read.
 const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -141,9 +141,9 @@ impl RaftLogReader<Types> for LogStore {
         })
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Ballot>, io::Error> {
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let Some(bytes) = self.log.state().vote else { return Ok(None) };
-        decode_ballot(&bytes).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("vote: {error}")))
+        decode_vote(&bytes).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("vote: {error}")))
     }
 
     /// Returns at least one entry and as many as fit into one append request, or none if the first one is purged.
@@ -173,9 +173,9 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Ballot) -> Result<(), io::Error> {
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let _in_progress = self.reads.begin();
-        self.log.save_vote(encode_ballot(vote)).await.map_err(failed)
+        self.log.save_vote(encode_vote(vote)).await.map_err(failed)
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> Result<(), io::Error> {

@@ -17,7 +17,7 @@ use crate::proto;
 use crate::store::log_store::raft_log_id;
 use crate::transport::append_timeout::{self, RESPONSE_TIMEOUT};
 use crate::transport::wire::put_append;
-use crate::type_config::Ballot;
+use crate::type_config::Vote;
 
 #[tokio::test]
 async fn abandoned_stream_takes_no_request_of_the_next_one() {
@@ -25,7 +25,7 @@ async fn abandoned_stream_takes_no_request_of_the_next_one() {
     let mut follower = Node::new(2, cluster.nodes[0].cluster_id);
     follower.start(&cluster.network).await.expect("it starts");
     let mut network = cluster.nodes[0].network_to(&follower.info).await;
-    let vote = Ballot::new_committed(cluster.nodes[0].group().status().term, 1);
+    let vote = Vote::new_committed(cluster.nodes[0].group().status().term, 1);
     let (requests, taken) = mpsc::channel(1);
     let request = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     requests.send(request).await.expect("it is taken");
@@ -45,14 +45,14 @@ async fn unread_streams_to_a_stalled_follower_do_not_block_other_rpcs() {
     let (leader, follower) = (&cluster.nodes[index], &cluster.nodes[(index + 1) % 3]);
     follower.hold_syncs(true);
     let (group, to) = (leader.group(), Party::from(&follower.info));
-    let ballot = Ballot::new_committed(group.status().term, leader.info.node_id.0);
+    let vote = Vote::new_committed(group.status().term, leader.info.node_id.0);
     cluster.write_among(&[index], "a", 2, Bytes::new()).await;
     let unsynced =
         until("it has the entry", || follower.group().log().state().last.filter(|last| Some(*last) == group.log().state().last))
             .await;
     // The response to each of these waits for that entry's fsync.
     let heartbeat =
-        AppendEntriesRequest { vote: ballot, prev_log_id: Some(raft_log_id(unsynced)), entries: Vec::new(), leader_commit: None };
+        AppendEntriesRequest { vote, prev_log_id: Some(raft_log_id(unsynced)), entries: Vec::new(), leader_commit: None };
     let heartbeat = put_append(SHARD, heartbeat, None);
     let link = leader.peers().link(&follower.info.peer_address).expect("valid address");
     for _ in 0..=PEER_CONNECTION_WINDOW_BYTES / PEER_STREAM_WINDOW_BYTES {
@@ -96,7 +96,7 @@ async fn check_closed_by(action: impl AsyncFnOnce(&TestCluster, &Node, NodeId)) 
     let index = cluster.leader().await;
     let (leader, frozen) = (&cluster.nodes[index], &cluster.nodes[(index + 1) % 3]);
     let mut network = leader.network_to(&frozen.info).await;
-    let vote = Ballot::new_committed(leader.group().status().term, leader.info.node_id.0);
+    let vote = Vote::new_committed(leader.group().status().term, leader.info.node_id.0);
     let request = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     let requests = futures::stream::iter([request]).chain(futures::stream::pending());
     let mut responses = network.stream_append(requests, RPCOption::new(STREAM_STALL_MAX)).await.expect("it opens");

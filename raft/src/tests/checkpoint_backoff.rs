@@ -7,9 +7,9 @@ use openraft::network::{NetSnapshot, RPCOption};
 use tokio::time::Instant;
 
 use super::harness::{Node, TestCluster};
-use crate::replication::network::NOT_NOW_PAUSE;
+use crate::replication::network::RETRY_LATER_PAUSE;
 use crate::store::checkpoint_handle::CheckpointHandle;
-use crate::type_config::{Ballot, CheckpointMeta, Types};
+use crate::type_config::{CheckpointMeta, Types, Vote};
 
 /// Sends a checkpoint as openraft does, until `cancel` completes.
 pub(super) async fn send(
@@ -21,8 +21,8 @@ pub(super) async fn send(
     let (leader, mut network) = (from.group(), from.network_to(&to.info).await);
     let handle = CheckpointHandle::Local(leader.store().clone());
     let snapshot = openraft::alias::SnapshotOf::<Types, _> { meta: CheckpointMeta::default(), snapshot: handle };
-    let ballot = Ballot::new_committed(leader.status().term, from.info.node_id.0);
-    network.full_snapshot(ballot, snapshot, cancel, RPCOption::new(Duration::from_secs(1))).await.map(drop)
+    let vote = Vote::new_committed(leader.status().term, from.info.node_id.0);
+    network.full_snapshot(vote, snapshot, cancel, RPCOption::new(Duration::from_secs(1))).await.map(drop)
 }
 
 #[tokio::test]
@@ -53,7 +53,7 @@ async fn follower_installing_another_checkpoint_is_backed_off() {
     let started = Instant::now();
     let sent = send(&cluster, &busy, std::future::pending()).await;
     assert!(matches!(sent, Err(StreamingError::Unreachable(_))), "{sent:?}");
-    assert!(started.elapsed() >= NOT_NOW_PAUSE, "{:?}", started.elapsed());
+    assert!(started.elapsed() >= RETRY_LATER_PAUSE, "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,11 +63,11 @@ async fn transfer_prefers_a_voter_with_free_space() {
         cluster.write("a", 1).await;
         cluster.converge("a", &[1]).await;
         let leader = cluster.leader().await;
-        let (full, spacious) = (&cluster.nodes[(leader + ahead) % 3], &cluster.nodes[(leader + 3 - ahead) % 3]);
+        let (full, with_free_space) = (&cluster.nodes[(leader + ahead) % 3], &cluster.nodes[(leader + 3 - ahead) % 3]);
         full.groups().set_disk_nearly_full(true);
         assert_eq!(
             cluster.nodes[leader].group().try_relinquish_leadership(crate::Fitness::Moved, |_| true).await,
-            Some((spacious.info.node_id, Ok(())))
+            Some((with_free_space.info.node_id, Ok(())))
         );
     }
 }

@@ -69,7 +69,7 @@ async fn follower_read_sees_every_acknowledged_write() {
 #[tokio::test]
 async fn read_waiting_for_a_lost_leader_continues_with_the_next() {
     let mut cluster = TestCluster::new(3);
-    cluster.set_founders();
+    cluster.set_initial_members();
     for node in &mut cluster.nodes {
         // Make the election finish long before the ReadIndex request times out.
         let [heartbeat, election_min, election_max] = [70, 90, 120].map(Duration::from_millis);
@@ -120,8 +120,8 @@ async fn leader_reaching_one_of_three_followers_steps_down() {
     cluster.write("a", 1).await;
     let old = cluster.leader().await;
     let address = |index: usize| &cluster.nodes[index].info.peer_address;
-    for away in [(old + 2) % 4, (old + 3) % 4] {
-        cluster.network.partition(address(old), address(away));
+    for offline in [(old + 2) % 4, (old + 3) % 4] {
+        cluster.network.partition(address(old), address(offline));
     }
     let others: Vec<usize> = (0..4).filter(|index| *index != old).collect();
     cluster.write_among(&others, "a", 2, Bytes::new()).await;
@@ -335,7 +335,7 @@ async fn five_nodes_tolerate_two_failures_but_not_three() {
 #[tokio::test]
 async fn largest_writes_reach_a_lagging_follower() {
     let mut cluster = TestCluster::new(3);
-    cluster.set_founders();
+    cluster.set_initial_members();
     for node in &mut cluster.nodes {
         node.settings.timing = node.settings.timing.slower(4);
         node.log_settings.segment_bytes = 8 << 20;
@@ -392,7 +392,7 @@ async fn unappliable_entry_is_fatal_and_never_acknowledged() {
 
 #[tokio::test(start_paused = true)]
 async fn entry_that_takes_seconds_to_transmit_is_stored() {
-    let mut cluster = TestCluster::founders(3, 8);
+    let mut cluster = TestCluster::with_initial_members(3, 8);
     for node in &mut cluster.nodes {
         node.log_settings.segment_bytes = 8 << 20;
     }
@@ -408,7 +408,7 @@ async fn entry_that_takes_seconds_to_transmit_is_stored() {
 #[tokio::test(start_paused = true)]
 async fn follower_catches_up_on_its_share_of_a_slow_link() {
     const SHARDS: u16 = 8;
-    let mut cluster = TestCluster::founders(3, 8);
+    let mut cluster = TestCluster::with_initial_members(3, 8);
     for node in &mut cluster.nodes {
         (node.log_settings.segment_bytes, node.settings.shards) = (8 << 20, SHARDS);
     }

@@ -8,10 +8,10 @@ use cairn_storage::store::{Applying, CairnStateMachine, StateMachine};
 use cairn_storage::{EntryId, StoreError};
 
 use super::harness::{Node, TIMEOUT, TestCluster, until, write};
-use crate::entry::encode_ballot;
+use crate::entry::encode_vote;
 use crate::proto::AppliedState;
 use crate::replication::divergence_check::Divergence;
-use crate::type_config::{Ballot, log_id};
+use crate::type_config::{Vote, log_id};
 
 /// A state machine that adds 1 to every timestamp.
 struct Late;
@@ -160,10 +160,10 @@ async fn out_of_order_log_id_is_divergence_unless_the_leader_is_deposed() {
     cluster.write("a", 1).await;
     let group = cluster.nodes[0].group();
     let EntryId { term, leader, index } = group.store().applied().expect("something was written");
-    group.log().save_vote(encode_ballot(&Ballot::new_committed(term + 2, 3))).await.expect("is saved");
+    group.log().save_vote(encode_vote(&Vote::new_committed(term + 2, 3))).await.expect("is saved");
     let differs = |elected_in, sent| {
         let (vote, divergence) =
-            (Ballot::new_committed(elected_in, 2), Divergence::new(group.log().clone(), group.store().clone()));
+            (Vote::new_committed(elected_in, 2), Divergence::new(group.log().clone(), group.store().clone()));
         divergence.compare_with_leader(&vote, [sent]);
         divergence.check_not_ahead().is_err()
     };
@@ -182,13 +182,13 @@ async fn index_beyond_the_log_counts_under_the_current_vote_even_after_progress(
     let (group, follower) = (cluster.nodes[0].group(), NodeId(2));
     let EntryId { term, leader, index } = group.store().applied().expect("something was written");
     let divergence = Divergence::new(group.log().clone(), group.store().clone());
-    let (deposed, leading) = (Ballot::new_committed(term - 1, leader), Ballot::new_committed(term, leader));
-    let respond = |ballot, index| divergence.compare(follower, ballot, AppliedState { index, ..AppliedState::default() });
+    let (deposed, leading) = (Vote::new_committed(term - 1, leader), Vote::new_committed(term, leader));
+    let respond = |vote, index| divergence.compare(follower, vote, AppliedState { index, ..AppliedState::default() });
     respond(&deposed, index + 5);
     assert_eq!((divergence.beyond(follower, &deposed), divergence.found()), (None, Vec::new()));
     respond(&leading, index + 5);
     respond(&leading, index - 1);
-    assert_eq!([&deposed, &leading].map(|ballot| divergence.beyond(follower, ballot)), [None, Some(index + 5)]);
+    assert_eq!([&deposed, &leading].map(|vote| divergence.beyond(follower, vote)), [None, Some(index + 5)]);
 
     divergence.note_beyond(index + 1);
     divergence.check_not_ahead().expect("another copy reported that index");

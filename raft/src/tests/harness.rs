@@ -41,7 +41,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Node {
     pub info: NodeInfo,
     pub cluster_id: Uuid,
-    pub founders: Vec<NodeInfo>,
+    pub initial_members: Vec<NodeInfo>,
     fs: MemoryFs,
     pub disk: MemoryDisk,
     /// Stalls the state store's disk work.
@@ -83,11 +83,11 @@ impl Node {
             client_address: format!("client-{id}:1"),
             birth_id: Uuid::from_u128(0xb1 << 64 | u128::from(id)),
         };
-        let settings = GroupSettings { upkeep_interval: Duration::from_millis(20), ..GroupSettings::new(SHARD) };
+        let settings = GroupSettings { maintenance_interval: Duration::from_millis(20), ..GroupSettings::new(SHARD) };
         Self {
             info,
             cluster_id,
-            founders: Vec::new(),
+            initial_members: Vec::new(),
             fs: MemoryFs::new(),
             disk: MemoryDisk::new(),
             store_gate: StoreGate::default(),
@@ -131,7 +131,7 @@ impl Node {
         Start {
             info: self.info.clone(),
             identity: self.identity(),
-            founders: self.founders.clone(),
+            initial_members: self.initial_members.clone(),
             fs: self.fs.clone(),
             disk: self.disk.clone(),
             store_gate: self.store_gate.clone(),
@@ -260,7 +260,7 @@ impl Drop for Node {
 struct Start {
     info: NodeInfo,
     identity: Identity,
-    founders: Vec<NodeInfo>,
+    initial_members: Vec<NodeInfo>,
     fs: MemoryFs,
     disk: MemoryDisk,
     store_gate: StoreGate,
@@ -293,19 +293,19 @@ impl Start {
         let durable = Some(shard_log.durable());
         let store =
             ShardStore::open(engine, SHARD, Arc::new(self.store_gate), durable, store_settings).await.expect("the store opens");
-        let card = NodeDescriptor { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
-        let groups = Arc::new(Groups::new(card, 0, std::slice::from_ref(&shard_log)));
+        let descriptor = NodeDescriptor { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
+        let groups = Arc::new(Groups::new(descriptor, 0, std::slice::from_ref(&shard_log)));
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
         let peers = Peers::new(self.identity, Arc::new(connector), None);
         let incoming = self.network.listen(&self.info.peer_address);
         tokio::spawn(PeerService::new(groups.clone(), None).serve_with(Routes::default(), incoming, std::future::pending()));
-        let parts =
+        let components =
             GroupComponents { log: shard_log, store, peers: peers.clone(), time_control: self.time_control, seed: self.seed };
-        let group = Group::start(self.settings, parts).await?;
+        let group = Group::start(self.settings, components).await?;
         groups.insert(group.clone());
         groups.set_serves(true);
-        if self.founders.first() == Some(&self.info) && !group.is_initialized() {
-            tokio::spawn(initialize(group.clone(), peers.clone(), self.founders));
+        if self.initial_members.first() == Some(&self.info) && !group.is_initialized() {
+            tokio::spawn(initialize(group.clone(), peers.clone(), self.initial_members));
         }
         Ok((groups, group, peers, log))
     }
@@ -352,7 +352,7 @@ impl TestCluster {
 
     /// Like [`Self::bootstrapped`], with timeouts scaled by `factor`.
     pub async fn bootstrapped_slower(count: u64, factor: u32) -> Self {
-        let mut cluster = Self::founders(count, factor);
+        let mut cluster = Self::with_initial_members(count, factor);
         cluster.start_all().await;
         cluster.await_bootstrap().await;
         cluster
@@ -361,16 +361,16 @@ impl TestCluster {
     /// Like [`Self::bootstrapped_slower`], on the test's own runtime. In virtual time elections are instant and machine load has
     /// no effect. Fixed limits, such as stream timeouts, are not scaled here either.
     pub async fn in_virtual_time(count: u64, factor: u32) -> Self {
-        let mut cluster = Self::founders(count, factor);
+        let mut cluster = Self::with_initial_members(count, factor);
         cluster.start_all_here().await;
         cluster.await_bootstrap().await;
         cluster
     }
 
     /// Unstarted initial members, with timeouts scaled by `factor`.
-    pub fn founders(count: u64, factor: u32) -> Self {
+    pub fn with_initial_members(count: u64, factor: u32) -> Self {
         let mut cluster = Self::new(count);
-        cluster.set_founders();
+        cluster.set_initial_members();
         for node in &mut cluster.nodes {
             node.settings.timing = node.settings.timing.slower(factor);
         }
@@ -384,12 +384,12 @@ impl TestCluster {
     }
 
     /// Makes all nodes initial members.
-    pub fn set_founders(&mut self) {
-        let founders: Vec<_> = self.nodes.iter().map(|node| node.info.clone()).collect();
+    pub fn set_initial_members(&mut self) {
+        let initial_members: Vec<_> = self.nodes.iter().map(|node| node.info.clone()).collect();
         for node in &mut self.nodes {
-            node.founders = founders.clone();
+            node.initial_members = initial_members.clone();
             node.settings.recovery_peers =
-                founders.iter().filter(|other| **other != node.info).map(|other| other.peer_address.clone()).collect();
+                initial_members.iter().filter(|other| **other != node.info).map(|other| other.peer_address.clone()).collect();
         }
     }
 

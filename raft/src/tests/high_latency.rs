@@ -140,7 +140,8 @@ async fn preferred_leader_with_slow_fsync_costs_few_terms() {
     let (slow, second) = (&cluster.nodes[0], &cluster.nodes[1]);
     slow.group().transfer_leader(NodeId(2)).await.expect("it takes over");
     let term = second.group().status().term;
-    let settings = BalanceSettings { interval: Duration::from_millis(250), settle: Duration::ZERO, ..BalanceSettings::default() };
+    let settings =
+        BalanceSettings { interval: Duration::from_millis(250), tenure_min: Duration::ZERO, ..BalanceSettings::default() };
     for node in &cluster.nodes {
         tokio::spawn(balance_leaders(node.groups().clone(), settings));
     }
@@ -161,7 +162,7 @@ async fn preferred_leader_with_slow_fsync_costs_few_terms() {
 
 #[tokio::test(start_paused = true)]
 async fn balancer_skips_a_preferred_leader_with_different_timing() {
-    let mut cluster = TestCluster::founders(3, 1);
+    let mut cluster = TestCluster::with_initial_members(3, 1);
     cluster.nodes[0].settings.timing = cluster.nodes[0].settings.timing.slower(4);
     cluster.start_all_here().await;
     cluster.await_bootstrap().await;

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// An unstarted cluster whose shard retains at most 2 MiB for a lagging follower.
 fn bounded(count: u64, memtable_bytes_max: usize) -> TestCluster {
     let mut cluster = TestCluster::new(count);
-    cluster.set_founders();
+    cluster.set_initial_members();
     for node in &mut cluster.nodes {
         node.settings.log_keep_bytes = 1024 * 1024;
         node.settings.log_behind_bytes_max = 2 * 1024 * 1024;
@@ -61,7 +61,7 @@ async fn few_large_entries_are_purged() {
 #[tokio::test]
 async fn fast_growing_log_is_purged_between_maintenance_rounds() {
     let mut cluster = bounded(1, 256 * KILOBYTE);
-    cluster.nodes[0].settings.upkeep_interval = Duration::from_secs(3600);
+    cluster.nodes[0].settings.maintenance_interval = Duration::from_secs(3600);
     cluster.nodes[0].settings.upkeep_bytes = 256 * 1024;
     cluster.start_all().await;
     for number in 1..ENTRIES_MAX as u64 {
@@ -121,7 +121,7 @@ async fn entries_from_before_a_restart_count_toward_retention() {
 /// node.
 async fn sending_a_checkpoint(log_segments_max: usize) -> (TestCluster, [usize; 3]) {
     let mut cluster = TestCluster::new(3);
-    cluster.set_founders();
+    cluster.set_initial_members();
     for node in &mut cluster.nodes {
         node.settings.timing = node.settings.timing.slower(4);
         node.settings.log_keep_entries = 10;
@@ -141,7 +141,7 @@ async fn sending_a_checkpoint(log_segments_max: usize) -> (TestCluster, [usize; 
     until("it needs a checkpoint", || (cluster.nodes[leader].group().status().purged > Some(200)).then_some(())).await;
     throttle(&cluster, leader, behind, Some(20_000));
     // The receiver purges nothing by itself, so its log starts where its last checkpoint ends.
-    cluster.nodes[behind].settings.upkeep_interval = Duration::from_secs(3600);
+    cluster.nodes[behind].settings.maintenance_interval = Duration::from_secs(3600);
     cluster.nodes[behind].settings.upkeep_bytes = u64::MAX;
     cluster.start(behind).await;
     until("the checkpoint transfer has started", || cluster.nodes[leader].group().is_sending_checkpoint().then_some(())).await;
@@ -221,7 +221,7 @@ async fn transfer_prefers_a_full_disk_to_a_node_waiting_for_a_checkpoint() {
     let (group, behind) = (cluster.nodes[leader].group(), &cluster.nodes[behind]);
     cluster.nodes[full].groups().set_disk_nearly_full(true);
     let has_responded =
-        || group.status().replication[&behind.info.node_id].silent.filter(|silent| *silent < group.silent_max() / 4);
+        || group.status().replication[&behind.info.node_id].silent.filter(|elapsed| *elapsed < group.silent_max() / 4);
     until("it responds to heartbeats", has_responded).await;
     assert!(behind.groups().hello().is_fit_to_lead(), "it reports itself as fit");
     assert_eq!(
@@ -251,7 +251,7 @@ async fn slow_checkpoint_does_not_pin_the_segments_of_other_shards() {
 async fn idle_shard_does_not_pin_a_busy_wal_that_is_low_on_space() {
     let interval = Duration::from_secs(10);
     for is_short in [false, true] {
-        let mut cluster = TestCluster::founders(1, 1);
+        let mut cluster = TestCluster::with_initial_members(1, 1);
         cluster.start_all_here().await;
         cluster.write("a", 1).await;
         let (node, log) = (&cluster.nodes[0], cluster.nodes[0].log());
@@ -282,7 +282,7 @@ async fn shard_that_fills_its_segments_is_not_copied_forward() {
 #[tokio::test]
 async fn old_entries_are_retained_only_up_to_the_store_size() {
     let mut cluster = TestCluster::new(1);
-    cluster.set_founders();
+    cluster.set_initial_members();
     let node = &mut cluster.nodes[0];
     node.settings.log_keep_time = POLL_INTERVAL;
     node.memtable_bytes_max = 100 * KILOBYTE;
@@ -307,15 +307,15 @@ async fn old_entries_are_retained_only_up_to_the_store_size() {
 async fn large_store_raises_retention_across_restarts_unless_space_is_low() {
     const STEP_BYTES: u64 = 1024 * 1024;
     let mut cluster = bounded(3, 256 * KILOBYTE);
-    cluster.nodes.iter_mut().for_each(|node| node.settings.tables_step_bytes = STEP_BYTES);
+    cluster.nodes.iter_mut().for_each(|node| node.settings.store_step_bytes = STEP_BYTES);
     cluster.start_all().await;
-    let keeper = cluster.leader().await;
+    let retaining = cluster.leader().await;
     cluster.nodes.iter().for_each(|node| node.group().note_tables_bytes(STEP_BYTES));
-    cluster.nodes[(keeper + 1) % 3].kill();
+    cluster.nodes[(retaining + 1) % 3].kill();
     for numbers in [1..=75, 76..=150] {
-        cluster.nodes[keeper].kill();
-        cluster.start(keeper).await;
-        let group = cluster.nodes[keeper].group();
+        cluster.nodes[retaining].kill();
+        cluster.start(retaining).await;
+        let group = cluster.nodes[retaining].group();
         // In the first round the store is empty, so its size is faked. In the second the group must measure it at startup.
         if *numbers.start() == 1 {
             group.note_tables_bytes(STEP_BYTES);
@@ -326,7 +326,7 @@ async fn large_store_raises_retention_across_restarts_unless_space_is_low() {
         until("it is flushed", || (group.status().checkpoint > Some(numbers.end() - 10)).then_some(())).await;
         assert!(group.status().purged < Some(10), "{:?}", group.status().purged);
     }
-    let group = cluster.nodes[keeper].group();
+    let group = cluster.nodes[retaining].group();
     group.set_room_short(true);
     until("the log shrinks to the configured limit", || (group.status().purged > Some(100)).then_some(())).await;
 }
@@ -343,7 +343,7 @@ pub async fn append_and_purge(shard: &ShardLog, count: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn purge_deferred_by_a_leader_completes_when_it_is_a_follower() {
-    let mut cluster = TestCluster::founders(3, 4);
+    let mut cluster = TestCluster::with_initial_members(3, 4);
     cluster.nodes.iter_mut().for_each(|node| node.settings.log_keep_entries = 0);
     cluster.start_all_here().await;
     cluster.await_bootstrap().await;

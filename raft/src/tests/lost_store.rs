@@ -14,7 +14,7 @@ use crate::{MembersError, StartError};
 /// A cluster whose nodes purge early, with 400 events.
 async fn purged(count: u64) -> TestCluster {
     let mut cluster = TestCluster::new(count);
-    cluster.set_founders();
+    cluster.set_initial_members();
     for node in &mut cluster.nodes {
         node.settings.log_keep_entries = 10;
         node.settings.log_keep_bytes = 32 * 1024;
@@ -64,7 +64,7 @@ async fn local_disk_failure_during_a_fetch_is_reported() {
     cluster.nodes[0].disk.crash_after(1);
     let network = cluster.network.clone();
     let refused = cluster.nodes[0].start(&network).await;
-    assert!(matches!(refused, Err(StartError::Broken { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(StartError::Failed { .. })), "{refused:?}");
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn short_or_conflicting_log_of_a_higher_term_is_aligned_with_the_store() {
 #[tokio::test]
 async fn shard_that_pins_the_wal_is_compacted() {
     let mut cluster = TestCluster::new(1);
-    cluster.set_founders();
+    cluster.set_initial_members();
     cluster.nodes[0].settings.log_keep_entries = 10;
     cluster.start_all().await;
     cluster.leader().await;
@@ -158,8 +158,8 @@ async fn shard_that_pins_the_wal_is_compacted() {
 #[tokio::test]
 async fn offline_follower_catches_up_from_the_log_despite_segment_gc() {
     let mut cluster = TestCluster::bootstrapped_stable(3).await;
-    let away = (cluster.leader().await + 1) % 3;
-    cluster.nodes[away].kill();
+    let offline = (cluster.leader().await + 1) % 3;
+    cluster.nodes[offline].kill();
     let before = cluster.nodes[cluster.leader().await].group().status().last;
     for node in cluster.nodes.iter().filter(|node| node.is_running()) {
         let (log, interval) = (node.log().clone(), Duration::from_millis(20));
@@ -178,18 +178,18 @@ async fn offline_follower_catches_up_from_the_log_despite_segment_gc() {
         node.group().purge_log().await.expect("the log is purged");
         assert!(node.group().status().purged <= before, "{}", node.info);
     }
-    cluster.start(away).await;
+    cluster.start(offline).await;
     cluster.converge("a", &(1..=1_500).collect::<Vec<_>>()).await;
-    assert_eq!(cluster.nodes[away].group().status().checkpoint, None);
+    assert_eq!(cluster.nodes[offline].group().status().checkpoint, None);
 }
 
 #[tokio::test]
 async fn absent_or_replaced_follower_causes_no_flushes_on_the_leader() {
     for has_successor in [false, true] {
-        let (mut cluster, leader, gone) = with_one_needing_a_checkpoint().await;
+        let (mut cluster, leader, offline) = with_one_needing_a_checkpoint().await;
         if has_successor {
-            cluster.nodes[gone].wipe(uuid::Uuid::from_u128(77));
-            cluster.start(gone).await;
+            cluster.nodes[offline].wipe(uuid::Uuid::from_u128(77));
+            cluster.start(offline).await;
         }
         let store = cluster.nodes[leader].group().store().clone();
         let before = store.statistics().await.flushes;
@@ -200,7 +200,7 @@ async fn absent_or_replaced_follower_causes_no_flushes_on_the_leader() {
         let flushes = store.statistics().await.flushes - before;
         assert!(flushes <= 1, "{flushes} flushes of almost no data");
         if !has_successor {
-            cluster.start(gone).await;
+            cluster.start(offline).await;
             cluster.converge("a", &(1..=640).collect::<Vec<_>>()).await;
         }
     }
@@ -210,13 +210,13 @@ async fn absent_or_replaced_follower_causes_no_flushes_on_the_leader() {
 async fn with_one_needing_a_checkpoint() -> (TestCluster, usize, usize) {
     let mut cluster = purged(3).await;
     let leader = cluster.leader().await;
-    let gone = (leader + 1) % 3;
-    cluster.nodes[gone].kill();
+    let offline = (leader + 1) % 3;
+    cluster.nodes[offline].kill();
     for number in 401..=600 {
         cluster.write_bytes("a", number, vec![b'x'; 1000].into()).await;
     }
     until("it needs a checkpoint", || (cluster.nodes[leader].group().status().purged > Some(450)).then_some(())).await;
-    (cluster, leader, gone)
+    (cluster, leader, offline)
 }
 
 #[tokio::test]
@@ -226,8 +226,8 @@ async fn voter_is_not_removed_if_the_quorum_would_need_a_checkpoint_receiver() {
     cluster.start(behind).await;
     let leader = cluster.leader().await;
     let (group, id) = (cluster.nodes[leader].group(), |index: usize| cluster.nodes[index].info.node_id);
-    let silent = || group.status().replication.get(&id(behind))?.silent;
-    until("it responds", || silent().filter(|silent| *silent < group.silent_max() / 4)).await;
+    let since_response = || group.status().replication.get(&id(behind))?.silent;
+    until("it responds", || since_response().filter(|elapsed| *elapsed < group.silent_max() / 4)).await;
     let removal = group.remove(id(3 - leader - behind)).await;
     assert!(matches!(&removal, Err(MembersError::Busy { reason }) if reason.contains("caught up")), "{removal:?}");
     cluster.write("a", 601).await;
@@ -235,7 +235,7 @@ async fn voter_is_not_removed_if_the_quorum_would_need_a_checkpoint_receiver() {
 
 /// A cluster with its leader, a follower that is slow but steady enough not to time out, and the third node.
 async fn with_a_slow_follower(log_behind_bytes_max: u64) -> (TestCluster, [usize; 3]) {
-    let mut cluster = TestCluster::founders(3, 4);
+    let mut cluster = TestCluster::with_initial_members(3, 4);
     for node in &mut cluster.nodes {
         node.settings.log_keep_entries = 10;
         node.settings.log_behind_bytes_max = log_behind_bytes_max;

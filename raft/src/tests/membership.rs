@@ -62,7 +62,7 @@ async fn promoted_learner_counts_toward_the_quorum() {
 #[tokio::test]
 async fn lagging_learner_gets_a_checkpoint_and_then_the_log() {
     let mut cluster = TestCluster::new(1);
-    cluster.set_founders();
+    cluster.set_initial_members();
     cluster.nodes[0].settings.log_keep_entries = 10;
     cluster.nodes[0].settings.log_keep_bytes = 64 * 1024;
     cluster.nodes[0].memtable_bytes_max = 64 * 1024;
@@ -232,8 +232,11 @@ fn preferred_leaders_are_spread_over_the_voters() {
 const BALANCE_INTERVAL: Duration = Duration::from_millis(50);
 
 fn balance_leaders(cluster: &TestCluster) {
-    let settings =
-        crate::BalanceSettings { interval: BALANCE_INTERVAL, settle: BALANCE_INTERVAL * 2, ..crate::BalanceSettings::default() };
+    let settings = crate::BalanceSettings {
+        interval: BALANCE_INTERVAL,
+        tenure_min: BALANCE_INTERVAL * 2,
+        ..crate::BalanceSettings::default()
+    };
     for node in &cluster.nodes {
         node.runtime().spawn(crate::balance_leaders(node.groups().clone(), settings));
     }
@@ -292,7 +295,8 @@ async fn transfer_prefers_a_full_disk_to_a_changed_client_address() {
 async fn until_unreachable(cluster: &TestCluster, id: NodeId) -> Group {
     let knows = |group: &Group| {
         let replication = group.status().replication;
-        let is_unresponsive = |silent: Option<Duration>| silent.is_none_or(|silent| silent > group.silent_max());
+        let is_unresponsive =
+            |since_response: Option<Duration>| since_response.is_none_or(|elapsed| elapsed > group.silent_max());
         let is_accurate = replication.iter().all(|(other, follower)| is_unresponsive(follower.silent) == (*other == id));
         (replication.contains_key(&id) && is_accurate).then(|| group.clone())
     };
@@ -392,9 +396,9 @@ async fn half_replaced_leader_is_replaced_once() {
 
 /// A stable cluster of three whose maintenance loop does not complete a joint membership.
 async fn without_maintenance() -> TestCluster {
-    let mut cluster = TestCluster::founders(3, 4);
+    let mut cluster = TestCluster::with_initial_members(3, 4);
     for node in &mut cluster.nodes {
-        node.settings.upkeep_interval = Duration::from_secs(3600);
+        node.settings.maintenance_interval = Duration::from_secs(3600);
     }
     cluster.start_all().await;
     cluster.write("a", 1).await;
@@ -508,7 +512,7 @@ async fn only_one_of_two_removals_checked_against_the_same_membership_applies() 
 
 /// Returns the leader and a promotion of two learners whose first step is committed. It requests the second step on the next
 /// poll. Promoting one learner would take only one step.
-async fn between_its_steps(
+async fn change_between_steps(
     cluster: &mut TestCluster,
 ) -> (usize, Group, impl Future<Output = Result<(), MembersError>> + Unpin + use<>) {
     learner(cluster, 4).await;
@@ -527,7 +531,7 @@ async fn between_its_steps(
 #[tokio::test]
 async fn change_completed_by_another_task_succeeds_once_committed() {
     let mut cluster = without_maintenance().await;
-    let (_, group, mut change) = between_its_steps(&mut cluster).await;
+    let (_, group, mut change) = change_between_steps(&mut cluster).await;
     cluster.nodes.iter().for_each(|node| node.hold_syncs(true));
     let second_step = group.raft().change_membership(leave_joint(), false);
     assert!(second_step.now_or_never().is_none(), "it waits for the quorum");
@@ -541,7 +545,7 @@ async fn change_completed_by_another_task_succeeds_once_committed() {
 #[tokio::test]
 async fn change_losing_its_leader_between_steps_has_an_unknown_outcome() {
     let mut cluster = without_maintenance().await;
-    let (leader, group, change) = between_its_steps(&mut cluster).await;
+    let (leader, group, change) = change_between_steps(&mut cluster).await;
     let other = cluster.nodes[(leader + 1) % 3].info.node_id;
     group.transfer_leader(other).await.expect("it takes over");
     // On a busy machine it could otherwise be re-elected and take the second step.

@@ -10,8 +10,8 @@ use uuid::Uuid;
 use super::harness::{Node, SHARD, TestCluster, until};
 use super::network::Connector;
 use crate::identity::{Identity, Party};
-use crate::limits::{BEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
-use crate::transport::peers::{NOT_NOW, PeerConnector, Peers, ReadKind};
+use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, RECONNECT_INTERVAL_MIN, STREAM_STALL_MAX};
+use crate::transport::peers::{PeerConnector, Peers, RETRY_LATER, ReadKind};
 use crate::{Timing, proto};
 
 /// A peer client with an arbitrary identity.
@@ -21,12 +21,12 @@ pub(super) fn caller(cluster: &TestCluster, identity: Identity) -> Arc<Peers> {
 }
 
 fn vote_request(term: u64, node_id: u64) -> proto::VoteRequest {
-    let ballot = proto::Ballot { term, node_id, committed: false };
+    let vote = proto::Ballot { term, node_id, committed: false };
     let last = proto::LogId { term, leader: node_id, index: 1 << 40 };
-    proto::VoteRequest { shard: u32::from(SHARD.0), ballot: Some(ballot), last: Some(last), handed_over_by: None }
+    proto::VoteRequest { shard: u32::from(SHARD.0), vote: Some(vote), last: Some(last), transferred_by: None }
 }
 
-async fn vote(
+async fn request_vote(
     cluster: &TestCluster,
     identity: Identity,
     to: Party,
@@ -35,8 +35,8 @@ async fn vote(
     let peers = caller(cluster, identity);
     // Pose as a transfer target, so that no lease blocks the vote.
     let voted = cluster.nodes[0].group().status().vote;
-    let handed_over_by = Some(proto::Ballot { term: voted.term, node_id: voted.node_id.0, committed: voted.is_elected });
-    let request: Request<_> = peers.request(proto::VoteRequest { handed_over_by, ..request }, Some(to));
+    let transferred_by = Some(proto::Ballot { term: voted.term, node_id: voted.node_id.0, committed: voted.is_elected });
+    let request: Request<_> = peers.request(proto::VoteRequest { transferred_by, ..request }, Some(to));
     let link = peers.link("peer-1:1").unwrap();
     let mut client = link.client();
     client.vote(request).await.map(tonic::Response::into_inner)
@@ -58,7 +58,7 @@ async fn rpc_with_a_wrong_cluster_node_or_instance_is_rejected() {
         ("an implausible term", honest, target, vote_request(term + (1 << 41), 2)),
     ];
     for (what, identity, to, request) in cases {
-        let response = vote(&cluster, identity, to, request).await;
+        let response = request_vote(&cluster, identity, to, request).await;
         let status = response.expect_err(what);
         assert_eq!(status.code(), Code::PermissionDenied, "{what}: {status}");
     }
@@ -72,7 +72,7 @@ async fn node_that_lost_entries_grants_no_vote_while_stopping() {
     let (lost, candidate) = (&cluster.nodes[0], cluster.nodes[1].identity());
     let request = vote_request(lost.group().status().term + 1, 2);
     lost.group().note_lost("on purpose".to_owned());
-    let refused = vote(&cluster, candidate, Party::from(&lost.info), request).await.expect_err("it does not vote");
+    let refused = request_vote(&cluster, candidate, Party::from(&lost.info), request).await.expect_err("it does not vote");
     assert_eq!(refused.code(), Code::DataLoss, "{refused}");
 }
 
@@ -132,8 +132,8 @@ async fn malformed_rpc_fails_and_the_shard_continues() {
     let peers = caller(&cluster, identity);
     let link = peers.link("peer-1:1").unwrap();
 
-    let no_ballot = proto::VoteRequest { shard: 0, ..Default::default() };
-    let response = vote(&cluster, identity, target, no_ballot).await;
+    let no_vote = proto::VoteRequest { shard: 0, ..Default::default() };
+    let response = request_vote(&cluster, identity, target, no_vote).await;
     assert_eq!(response.unwrap_err().code(), Code::InvalidArgument);
 
     let append = |shard: u32, index: u64, record: &'static [u8]| proto::AppendRequest {
@@ -190,7 +190,7 @@ async fn append_stream_is_declined_and_not_queued_while_the_core_waits_for_disk(
     let (node, sender) = (&cluster.nodes[0], cluster.nodes[1].identity());
     let (term, target) = (node.group().status().term, Party::from(&node.info));
     node.hold_syncs(true);
-    let voting = tokio::time::timeout(STREAM_STALL_MAX, vote(&cluster, sender, target, vote_request(term + 1, 2))).await;
+    let voting = tokio::time::timeout(STREAM_STALL_MAX, request_vote(&cluster, sender, target, vote_request(term + 1, 2))).await;
     assert!(voting.is_err(), "it waits for its vote to be synced");
     // If it were processed, the node's term would show it.
     let ballot = Some(proto::Ballot { term: term + 1_000, node_id: 2, committed: true });
@@ -198,7 +198,7 @@ async fn append_stream_is_declined_and_not_queued_while_the_core_waits_for_disk(
     let mut client = peers.link("peer-1:1").unwrap().client();
     let refused =
         client.append(peers.request(tokio_stream::iter([message]), Some(target))).await.expect_err("no stream stays open unread");
-    assert_eq!(refused.code(), NOT_NOW, "{refused}");
+    assert_eq!(refused.code(), RETRY_LATER, "{refused}");
     node.hold_syncs(false);
     cluster.write("a", 2).await;
     cluster.converge("a", &[1, 2]).await;
@@ -244,7 +244,7 @@ async fn uninitialized_node_stays_idle() {
 }
 
 /// A node's checkpoint: its header as a leader would send it, and its frames.
-async fn checkpoint_of(node: &Node, ballot: proto::Ballot) -> (proto::CheckpointHead, Vec<bytes::Bytes>) {
+async fn checkpoint_of(node: &Node, vote: proto::Ballot) -> (proto::CheckpointHead, Vec<bytes::Bytes>) {
     let checkpoint = node.group().store().checkpoint().await.expect("a checkpoint");
     let applied = checkpoint.applied().expect("something is applied");
     let applied = proto::LogId { term: applied.term, leader: applied.leader, index: applied.index };
@@ -255,7 +255,7 @@ async fn checkpoint_of(node: &Node, ballot: proto::Ballot) -> (proto::Checkpoint
         frames.push(frame);
         cursor = next;
     }
-    (proto::CheckpointHead { shard: u32::from(SHARD.0), ballot: Some(ballot), applied: Some(applied), disk_bytes: 0 }, frames)
+    (proto::CheckpointHead { shard: u32::from(SHARD.0), vote: Some(vote), applied: Some(applied), disk_bytes: 0 }, frames)
 }
 
 #[tokio::test]
@@ -272,8 +272,8 @@ async fn malformed_checkpoint_is_rejected_and_the_shard_continues() {
     cluster.start(target).await;
     let term = cluster.nodes[leader].group().status().term;
     let from = cluster.nodes[source].identity();
-    let ballot = proto::Ballot { term: term + 1, node_id: from.node_id.0, committed: true };
-    let (head, frames) = checkpoint_of(&cluster.nodes[source], ballot).await;
+    let vote = proto::Ballot { term: term + 1, node_id: from.node_id.0, committed: true };
+    let (head, frames) = checkpoint_of(&cluster.nodes[source], vote).await;
     let head_beyond = {
         let mut beyond = head;
         beyond.applied.as_mut().expect("it is there").index += 1_000;
@@ -313,8 +313,8 @@ async fn checkpoint_with_another_nodes_vote_and_foreign_change_are_rejected() {
     cluster.write("a", 1).await;
     cluster.converge("a", &[1]).await;
     let (honest, target) = (cluster.nodes[1].identity(), Some(Party::from(&cluster.nodes[0].info)));
-    let ballot = proto::Ballot { term: cluster.nodes[0].group().status().term + 1, node_id: 3, committed: true };
-    let (head, _) = checkpoint_of(&cluster.nodes[1], ballot).await;
+    let vote = proto::Ballot { term: cluster.nodes[0].group().status().term + 1, node_id: 3, committed: true };
+    let (head, _) = checkpoint_of(&cluster.nodes[1], vote).await;
     let (member, foreign) = (caller(&cluster, honest), caller(&cluster, Identity { cluster_id: Uuid::from_u128(7), ..honest }));
     let parts = tokio_stream::iter([proto::CheckpointPart { part: Some(proto::checkpoint_part::Part::Head(head)) }]);
     let installed = member.link("peer-1:1").unwrap().client().checkpoint(member.request(parts, target)).await.map(drop);
@@ -361,7 +361,7 @@ async fn only_transport_failures_back_off_a_link() {
     let target = Party::from(&cluster.nodes[0].info);
     let link = peers.link("peer-1:1").unwrap();
     let ask = || {
-        let request = peers.request(proto::ReadIndexRequest { shard: 9, settles: false }, Some(target));
+        let request = peers.request(proto::ReadIndexRequest { shard: 9, waits_for_pending: false }, Some(target));
         link.unary(crate::limits::REQUEST_TIMEOUT, |mut client| async move { client.read_index(request).await })
     };
     let error = ask().await.expect_err("there is no such shard");
@@ -376,7 +376,7 @@ async fn only_transport_failures_back_off_a_link() {
 /// All shards' heartbeats from one peer come over one stream.
 #[tokio::test(start_paused = true)]
 async fn stuck_shard_does_not_block_other_heartbeats() {
-    assert_responds_after_stuck_heartbeats(2 * BEATS_IN_FLIGHT_MAX as u64, 6 * STREAM_STALL_MAX).await;
+    assert_responds_after_stuck_heartbeats(2 * HEARTBEATS_IN_FLIGHT_MAX as u64, 6 * STREAM_STALL_MAX).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -394,14 +394,15 @@ async fn assert_responds_after_stuck_heartbeats(last: u64, time_max: Duration) {
     // Block its core on a vote's fsync, either for its own campaign or for this request.
     cluster.nodes[0].hold_syncs(true);
     let term = cluster.nodes[0].group().term();
-    let stuck = tokio::time::timeout(Duration::from_secs(2), vote(&cluster, honest, target, vote_request(term + 9, 2))).await;
+    let stuck =
+        tokio::time::timeout(Duration::from_secs(2), request_vote(&cluster, honest, target, vote_request(term + 9, 2))).await;
     assert!(!matches!(stuck, Ok(Ok(_))), "its vote is not synced: {stuck:?}");
 
     let peers = caller(&cluster, honest);
     let link = peers.link("peer-1:1").unwrap();
     let beat = move |ticket: u64, shard: u32| {
-        let ballot = proto::Ballot { term: term + 9, node_id: 2, committed: true };
-        let append = proto::AppendRequest { shard, ballot: Some(ballot), ..Default::default() };
+        let vote = proto::Ballot { term: term + 9, node_id: 2, committed: true };
+        let append = proto::AppendRequest { shard, ballot: Some(vote), ..Default::default() };
         proto::Beats { beats: vec![proto::Beat { ticket, append: Some(append), ..proto::Beat::default() }] }
     };
     let (beats, stream) = tokio::sync::mpsc::channel(64);

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Three nodes whose retention limits would keep everything that a test writes.
 async fn start_cluster(memtable_events: usize) -> TestCluster {
-    let mut cluster = TestCluster::founders(3, 4);
+    let mut cluster = TestCluster::with_initial_members(3, 4);
     cluster.nodes.iter_mut().for_each(|node| node.memtable_bytes_max = memtable_events * EVENT_BYTES);
     cluster.start_all().await;
     cluster.await_bootstrap().await;
@@ -38,17 +38,17 @@ async fn last_index(cluster: &TestCluster) -> u64 {
     cluster.nodes[cluster.leader().await].group().status().applied.expect("something is applied")
 }
 
-async fn until_founders_have_purged(cluster: &TestCluster, index: u64) {
+async fn until_initial_members_have_purged(cluster: &TestCluster, index: u64) {
     until("all have purged", || cluster.nodes[..3].iter().all(|node| node.group().status().purged >= Some(index)).then_some(()))
         .await;
 }
 
 /// Asserts that each initial member retains what an offline member lacks, and purges it once that member has it.
-async fn assert_kept_for(cluster: &mut TestCluster, away: usize) {
+async fn assert_kept_for(cluster: &mut TestCluster, offline: usize) {
     write(cluster, 1..=10).await;
     let held = last_index(cluster).await;
     until_all_know_of(cluster, held).await;
-    cluster.nodes[away].kill();
+    cluster.nodes[offline].kill();
     write(cluster, 11..=400).await;
     // Allow time for a wrong floor to propagate.
     tokio::time::sleep(2 * cluster.nodes[0].settings.timing.heartbeat).await;
@@ -56,10 +56,10 @@ async fn assert_kept_for(cluster: &mut TestCluster, away: usize) {
         node.group().compact_log().await.expect("it is compacted");
         assert!(node.group().status().purged <= Some(held), "{:?}", node.group().status());
     }
-    cluster.start(away).await;
+    cluster.start(offline).await;
     write(cluster, 401..=401).await;
     until_all_know_of(cluster, 400).await;
-    until_founders_have_purged(cluster, 250).await;
+    until_initial_members_have_purged(cluster, 250).await;
 }
 
 #[tokio::test]
@@ -78,18 +78,18 @@ async fn entries_are_retained_for_an_offline_learner() {
 
 #[tokio::test]
 async fn installed_checkpoint_raises_the_floor_without_further_entries() {
-    let mut cluster = TestCluster::founders(3, 4);
+    let mut cluster = TestCluster::with_initial_members(3, 4);
     cluster.nodes.iter_mut().for_each(|node| node.settings.log_keep_entries = 0);
     cluster.start_all().await;
     cluster.await_bootstrap().await;
-    let away = (cluster.leader().await + 1) % 3;
-    cluster.nodes[away].kill();
+    let offline = (cluster.leader().await + 1) % 3;
+    cluster.nodes[offline].kill();
     write(&cluster, 1..=10).await;
     let last = last_index(&cluster).await;
     let leader = cluster.nodes[cluster.leader().await].group().clone();
     leader.compact_log().await.expect("it is compacted");
     until("it is purged", || (leader.status().purged == Some(last)).then_some(())).await;
-    cluster.start(away).await;
+    cluster.start(offline).await;
     until_all_know_of(&cluster, last).await;
 }
 
@@ -102,7 +102,7 @@ async fn old_leader_with_an_empty_log_rejoins_without_a_checkpoint() {
     for node in &cluster.nodes {
         node.group().compact_log().await.expect("it is compacted");
     }
-    until_founders_have_purged(&cluster, held).await;
+    until_initial_members_have_purged(&cluster, held).await;
     let old = cluster.leader().await;
     cluster.nodes[old].kill();
     write(&cluster, 11..=20).await;
@@ -138,8 +138,8 @@ async fn fully_purged_node_of_two_refetches_its_store_after_a_power_cut() {
 async fn idle_log_is_flushed_once_and_shrinks_when_the_last_member_catches_up() {
     let mut cluster = start_cluster(1_000).await;
     let leader = cluster.leader().await;
-    let away = (leader + 1) % 3;
-    cluster.nodes[away].kill();
+    let offline = (leader + 1) % 3;
+    cluster.nodes[offline].kill();
     // Too little to trigger a purge by itself.
     for number in 1..=15 {
         cluster.write_bytes("a", number, vec![b'x'; 25 * EVENT_BYTES].into()).await;
@@ -150,7 +150,7 @@ async fn idle_log_is_flushed_once_and_shrinks_when_the_last_member_catches_up() 
     let flushed = until("it is flushed", || group.status().checkpoint).await;
     write(&cluster, 16..=16).await;
     assert_eq!(log.segment_count(), 2, "a segment holds 1 MiB");
-    cluster.start(away).await;
+    cluster.start(offline).await;
     write(&cluster, 17..=17).await;
     until_all_know_of(&cluster, flushed).await;
     until("the older segment is freed", || (log.segment_count() == 1).then_some(())).await;

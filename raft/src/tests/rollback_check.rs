@@ -7,7 +7,7 @@ use tonic::Code;
 use super::harness::{SHARD, TestCluster, write};
 use crate::ProposeError;
 use crate::replication::rollback_check::missing;
-use crate::type_config::{Ballot, log_id};
+use crate::type_config::{Vote, log_id};
 
 /// The followers of a cluster's leader.
 async fn followers(cluster: &TestCluster) -> Vec<usize> {
@@ -118,15 +118,15 @@ async fn loss_is_distinguished_from_truncation_by_another_leader() {
     let status = group.status();
     let (log, store) = (cluster.nodes[0].log().shard(SHARD), group.store());
     let (term, last) = (status.term, status.last.expect("something was written"));
-    let own = Ballot::new_committed(term, 1);
-    let missing = |ballot: &Ballot, index: u64| missing(&log, store, ballot, &log_id(term, 1, index));
+    let own = Vote::new_committed(term, 1);
+    let missing = |vote: &Vote, index: u64| missing(&log, store, vote, &log_id(term, 1, index));
     assert_eq!(missing(&own, last), None, "it is there");
     assert!(missing(&own, last + 1).is_some(), "it is not");
     assert_eq!(
-        missing(&Ballot::new_committed(term - 1, 2), last + 1),
+        missing(&Vote::new_committed(term - 1, 2), last + 1),
         None,
         "a leader with an older vote is rejected for its vote instead"
     );
-    let later = missing(&Ballot::new_committed(term + 1, 2), last);
+    let later = missing(&Vote::new_committed(term + 1, 2), last);
     assert!(later.is_some(), "a node that acknowledged under a later vote must have saved that vote");
 }

@@ -13,10 +13,10 @@ use super::harness::{Node, TestCluster};
 use super::log_compaction::append_and_purge;
 use crate::GroupSettings;
 use crate::checkpoint::fetch::restore_if_lost;
-use crate::entry::encode_ballot;
+use crate::entry::encode_vote;
 use crate::limits::CHECKPOINT_FRAME_MAX;
 use crate::replication::rollback_check::missing;
-use crate::type_config::{Ballot, log_id};
+use crate::type_config::{Vote, log_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -74,7 +74,7 @@ async fn unread_checkpoints_do_not_block_other_rpcs_to_their_peer() {
 #[tokio::test(start_paused = true)]
 async fn checkpoint_with_large_rows_completes_on_its_share_of_a_slow_link() {
     const SHARDS: u16 = 16;
-    let mut cluster = TestCluster::founders(1, 1);
+    let mut cluster = TestCluster::with_initial_members(1, 1);
     let mut receiver = Node::new(2, cluster.nodes[0].cluster_id);
     for node in [&mut cluster.nodes[0], &mut receiver] {
         (node.log_settings.segment_bytes, node.settings.shards) = (8 << 20, SHARDS);
@@ -168,13 +168,13 @@ async fn fetch_raises_the_vote_above_a_deposed_leader() {
     let (cluster, log) = with_store_to_fetch().await;
     let (fetcher, leader) = (&cluster.nodes[0], &cluster.nodes[cluster.leader().await]);
     let (term, leader) = (leader.group().term(), leader.info.node_id.0);
-    let (deposed, later) = (Ballot::new_committed(term - 1, 7), Ballot::new_committed(term + 1, 7));
-    for (id, before, after) in [(3, deposed, Ballot::new(term, leader)), (4, later, later)] {
+    let (deposed, later) = (Vote::new_committed(term - 1, 7), Vote::new_committed(term + 1, 7));
+    for (id, before, after) in [(3, deposed, Vote::new(term, leader)), (4, later, later)] {
         let empty = with_stalled_store(&cluster, id).await;
         empty.store_gate.hold(false);
-        log.save_vote(encode_ballot(&before)).await.expect("is saved");
+        log.save_vote(encode_vote(&before)).await.expect("is saved");
         restore_if_lost(&fetcher.settings, &log, empty.group().store(), fetcher.peers()).await.expect("the store is fetched");
-        assert_eq!(log.state().vote, Some(encode_ballot(&after)));
+        assert_eq!(log.state().vote, Some(encode_vote(&after)));
         let cut = log_id(term - 1, 7, 1_000);
         assert_eq!(missing(&log, empty.group().store(), &deposed, &cut), None);
     }

@@ -15,7 +15,7 @@ use crate::{Group, MembersError, Timing};
 /// A single node on the test's own runtime, which runs in virtual time.
 async fn alone() -> (Node, Group) {
     let mut node = Node::new(1, Uuid::from_u128(0xca1));
-    node.settings.upkeep_interval = Duration::from_secs(1);
+    node.settings.maintenance_interval = Duration::from_secs(1);
     let group = node.start_here(&Network::default()).await;
     (node, group)
 }
@@ -193,7 +193,7 @@ async fn leader_stalled_before_its_first_commit_steps_down_without_writes() {
 }
 
 /// The leader was elected after a restart, so the entries that the others lack are only on its disk.
-async fn assert_leader_stalled_since_election_steps_down(is_written_to: bool) {
+async fn assert_leader_stalled_since_election_steps_down(has_writes: bool) {
     let mut cluster = TestCluster::bootstrapped_stable(3).await;
     let numbers: Vec<u64> = (1..=20).collect();
     for number in &numbers {
@@ -213,7 +213,7 @@ async fn assert_leader_stalled_since_election_steps_down(is_written_to: bool) {
     cluster.nodes[rest[0]].start_here(&cluster.network).await;
     assert_eq!(cluster.leader().await, next);
     cluster.nodes[rest[1]].start_here(&cluster.network).await;
-    let _uncertain = is_written_to.then(|| {
+    let _uncertain = has_writes.then(|| {
         cluster.nodes[next].hold_syncs(true);
         cluster.nodes[next].group().propose(write("a", 21))
     });
@@ -322,8 +322,8 @@ async fn inconsistent_replica_counts_toward_no_quorum() {
     let old = cluster.leader().await;
     let ahead = &cluster.nodes[(old + 1) % 5];
     ahead.group().divergence().note_beyond(1);
-    let hello = &cluster.nodes[old].peers().greet(vec![ahead.info.clone()]).await[&ahead.info.node_id];
-    assert_eq!((hello.serves, hello.is_sound_in(SHARD), hello.is_sound_in(ShardId(SHARD.0 + 1))), (true, false, true));
+    let response = &cluster.nodes[old].peers().greet(vec![ahead.info.clone()]).await[&ahead.info.node_id];
+    assert_eq!((response.serves, response.is_sound_in(SHARD), response.is_sound_in(ShardId(SHARD.0 + 1))), (true, false, true));
     assert_failover_in_a_partial_partition(&cluster, old, false).await;
 }
 
@@ -331,8 +331,8 @@ async fn inconsistent_replica_counts_toward_no_quorum() {
 async fn assert_failover_in_a_partial_partition(cluster: &TestCluster, old: usize, has_pending_write: bool) {
     let others = [2, 3, 4].map(|step| (old + step) % 5);
     let address = |index: usize| &cluster.nodes[index].info.peer_address;
-    for away in &others[1..] {
-        cluster.network.partition(address(old), address(*away));
+    for offline in &others[1..] {
+        cluster.network.partition(address(old), address(*offline));
     }
     let _uncertain = has_pending_write.then(|| cluster.nodes[old].group().propose(write("a", 2)));
     super::harness::until("another node leads", || others.iter().find(|index| cluster.nodes[**index].group().is_leader())).await;
@@ -343,7 +343,7 @@ async fn assert_failover_in_a_partial_partition(cluster: &TestCluster, old: usiz
 #[tokio::test(start_paused = true)]
 async fn flapping_quorum_that_stores_nothing_loses_trust() {
     let mut cluster = TestCluster::new(3);
-    cluster.set_founders();
+    cluster.set_initial_members();
     let mut groups = Vec::new();
     for node in &mut cluster.nodes {
         groups.push(node.start_here(&cluster.network).await);

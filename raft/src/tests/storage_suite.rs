@@ -16,7 +16,7 @@ use super::harness::{SHARD, batch};
 use crate::entry::{Record, encode_payload};
 use crate::store::log_store::{LogMeter, LogStore, READ_AHEAD_BYTES_MAX};
 use crate::store::state_machine::StateMachineAdapter;
-use crate::type_config::{Ballot, Types, log_id};
+use crate::type_config::{Types, Vote, log_id};
 
 struct Builder;
 
@@ -77,7 +77,7 @@ async fn closed_stream_reads_nothing_from_a_truncated_or_purged_range() {
         append(&log, index).await.expect("is taken");
     }
     let mut reader = log_store.get_log_reader().await;
-    log_store.save_vote(&Ballot::new_committed(2, 2)).await.expect("is saved");
+    log_store.save_vote(&Vote::new_committed(2, 2)).await.expect("is saved");
     log_store.truncate_after(Some(log_id(1, 1, 2))).await.expect("is cut");
     assert!(reader.limited_get_log_entries(3, 6).await.expect("is no error").is_empty());
     log_store.purge(log_id(1, 1, 1)).await.expect("is purged");

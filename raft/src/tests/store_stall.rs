@@ -126,12 +126,12 @@ async fn assert_survives_stalled_read(mut cluster: TestCluster, hold: impl Fn(&N
 
 #[tokio::test(start_paused = true)]
 async fn watchdog_tolerates_a_stalled_store_read() {
-    assert_survives_stalled_read(TestCluster::founders(3, 1), |node, is_held| node.store_gate.hold(is_held)).await;
+    assert_survives_stalled_read(TestCluster::with_initial_members(3, 1), |node, is_held| node.store_gate.hold(is_held)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn watchdog_tolerates_a_stalled_log_read() {
-    let mut cluster = TestCluster::founders(3, 1);
+    let mut cluster = TestCluster::with_initial_members(3, 1);
     cluster.nodes.iter_mut().for_each(|node| node.log_settings.cache_bytes_max = 0);
     assert_survives_stalled_read(cluster, Node::hold_reads).await;
 }

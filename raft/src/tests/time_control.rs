@@ -79,7 +79,7 @@ impl TimeControl for TestClock {
 
 /// Three nodes with test clocks and an elected leader, in virtual time.
 async fn with_clocks() -> (TestCluster, Vec<Arc<TestClock>>) {
-    let mut cluster = TestCluster::founders(3, 4);
+    let mut cluster = TestCluster::with_initial_members(3, 4);
     let clocks: Vec<_> = (0..3).map(|_| Arc::new(TestClock::new())).collect();
     for (node, time_control) in cluster.nodes.iter_mut().zip(&clocks) {
         node.time_control = Some(time_control.clone());
@@ -115,7 +115,7 @@ async fn leader_paused_for_a_lease_can_still_transfer_leadership() {
     let lease = cluster.nodes[old].settings.timing.election_max;
     clocks[old].pause();
     let is_unresponsive =
-        || group.status().replication.values().all(|follower| follower.silent.is_none_or(|silent| silent > lease));
+        || group.status().replication.values().all(|follower| follower.silent.is_none_or(|elapsed| elapsed > lease));
     until("no follower has responded for a lease", || is_unresponsive().then_some(())).await;
     assert!(group.is_leader(), "no other node campaigns yet");
     let mut transfer = Box::pin(group.relinquish_leadership(TIMEOUT));

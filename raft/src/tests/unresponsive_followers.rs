@@ -18,8 +18,8 @@ async fn heartbeat_response_resets_the_replication_backoff() {
         let waiting = group.propose(write("a", 2));
         sleep(Duration::from_millis(800 + 50 * phase)).await;
         cluster.network.heal();
-        let silent = || group.status().replication.get(&follower.node_id).and_then(|follower| follower.silent);
-        until("it responds", || silent().is_some_and(|silent| silent < Duration::from_millis(100))).await;
+        let since_response = || group.status().replication.get(&follower.node_id).and_then(|follower| follower.silent);
+        until("it responds", || since_response().is_some_and(|elapsed| elapsed < Duration::from_millis(100))).await;
         let responded = Instant::now();
         assert_stored(&waiting.await.expect("the follower is back"));
         assert_stored(&group.propose(write("a", 3)).await.expect("the follower stays reachable"));
@@ -40,8 +40,8 @@ async fn slow_follower_does_not_cost_the_leader_its_lease() {
     sleep(Duration::from_millis(300)).await;
     group.lag(lease).await.expect("it leads");
     for _ in 0..3_000 {
-        let silent = group.status().replication[&near].silent;
-        assert!(silent.is_some_and(|silent| silent < lease), "{silent:?}");
+        let since_response = group.status().replication[&near].silent;
+        assert!(since_response.is_some_and(|elapsed| elapsed < lease), "{since_response:?}");
         sleep(Duration::from_millis(4)).await;
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-use crate::transport::peers::NOT_NOW;
+use crate::transport::peers::RETRY_LATER;
 use crate::transport::revocable_stream::{RevocableStream, revocable};
 
 /// A stream ends when a response has been outstanding for between one and two times this long, with none arriving.
@@ -50,7 +50,7 @@ where
                 Some(reply)
             }
             Err(_) if was_outstanding => {
-                Some(Err(Status::new(NOT_NOW, "timed out waiting for the shard to respond to an append")))
+                Some(Err(Status::new(RETRY_LATER, "timed out waiting for the shard to respond to an append")))
             }
             Err(_) => {
                 was_outstanding = requests_seen.load(Ordering::Relaxed) > responses_sent;

@@ -18,7 +18,8 @@ use tonic::{Status, Streaming};
 
 use crate::identity::{Identity, Party};
 use crate::limits::{
-    BEAT_MESSAGES_QUEUED_MAX, BEATS_IN_FLIGHT_MAX, BEATS_PER_MESSAGE_MAX, BEATS_QUEUED_MAX, STREAM_OPEN_MAX, STREAM_STALL_MAX,
+    HEARTBEAT_MESSAGES_QUEUED_MAX, HEARTBEATS_IN_FLIGHT_MAX, HEARTBEATS_PER_MESSAGE_MAX, HEARTBEATS_QUEUED_MAX, STREAM_OPEN_MAX,
+    STREAM_STALL_MAX,
 };
 use crate::proto;
 use crate::runtime;
@@ -52,7 +53,7 @@ pub(crate) struct HeartbeatStream {
 impl HeartbeatStream {
     /// Spawns the task on the current node's clock. It runs as long as a handle exists.
     pub fn open(from: Identity, link: Weak<PeerLink>, to: Party) -> Self {
-        let (queue, beats) = mpsc::channel(BEATS_QUEUED_MAX);
+        let (queue, beats) = mpsc::channel(HEARTBEATS_QUEUED_MAX);
         runtime::spawn(run_streams(from, link, to, beats));
         Self { queue }
     }
@@ -93,7 +94,7 @@ async fn run_streams(from: Identity, link: Weak<PeerLink>, to: Party, mut beats:
             }
             None => return,
         };
-        let (outgoing, stream) = mpsc::channel(BEAT_MESSAGES_QUEUED_MAX);
+        let (outgoing, stream) = mpsc::channel(HEARTBEAT_MESSAGES_QUEUED_MAX);
         let mut session = Session { outgoing, waiting: BTreeMap::new(), next_ticket: 0 };
         if session.send(first, &mut beats).is_err() {
             continue;
@@ -155,13 +156,13 @@ impl Session {
     /// Sends one heartbeat and those queued after it in a single message.
     fn send(&mut self, first: Beat, beats: &mut mpsc::Receiver<Beat>) -> Result<(), Status> {
         let mut message = vec![self.ticket(first)];
-        while message.len() < BEATS_PER_MESSAGE_MAX {
+        while message.len() < HEARTBEATS_PER_MESSAGE_MAX {
             match beats.try_recv() {
                 Ok(beat) => message.push(self.ticket(beat)),
                 Err(_) => break,
             }
         }
-        if self.waiting.len() > BEATS_IN_FLIGHT_MAX {
+        if self.waiting.len() > HEARTBEATS_IN_FLIGHT_MAX {
             return Err(Status::unavailable("too many heartbeats are unanswered"));
         }
         // A full channel means that the peer is not reading. Drop the heartbeats, as a broken link would.

@@ -21,7 +21,7 @@ use tonic::{Code, Request, Status};
 
 use crate::identity::{Identity, NodeInfo, Party};
 use crate::limits::{
-    FIRST_REQUEST_TIMEOUT, PEER_MESSAGE_BYTES_MAX, RECONNECT_INTERVAL_MIN, REQUEST_TIMEOUT, SETTLING_MAX, UNREACHABLE_PAUSE,
+    FIRST_REQUEST_TIMEOUT, PEER_MESSAGE_BYTES_MAX, RECONNECT_INTERVAL_MIN, REQUEST_TIMEOUT, RESOLVING_READ_MAX, UNREACHABLE_PAUSE,
 };
 use crate::log_throttle::LogThrottle;
 use crate::proto;
@@ -37,7 +37,7 @@ pub(crate) enum ReadKind {
     /// Everything acknowledged before it.
     Acknowledged,
     /// Also the [pending proposals](crate::PendingProposal) that the leader admitted before it.
-    Settling,
+    Resolving,
 }
 
 impl ReadKind {
@@ -45,7 +45,7 @@ impl ReadKind {
     pub(crate) fn timeout_max(self) -> Duration {
         match self {
             Self::Acknowledged => REQUEST_TIMEOUT,
-            Self::Settling => SETTLING_MAX,
+            Self::Resolving => RESOLVING_READ_MAX,
         }
     }
 }
@@ -56,7 +56,7 @@ pub(crate) const FROM_KEY: &str = "cairn-from";
 pub(crate) const TO_KEY: &str = "cairn-to";
 
 /// Status code for a shard that is closed or cannot respond now. Not `Unavailable`, which the transport uses.
-pub(crate) const NOT_NOW: Code = Code::Aborted;
+pub(crate) const RETRY_LATER: Code = Code::Aborted;
 
 /// A peer is near if it responds in time to this many consecutive probes. A mostly slow link may deliver a few quickly.
 const NEAR_PROBES: u32 = 10;
@@ -121,7 +121,7 @@ impl Hello {
         } else if self.has_moved {
             Fitness::Moved
         } else if self.applies_behind || self.disk_nearly_full || !self.corrupt_shards.is_empty() {
-            Fitness::Burdened
+            Fitness::Degraded
         } else {
             Fitness::Fit
         }
@@ -141,7 +141,7 @@ pub enum Fitness {
     /// Its client address has changed. Clients are sent to the old one and may never find it.
     Moved,
     /// Clients reach it, but it has an apply backlog, a nearly full disk or a corrupt state store.
-    Burdened,
+    Degraded,
     /// It serves clients immediately.
     Fit,
 }
@@ -150,7 +150,7 @@ impl Fitness {
     /// The fitness of each node that responded to a [probe](Peers::greet).
     #[must_use]
     pub fn of_each(probed: &BTreeMap<NodeId, Hello>) -> BTreeMap<NodeId, Self> {
-        probed.iter().map(|(id, hello)| (*id, hello.fitness())).collect()
+        probed.iter().map(|(id, response)| (*id, response.fitness())).collect()
     }
 }
 
@@ -186,7 +186,7 @@ impl Peers {
     /// # Errors
     /// The RPC's status: unreachable, timed out, or rejected.
     pub async fn hello(&self, address: &str) -> Result<Hello, Status> {
-        self.send_hello(address, None, FIRST_REQUEST_TIMEOUT).await
+        self.send_probe(address, None, FIRST_REQUEST_TIMEOUT).await
     }
 
     /// Probes `address` over a new connection and drops the cached link, which may lead to a node that had the address before.
@@ -198,7 +198,7 @@ impl Peers {
         self.hello(address).await
     }
 
-    async fn send_hello(&self, address: &str, to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
+    async fn send_probe(&self, address: &str, to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
         // Cache the link only for a known recipient, which is probed repeatedly.
         let link = if to.is_some() { self.link(address) } else { self.temporary_link(address) }?;
         let request = self.request(proto::HelloRequest {}, to);
@@ -206,11 +206,11 @@ impl Peers {
         Ok(Hello {
             cluster_id: take_uuid(&reply.cluster_id)?,
             node: take_node(reply.node)?,
-            born: reply.born,
+            born: reply.initialized,
             shards: u16::try_from(reply.shards).map_err(|_| Status::invalid_argument("shards out of range"))?,
             serves: !reply.not_serving,
             applies_behind: reply.applies_behind,
-            unsound_shards: reply.unsound_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
+            unsound_shards: reply.inconsistent_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
             corrupt_shards: reply.corrupt_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
             disk_nearly_full: reply.disk_nearly_full,
             has_moved: false,
@@ -229,8 +229,8 @@ impl Peers {
             return Ok(());
         }
         let status = match self.hello_anew(advertised).await {
-            Ok(hello) if Party::from(&hello.node) == Party::from(node) => return Ok(()),
-            Ok(hello) => Status::permission_denied(format!("found node {}", hello.node.node_id)),
+            Ok(response) if Party::from(&response.node) == Party::from(node) => return Ok(()),
+            Ok(response) => Status::permission_denied(format!("found node {}", response.node.node_id)),
             Err(status) => status,
         };
         let message = format!("it advertises {advertised} to its peers, but does not respond there: {}", status.message());
@@ -252,12 +252,12 @@ impl Peers {
         let nodes: BTreeMap<NodeId, NodeInfo> = nodes.into_iter().map(|node| (node.node_id, node)).collect();
         let probed = nodes.into_iter().map(|(id, node)| async move {
             let (recipient, address) = (Party::from(&node), self.address_of(&node));
-            let probe = || self.send_hello(&address, Some(recipient), deadline);
+            let probe = || self.send_probe(&address, Some(recipient), deadline);
             for _ in 1..times {
                 probe().await.ok()?;
             }
-            let hello = probe().await.ok()?;
-            (Party::from(&hello.node) == recipient).then_some((id, hello.held_against(&node)))
+            let response = probe().await.ok()?;
+            (Party::from(&response.node) == recipient).then_some((id, response.held_against(&node)))
         });
         join_all(probed).await.into_iter().flatten().collect()
     }
@@ -335,7 +335,7 @@ impl Peers {
         kind: ReadKind,
         deadline: Duration,
     ) -> Result<u64, Status> {
-        let message = proto::ReadIndexRequest { shard: u32::from(shard.0), settles: kind == ReadKind::Settling };
+        let message = proto::ReadIndexRequest { shard: u32::from(shard.0), waits_for_pending: kind == ReadKind::Resolving };
         let reply =
             self.call_member(leader, deadline, message, |mut client, request| async move { client.read_index(request).await });
         Ok(reply.await?.index)
@@ -393,18 +393,18 @@ impl PeerCall {
 }
 
 /// Encodes a probe response.
-pub(crate) fn put_hello(hello: &Hello, process_id: u64) -> proto::HelloReply {
+pub(crate) fn put_probe_response(response: &Hello, process_id: u64) -> proto::HelloReply {
     proto::HelloReply {
-        cluster_id: crate::transport::wire::put_uuid(hello.cluster_id),
-        node: Some(put_node(&hello.node)),
-        born: hello.born,
-        shards: u32::from(hello.shards),
-        not_serving: !hello.serves,
-        applies_behind: hello.applies_behind,
-        unsound_shards: hello.unsound_shards.iter().map(|shard| shard.0.into()).collect(),
-        corrupt_shards: hello.corrupt_shards.iter().map(|shard| shard.0.into()).collect(),
-        disk_nearly_full: hello.disk_nearly_full,
-        heartbeat_ms: hello.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
+        cluster_id: crate::transport::wire::put_uuid(response.cluster_id),
+        node: Some(put_node(&response.node)),
+        initialized: response.born,
+        shards: u32::from(response.shards),
+        not_serving: !response.serves,
+        applies_behind: response.applies_behind,
+        inconsistent_shards: response.unsound_shards.iter().map(|shard| shard.0.into()).collect(),
+        corrupt_shards: response.corrupt_shards.iter().map(|shard| shard.0.into()).collect(),
+        disk_nearly_full: response.disk_nearly_full,
+        heartbeat_ms: response.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),
         clock_micros: None,
         confirmed_micros: None,
         process_id,

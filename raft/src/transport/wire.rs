@@ -9,9 +9,9 @@ use uuid::Uuid;
 
 use crate::entry;
 use crate::identity::NodeInfo;
-use crate::limits::TERM_LEAP_MAX;
+use crate::limits::TERM_JUMP_MAX;
 use crate::proto;
-use crate::type_config::{Ballot, RaftEntry, RaftLogId, Types, log_id};
+use crate::type_config::{RaftEntry, RaftLogId, Types, Vote, log_id};
 
 /// A follower's response to one append.
 pub(crate) type AppendResult = openraft::raft::AppendResult<Types>;
@@ -24,17 +24,13 @@ pub(crate) fn take_log_id(id: &proto::LogId) -> RaftLogId {
     log_id(id.term, id.leader, id.index)
 }
 
-pub(crate) fn put_ballot(ballot: &Ballot) -> proto::Ballot {
-    proto::Ballot { term: ballot.leader_id.term, node_id: ballot.leader_id.node_id, committed: ballot.committed }
+pub(crate) fn put_vote(vote: &Vote) -> proto::Ballot {
+    proto::Ballot { term: vote.leader_id.term, node_id: vote.leader_id.node_id, committed: vote.committed }
 }
 
-pub(crate) fn take_ballot(ballot: Option<&proto::Ballot>) -> Result<Ballot, Status> {
-    let ballot = ballot.ok_or_else(|| missing("ballot"))?;
-    Ok(if ballot.committed {
-        Ballot::new_committed(ballot.term, ballot.node_id)
-    } else {
-        Ballot::new(ballot.term, ballot.node_id)
-    })
+pub(crate) fn take_vote(vote: Option<&proto::Ballot>) -> Result<Vote, Status> {
+    let vote = vote.ok_or_else(|| missing("vote"))?;
+    Ok(if vote.committed { Vote::new_committed(vote.term, vote.node_id) } else { Vote::new(vote.term, vote.node_id) })
 }
 
 pub(crate) fn take_shard(shard: u32) -> Result<ShardId, Status> {
@@ -75,7 +71,7 @@ pub(crate) fn put_append(
 ) -> proto::AppendRequest {
     proto::AppendRequest {
         shard: u32::from(shard.0),
-        ballot: Some(put_ballot(&request.vote)),
+        ballot: Some(put_vote(&request.vote)),
         previous: request.prev_log_id.as_ref().map(put_log_id),
         committed: request.leader_commit.as_ref().map(put_log_id),
         entries: request.entries.iter().map(put_entry).collect(),
@@ -84,7 +80,7 @@ pub(crate) fn put_append(
 }
 
 pub(crate) fn take_append(request: proto::AppendRequest) -> Result<AppendEntriesRequest<Types>, Status> {
-    let vote = take_ballot(request.ballot.as_ref())?;
+    let vote = take_vote(request.ballot.as_ref())?;
     if !vote.committed {
         return Err(Status::invalid_argument("an append needs a committed vote"));
     }
@@ -126,8 +122,8 @@ pub(crate) fn put_append_result(result: AppendResult) -> proto::AppendReply {
         Err(AppendError::Conflict { log_id: at, .. }) => {
             proto::AppendReply { outcome: Outcome::Conflict.into(), log_id: Some(put_log_id(&at)), ballot: None }
         }
-        Err(AppendError::HigherVote(ballot)) => {
-            proto::AppendReply { outcome: Outcome::HigherBallot.into(), log_id: None, ballot: Some(put_ballot(&ballot)) }
+        Err(AppendError::HigherVote(vote)) => {
+            proto::AppendReply { outcome: Outcome::HigherVote.into(), log_id: None, ballot: Some(put_vote(&vote)) }
         }
     }
 }
@@ -138,7 +134,7 @@ pub(crate) fn take_append_result(reply: &proto::AppendReply) -> Result<AppendRes
     match reply.outcome() {
         Outcome::Stored => Ok(Ok(log_id)),
         Outcome::Conflict => Ok(Err(AppendError::Conflict { log_id: log_id.ok_or_else(|| missing("log id"))?, hint: None })),
-        Outcome::HigherBallot => Ok(Err(AppendError::HigherVote(take_ballot(reply.ballot.as_ref())?))),
+        Outcome::HigherVote => Ok(Err(AppendError::HigherVote(take_vote(reply.ballot.as_ref())?))),
         Outcome::Unspecified => Err(missing("outcome")),
     }
 }
@@ -146,25 +142,25 @@ pub(crate) fn take_append_result(reply: &proto::AppendReply) -> Result<AppendRes
 pub(crate) fn put_vote_request(shard: ShardId, request: &VoteRequest<Types>) -> proto::VoteRequest {
     proto::VoteRequest {
         shard: u32::from(shard.0),
-        ballot: Some(put_ballot(&request.vote)),
+        vote: Some(put_vote(&request.vote)),
         last: request.last_log_id.as_ref().map(put_log_id),
-        handed_over_by: request.leadership_transfer_from.as_ref().map(put_ballot),
+        transferred_by: request.leadership_transfer_from.as_ref().map(put_vote),
     }
 }
 
 pub(crate) fn take_vote_request(request: &proto::VoteRequest) -> Result<VoteRequest<Types>, Status> {
-    let ballot = take_ballot(request.ballot.as_ref())?;
-    if ballot.committed {
+    let vote = take_vote(request.vote.as_ref())?;
+    if vote.committed {
         return Err(Status::invalid_argument("a candidate's vote must not be committed"));
     }
-    let mut vote = VoteRequest::new(ballot, request.last.as_ref().map(take_log_id));
-    vote.leadership_transfer_from = request.handed_over_by.as_ref().map(|by| take_ballot(Some(by))).transpose()?;
-    Ok(vote)
+    let mut decoded = VoteRequest::new(vote, request.last.as_ref().map(take_log_id));
+    decoded.leadership_transfer_from = request.transferred_by.as_ref().map(|by| take_vote(Some(by))).transpose()?;
+    Ok(decoded)
 }
 
 pub(crate) fn put_vote_response(response: &VoteResponse<Types>) -> proto::VoteReply {
     proto::VoteReply {
-        ballot: Some(put_ballot(&response.vote)),
+        vote: Some(put_vote(&response.vote)),
         granted: response.vote_granted,
         last: response.last_log_id.as_ref().map(put_log_id),
         ..proto::VoteReply::default()
@@ -172,21 +168,21 @@ pub(crate) fn put_vote_response(response: &VoteResponse<Types>) -> proto::VoteRe
 }
 
 pub(crate) fn take_vote_response(reply: &proto::VoteReply) -> Result<VoteResponse<Types>, Status> {
-    let ballot = take_ballot(reply.ballot.as_ref())?;
-    Ok(VoteResponse::new(ballot, reply.last.as_ref().map(take_log_id), reply.granted))
+    let vote = take_vote(reply.vote.as_ref())?;
+    Ok(VoteResponse::new(vote, reply.last.as_ref().map(take_log_id), reply.granted))
 }
 
 pub(crate) fn put_transfer(shard: ShardId, request: &TransferLeaderRequest<Types>) -> proto::TransferLeaderRequest {
     proto::TransferLeaderRequest {
         shard: u32::from(shard.0),
-        from: Some(put_ballot(request.from_leader())),
+        from: Some(put_vote(request.from_leader())),
         to_node_id: *request.to_node_id(),
         last: request.last_log_id().map(put_log_id),
     }
 }
 
 pub(crate) fn take_transfer(request: &proto::TransferLeaderRequest) -> Result<TransferLeaderRequest<Types>, Status> {
-    let from = take_ballot(request.from.as_ref())?;
+    let from = take_vote(request.from.as_ref())?;
     Ok(TransferLeaderRequest::new(from, request.to_node_id, request.last.as_ref().map(take_log_id)))
 }
 
@@ -195,9 +191,9 @@ pub(crate) fn missing(what: &str) -> Status {
 }
 
 /// Rejects a response whose term is implausibly far beyond the request's. A corrupt peer must not exhaust this node's terms.
-pub(crate) fn check_response_ballot(returned: &Ballot, requested: &Ballot) -> Result<(), Status> {
+pub(crate) fn check_response_vote(returned: &Vote, requested: &Vote) -> Result<(), Status> {
     let term = returned.leader_id.term;
-    if term > requested.leader_id.term.saturating_add(TERM_LEAP_MAX) {
+    if term > requested.leader_id.term.saturating_add(TERM_JUMP_MAX) {
         return Err(Status::permission_denied(format!("the peer responded with the implausibly high term {term}")));
     }
     Ok(())

@@ -98,13 +98,13 @@ impl QuorumWatch {
             }
             self.replication
                 .suspension
-                .suspend(Cause::LostQuorum, term, self.timing.election_max, self.quorum_back(is_trusted))
+                .suspend(Cause::LostQuorum, term, self.timing.election_max, self.quorum_restored(is_trusted))
                 .await;
         }
     }
 
     /// Waits for a reason to resume. Never completes for a quorum that keeps reporting that it serves but stores nothing.
-    async fn quorum_back(&self, is_trusted: bool) {
+    async fn quorum_restored(&self, is_trusted: bool) {
         if is_trusted {
             self.until(|| self.is_quorum_reachable()).await;
         } else if !self.is_quorum_serving().await {
@@ -141,7 +141,7 @@ impl QuorumWatch {
 
     /// Whether a quorum reports that it has the shard open and no stalled disk.
     async fn is_quorum_serving(&self) -> bool {
-        let serving = async |others| self.peers.greet(others).await.into_iter().filter(|(_, hello)| hello.serves).collect();
+        let serving = async |others| self.peers.greet(others).await.into_iter().filter(|(_, response)| response.serves).collect();
         self.is_quorum(Some(self.me()), serving).await
     }
 
@@ -153,7 +153,7 @@ impl QuorumWatch {
     {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect();
-        let consistent = probe(others).await.into_iter().filter(|(_, hello)| hello.is_sound_in(self.shard));
+        let consistent = probe(others).await.into_iter().filter(|(_, response)| response.is_sound_in(self.shard));
         let nodes: BTreeSet<u64> = consistent.map(|(node_id, _)| node_id).chain(with).map(|NodeId(id)| id).collect();
         members.get_joint_config().iter().all(|voters| is_majority(voters.intersection(&nodes).count(), voters.len()))
     }

@@ -35,14 +35,14 @@ const OTHERS_EXTRA_POLLS: u32 = 2;
 
 /// Progress of one kind of disk work across polls.
 #[derive(Default)]
-struct Work {
+struct StallCounter {
     /// The progress counter at the last poll.
     done: Option<u64>,
     /// Consecutive polls at which work was pending and the counter had not advanced.
     stuck_polls: u32,
 }
 
-impl Work {
+impl StallCounter {
     fn sample(&mut self, waits: bool, done: Option<u64>) {
         self.stuck_polls = if waits && done == self.done { self.stuck_polls.saturating_add(1) } else { 0 };
         self.done = done;
@@ -57,17 +57,17 @@ impl Work {
 #[derive(Default)]
 pub(in crate::group) struct DiskProgress {
     /// Measured by the durable index.
-    syncs: Work,
+    syncs: StallCounter,
     /// A new leader may have nothing to sync, but must first read the entries that its followers lack. Until its first entry
     /// commits no read is served, so callers that start with a read do not write either. Votes, truncations and purges count here
     /// too, because nothing is appended while the core waits for one.
-    log_reads: Work,
+    log_reads: StallCounter,
     /// Measured by the applied index.
-    applies: Work,
+    applies: StallCounter,
     /// Number of lookups that applies had made at the last poll.
     lookups: u64,
     /// Small reads, large reads, and reads by position.
-    store_reads: [Work; 3],
+    store_reads: [StallCounter; 3],
 }
 
 impl DiskProgress {
@@ -87,16 +87,16 @@ impl DiskProgress {
         if !is_stalled || !group.is_leader() {
             return;
         }
-        let verdict = if log_polls >= stall_polls { others(&group, durable) } else { Others::TooFew };
+        let verdict = if log_polls >= stall_polls { others(&group, durable) } else { OtherVoters::TooFew };
         let election_max = inner.settings.timing.election_max;
-        if verdict == Others::Wait {
+        if verdict == OtherVoters::Wait {
             // Any node that wins the election has all committed entries.
             inner
                 .replication
                 .suspension
                 .suspend(Cause::DiskStall, group.status().vote.term, election_max, std::future::pending())
                 .await;
-        } else if verdict == Others::Progress
+        } else if verdict == OtherVoters::Progress
             || store_polls >= stall_polls.saturating_add(OTHERS_EXTRA_POLLS) && others_serve(&group).await
         {
             let is_transferred = group.relinquish_leadership(election_max * STALL_ELECTIONS).await;
@@ -122,13 +122,13 @@ impl DiskProgress {
 /// The number of consecutive polls without progress that means a stall. A slow disk progresses between two polls, or soon after.
 fn stall_polls(settings: &GroupSettings) -> u32 {
     let span = settings.timing.election_max * STALL_ELECTIONS;
-    let polls = span.as_nanos().div_ceil(settings.upkeep_interval.as_nanos().max(1)) + 1;
+    let polls = span.as_nanos().div_ceil(settings.maintenance_interval.as_nanos().max(1)) + 1;
     u32::try_from(polls).unwrap_or(u32::MAX).max(STALL_POLLS_MIN)
 }
 
 /// The state of a majority of the voters, excluding this node, while its WAL is stalled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Others {
+enum OtherVoters {
     /// They are alive, and one of them has more than is durable here.
     Progress,
     /// They are alive, and wait for entries that only this disk holds.
@@ -140,16 +140,16 @@ enum Others {
 /// Classifies the other voters. Without a majority of live voters with working disks, an election would wait for the same disk,
 /// and so would reads. A follower counts if it has synced what is stalled here, or if it cannot do so because it waits for this
 /// disk.
-fn others(group: &Group, durable: Option<u64>) -> Others {
+fn others(group: &Group, durable: Option<u64>) -> OtherVoters {
     let (status, log) = (group.status(), &group.inner.log);
     let (first, in_memory_from) = (log.first_index(), log.in_memory_from());
     let is_ahead = |follower: &Replication| follower.matched > durable;
     let waits_for_this_disk = |follower: &Replication| follower.matched.map_or(first, |index| index + 1) < in_memory_from;
     let healthy = group.live_voters(&status).filter(|(_, follower)| is_ahead(follower) || waits_for_this_disk(follower)).count();
     match group.live_voters(&status).any(|(_, follower)| is_ahead(follower)) {
-        _ if !are_enough(&status, healthy) => Others::TooFew,
-        true => Others::Progress,
-        false => Others::Wait,
+        _ if !are_enough(&status, healthy) => OtherVoters::TooFew,
+        true => OtherVoters::Progress,
+        false => OtherVoters::Wait,
     }
 }
 
@@ -157,7 +157,7 @@ fn others(group: &Group, durable: Option<u64>) -> Others {
 async fn others_serve(group: &Group) -> bool {
     let status = group.status();
     let probed = group.peers().greet(group.live_voters(&status).map(|(voter, _)| voter.clone()).collect()).await;
-    are_enough(&status, probed.values().filter(|hello| hello.serves).count())
+    are_enough(&status, probed.values().filter(|response| response.serves).count())
 }
 
 /// Whether any `count` voters form a quorum.

@@ -8,7 +8,7 @@ use crate::error::MembersError;
 use crate::identity::NodeInfo;
 use crate::proto;
 use crate::proto::change_members_request::Change as WireChange;
-use crate::transport::peers::NOT_NOW;
+use crate::transport::peers::RETRY_LATER;
 use crate::transport::wire::{put_node, take_node};
 
 /// Status code for "not the leader". No transport generates it.
@@ -46,7 +46,7 @@ pub(crate) fn put_members_error(error: &MembersError) -> Status {
     let text = error.to_string();
     match error {
         MembersError::Refused { .. } => Status::failed_precondition(text),
-        MembersError::Busy { .. } => Status::new(NOT_NOW, text),
+        MembersError::Busy { .. } => Status::new(RETRY_LATER, text),
         MembersError::NotLeader { .. } => Status::new(NOT_LEADER, text),
         MembersError::Stopped | MembersError::Unknown { .. } => Status::unknown(text),
     }
@@ -56,7 +56,7 @@ pub(crate) fn put_members_error(error: &MembersError) -> Status {
 pub(super) fn take_members_error(status: &Status, leader: NodeInfo) -> MembersError {
     match status.code() {
         Code::FailedPrecondition => refused(status.message()),
-        NOT_NOW => MembersError::Busy { reason: status.message().to_owned() },
+        RETRY_LATER => MembersError::Busy { reason: status.message().to_owned() },
         NOT_LEADER | Code::PermissionDenied => MembersError::NotLeader { leader: Some(leader) },
         // Includes UNAVAILABLE: the change may have been delivered before the connection broke.
         _ => MembersError::Unknown { reason: status.message().to_owned() },

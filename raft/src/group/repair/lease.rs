@@ -18,7 +18,7 @@ use crate::group::Group;
 use crate::limits::FIRST_REQUEST_TIMEOUT;
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
-use crate::transport::peers::{NOT_NOW, ReadKind};
+use crate::transport::peers::{RETRY_LATER, ReadKind};
 
 /// How long a lease lasts without a renewal. It outlasts an election.
 pub(super) const TERM: Duration = Duration::from_secs(10);
@@ -55,8 +55,8 @@ impl Leases {
 impl Group {
     /// Grants or renews the lease, as the leader.
     pub(crate) async fn grant_repair_lease(&self, node: NodeId, renews: bool) -> Result<(), Status> {
-        self.leader_read_index(ReadKind::Acknowledged).await.map_err(|error| Status::new(NOT_NOW, error.to_string()))?;
-        self.inner.repair_leases.grant(self.term(), node, renews).map_err(|reason| Status::new(NOT_NOW, reason))
+        self.leader_read_index(ReadKind::Acknowledged).await.map_err(|error| Status::new(RETRY_LATER, error.to_string()))?;
+        self.inner.repair_leases.grant(self.term(), node, renews).map_err(|reason| Status::new(RETRY_LATER, reason))
     }
 }
 

@@ -3,10 +3,10 @@ use openraft::EntryPayload;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::type_config::{Ballot, RaftEntry, log_id};
+use crate::type_config::{RaftEntry, Vote, log_id};
 
 const PAUSE: Duration = Duration::from_millis(80);
-const QUICK: Duration = Duration::from_millis(20);
+const FAST: Duration = Duration::from_millis(20);
 const MOMENT: Duration = Duration::from_millis(3);
 
 /// A leader's log and its stream to one follower.
@@ -27,7 +27,7 @@ impl Leader {
         let (pausing, acks) = coalescer.stream(source);
         tokio::spawn(pausing.map(|_| Ok(Instant::now())).forward(sink));
         let mut leader = Self { coalescer, last: 0, acks, requests, sent_at };
-        leader.commit_quickly(QUICK_COMMITS_MIN);
+        leader.commit_fast(FAST_COMMITS_MIN);
         leader.acks.stored(leader.last);
         leader
     }
@@ -37,7 +37,7 @@ impl Leader {
         self.coalescer.appended(self.last, bytes);
     }
 
-    fn commit_quickly(&mut self, count: u32) {
+    fn commit_fast(&mut self, count: u32) {
         for _ in 0..count {
             self.append(1);
             self.coalescer.committed(self.last);
@@ -46,7 +46,7 @@ impl Leader {
 
     fn send(&self, index: Option<u64>) {
         let entries = Vec::from_iter(index.map(|index| RaftEntry { log_id: log_id(1, 1, index), payload: EntryPayload::Blank }));
-        let request = AppendEntriesRequest { vote: Ballot::new_committed(1, 1), prev_log_id: None, entries, leader_commit: None };
+        let request = AppendEntriesRequest { vote: Vote::new_committed(1, 1), prev_log_id: None, entries, leader_commit: None };
         self.requests.unbounded_send(request).expect("the stream is open");
     }
 
@@ -70,7 +70,7 @@ impl Leader {
 async fn outrun_follower_is_delayed_by_the_bound_while_entries_arrive() {
     let writes_on = async |leader: &mut Leader| {
         for _ in 0..50 {
-            leader.commit_quickly(1);
+            leader.commit_fast(1);
             sleep(MOMENT).await;
         }
     };
@@ -83,15 +83,15 @@ async fn outrun_follower_is_delayed_by_the_bound_while_entries_arrive() {
 #[tokio::test(start_paused = true)]
 async fn sparse_entries_are_not_coalesced() {
     let mut leader = Leader::ahead(PAUSE);
-    assert_eq!(leader.pause().await, QUICK);
-    leader.commit_quickly(1);
+    assert_eq!(leader.pause().await, FAST);
+    leader.commit_fast(1);
     assert_eq!(leader.pause().await, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
 async fn streak_resets_so_that_followers_race_again() {
     let mut leader = Leader::ahead(PAUSE);
-    let completes_streak = async |leader: &mut Leader| leader.commit_quickly(QUICK_COMMITS_MAX - QUICK_COMMITS_MIN);
+    let completes_streak = async |leader: &mut Leader| leader.commit_fast(FAST_COMMITS_MAX - FAST_COMMITS_MIN);
     assert_eq!(leader.pause_after(leader.last, completes_streak).await, MOMENT);
     assert_eq!(leader.pause().await, Duration::ZERO);
 }
@@ -121,13 +121,13 @@ async fn late_commit_ends_the_pause_until_a_new_fast_streak() {
             sleep(MOMENT).await;
         }
     };
-    assert_eq!(leader.pause_after(leader.last, none_is_committed).await, MOMENT + QUICK);
+    assert_eq!(leader.pause_after(leader.last, none_is_committed).await, MOMENT + FAST);
     assert_eq!(leader.pause().await, Duration::ZERO);
     leader.coalescer.committed(leader.last);
-    leader.commit_quickly(QUICK_COMMITS_MIN - 1);
+    leader.commit_fast(FAST_COMMITS_MIN - 1);
     assert_eq!(leader.pause().await, Duration::ZERO);
-    leader.commit_quickly(1);
-    assert_eq!(leader.pause().await, QUICK);
+    leader.commit_fast(1);
+    assert_eq!(leader.pause().await, FAST);
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,7 +136,7 @@ async fn untimed_entry_waits_less_than_half_the_bound() {
     let second_is_not_committed = async |leader: &mut Leader| {
         leader.append(1);
         leader.append(1);
-        sleep(QUICK - MOMENT).await;
+        sleep(FAST - MOMENT).await;
         leader.append(1);
         leader.coalescer.committed(leader.last - 2);
     };
@@ -152,7 +152,7 @@ async fn follower_read_ends_the_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn large_entries_are_not_coalesced() {
-    for (bytes, pause) in [(APPEND_BYTES_MAX, QUICK), (APPEND_BYTES_MAX + 1, Duration::ZERO)] {
+    for (bytes, pause) in [(APPEND_BYTES_MAX, FAST), (APPEND_BYTES_MAX + 1, Duration::ZERO)] {
         let mut leader = Leader::ahead(PAUSE);
         leader.append(bytes);
         leader.coalescer.committed(leader.last);

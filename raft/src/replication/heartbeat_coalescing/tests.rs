@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const NEAR: Duration = Duration::from_millis(2);
 const FAR: Duration = Duration::from_millis(3);
 /// Longer than the heartbeat timeout.
-const SILENT: Duration = Duration::from_secs(60);
+const UNRESPONSIVE: Duration = Duration::from_secs(60);
 const HEARTBEAT: Duration = Duration::from_millis(300);
 const ROUNDS: usize = 500;
 
@@ -120,7 +120,7 @@ async fn unresponsive_quorum_member_delays_one_read_by_one_pause() {
         for _ in 0..reads_before {
             shard.read().await;
         }
-        shard.delay(&[SILENT, FAR]);
+        shard.delay(&[UNRESPONSIVE, FAR]);
         let first = shard.read().await;
         assert!(first <= PAUSE + 2 * FAR, "{first:?} after {reads_before}");
         assert_eq!(shard.slowest_read().await, FAR, "after {reads_before}");
@@ -132,7 +132,7 @@ async fn isolated_read_is_sent_to_all_followers_immediately() {
     let shard = Shard::new(3, &[NEAR, FAR]);
     shard.steady_state().await;
     sleep(3 * PAUSE).await;
-    shard.delay(&[SILENT, FAR]);
+    shard.delay(&[UNRESPONSIVE, FAR]);
     assert_eq!(shard.read().await, FAR);
 }
 

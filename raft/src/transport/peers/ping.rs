@@ -36,7 +36,7 @@ impl Pinger {
     /// The RPC's status, or `PermissionDenied` if another node responds at the member's address.
     pub async fn ping(&mut self, member: &NodeInfo, timeout: Duration) -> Result<Timestamp, Status> {
         let channel = self.channel(&self.peers.address_of(member))?;
-        let result = tokio::time::timeout(timeout, self.hello(channel, member)).await;
+        let result = tokio::time::timeout(timeout, self.send_probe(channel, member)).await;
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("no response within {timeout:?}"))));
         // The name may have resolved to another node, and that connection would last indefinitely.
         if result.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
@@ -54,7 +54,7 @@ impl Pinger {
         Ok(channel)
     }
 
-    async fn hello(&self, channel: Channel, member: &NodeInfo) -> Result<Timestamp, Status> {
+    async fn send_probe(&self, channel: Channel, member: &NodeInfo) -> Result<Timestamp, Status> {
         // Names no recipient, because a node's bootstrap depends on how it is addressed.
         let request = self.peers.request(proto::HelloRequest::default(), None);
         let sent = Instant::now();

@@ -15,7 +15,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{Cause, QuorumWatch, UNACKED_ELECTIONS};
-use crate::limits::travel_time;
+use crate::limits::transmission_time;
 use crate::runtime::{self, NodeInstant};
 
 /// Number of further samples, one lease apart, taken of a leader found without a lease.
@@ -72,7 +72,7 @@ impl QuorumWatch {
         let bytes = usize::try_from(self.meter.bytes_total().saturating_sub(bytes_before));
         lapsed_samples >= LAPSED_SAMPLES_MIN
             && committed >= last
-            && bytes.is_ok_and(|bytes| travel_time(bytes) < self.timing.election_max * SAMPLES)
+            && bytes.is_ok_and(|bytes| transmission_time(bytes) < self.timing.election_max * SAMPLES)
             && !self.replication.receivers.is_transferring()
     }
 

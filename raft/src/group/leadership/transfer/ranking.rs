@@ -52,7 +52,7 @@ pub(super) fn best_for_full_disk(candidates: &[Candidate], voters: usize) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Fitness::{Burdened, Fit, Moved, NotServing};
+    use Fitness::{Degraded, Fit, Moved, NotServing};
 
     /// Fitness, whether it is caught up, and matched index.
     type Row = (Option<Fitness>, bool, u64);
@@ -74,8 +74,8 @@ mod tests {
             (&[], [None, None, None]),
             (&[(Some(Fit), true, 9), (Some(Fit), true, 8)], [Some(1), Some(1), Some(1)]),
             (&[(Some(Fit), true, 9), (Some(Fit), true, 9)], [Some(2), Some(2), Some(2)]),
-            (&[(Some(Fit), true, 8), (Some(Burdened), true, 9)], [Some(1), Some(1), Some(1)]),
-            (&[(Some(Burdened), true, 1), (Some(Fit), false, 9)], [Some(1), Some(1), Some(1)]),
+            (&[(Some(Fit), true, 8), (Some(Degraded), true, 9)], [Some(1), Some(1), Some(1)]),
+            (&[(Some(Degraded), true, 1), (Some(Fit), false, 9)], [Some(1), Some(1), Some(1)]),
             (&[(Some(NotServing), true, 9), (Some(Fit), false, 1)], [Some(2), Some(1), Some(2)]),
             (&[(None, true, 9), (Some(Fit), false, 1)], [Some(2), Some(1), Some(1)]),
             (&[(Some(NotServing), true, 9)], [Some(1), Some(1), None]),

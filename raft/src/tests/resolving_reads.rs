@@ -1,4 +1,4 @@
-//! Settling barriers wait for the proposals that a leader has admitted.
+//! Resolving barriers wait for the proposals that a leader has admitted.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ const MOMENT: Duration = Duration::from_millis(200);
 /// More entries than leaders append by themselves during a test.
 const LOST: u64 = 20;
 
-/// Starts a settling barrier, and asserts that it waits while a read barrier returns `before`.
+/// Starts a resolving barrier, and asserts that it waits while a read barrier returns `before`.
 async fn waiting(group: &Group, before: u64) -> impl Future<Output = u64> {
-    let mut settling = Box::pin(async { group.settling_barrier(TIMEOUT).await.expect("it ends") });
-    assert!(timeout(MOMENT, &mut settling).await.is_err(), "it waits");
+    let mut resolving = Box::pin(async { group.settling_barrier(TIMEOUT).await.expect("it ends") });
+    assert!(timeout(MOMENT, &mut resolving).await.is_err(), "it waits");
     assert_eq!(group.read_barrier(TIMEOUT).await, Ok(before), "a read barrier does not wait");
-    settling
+    resolving
 }
 
 #[tokio::test(start_paused = true)]
@@ -31,11 +31,11 @@ async fn waits_for_earlier_proposals_only_on_leader_and_follower() {
     for (number, node) in [(1, leader), (2, follower)] {
         let before = node.group().settling_barrier(TIMEOUT).await.expect("nothing is pending");
         let proposal = leader.group().take_in();
-        let settling = waiting(node.group(), before).await;
+        let resolving = waiting(node.group(), before).await;
         let _later = leader.group().take_in();
         leader.group().propose(write("a", number)).await.expect("is applied");
         drop(proposal);
-        assert_eq!(settling.await, before + 1);
+        assert_eq!(resolving.await, before + 1);
     }
 }
 
@@ -43,28 +43,28 @@ async fn waits_for_earlier_proposals_only_on_leader_and_follower() {
 async fn does_not_wait_for_entries_that_the_next_leader_lacks() {
     let mut cluster = TestCluster::bootstrapped_stable(3).await;
     let old = cluster.leader().await;
-    let (holder, away) = ((old + 1) % 3, (old + 2) % 3);
+    let (holder, offline) = ((old + 1) % 3, (old + 2) % 3);
     let (leader, follower) = (cluster.nodes[old].group().clone(), cluster.nodes[holder].group().clone());
     let before = follower.settling_barrier(TIMEOUT).await.expect("nothing is pending");
     until("all nodes have applied everything", || {
         cluster.nodes.iter().all(|node| node.group().status().applied == Some(before)).then_some(())
     })
     .await;
-    cluster.network.isolate(&cluster.nodes[away].info.peer_address);
+    cluster.network.isolate(&cluster.nodes[offline].info.peer_address);
     cluster.nodes[old].hold_syncs(true);
     let _never_resolved = leader.take_in();
     (1..=LOST).for_each(|number| drop(leader.propose(write("a", number))));
     until("one follower has them", || (follower.status().last == Some(before + LOST)).then_some(())).await;
-    let settling = waiting(&follower, before).await;
+    let resolving = waiting(&follower, before).await;
     drop(leader);
     cluster.nodes[old].kill();
     cluster.nodes[old].hold_syncs(false);
     cluster.network.hold(&cluster.nodes[holder].info.peer_address);
     cluster.network.heal();
     cluster.start(old).await;
-    cluster.write_among(&[old, away], "b", 1, "b/1".into()).await;
+    cluster.write_among(&[old, offline], "b", 1, "b/1".into()).await;
     cluster.network.release();
-    assert!((before + 2..before + LOST).contains(&settling.await));
+    assert!((before + 2..before + LOST).contains(&resolving.await));
 }
 
 #[tokio::test(start_paused = true)]
@@ -73,9 +73,9 @@ async fn continues_with_the_next_leader_when_deposed() {
     let leader = cluster.nodes[cluster.leader().await].group();
     let before = leader.settling_barrier(TIMEOUT).await.expect("nothing is pending");
     let _never_resolved = leader.take_in();
-    let settling = waiting(leader, before).await;
+    let resolving = waiting(leader, before).await;
     assert!(leader.relinquish_leadership(TIMEOUT).await);
-    assert!(settling.await > before);
+    assert!(resolving.await > before);
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,7 +112,7 @@ async fn waits_until_the_leaders_first_entry_is_committed() {
         let index = next.group().leader_read_index(kind).await.expect("a quorum responds");
         next.group().status().committed >= Some(index)
     };
-    assert_eq!(tokio::join!(is_committed(ReadKind::Acknowledged), is_committed(ReadKind::Settling)), (false, true));
+    assert_eq!(tokio::join!(is_committed(ReadKind::Acknowledged), is_committed(ReadKind::Resolving)), (false, true));
 }
 
 #[tokio::test(start_paused = true)]
