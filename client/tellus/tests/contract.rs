@@ -119,7 +119,7 @@ async fn read_includes_a_canceled_append_that_reached_the_log() {
     store.append(&id(), SeqNo::ZERO, vec![event("on")]).await.expect("is stored");
     // The two remaining nodes can confirm reads, but cannot commit while the leader's disk is stalled.
     cluster.kill((1..=3).find(|id| *id != leader).expect("three nodes"));
-    let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
+    let fs = cluster.members[&leader].memory_fs();
     let (id, last) = (id(), || cluster.node(leader).status()[0].last);
     let before = last();
     fs.hold_syncs(true);

@@ -1,4 +1,5 @@
-//! An in-process test cluster. Each node has its own runtime, so dropping that runtime simulates a crash.
+//! An in-process test cluster. Each node has its own runtime, so dropping that runtime simulates a crash. With
+//! [`Cluster::on_test_runtime`], the nodes share the test's runtime instead, whose clock may be paused.
 
 #![allow(missing_docs, reason = "the crate is not published")]
 
@@ -18,16 +19,15 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_client::Cairn;
 use cairn_machine::{NodeId, StoredEvent};
-use cairn_node::{
-    CairnStateMachine, Components, DuplexNetwork, FounderSettings, Io, Network, Node, Settings, StartError, StateMachine,
-};
+use cairn_node::{Components, DuplexNetwork, FounderSettings, Io, Network, Node, Settings, StartError};
 use cairn_storage::MemoryDisk;
 use cairn_storage::blocking::{Blocking, Job, ThreadBlocking};
 use cairn_storage::fs::{Fs, MemoryFs, OsFs};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use free_space::{FreeSpace, LimitedFs, SizedFjall};
@@ -55,17 +55,22 @@ pub struct Member {
     pub free_space: Arc<AtomicU64>,
     /// One permit per state store job that may still run. Permits are consumed.
     pub jobs_allowed: Arc<Semaphore>,
-    /// The state machine for its next start.
-    pub state_machine: Arc<dyn StateMachine>,
-    running: Option<(Node, Runtime)>,
+    customizers: Vec<Customizer>,
+    starting: Option<JoinHandle<Result<Node, StartError>>>,
+    node: Option<Node>,
+    /// Its own runtime, unless it runs on the test's.
+    runtime: Option<Runtime>,
     /// Held by every running state store job, because those threads outlive the runtime.
     jobs: Arc<()>,
 }
+
+type Customizer = Box<dyn Fn(&mut Components) + Send + Sync>;
 
 /// A cluster inside the test's process.
 pub struct Cluster {
     pub network: DuplexNetwork,
     pub members: BTreeMap<u64, Member>,
+    on_test_runtime: bool,
 }
 
 /// Where a node listens for clients.
@@ -161,6 +166,21 @@ impl Member {
     pub fn data_dir(&self) -> PathBuf {
         self.settings.data_dir.clone().unwrap_or_else(|| "memory".into())
     }
+
+    /// The file system of a disk in memory.
+    pub fn memory_fs(&self) -> &MemoryFs {
+        let Disk::Memory { fs, .. } = &self.disk else { panic!("the disk is not in memory") };
+        fs
+    }
+
+    /// Changes the components of every later start.
+    pub fn customize(&mut self, change: impl Fn(&mut Components) + Send + Sync + 'static) {
+        self.customizers.push(Box::new(change));
+    }
+
+    fn handle(&self) -> Handle {
+        self.runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone())
+    }
 }
 
 /// Runs blocking jobs so that a test can await or stall them.
@@ -196,18 +216,36 @@ impl Cluster {
 
     /// As [`Cluster::bootstrap`], with [`slow_elections`].
     pub async fn bootstrap_stable(count: u64, shards: u16) -> Self {
-        Self::bootstrap_with(count, shards, |_| Disk::memory(), slow_elections).await
+        Self::with_settings(count, shards, slow_elections).await
     }
 
     /// Like [`Cluster::bootstrap`], with the given disks and settings.
     pub async fn bootstrap_with(count: u64, shards: u16, disk: impl Fn(u64) -> Disk, change: impl Fn(&mut Settings)) -> Self {
+        let mut cluster = Self::of_members(count, shards, disk, change);
+        cluster.start_all().await;
+        cluster
+    }
+
+    /// Like [`Cluster::bootstrap_with`], in memory.
+    pub async fn with_settings(count: u64, shards: u16, change: impl Fn(&mut Settings)) -> Self {
+        Self::bootstrap_with(count, shards, |_| Disk::memory(), change).await
+    }
+
+    /// Initial members that are not started.
+    pub fn of_members(count: u64, shards: u16, disk: impl Fn(u64) -> Disk, change: impl Fn(&mut Settings)) -> Self {
         let mut cluster = Self::empty();
         for id in 1..=count {
             let mut settings = member_settings(id, count, shards);
             change(&mut settings);
             cluster.add(settings, disk(id));
         }
-        cluster.start_all().await;
+        cluster
+    }
+
+    /// Initial members in memory that are not started, and will run on the test's runtime. They cannot be killed.
+    pub fn on_test_runtime(count: u64, shards: u16, change: impl Fn(&mut Settings)) -> Self {
+        let mut cluster = Self::of_members(count, shards, |_| Disk::memory(), change);
+        cluster.on_test_runtime = true;
         cluster
     }
 
@@ -215,26 +253,29 @@ impl Cluster {
         // `RUST_LOG=info` shows the nodes' logs.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        Self { network: DuplexNetwork::new(), members: BTreeMap::new() }
+        Self { network: DuplexNetwork::new(), members: BTreeMap::new(), on_test_runtime: false }
     }
 
     /// Registers a node without starting it.
     pub fn add(&mut self, settings: Settings, disk: Disk) {
-        let id = settings.node.id;
-        let settings = Settings { data_dir: disk.dir(), ..settings };
-        let free_space = Arc::new(AtomicU64::new(u64::MAX));
-        let jobs_allowed = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        let network = Arc::new(self.network.clone());
-        let state_machine = Arc::new(CairnStateMachine);
-        self.members.insert(
-            id,
-            Member { settings, disk, network, free_space, jobs_allowed, state_machine, running: None, jobs: Arc::default() },
-        );
+        let member = Member {
+            settings: Settings { data_dir: disk.dir(), ..settings },
+            disk,
+            network: Arc::new(self.network.clone()),
+            free_space: Arc::new(AtomicU64::new(u64::MAX)),
+            jobs_allowed: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+            customizers: Vec::new(),
+            starting: None,
+            node: None,
+            runtime: None,
+            jobs: Arc::default(),
+        };
+        self.members.insert(member.settings.node.id, member);
     }
 
     /// Starts those that are not running, and waits until all are ready.
     pub async fn start_all(&mut self) {
-        let stopped = self.members.iter().filter(|(_, member)| member.running.is_none());
+        let stopped = self.members.iter().filter(|(_, member)| member.node.is_none());
         for id in stopped.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.start(id).await;
         }
@@ -246,9 +287,16 @@ impl Cluster {
     }
 
     pub async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
-        let member = self.members.get_mut(&id).expect("was added");
+        self.begin_start(id);
+        self.finish_start(id).await
+    }
+
+    /// Starts a node in the background, for a start that may wait.
+    pub fn begin_start(&mut self, id: u64) {
+        let has_own_runtime = !self.on_test_runtime;
+        let member = self.member(id);
         let mut components = member.disk.components(Arc::clone(&member.network), id, &member.free_space);
-        components.state_machine = Arc::clone(&member.state_machine);
+        member.customizers.iter().for_each(|change| change(&mut components));
         components.blocking = Arc::new(Counted {
             threads: components.blocking,
             allowed: Arc::clone(&member.jobs_allowed),
@@ -258,22 +306,34 @@ impl Cluster {
             inner: components.fs,
             free_space: FreeSpace { bytes: Arc::clone(&member.free_space), dir: member.disk.dir() },
         });
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name(format!("node-{id}"))
-            .enable_all()
-            .build()
-            .expect("a runtime");
-        let started = runtime.spawn(Node::start(member.settings.clone(), components)).await.expect("the start does not panic");
-        match started {
-            Ok(node) => {
-                member.running = Some((node, runtime));
-                Ok(())
-            }
-            Err(error) => {
-                runtime.shutdown_background();
-                Err(error)
-            }
+        member.runtime = has_own_runtime.then(|| {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            builder.worker_threads(1).thread_name(format!("node-{id}")).enable_all().build().expect("a runtime")
+        });
+        member.starting = Some(member.handle().spawn(Node::start(member.settings.clone(), components)));
+    }
+
+    pub fn is_starting(&self, id: u64) -> bool {
+        self.members[&id].starting.as_ref().is_some_and(|starting| !starting.is_finished())
+    }
+
+    /// Waits for the end of a start in the background, if there is one.
+    pub async fn finish_start(&mut self, id: u64) -> Result<(), StartError> {
+        let member = self.member(id);
+        let Some(starting) = member.starting.take() else { return Ok(()) };
+        let started = starting.await.expect("the start does not panic");
+        if let Some(runtime) = member.runtime.take_if(|_| started.is_err()) {
+            runtime.shutdown_background();
+        }
+        member.node = Some(started?);
+        Ok(())
+    }
+
+    /// Aborts a start in the background, if there is one. A node whose start has completed keeps running.
+    pub async fn cancel_start(&mut self, id: u64) {
+        if let Some(starting) = self.member(id).starting.take() {
+            starting.abort();
+            self.member(id).node = starting.await.ok().and_then(Result::ok);
         }
     }
 
@@ -282,19 +342,18 @@ impl Cluster {
     }
 
     pub fn node(&self, id: u64) -> &Node {
-        &self.members[&id].running.as_ref().expect("is running").0
+        self.members[&id].node.as_ref().expect("is running")
     }
 
     /// Holds the syncs of these nodes, and of no others.
     pub fn hold_syncs(&self, held: &[u64]) {
         for (id, member) in &self.members {
-            let Disk::Memory { fs, .. } = &member.disk else { panic!("syncs of files cannot be held") };
-            fs.hold_syncs(held.contains(id));
+            member.memory_fs().hold_syncs(held.contains(id));
         }
     }
 
     pub fn running(&self) -> Vec<u64> {
-        self.members.iter().filter(|(_, member)| member.running.is_some()).map(|(id, _)| *id).collect()
+        self.members.iter().filter(|(_, member)| member.node.is_some()).map(|(id, _)| *id).collect()
     }
 
     pub async fn all_ready(&self) {
@@ -308,9 +367,8 @@ impl Cluster {
 
     /// Kills a node as SIGKILL would. Only synced data survives.
     pub fn kill(&mut self, id: u64) {
-        let (node, runtime) = self.member(id).running.take().expect("is running");
-        end(runtime);
-        drop(node);
+        end(self.member(id).runtime.take().expect("runs on its own runtime"));
+        self.member(id).node = None;
         self.await_jobs(id);
         if let Disk::Memory { fs, .. } = &self.members[&id].disk {
             fs.crash(|| false);
@@ -319,10 +377,13 @@ impl Cluster {
 
     /// Stops a node as SIGTERM would.
     pub async fn stop(&mut self, id: u64) {
-        let (node, runtime) = self.member(id).running.take().expect("is running");
-        runtime.spawn(async move { node.shutdown().await }).await.expect("the stop does not panic");
-        end(runtime);
-        self.await_jobs(id);
+        let member = self.member(id);
+        let node = member.node.take().expect("is running");
+        member.handle().spawn(async move { node.shutdown().await }).await.expect("the stop does not panic");
+        if let Some(runtime) = member.runtime.take() {
+            end(runtime);
+            self.await_jobs(id);
+        }
     }
 
     /// Waits for the node's blocking jobs, so that nothing touches its files after it is gone.
@@ -412,8 +473,8 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for member in self.members.values_mut() {
-            if let Some((node, runtime)) = member.running.take() {
-                drop(node);
+            member.node = None;
+            if let Some(runtime) = member.runtime.take() {
                 runtime.shutdown_background();
             }
         }

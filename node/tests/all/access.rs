@@ -57,7 +57,7 @@ impl Secured {
             (settings.auth.file, settings.auth.allow_plaintext_tokens) = (Some(file.clone()), true);
             change(settings);
         };
-        Self { cluster: Cluster::bootstrap_with(nodes, shards, |_| Disk::memory(), secure).await, dir }
+        Self { cluster: Cluster::with_settings(nodes, shards, secure).await, dir }
     }
 
     fn file(&self) -> PathBuf {

@@ -29,7 +29,7 @@ async fn purging_cluster(nodes: u64, change: impl Fn(&mut Settings)) -> Cluster 
         settings.disk.check_interval_ms = 50;
         change(settings);
     };
-    Cluster::bootstrap_with(nodes, 1, |_| Disk::memory(), change).await
+    Cluster::with_settings(nodes, 1, change).await
 }
 
 /// A client for which every address but that of node `id` drops packets.

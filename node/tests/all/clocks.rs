@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use cairn_client::{Cairn, NewSnapshot};
 use cairn_machine::{NodeId, Timestamp};
-use cairn_node::{Clock, Components, DuplexNetwork, Node};
-use cairn_testkit::{Disk, client_address, eventually, member_settings};
-use futures::future::join_all;
+use cairn_node::Clock;
+use cairn_testkit::{Cluster, client_address, eventually};
 use tokio::time::{Instant, sleep};
 
 const HOUR: i64 = 3_600;
@@ -30,9 +29,7 @@ impl Clock for WrongClock {
 
 /// Three nodes with one shard. Only node 1 has a clock that can be wrong.
 struct Nodes {
-    network: DuplexNetwork,
-    disks: [Disk; 3],
-    running: [Option<Node>; 3],
+    cluster: Cluster,
     first_clock: Arc<WrongClock>,
     truth: Arc<WrongClock>,
     journals: u64,
@@ -42,45 +39,36 @@ impl Nodes {
     async fn new(error_seconds: i64) -> Self {
         let started = Instant::now();
         let clock = |error: i64| Arc::new(WrongClock { started, error_seconds: error.into() });
-        let (network, disks) = (DuplexNetwork::new(), std::array::from_fn(|_| Disk::memory()));
-        let mut nodes =
-            Self { network, disks, running: Default::default(), first_clock: clock(error_seconds), truth: clock(0), journals: 0 };
-        nodes.start(&[1, 2, 3]).await;
-        join_all(nodes.running.iter().flatten().map(Node::ready)).await;
-        nodes
+        let (first_clock, truth) = (clock(error_seconds), clock(0));
+        let mut cluster = Cluster::on_test_runtime(3, 1, |settings| settings.raft.spread_leaders = false);
+        for (id, member) in &mut cluster.members {
+            let clock = Arc::clone(if *id == 1 { &first_clock } else { &truth });
+            member.customize(move |components| components.clock = clock.clone());
+        }
+        cluster.start_all().await;
+        Self { cluster, first_clock, truth, journals: 0 }
     }
 
     async fn start(&mut self, ids: &[u64]) {
-        let started = join_all(ids.iter().map(async |&id| {
-            let mut settings = member_settings(id, 3, 1);
-            settings.raft.spread_leaders = false;
-            let components = self.disks[id as usize - 1].components(Arc::new(self.network.clone()), id, &Arc::default());
-            let clock = if id == 1 { self.first_clock.clone() } else { self.truth.clone() };
-            Node::start(settings, Components { clock, ..components }).await.expect("starts")
-        }));
-        for (id, node) in ids.iter().zip(started.await) {
-            self.running[*id as usize - 1] = Some(node);
+        for id in ids {
+            self.cluster.start(*id).await;
         }
     }
 
     async fn stop(&mut self, ids: &[u64]) {
         for id in ids {
-            self.running[*id as usize - 1].take().expect("is running").shutdown().await;
+            self.cluster.stop(*id).await;
         }
     }
 
-    fn node(&self, id: u64) -> &Node {
-        self.running[id as usize - 1].as_ref().expect("is running")
-    }
-
     fn client(&self, id: u64) -> Cairn {
-        Cairn::builder().endpoints([client_address(id)]).connector(self.node(id).connector()).build().expect("builds")
+        Cairn::builder().endpoints([client_address(id)]).connector(self.cluster.node(id).connector()).build().expect("builds")
     }
 
     async fn make_leader(&self, id: u64) {
         eventually("the node leads", async || {
             let _ = self.client(id).cluster().transfer_leader(None, Some(NodeId(id))).await;
-            (!self.node(id).leads().is_empty()).then_some(())
+            (!self.cluster.node(id).leads().is_empty()).then_some(())
         })
         .await;
     }
@@ -169,7 +157,7 @@ async fn vote_tells_the_time_to_a_leader_whose_probes_came_too_early() {
             nodes.start(&[1]).await;
             sleep(Duration::from_millis(1_000 + delay_millis)).await;
             nodes.start(&[3]).await;
-            while nodes.node(1).leads().is_empty() && nodes.node(3).leads().is_empty() {
+            while nodes.cluster.node(1).leads().is_empty() && nodes.cluster.node(3).leads().is_empty() {
                 sleep(Duration::from_millis(1)).await;
             }
             nodes.check_times("right after the election").await;

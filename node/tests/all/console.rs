@@ -80,7 +80,7 @@ async fn start(shards: u16, change: impl Fn(&mut Settings)) -> Cluster {
         (settings.listen.http, settings.console.show_journals) = (LOOPBACK.to_owned(), true);
         change(settings);
     };
-    Cluster::bootstrap_with(1, shards, |_| Disk::memory(), on_loopback).await
+    Cluster::with_settings(1, shards, on_loopback).await
 }
 
 async fn get(cluster: &Cluster, path: &str) -> Page {
@@ -313,7 +313,7 @@ async fn follower_marks_lost_nodes_and_shows_events_without_a_quorum() {
         slow_elections(settings);
         settings.console.show_journals = true;
     };
-    let mut cluster = Cluster::bootstrap_with(3, 1, |_| Disk::memory(), change).await;
+    let mut cluster = Cluster::with_settings(3, 1, change).await;
     cluster.write("a", 1, b"survives").await;
     let (leader, survivor) = (cluster.leader(0).await, cluster.follower(0).await);
     let other = 6 - leader - survivor;

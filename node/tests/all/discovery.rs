@@ -43,10 +43,10 @@ async fn bootstrap_finishes_if_the_first_peer_is_wiped_in_the_middle() {
     machines.start(&[1, 2, 3]);
     // Node 3 has answered, but cannot store the list of members. It gets it from node 2 after a power cut.
     tokio::time::sleep(Duration::from_millis(100)).await;
-    machines.machine(3).memory().fail_sync_after(0);
+    machines.machine(3).memory_fs().fail_sync_after(0);
     let cluster_id = machines.node(2).await.identity().cluster_id;
     assert!(machines.try_node(3).await.is_err(), "its disk fails");
-    machines.machine(3).memory().crash(|| false);
+    machines.machine(3).memory_fs().crash(|| false);
     machines.wipe(1).await;
     machines.start(&[1, 3]);
     assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [4, 2, 3]);
@@ -59,7 +59,7 @@ async fn first_peer_is_to_be_emptied_if_the_others_are_wiped_before_they_have_it
     machines.start(&[1, 2, 3]);
     tokio::time::sleep(Duration::from_millis(100)).await;
     for n in [2, 3] {
-        machines.machine(n).memory().fail_sync_after(0);
+        machines.machine(n).memory_fs().fail_sync_after(0);
     }
     machines.node(1).await;
     machines.wipe(2).await;
@@ -101,10 +101,10 @@ async fn corrupt_identity_and_quarantine_are_repaired() {
     let mut machines = Machines::three().await;
     for (file, id) in [("identity", 4), ("condemned", 5)] {
         machines.stop(3).await;
-        machines.machine(3).overwrite(file, 20, b"?").await;
+        machines.overwrite(3, file, 20, b"?").await;
         machines.start(&[3]);
         assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 2, id]);
-        let files = machines.machine(3).files().await;
+        let files = machines.files(3).await;
         assert!(!has_old_files(&files), "{files:?}");
     }
     machines.expect_all_events(3).await;
@@ -115,11 +115,11 @@ async fn without_a_quorum_nodes_wait_and_keep_their_files() {
     let mut machines = Machines::three().await;
     machines.stop(2).await;
     machines.stop(3).await;
-    machines.machine(3).corrupt_log().await;
-    let before = machines.machine(3).files().await;
+    machines.corrupt_log(3).await;
+    let before = machines.files(3).await;
     machines.start(&[3, 4]);
     machines.expect_waiting(3, "no quorum in shard 0").await;
-    let mut after = machines.machine(3).files().await;
+    let mut after = machines.files(3).await;
     after.retain(|name| name != "candidate");
     assert_eq!(after, before);
     machines.stop(4).await;
@@ -138,7 +138,7 @@ async fn no_second_cluster_forms_while_any_member_has_its_files() {
     machines.wipe(1).await;
     machines.wipe(2).await;
     machines.stop(3).await;
-    machines.machine(3).corrupt_log().await;
+    machines.corrupt_log(3).await;
     machines.start(&[1, 2, 3]);
     machines.expect_waiting(1, "node-3:2 has the files of a former member").await;
 
@@ -155,17 +155,17 @@ async fn repair_resumes_after_a_power_cut_at_any_sync() {
     let mut cuts = 0;
     for syncs in 0.. {
         machines.stop(3).await;
-        machines.machine(3).overwrite("condemned", 0, b"?").await;
-        machines.machine(3).memory().fail_sync_after(syncs);
+        machines.overwrite(3, "condemned", 0, b"?").await;
+        machines.machine(3).memory_fs().fail_sync_after(syncs);
         machines.start(&[3]);
         if machines.try_node(3).await.is_ok() {
             break;
         }
         cuts += 1;
-        machines.machine(3).memory().crash(|| false);
+        machines.machine(3).memory_fs().crash(|| false);
         machines.start(&[3]);
         assert!(machines.expect_voters(&[1, 2, 3]).await[2] > 3 + syncs);
-        let files = machines.machine(3).files().await;
+        let files = machines.files(3).await;
         assert!(!has_old_files(&files), "{syncs}: {files:?}");
     }
     assert!(cuts >= 10, "{cuts}");
@@ -180,7 +180,7 @@ async fn removed_node_rejoins_only_once_it_is_emptied() {
     machines.start(&[3]);
     machines.expect_waiting(3, "removed").await;
     machines.stop(3).await;
-    machines.machine(3).corrupt_log().await;
+    machines.corrupt_log(3).await;
     machines.start(&[3]);
     machines.expect_waiting(3, "empty its data directory").await;
     machines.expect_voters(&[1, 2]).await;
@@ -211,7 +211,7 @@ async fn cluster_with_a_founder_list_switches_to_peers() {
 
     // Without peers, damage stops the node, which names the remedy.
     machines.stop(3).await;
-    machines.machine(3).corrupt_log().await;
+    machines.corrupt_log(3).await;
     machines.start(&[3]);
     let error = machines.try_node(3).await.err().expect("does not start").to_string();
     assert!(error.contains("is corrupt at byte") && error.contains("cairn cluster replace"), "{error}");
@@ -258,10 +258,10 @@ async fn empty_peers_join_a_restored_node_and_real_files_are_repaired() {
     machines.write(2).await;
     machines.write(2).await;
     machines.stop(1).await;
-    machines.machine(1).corrupt_log().await;
+    machines.corrupt_log(1).await;
     machines.start(&[1]);
     assert_eq!(machines.expect_voters(&[1, 2, 3]).await[0], 4);
-    let files = machines.machine(1).files().await;
+    let files = machines.files(1).await;
     assert!(!has_old_files(&files), "{files:?}");
     machines.expect_all_events(1).await;
 }

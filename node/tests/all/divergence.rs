@@ -19,7 +19,7 @@ async fn with_diverged_node() -> (Cluster, u64) {
     let mut copies = Vec::new();
     for id in cluster.running().into_iter().filter(|id| *id != diverged) {
         cluster.replay(id, "a", strong()).await;
-        let Disk::Memory { fs, .. } = &cluster.members[&id].disk else { panic!("a disk in memory") };
+        let fs = cluster.members[&id].memory_fs();
         copies.push((id, fs.duplicate()));
     }
     for number in 2..=EVENTS {

@@ -106,7 +106,7 @@ async fn large_or_waiting_inline_read_is_declined_and_reports_its_claim() {
 
 #[tokio::test]
 async fn unconsumed_inline_reads_are_bounded_and_block_no_other_reader() {
-    let cluster = Cluster::bootstrap_with(1, 1, |_| Disk::memory(), |settings| settings.limits.replays_max = 200).await;
+    let cluster = Cluster::with_settings(1, 1, |settings| settings.limits.replays_max = 200).await;
     cluster.write("a", 1, &vec![7; SHORT_ANSWER_BYTES_MAX / 2]).await;
     let replay = || Kind::Replay(replay_request("a", local()));
     let (stalled, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);

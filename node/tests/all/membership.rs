@@ -327,7 +327,8 @@ async fn incompatible_nodes_are_not_added() {
         let id = settings.node.id;
         if id == 2 {
             // Runs alongside the real node 2, in a separate `Cluster`.
-            let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
+            let mut separate = Cluster::empty();
+            separate.network = cluster.network.clone();
             separate.add(settings, Disk::memory());
             separate.start(2).await;
             assert_eq!(reason(cluster.admin(1).add(add(at)).await), Reason::Unsafe, "node {at}");
@@ -525,7 +526,8 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     foreign.cluster.founders[0].node_id = 1;
     foreign.node.id = 1;
     cluster.members.remove(&4);
-    let mut separate = Cluster { network: cluster.network.clone(), members: Default::default() };
+    let mut separate = Cluster::empty();
+    separate.network = cluster.network.clone();
     separate.add(foreign, Disk::memory());
     separate.start(1).await;
     wait_for_reason(&separate, 4, "node-2:2 belongs to cluster").await;
@@ -548,7 +550,7 @@ async fn leader_reports_a_diverged_member_until_it_is_removed() {
     let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     let (leader, differs) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.kill(differs);
-    cluster.member(differs).state_machine = Arc::new(Late);
+    cluster.member(differs).customize(|components| components.state_machine = Arc::new(Late));
     cluster.start(differs).await;
     cluster.write("account-1", 1, b"x").await;
     let names = async |nodes: &[u64]| (cluster.status(leader).await.shard_states[0].differing == nodes).then_some(());

@@ -24,7 +24,7 @@ const EVENT_BYTES: usize = 2 * MIB;
 
 /// One node with the smallest budget. Journal `a` has three large events and a large snapshot.
 async fn node() -> Cluster {
-    let cluster = Cluster::bootstrap_with(1, 1, |_| Disk::memory(), |settings| settings.memory.buffer_bytes_max = BUDGET).await;
+    let cluster = Cluster::with_settings(1, 1, |settings| settings.memory.buffer_bytes_max = BUDGET).await;
     for number in 1..=3 {
         cluster.write("a", number, &vec![7; EVENT_BYTES]).await;
     }

@@ -103,7 +103,7 @@ async fn client_writes_through_a_tunnel_at_the_address_of_another_member() {
 #[tokio::test]
 async fn client_writes_to_its_own_cluster_when_another_one_has_the_advertised_addresses() {
     let own = Cluster::bootstrap(3, 2).await;
-    let other = Cluster::bootstrap_with(3, 2, |_| Disk::memory(), |settings| settings.cluster.id = uuid::Uuid::max()).await;
+    let other = Cluster::with_settings(3, 2, |settings| settings.cluster.id = uuid::Uuid::max()).await;
     let (tunnel, local) = (own.network.clone(), other.network.clone());
     let connector = move |address: String| {
         let (network, address) =

@@ -29,7 +29,7 @@ async fn cluster_of_three_with(change: impl Fn(&mut Settings)) -> Cluster {
         settings.disk.check_interval_ms = 20;
         change(settings);
     };
-    Cluster::bootstrap_with(3, 1, |_| Disk::memory(), change).await
+    Cluster::with_settings(3, 1, change).await
 }
 
 pub fn set_free_space(cluster: &Cluster, id: u64, bytes: u64) {
@@ -110,7 +110,7 @@ async fn events_from_before_a_restart_do_not_count_as_new_writes() {
 #[tokio::test]
 async fn node_is_not_ready_while_its_disk_is_stalled() {
     let cluster = Cluster::bootstrap(1, 1).await;
-    let Disk::Memory { fs, .. } = cluster.members[&1].disk.clone() else { unreachable!("the disk is in memory") };
+    let fs = cluster.members[&1].memory_fs().clone();
     fs.hold_syncs(true);
     let watching = async {
         eventually("it reports the stall", async || readyz_suffix(&cluster.network, 1, "disk_hangs").await).await;
@@ -468,7 +468,7 @@ async fn failed_fsync_stops_the_node_and_the_others_continue() {
     let mut cluster = cluster_of_three().await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
-    let Disk::Memory { fs, .. } = &cluster.members[&follower].disk else { panic!("in memory") };
+    let fs = cluster.members[&follower].memory_fs();
     fs.fail_sync_after(0);
     for number in 2..=5 {
         cluster.write("account-1", number, b"x").await;
@@ -489,7 +489,7 @@ async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
     cluster.write("account-1", 1, b"one").await;
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, "account-1").await.len() == 1).then_some(())).await;
-    let Disk::Memory { fs, .. } = &cluster.members[&old].disk else { panic!("a disk in memory") };
+    let fs = cluster.members[&old].memory_fs();
     let copy = fs.duplicate();
     for number in 2..=10 {
         cluster.write("account-1", number, b"more").await;
@@ -521,7 +521,7 @@ async fn read_only_clears_promptly_during_a_leadership_transfer() {
     let led = cluster.node(1).leads().len();
     // No node can take over, because votes wait for the disk.
     for id in [2, 3] {
-        let Disk::Memory { fs, .. } = &cluster.members[&id].disk else { unreachable!("the disk is in memory") };
+        let fs = cluster.members[&id].memory_fs();
         fs.hold_syncs(true);
     }
     set_free_space(&cluster, 1, FULL);

@@ -221,7 +221,7 @@ async fn stopping_leader_transfers_leadership_and_all_writes_succeed() {
 async fn minority_serves_no_strong_reads_or_writes() {
     // Uses the node's deadline, so that its response does not race a client timer.
     let short_deadline = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 5_000;
-    let mut cluster = Cluster::bootstrap_with(3, 1, |_| Disk::memory(), short_deadline).await;
+    let mut cluster = Cluster::with_settings(3, 1, short_deadline).await;
     cluster.write("account-1", 1, b"x").await;
     let follower = cluster.follower(0).await;
     // Makes sure the follower has applied the write. It learns of a commit slightly after the writer.
@@ -246,7 +246,7 @@ async fn minority_serves_no_strong_reads_or_writes() {
 #[tokio::test]
 async fn minority_rejects_snapshot_loads_and_subscriptions() {
     let short_deadline = |settings: &mut cairn_node::Settings| settings.limits.request_deadline_ms = 1_000;
-    let mut cluster = Cluster::bootstrap_with(3, 1, |_| Disk::memory(), short_deadline).await;
+    let mut cluster = Cluster::with_settings(3, 1, short_deadline).await;
     let alone = cluster.follower(0).await;
     (1..=3).filter(|id| *id != alone).for_each(|id| cluster.kill(id));
     let persistence_id = || "account-1".to_owned();
@@ -268,7 +268,7 @@ async fn command_in_the_log_at_its_deadline_has_an_unknown_outcome() {
     let leader = cluster.leader(0).await;
     // Without the transfer target, nothing commits while the leader's disk is stalled.
     cluster.kill(if leader == 1 { 2 } else { 1 });
-    let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
+    let fs = cluster.members[&leader].memory_fs();
     fs.hold_syncs(true);
     assert_eq!(reason(cluster.journal(leader).write(timed(write_request("account-1", 2, b"late"))).await), Reason::Unknown);
     fs.hold_syncs(false);
@@ -285,7 +285,7 @@ async fn highest_waits_for_a_cancelled_write_in_the_log_unless_acknowledged_only
     let mut others = (1..=3).filter(|id| *id != leader);
     let (gone, follower) = (others.next().expect("three nodes"), others.next().expect("three nodes"));
     cluster.kill(gone);
-    let Disk::Memory { fs, .. } = &cluster.members[&leader].disk else { unreachable!("they are in memory") };
+    let fs = cluster.members[&leader].memory_fs();
     let last = || cluster.node(leader).status()[0].last;
     let journal = client_of(cluster.node(leader)).await.journal("account-1").expect("a name");
     fs.hold_syncs(true);

@@ -42,7 +42,7 @@ async fn node_with_a_stalled_disk_stops_on_time() {
         cluster.start(id).await;
     }
     cluster.all_ready().await;
-    let Disk::Memory { fs, .. } = cluster.members[&3].disk.clone() else { unreachable!("the disk is in memory") };
+    let fs = cluster.members[&3].memory_fs().clone();
     eventually("node 1 leads its share", async || (cluster.node(1).leads().len() > 4).then_some(())).await;
     fs.hold_syncs(true);
     cluster.kill(1);

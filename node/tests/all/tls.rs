@@ -79,7 +79,7 @@ impl Files {
 }
 
 async fn start(nodes: u64, change: impl Fn(&mut Settings)) -> Cluster {
-    Cluster::bootstrap_with(nodes, 1, |_| Disk::memory(), change).await
+    Cluster::with_settings(nodes, 1, change).await
 }
 
 fn builder(cluster: &Cluster) -> Builder {

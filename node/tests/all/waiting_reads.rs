@@ -19,7 +19,7 @@ async fn waiting_reads_are_bounded_and_block_no_writes() {
     let limited = |settings: &mut cairn_node::Settings| {
         (settings.limits.pipeline_requests_max, settings.limits.in_flight_commands_max) = (3, 4);
     };
-    let cluster = Cluster::bootstrap_with(1, 1, |_| Disk::memory(), limited).await;
+    let cluster = Cluster::with_settings(1, 1, limited).await;
     let (mut pipeline, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);
     // First the stream's limit, then the node's.
     for (pipeline, refused) in [(&mut pipeline, 4), (&mut other, 2)] {
@@ -50,7 +50,7 @@ async fn waiting_read_fails_at_shutdown() {
 #[tokio::test]
 async fn waiting_replay_holds_no_replay_permit() {
     let one_permit = |settings: &mut cairn_node::Settings| settings.limits.replays_max = 1;
-    let cluster = Cluster::bootstrap_with(1, 1, |_| Disk::memory(), one_permit).await;
+    let cluster = Cluster::with_settings(1, 1, one_permit).await;
     let mut journal = cluster.journal(1);
     let waiting = tokio::spawn(async move { journal.replay(replay_request("a", at_least(1))).await.map(drop) });
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
@@ -62,7 +62,7 @@ async fn waiting_replay_holds_no_replay_permit() {
 #[tokio::test]
 async fn waiting_replays_are_bounded_and_fail_at_shutdown() {
     let one_permit = |settings: &mut cairn_node::Settings| settings.limits.replays_max = 1;
-    let mut cluster = Cluster::bootstrap_with(1, 1, |_| Disk::memory(), one_permit).await;
+    let mut cluster = Cluster::with_settings(1, 1, one_permit).await;
     let replay = |mut journal: JournalClient<tonic::transport::Channel>| {
         Box::pin(async move { journal.replay(replay_request("a", at_least(1))).await.map(drop) })
     };
@@ -75,7 +75,7 @@ async fn waiting_replays_are_bounded_and_fail_at_shutdown() {
 #[tokio::test]
 async fn waiting_rpc_reads_are_bounded_and_fail_at_shutdown() {
     let one_permit = |settings: &mut cairn_node::Settings| settings.limits.in_flight_commands_max = 1;
-    let mut cluster = Cluster::bootstrap_with(1, 1, |_| Disk::memory(), one_permit).await;
+    let mut cluster = Cluster::with_settings(1, 1, one_permit).await;
     let read = |mut journal: JournalClient<tonic::transport::Channel>| {
         Box::pin(async move { journal.highest(first_event_of_a()).await.map(drop) })
     };

@@ -35,7 +35,7 @@ async fn refusal(machines: &mut Machines, n: u64) -> StartError {
 /// Machine 2 replaces itself while its WAL's disk is absent, and acknowledges a write that machine 3 lacks.
 async fn old_wal_returns(mut machines: Machines, owner: &str) {
     machines.stop(2).await;
-    let old = swap_log(machines.machine(2).memory(), Vec::new()).await;
+    let old = swap_log(machines.machine(2).memory_fs(), Vec::new()).await;
     machines.wipe(2).await;
     machines.start(&[2]);
     assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 4, 3]);
@@ -44,11 +44,11 @@ async fn old_wal_returns(mut machines: Machines, owner: &str) {
     machines.stop(1).await;
     machines.stop(2).await;
 
-    let new = swap_log(machines.machine(2).memory(), old).await;
+    let new = swap_log(machines.machine(2).memory_fs(), old).await;
     machines.start(&[3]);
     let error = refusal(&mut machines, 2).await.to_string();
     assert!(error.contains(&format!("log belongs to {owner}")) && error.contains("this is node 4"), "{error}");
-    swap_log(machines.machine(2).memory(), new).await;
+    swap_log(machines.machine(2).memory_fs(), new).await;
     machines.start(&[1, 2]);
     assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 4, 3]);
     machines.expect_all_events(2).await;
@@ -78,26 +78,26 @@ async fn corrupt_wal_that_names_no_owner_is_kept() {
     let mut machines = Machines::three().await;
     machines.stop(3).await;
     remove_marks(&mut machines, 3).await;
-    machines.machine(3).corrupt_log().await;
-    let before = machines.machine(3).files().await;
+    machines.corrupt_log(3).await;
+    let before = machines.files(3).await;
     assert!(refusal(&mut machines, 3).await.is_damage());
-    assert_eq!(machines.machine(3).files().await, before);
+    assert_eq!(machines.files(3).await, before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn missing_wal_is_not_repaired_whatever_else_is_damaged() {
     let mut machines = Machines::three().await;
     machines.stop(3).await;
-    let log = swap_log(machines.machine(3).memory(), Vec::new()).await;
+    let log = swap_log(machines.machine(3).memory_fs(), Vec::new()).await;
     for damaged in ["log/notes", "condemned", "identity"] {
-        machines.machine(3).overwrite(damaged, 20, b"?").await;
+        machines.overwrite(3, damaged, 20, b"?").await;
         let error = refusal(&mut machines, 3).await;
         assert!(error.is_damage() && error.to_string().contains("check that it is mounted"), "{damaged}: {error}");
     }
-    machines.machine(3).memory().remove(Path::new("memory/identity")).await.expect("is removed");
+    machines.machine(3).memory_fs().remove(Path::new("memory/identity")).await.expect("is removed");
     assert!(refusal(&mut machines, 3).await.to_string().contains("check that it is mounted"));
 
-    swap_log(machines.machine(3).memory(), log).await;
+    swap_log(machines.machine(3).memory_fs(), log).await;
     machines.start(&[3]);
     assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 2, 4]);
 }
@@ -105,18 +105,18 @@ async fn missing_wal_is_not_repaired_whatever_else_is_damaged() {
 #[tokio::test(start_paused = true)]
 async fn stray_file_in_log_does_not_block_the_bootstrap_but_foreign_tables_are_refused() {
     let mut machines = Machines::new(3);
-    let fs = machines.machine(3).memory().clone();
+    let fs = machines.machine(3).memory_fs().clone();
     for dir in [LOG, "memory/tables"] {
         make_dir(&fs, Path::new(dir)).await.expect("is made");
     }
-    machines.machine(3).overwrite("log/cairn.log", 0, b"hello").await;
-    machines.machine(3).overwrite("tables/customers.csv", 0, b"a,b").await;
+    machines.overwrite(3, "log/cairn.log", 0, b"hello").await;
+    machines.overwrite(3, "tables/customers.csv", 0, b"a,b").await;
     let error = refusal(&mut machines, 3).await.to_string();
     assert!(error.contains("is not a state store") && error.contains("customers.csv"), "{error}");
 
     fs.remove(Path::new("memory/tables/customers.csv")).await.expect("is still there");
     let mut machines = machines.formed().await;
-    assert!(machines.machine(3).files().await.contains(&"cairn.log".to_owned()));
+    assert!(machines.files(3).await.contains(&"cairn.log".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +155,7 @@ async fn repair_keeps_foreign_files_and_the_disk_of_the_state_store() {
         std::fs::write(path, "mine").expect("is written");
     }
     std::fs::write(disk.join("keyspaces/witness"), "").expect("is written");
-    machines.machine(3).overwrite("identity", 20, b"?").await;
+    machines.overwrite(3, "identity", 20, b"?").await;
     machines.start(&[3]);
     assert_eq!(machines.expect_voters(&[1, 2, 3]).await, [1, 2, 4]);
     machines.expect_all_events(3).await;
@@ -164,7 +164,7 @@ async fn repair_keeps_foreign_files_and_the_disk_of_the_state_store() {
         assert_eq!(std::fs::read_to_string(dir.join(name)).expect(name), "mine");
     }
     assert!(dir.join("tables").is_symlink() && disk.join("keyspaces").is_dir() && !disk.join("keyspaces/witness").exists());
-    let mut files = machines.machine(3).files().await;
+    let mut files = machines.files(3).await;
     files.retain(|name| !["a.replaced-by-4", "b.replaced-by-4"].contains(&name.as_str()));
     assert!(!has_old_files(&files) && !files.contains(&"joining".to_owned()), "{files:?}");
 }

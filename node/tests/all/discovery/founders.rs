@@ -29,13 +29,13 @@ fn name() -> Uuid {
 /// Makes a directory look like one that an earlier release has used.
 pub async fn remove_marks(machines: &mut Machines, n: u64) {
     for path in MARKS {
-        machines.machine(n).memory().remove(Path::new(path)).await.expect("is marked");
+        machines.machine(n).memory_fs().remove(Path::new(path)).await.expect("is marked");
     }
 }
 
 /// What earlier releases wrote at the first start: an identity with `cluster.id`, and the first entry of some shards.
 async fn begin_old_bootstrap(machines: &mut Machines, n: u64, initialized_shards: u16) {
-    let (fs, log) = (machines.machine(n).memory().clone(), Path::new("memory/log"));
+    let (fs, log) = (machines.machine(n).memory_fs().clone(), Path::new("memory/log"));
     let member = |n: u64| {
         let (peer_address, client_address) = (peer_address(n), client_address(n));
         NodeInfo { node_id: NodeId(n), peer_address, client_address, birth_id: Uuid::from_u128(n.into()) }
@@ -90,7 +90,7 @@ async fn older_directory_is_marked_at_its_next_start_unless_its_state_store_is_f
     machines.start(&[1]);
     machines.expect_voters(&[1, 2, 3]).await;
     for path in MARKS {
-        assert!(machines.machine(1).memory().exists(Path::new(path)).await.expect("is checked"), "{path}");
+        assert!(machines.machine(1).memory_fs().exists(Path::new(path)).await.expect("is checked"), "{path}");
     }
 }
 
@@ -184,7 +184,7 @@ async fn handle_of_a_waiting_founder_reports_a_failed_start() {
     machines.start(&[1, 2]);
     let node = machines.node(2).await;
     assert_eq!((node.not_ready(), node.identity().cluster_id), (vec!["waiting_for_cluster".to_owned()], Uuid::nil()));
-    machines.machine(2).memory().fail_sync_after(0);
+    machines.machine(2).memory_fs().fail_sync_after(0);
     machines.start(&[3]);
     until("it fails", async || node.not_ready() == ["failed"]).await;
     assert!(matches!(node.failed().await, cairn_node::Failed::Start(_)));

@@ -1,21 +1,16 @@
 //! Machines that run the same settings on the test's runtime. Their nodes may wait inside `Node::start`.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::v1;
-use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_client::Cairn;
-use cairn_node::{Components, DuplexNetwork, Network, Node, Settings, StartError};
-use cairn_storage::fs::{Fs, MemoryFs, OpenMode, read_file};
+use cairn_node::{Network, Node, Settings, StartError};
+use cairn_storage::fs::{OpenMode, read_file};
 use cairn_testkit::{
-    Cluster, Disk, channel, client_address, client_of, eventually_within, get, http_address, http_over, payloads, peer_address,
+    Cluster, Disk, Member, client_address, client_of, eventually_within, get, http_address, http_over, payloads, peer_address,
 };
-use tokio::task::JoinHandle;
 
 /// Enough journals to have some in each shard.
 const JOURNALS: [&str; 4] = ["a", "b", "c", "d"];
@@ -23,16 +18,8 @@ const PAYLOAD: &str = "some payload that is easy to find";
 /// The machines of one test share a thread.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-pub struct Machine {
-    pub settings: Settings,
-    pub disk: Disk,
-    starting: Option<JoinHandle<Result<Node, StartError>>>,
-    node: Option<Node>,
-}
-
 pub struct Machines {
-    pub network: DuplexNetwork,
-    all: BTreeMap<u64, Machine>,
+    cluster: Cluster,
     /// Events per journal.
     written: usize,
 }
@@ -49,52 +36,12 @@ pub fn settings(n: u64, listed: u64) -> Settings {
     settings
 }
 
-impl Machine {
-    fn components(&self, network: &DuplexNetwork) -> Components {
-        self.disk.components(Arc::new(network.clone()), 0, &Arc::new(AtomicU64::new(u64::MAX)))
-    }
-
-    fn dir(&self) -> PathBuf {
-        self.settings.data_dir.clone().unwrap_or_else(|| "memory".into())
-    }
-
-    fn fs(&self) -> Arc<dyn Fs> {
-        self.components(&DuplexNetwork::new()).fs
-    }
-
-    pub fn memory(&self) -> &MemoryFs {
-        let Disk::Memory { fs, .. } = &self.disk else { panic!("the disk is not in memory") };
-        fs
-    }
-
-    /// The names in the data directory, the WAL and the state store.
-    pub async fn files(&self) -> Vec<String> {
-        let list = async |dir: &Path| self.fs().list(dir).await.unwrap_or_default();
-        [list(&self.dir()).await, list(&self.dir().join("log")).await, list(&self.dir().join("tables")).await].concat()
-    }
-
-    pub async fn overwrite(&self, name: &str, offset: u64, bytes: &'static [u8]) {
-        let file = self.fs().open(&self.dir().join(name), OpenMode::Create).await.expect("opens");
-        file.write_at(offset, Bytes::from_static(bytes)).await.expect("is written");
-        file.sync_data().await.expect("is synced");
-        self.fs().sync_dir(&self.dir()).await.expect("is synced");
-    }
-
-    /// Changes a byte of the first event in the WAL.
-    pub async fn corrupt_log(&self) {
-        let segment = self.files().await.into_iter().find(|name| name.ends_with(".segment")).expect("a segment");
-        let name = format!("log/{segment}");
-        let bytes = read_file(&*self.fs(), &self.dir().join(&name), usize::MAX).await.expect("is read");
-        let at = bytes.windows(PAYLOAD.len()).position(|window| window == PAYLOAD.as_bytes()).expect("an event");
-        self.overwrite(&name, at as u64, b"?").await;
-    }
-}
-
 impl Machines {
     /// Machines 1 to 5, not started, of which `listed` are peers.
     pub fn new(listed: u64) -> Self {
-        let machine = |n| Machine { settings: settings(n, listed), disk: Disk::memory(), starting: None, node: None };
-        Self { network: Cluster::empty().network.clone(), all: (1..=5).map(|n| (n, machine(n))).collect(), written: 0 }
+        let mut cluster = Cluster::on_test_runtime(5, 2, |_| {});
+        cluster.members.iter_mut().for_each(|(n, member)| member.settings = settings(*n, listed));
+        Self { cluster, written: 0 }
     }
 
     /// Three voters with some events.
@@ -109,8 +56,32 @@ impl Machines {
         self
     }
 
-    pub fn machine(&mut self, n: u64) -> &mut Machine {
-        self.all.get_mut(&n).expect("there is such a machine")
+    pub fn machine(&mut self, n: u64) -> &mut Member {
+        self.cluster.member(n)
+    }
+
+    /// The names in the data directory, the WAL and the state store.
+    pub async fn files(&mut self, n: u64) -> Vec<String> {
+        let (fs, dir) = (self.machine(n).disk.fs(), self.machine(n).data_dir());
+        let list = async |dir: PathBuf| fs.list(&dir).await.unwrap_or_default();
+        [list(dir.clone()).await, list(dir.join("log")).await, list(dir.join("tables")).await].concat()
+    }
+
+    pub async fn overwrite(&mut self, n: u64, name: &str, offset: u64, bytes: &'static [u8]) {
+        let (fs, dir) = (self.machine(n).disk.fs(), self.machine(n).data_dir());
+        let file = fs.open(&dir.join(name), OpenMode::Create).await.expect("opens");
+        file.write_at(offset, Bytes::from_static(bytes)).await.expect("is written");
+        file.sync_data().await.expect("is synced");
+        fs.sync_dir(&dir).await.expect("is synced");
+    }
+
+    /// Changes a byte of the first event in the WAL.
+    pub async fn corrupt_log(&mut self, n: u64) {
+        let segment = self.files(n).await.into_iter().find(|name| name.ends_with(".segment")).expect("a segment");
+        let (machine, name) = (self.machine(n), format!("log/{segment}"));
+        let bytes = read_file(&*machine.disk.fs(), &machine.data_dir().join(&name), usize::MAX).await.expect("is read");
+        let at = bytes.windows(PAYLOAD.len()).position(|window| window == PAYLOAD.as_bytes()).expect("an event");
+        self.overwrite(n, &name, at as u64, b"?").await;
     }
 
     pub fn put_on_files(&mut self, n: u64, dir: PathBuf) {
@@ -119,21 +90,15 @@ impl Machines {
     }
 
     pub fn start(&mut self, machines: &[u64]) {
-        for n in machines {
-            let machine = self.all.get_mut(n).expect("there is such a machine");
-            machine.starting = Some(tokio::spawn(Node::start(machine.settings.clone(), machine.components(&self.network))));
-        }
+        machines.iter().for_each(|n| self.cluster.begin_start(*n));
     }
 
     /// Waits for the start to end.
     pub async fn try_node(&mut self, n: u64) -> Result<Node, StartError> {
-        if let Some(starting) = self.machine(n).starting.take() {
-            let Ok(started) = tokio::time::timeout(WAIT_MAX, starting).await else {
-                panic!("machine {n} does not start: {:?}", self.probe(n, "/readyz").await)
-            };
-            self.machine(n).node = Some(started.expect("the start does not panic")?);
-        }
-        Ok(self.machine(n).node.clone().expect("was started"))
+        let Ok(started) = tokio::time::timeout(WAIT_MAX, self.cluster.finish_start(n)).await else {
+            panic!("machine {n} does not start: {:?}", self.probe(n, "/readyz").await)
+        };
+        started.map(|()| self.cluster.node(n).clone())
     }
 
     pub async fn node(&mut self, n: u64) -> Node {
@@ -142,16 +107,13 @@ impl Machines {
 
     /// Stops a node, or cancels its start.
     pub async fn stop(&mut self, n: u64) {
-        if let Some(starting) = self.machine(n).starting.take() {
-            starting.abort();
-            self.machine(n).node = starting.await.ok().and_then(Result::ok);
-        }
-        if let Some(node) = self.machine(n).node.take() {
-            node.shutdown().await;
+        self.cluster.cancel_start(n).await;
+        if self.cluster.running().contains(&n) {
+            self.cluster.stop(n).await;
         }
         // A cancelled start is rolled back in the background.
-        let (fs, dir) = (self.machine(n).fs(), self.machine(n).dir());
-        let is_free = async || self.network.connect(&peer_address(n)).await.is_err() && fs.lock_dir(&dir).await.is_ok();
+        let (fs, dir) = (self.machine(n).disk.fs(), self.machine(n).data_dir());
+        let is_free = async || self.cluster.network.connect(&peer_address(n)).await.is_err() && fs.lock_dir(&dir).await.is_ok();
         until("the machine is free", is_free).await;
     }
 
@@ -162,7 +124,7 @@ impl Machines {
 
     /// The response of the HTTP port, if it is open.
     pub async fn probe(&self, n: u64, path: &str) -> Option<String> {
-        Some(http_over(self.network.connect(&http_address(n)).await.ok()?, &get(path)).await)
+        Some(http_over(self.cluster.network.connect(&http_address(n)).await.ok()?, &get(path)).await)
     }
 
     /// Waits until a node gives this reason, and checks that it is alive and still waiting much later.
@@ -223,13 +185,11 @@ impl Machines {
     }
 
     pub async fn add(&self, at: u64, n: u64) -> Result<(), tonic::Status> {
-        let mut admin = ClusterClient::new(channel(&self.network, &client_address(at)));
-        admin.add(v1::AddRequest { peer_address: peer_address(n) }).await.map(drop)
+        self.cluster.admin(at).add(v1::AddRequest { peer_address: peer_address(n) }).await.map(drop)
     }
 
     pub async fn remove(&self, at: u64, node_id: u64) {
-        let mut admin = ClusterClient::new(channel(&self.network, &client_address(at)));
-        admin.remove(v1::RemoveRequest { node_id }).await.expect("is removed");
+        self.cluster.admin(at).remove(v1::RemoveRequest { node_id }).await.expect("is removed");
     }
 }
 

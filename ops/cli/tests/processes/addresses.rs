@@ -1,37 +1,36 @@
 //! `cairn cluster set-address` and address overrides: nodes that move between numeric loopback addresses.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 
 use cairn_client::Cairn;
 
-use crate::support::{DEADLINE, Process, RunResult, cairn, run, wait_for};
+use crate::support::{Cluster, DEADLINE, RunResult, cairn, run, wait_for};
 use crate::{ClusterDir, one_thread, serialize_tests};
 
 /// Enough journals to write to both shards.
 const JOURNALS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// The IP address of a machine. It includes the process id, so that concurrent test runs do not collide.
-fn ip(host: u8) -> String {
+fn ip(host: usize) -> String {
     let [low, high, ..] = std::process::id().to_le_bytes();
     format!("127.{}.{low}.{host}", high | 0x80)
 }
 
-fn peer(host: u8) -> String {
+fn peer(host: usize) -> String {
     format!("{}:7261", ip(host))
 }
 
-fn client(host: u8) -> String {
+fn client(host: usize) -> String {
     format!("{}:7161", ip(host))
 }
 
 /// Runs a command with one machine as its only endpoint.
-fn through(host: u8, arguments: &[&str]) -> RunResult {
+fn through(host: usize, arguments: &[&str]) -> RunResult {
     run(&[&["--endpoints", &client(host)], arguments].concat())
 }
 
-fn set_address(endpoint: u8, node: u8, host: u8) -> RunResult {
+fn set_address(endpoint: usize, node: usize, host: usize) -> RunResult {
     through(endpoint, &["cluster", "set-address", &node.to_string(), &peer(host)])
 }
 
@@ -42,7 +41,7 @@ fn assert_fails(result: &RunResult, message: &str) {
 
 /// Waits until nodes 1, 2 and 3 are ready, and recorded at these machines.
 #[track_caller]
-fn wait_until_ready_at(hosts: [u8; 3]) {
+fn wait_until_ready_at(hosts: [usize; 3]) {
     let status = wait_for("every node is ready", || {
         let checked = through(hosts[0], &["-o", "json", "cluster", "status", "--check"]);
         (checked.code == 0).then(|| checked.json())
@@ -54,16 +53,16 @@ fn wait_until_ready_at(hosts: [u8; 3]) {
 
 /// Node processes, by machine, and the events that they have acknowledged in every journal.
 struct Machines {
-    running: BTreeMap<u8, Process>,
+    cluster: Cluster,
     events: Vec<&'static str>,
-    root: ClusterDir,
+    _root: ClusterDir,
 }
 
 impl Machines {
     fn new() -> Self {
-        let machines = Self { running: BTreeMap::new(), events: Vec::new(), root: ClusterDir::new() };
-        std::fs::create_dir(machines.root.cluster()).expect("the directory is writable");
-        machines
+        let root = ClusterDir::new();
+        std::fs::create_dir(root.cluster()).expect("the directory is writable");
+        Self { cluster: Cluster::not_started(&root.cluster(), &client(1), 23), events: Vec::new(), _root: root }
     }
 
     /// Nodes 1, 2 and 3 on the machines with those numbers, with some events.
@@ -76,11 +75,11 @@ impl Machines {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.root.cluster().join(name)
+        self.cluster.dir.join(name)
     }
 
     /// The command that runs the directory of `node` on `host`.
-    fn node(&self, node: u8, host: u8) -> Command {
+    fn node(&self, node: usize, host: usize) -> Command {
         let mut command = cairn();
         command.arg("node").env("CAIRN_DATA_DIR", self.path(&format!("data-{node}")));
         command.env("CAIRN_LISTEN__PEER", peer(host)).env("CAIRN_LISTEN__CLIENT", client(host));
@@ -91,11 +90,11 @@ impl Machines {
     }
 
     /// Like [`Self::node`], with a file that lists the initial members on the machines `listed`, followed by `more`.
-    fn founder(&self, node: u8, host: u8, listed: [u8; 3], more: &str) -> Command {
+    fn founder(&self, node: usize, host: usize, listed: [usize; 3], more: &str) -> Command {
         let entry =
             |(id, host)| format!("{{ node_id = {id}, peer_address = {:?}, client_address = {:?} }}", peer(host), client(host));
         let founders = Vec::from_iter((1..).zip(listed).map(entry)).join(", ");
-        let file = self.path(&format!("host-{host}.toml"));
+        let file = self.cluster.settings_file(host);
         let id = "3f1c0f0e-6a3e-4d5b-9b3c-1f6f0f1d2c3b";
         let text = format!("node.id = {node}\ncluster.id = {id:?}\ncluster.founders = [{founders}]\n{more}");
         std::fs::write(&file, text).expect("the directory is writable");
@@ -105,29 +104,23 @@ impl Machines {
     }
 
     /// An initial member on another machine than its list says.
-    fn with_stale_list(&self, node: u8, host: u8) -> Command {
+    fn with_stale_list(&self, node: usize, host: usize) -> Command {
         self.founder(node, host, [1, 2, 3], &format!("advertise = {{ peer = {:?}, client = {:?} }}", peer(host), client(host)))
     }
 
-    fn start(&mut self, host: u8, mut command: Command) {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.path(&format!("host-{host}.log")));
-        let child = command.stderr(log.expect("the directory is writable")).spawn().expect("the binary runs");
-        assert!(self.running.insert(host, Process(child)).is_none(), "machine {host} is free");
-    }
-
-    fn kill(&mut self, host: u8) {
-        self.running.remove(&host).expect("a node runs there");
+    fn start(&mut self, host: usize, mut command: Command) {
+        assert!(!self.cluster.is_started(host), "machine {host} is free");
+        self.cluster.spawn_node(host, &mut command);
     }
 
     #[track_caller]
-    fn wait_for_log(&self, host: u8, text: &str) {
-        let log = || std::fs::read(self.path(&format!("host-{host}.log"))).expect("it has a log");
-        wait_for(text, || String::from_utf8_lossy(&log()).contains(text).then_some(()));
+    fn wait_for_log(&self, host: usize, text: &str) {
+        wait_for(text, || self.cluster.log(host).contains(text).then_some(()));
     }
 
     /// Appends `event` to every journal, and checks that all earlier events are still there.
     #[track_caller]
-    fn write(&mut self, endpoint: u8, event: &'static str) {
+    fn write(&mut self, endpoint: usize, event: &'static str) {
         self.events.push(event);
         for journal in JOURNALS {
             through(endpoint, &["journal", "append", journal, event]).ok();
@@ -141,7 +134,7 @@ impl Machines {
 fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
     let _serial = serialize_tests();
     let mut machines = Machines::with_founders();
-    machines.running.clear();
+    machines.cluster.kill_all();
 
     let (new, overrides) = ([11, 12, 13], [11, 12, 13].map(peer));
     machines.start(11, machines.founder(1, 11, new, &format!("addresses.overrides = {overrides:?}")));
@@ -167,7 +160,7 @@ fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
     wait_until_ready_at(new);
     machines.write(11, "all-recorded");
 
-    machines.running.clear();
+    machines.cluster.kill_all();
     machines.start(11, machines.founder(1, 11, new, ""));
     machines.start(12, machines.founder(2, 12, new, ""));
     machines.start(13, machines.with_stale_list(3, 13));
@@ -191,12 +184,12 @@ fn nodes_move_one_at_a_time_while_a_client_keeps_writing() {
     let mut hosts = [1, 2, 3];
     for (node, endpoint) in [(3, 13), (2, 1), (1, 12)] {
         let host = node + 10;
-        machines.kill(node);
+        machines.cluster.kill_node(node);
         machines.start(host, machines.with_stale_list(node, host));
         machines.wait_for_log(host, "run `cairn cluster set-address`");
         write();
         set_address(endpoint, node, host).ok();
-        hosts[usize::from(node) - 1] = host;
+        hosts[node - 1] = host;
         wait_until_ready_at(hosts);
         // The client's only endpoint goes away last, so it must have followed by then.
         let transfer = ["cluster", "transfer-leader", "--to", &node.to_string()];
@@ -215,7 +208,7 @@ fn nodes_move_one_at_a_time_while_a_client_keeps_writing() {
 fn two_nodes_swap_addresses() {
     let _serial = serialize_tests();
     let mut machines = Machines::with_founders();
-    machines.running.clear();
+    machines.cluster.kill_all();
     let (swapped, overrides) = ([2, 1, 3], format!("addresses.overrides = {:?}", [1, 2, 3].map(peer)));
     (1..).zip(swapped).for_each(|(node, host)| machines.start(host, machines.founder(node, host, swapped, &overrides)));
     machines.wait_for_log(3, "has moved from");
@@ -225,7 +218,7 @@ fn two_nodes_swap_addresses() {
     wait_until_ready_at(swapped);
     machines.write(1, "swapped");
 
-    machines.running.clear();
+    machines.cluster.kill_all();
     (1..).zip(swapped).for_each(|(node, host)| machines.start(host, machines.founder(node, host, swapped, "")));
     wait_until_ready_at(swapped);
     machines.write(2, "restarted");
@@ -235,7 +228,7 @@ fn two_nodes_swap_addresses() {
 fn live_copy_and_bad_input_are_refused() {
     let _serial = serialize_tests();
     let mut machines = Machines::with_founders();
-    machines.kill(3);
+    machines.cluster.kill_node(3);
     let copied = Command::new("cp").arg("-r").args([machines.path("data-3"), machines.path("copy")]).status();
     assert!(copied.expect("cp runs").success());
     machines.start(3, machines.founder(3, 3, [1, 2, 3], ""));
@@ -248,9 +241,9 @@ fn live_copy_and_bad_input_are_refused() {
         assert_fails(&set_address(endpoint, 3, 13), &format!("another process responds as node 3 at {}", peer(3)));
     }
     // The copy looks for the missing node, and so finds its original.
-    machines.kill(2);
+    machines.cluster.kill_node(2);
     machines.wait_for_log(13, "two processes respond as one node");
-    machines.kill(13);
+    machines.cluster.kill_node(13);
     machines.start(2, machines.founder(2, 2, [1, 2, 3], ""));
     wait_until_ready_at([1, 2, 3]);
 
@@ -274,8 +267,8 @@ fn live_copy_and_bad_input_are_refused() {
 fn cluster_started_with_peers_moves_with_only_a_new_list() {
     let _serial = serialize_tests();
     let mut machines = Machines::new();
-    let start = |machines: &mut Machines, node: u8, listed: [u8; 3]| {
-        let host = listed[usize::from(node) - 1];
+    let start = |machines: &mut Machines, node: usize, listed: [usize; 3]| {
+        let host = listed[node - 1];
         let mut command = machines.node(node, host);
         command.args(["--cluster-name", "moving", "--peers", &listed.map(peer).join(","), "--advertise-host", &ip(host)]);
         machines.start(host, command);
@@ -284,7 +277,7 @@ fn cluster_started_with_peers_moves_with_only_a_new_list() {
     wait_until_ready_at([1, 2, 3]);
     machines.write(1, "before");
 
-    machines.running.clear();
+    machines.cluster.kill_all();
     let new = [11, 12, 13];
     (1..=3).for_each(|node| start(&mut machines, node, new));
     for host in new {
@@ -297,12 +290,12 @@ fn cluster_started_with_peers_moves_with_only_a_new_list() {
     wait_until_ready_at(new);
 
     // An empty node replaces the member that is recorded at its address, and then moves under its new id.
-    machines.kill(13);
+    machines.cluster.kill_node(13);
     std::fs::remove_dir_all(machines.path("data-3")).expect("the directory is writable");
     start(&mut machines, 3, new);
     wait_until_ready_at(new);
     assert_fails(&set_address(11, 3, 13), "is node 4, not node 3");
-    machines.kill(13);
+    machines.cluster.kill_node(13);
     start(&mut machines, 3, [11, 12, 23]);
     set_address(12, 4, 23).ok();
     wait_until_ready_at([11, 12, 23]);

@@ -220,10 +220,17 @@ impl Cluster {
 
     /// Starts a node by appending the `node` subcommand to `command`.
     pub fn start_node_with(&mut self, node: usize, mut command: Command) {
-        let log =
-            std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(node)).expect("the directory is writable");
-        command.args(["node", "--config"]).arg(self.settings_file(node)).stderr(log);
-        self.nodes[node - 1] = Some(command.spawn().expect("the binary runs"));
+        self.spawn_node(node, command.args(["node", "--config"]).arg(self.settings_file(node)));
+    }
+
+    /// Runs a complete command as a node.
+    pub fn spawn_node(&mut self, node: usize, command: &mut Command) {
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_file(node));
+        self.nodes[node - 1] = Some(command.stderr(log.expect("the directory is writable")).spawn().expect("the binary runs"));
+    }
+
+    pub fn is_started(&self, node: usize) -> bool {
+        self.nodes[node - 1].is_some()
     }
 
     pub fn signal(&self, node: usize, signal: Signal) {
