@@ -6,7 +6,7 @@ use cairn_node::{OwnProcess, Process};
 use cairn_testkit::raw_http2::{
     GRPC, PORTS, Port, WRITE, call, connect, frame, header_block, http2, is_disconnected, message, post, preface, well_framed,
 };
-use cairn_testkit::{Cluster, Disk, eventually, member_settings, reason, replay_request, strong, write_request};
+use cairn_testkit::{Cluster, eventually, reason, replay_request, strong, write_request};
 use prost::Message;
 use tokio::io::AsyncWriteExt;
 
@@ -21,17 +21,15 @@ const CONNECTIONS: usize = 50;
 
 #[tokio::test]
 async fn invalid_input_leaks_no_memory_or_permits() {
-    let mut settings = member_settings(1, 1, 1);
-    // Without a secret, invalid input gets past TLS on the peer port.
-    settings.cluster.secret = cairn_node::Secret::default();
-    settings.insecure = true;
-    settings.limits.in_flight_commands_max = 1;
-    settings.limits.replays_max = 4;
-    settings.limits.stalled_reader_ms = 300;
-    let mut cluster = Cluster::empty();
-    cluster.add(settings, Disk::memory());
-    cluster.start(1).await;
-    cluster.all_ready().await;
+    let cluster = Cluster::with_settings(1, 1, |settings| {
+        // Without a secret, invalid input gets past TLS on the peer port.
+        settings.cluster.secret = cairn_node::Secret::default();
+        settings.insecure = true;
+        settings.limits.in_flight_commands_max = 1;
+        settings.limits.replays_max = 4;
+        settings.limits.stalled_reader_ms = 300;
+    })
+    .await;
     for number in 1..=4 {
         cluster.write("large", number, &vec![7; MIB as usize]).await;
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
 use cairn_node::{OwnProcess, Process};
-use cairn_testkit::{Cluster, Disk, WAIT_MAX, member_settings, reason};
+use cairn_testkit::{Cluster, WAIT_MAX, reason};
 
 const FOLLOWS: usize = 2_000;
 /// Limit per subscription, for node and client together.
@@ -12,12 +12,7 @@ const FOLLOW_BYTES_MAX: u64 = 128 * 1024;
 
 #[tokio::test]
 async fn thousands_of_subscriptions_are_cheap_and_the_excess_is_rejected_immediately() {
-    let mut settings = member_settings(1, 1, 1);
-    settings.limits.follows_max = FOLLOWS;
-    let mut cluster = Cluster::empty();
-    cluster.add(settings, Disk::memory());
-    cluster.start(1).await;
-    cluster.all_ready().await;
+    let cluster = Cluster::with_settings(1, 1, |settings| settings.limits.follows_max = FOLLOWS).await;
     let mut journal = cluster.journal(1);
     let mut follow = async |number: usize| {
         let request = v1::FollowRequest { persistence_id: format!("journal-{number}"), from: 1 };

@@ -8,7 +8,7 @@ use cairn_client::{Cairn, Criteria, Deletion, Error, SequenceNumber};
 use cairn_machine::Command;
 use cairn_node::Node;
 use cairn_tellus::{CairnStore, StoreError};
-use cairn_testkit::{Cluster, Disk, client_address, client_of, eventually};
+use cairn_testkit::{Cluster, client_address, client_of, eventually};
 use tellus::persistence_tests::{event_store_contract, snapshot_store_contract, snapshot_with_event_tail};
 use tellus::{AppendError, EncodedEvent, EncodedSnapshot, EventStore, PersistenceId, SchemaVersion, SeqNo, SnapshotStore};
 

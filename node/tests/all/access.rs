@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_api::v1::{self, Failure};
 use cairn_node::{Settings, token_hash};
-use cairn_testkit::{Cluster, Disk, WAIT_MAX, event, eventually, http, slow_elections, stored, write_request};
+use cairn_testkit::{Cluster, WAIT_MAX, event, eventually, http, slow_elections, stored, write_request};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use prost::Message;

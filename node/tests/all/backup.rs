@@ -13,7 +13,7 @@ use cairn_machine::{Batch, PersistenceId, Slice};
 use cairn_node::{EntryId, Network, Settings};
 use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::{MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
-use cairn_testkit::{Cluster, Disk, client_address, eventually, get, http, reason, timed, write_request};
+use cairn_testkit::{Cluster, client_address, eventually, get, http, reason, timed, write_request};
 
 const AGENT: u64 = 7;
 const SHARD: ShardId = ShardId(0);

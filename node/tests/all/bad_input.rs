@@ -10,7 +10,7 @@ use cairn_testkit::raw_http2::{
     GRPC, PORTS, Port, VOTE, WRITE, call, connect, frame, header_block, http2, is_disconnected, message, post, preface,
     well_framed,
 };
-use cairn_testkit::{Cluster, Disk, WAIT_MAX, event, eventually, member_settings, reason, replay_request, strong, write_request};
+use cairn_testkit::{Cluster, WAIT_MAX, event, eventually, reason, replay_request, strong, write_request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
@@ -25,17 +25,14 @@ async fn node() -> Cluster {
     node_with(|_| {}).await
 }
 
-async fn node_with(change: impl FnOnce(&mut cairn_node::Settings)) -> Cluster {
-    let mut settings = member_settings(1, 1, 1);
-    // Without a secret, invalid input gets past TLS on the peer port.
-    settings.cluster.secret = cairn_node::Secret::default();
-    settings.insecure = true;
-    change(&mut settings);
-    let mut cluster = Cluster::empty();
-    cluster.add(settings, Disk::memory());
-    cluster.start(1).await;
-    cluster.all_ready().await;
-    cluster
+async fn node_with(change: impl Fn(&mut cairn_node::Settings)) -> Cluster {
+    Cluster::with_settings(1, 1, |settings| {
+        // Without a secret, invalid input gets past TLS on the peer port.
+        settings.cluster.secret = cairn_node::Secret::default();
+        settings.insecure = true;
+        change(settings);
+    })
+    .await
 }
 
 /// Asserts that the node has not failed and still serves another client.

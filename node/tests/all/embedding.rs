@@ -342,13 +342,11 @@ async fn corruption_found_by_a_read_stops_the_node_and_is_repaired_from_a_peer()
 
 #[tokio::test]
 async fn initial_member_advertises_its_entry_in_the_founders_list() {
-    let mut cluster = Cluster::empty();
-    let mut settings = member_settings(1, 1, 1);
-    settings.cluster.founders[0].client_address = "outside:1".to_owned();
-    settings.cluster.founders[0].peer_address = "outside:2".to_owned();
-    cluster.add(settings, Disk::memory());
-    cluster.start(1).await;
-    cluster.all_ready().await;
+    let cluster = Cluster::with_settings(1, 1, |settings| {
+        settings.cluster.founders[0].client_address = "outside:1".to_owned();
+        settings.cluster.founders[0].peer_address = "outside:2".to_owned();
+    })
+    .await;
     let nodes = cluster.status(1).await.nodes;
     let addresses: Vec<_> = nodes.iter().map(|node| (node.client_address.as_str(), node.peer_address.as_str())).collect();
     assert_eq!(addresses, [("outside:1", "outside:2")]);
@@ -406,10 +404,7 @@ async fn joined_node_fetches_a_lost_store_from_a_peer() {
 #[tokio::test]
 async fn corrupt_wal_is_reported_and_prevents_startup() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::empty();
-    cluster.add(member_settings(1, 1, 1), Disk::Files { dir: folder.path().join("node-1") });
-    cluster.start(1).await;
-    cluster.all_ready().await;
+    let mut cluster = Cluster::bootstrap_on(1, 1, |_| Disk::Files { dir: folder.path().join("node-1") }).await;
     for number in 1..=20 {
         cluster.write("account-1", number, b"some payload that is easy to find").await;
     }

@@ -2,7 +2,7 @@
 
 use cairn_api::SHORT_ANSWER_BYTES_MAX;
 use cairn_api::v1::{self, Reason, ShortAnswer};
-use cairn_testkit::{Cluster, Disk, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
+use cairn_testkit::{Cluster, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
 use futures::TryStreamExt;
 use prost::Message;
 

@@ -228,14 +228,7 @@ async fn no_voter_is_replaced_until_the_new_node_has_caught_up_in_every_shard() 
 
 #[tokio::test]
 async fn leadership_is_transferred_to_the_requested_node() {
-    let mut cluster = Cluster::empty();
-    for id in 1..=3 {
-        let mut settings = member_settings(id, 3, 2);
-        settings.raft.spread_leaders = false;
-        cluster.add(settings, Disk::memory());
-        cluster.start(id).await;
-    }
-    cluster.all_ready().await;
+    let cluster = Cluster::with_settings(3, 2, |settings| settings.raft.spread_leaders = false).await;
     for target in [3, 1, 2] {
         let request = v1::TransferLeaderRequest { shard: Some(1), node_id: target };
         until_final(async || cluster.admin(1).transfer_leader(request).await).await.expect("is transferred");

@@ -8,7 +8,7 @@ use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::streams_client::StreamsClient;
 use cairn_api::v1::{self, Reason};
 use cairn_testkit::{
-    Cluster, Disk, WAIT_MAX, client_address, eventually, get, http, reason, replay_request, stored, strong, write_request,
+    Cluster, WAIT_MAX, client_address, eventually, get, http, reason, replay_request, stored, strong, write_request,
 };
 use futures::future::join_all;
 use futures::stream::BoxStream;

@@ -509,14 +509,7 @@ async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
 
 #[tokio::test]
 async fn read_only_clears_promptly_during_a_leadership_transfer() {
-    let mut cluster = Cluster::empty();
-    for id in 1..=3 {
-        let mut settings = member_settings(id, 3, 8);
-        settings.disk.check_interval_ms = 20;
-        cluster.add(settings, Disk::memory());
-        cluster.start(id).await;
-    }
-    cluster.all_ready().await;
+    let cluster = Cluster::with_settings(3, 8, |settings| settings.disk.check_interval_ms = 20).await;
     eventually("node 1 leads its share", async || (cluster.node(1).leads().len() > 1).then_some(())).await;
     let led = cluster.node(1).leads().len();
     // No node can take over, because votes wait for the disk.

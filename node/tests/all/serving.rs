@@ -6,7 +6,7 @@ use cairn_api::v1::{self, Reason};
 use cairn_client::{Criteria, Deletion, Error, NewSnapshot, SequenceNumber, WriterId};
 use cairn_machine::limits::UPLOADS_MAX;
 use cairn_testkit::{
-    Cluster, Disk, WAIT_MAX, at_least, client_address, client_of, eventually, is_transient, local, payload, reason, single_node,
+    Cluster, WAIT_MAX, at_least, client_address, client_of, eventually, is_transient, local, payload, reason, single_node,
     stored, stored_event, strong, timed, write_request,
 };
 use futures::stream::FuturesUnordered;

@@ -31,17 +31,13 @@ async fn everything_ends() {
 
 #[tokio::test]
 async fn node_with_a_stalled_disk_stops_on_time() {
-    let mut cluster = Cluster::empty();
-    for id in 1..=3 {
-        let mut settings = member_settings(id, 3, SHARDS);
+    let mut cluster = Cluster::with_settings(3, SHARDS, |settings| {
         settings.shutdown_deadline_ms = 500;
         // On a busy machine, this many concurrent elections exceed the default timeout.
         settings.raft.election_timeout_ms_min *= 3;
         settings.raft.election_timeout_ms_max *= 3;
-        cluster.add(settings, Disk::memory());
-        cluster.start(id).await;
-    }
-    cluster.all_ready().await;
+    })
+    .await;
     let fs = cluster.members[&3].memory_fs().clone();
     eventually("node 1 leads its share", async || (cluster.node(1).leads().len() > 4).then_some(())).await;
     fs.hold_syncs(true);

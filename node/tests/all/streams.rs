@@ -8,8 +8,7 @@ use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, Writ
 use cairn_node::{Applying, CairnStateMachine, Components, Node, Settings, StateMachine};
 use cairn_storage::StoreError;
 use cairn_testkit::{
-    Cluster, Disk, at_least, client_of, eventually, member_settings, reason, replay_request, single_node, stored, strong,
-    write_request,
+    Cluster, at_least, client_of, eventually, reason, replay_request, single_node, stored, strong, write_request,
 };
 
 use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
@@ -513,12 +512,7 @@ async fn journals_are_listed_by_prefix_across_shards_in_pages() {
 
 #[tokio::test]
 async fn long_replay_is_complete_during_flushes_and_writes() {
-    let mut settings = member_settings(1, 1, 1);
-    settings.storage.memtable_bytes = 64 * 1024;
-    let mut cluster = Cluster::empty();
-    cluster.add(settings, Disk::memory());
-    cluster.start(1).await;
-    cluster.all_ready().await;
+    let cluster = Cluster::with_settings(1, 1, |settings| settings.storage.memtable_bytes = 64 * 1024).await;
     // More than the flow-control windows hold, so the replay waits for its reader.
     const EVENTS: i64 = 700;
     let bytes = |number: i64| number.to_be_bytes().repeat(2 * 1024);

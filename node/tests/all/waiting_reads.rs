@@ -2,7 +2,7 @@
 
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::{self, Reason, pipeline_request};
-use cairn_testkit::{Cluster, Disk, at_least, replay_request, strong, write_request};
+use cairn_testkit::{Cluster, at_least, replay_request, strong, write_request};
 
 use crate::pipeline::{Kind, Pipeline, ResponseKind, request};
 

@@ -169,16 +169,20 @@ async fn repair_keeps_foreign_files_and_the_disk_of_the_state_store() {
     assert!(!has_old_files(&files) && !files.contains(&"joining".to_owned()), "{files:?}");
 }
 
-#[tokio::test]
-async fn disk_reserve_is_checked_against_the_stored_shard_count() {
-    let folder = tempfile::tempdir().expect("a folder");
+async fn stopped_with_four_shards(dir: &Path) -> Machines {
     let mut machines = Machines::new(1);
-    machines.put_on_files(1, folder.path().to_owned());
+    machines.put_on_files(1, dir.to_owned());
     machines.machine(1).settings.cluster.shards = 4;
     machines.start(&[1]);
     machines.expect_voters(&[1]).await;
     machines.stop(1).await;
+    machines
+}
 
+#[tokio::test]
+async fn disk_reserve_is_checked_against_the_stored_shard_count() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut machines = stopped_with_four_shards(folder.path()).await;
     let settings = &mut machines.machine(1).settings;
     (settings.cluster.shards, settings.storage.memtable_bytes) = (2, 64 << 20);
     settings.disk.read_only_below_bytes = 192 << 20;
@@ -190,13 +194,7 @@ async fn disk_reserve_is_checked_against_the_stored_shard_count() {
 #[tokio::test]
 async fn memory_budget_is_divided_among_the_stored_shard_count() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut machines = Machines::new(1);
-    machines.put_on_files(1, folder.path().to_owned());
-    machines.machine(1).settings.cluster.shards = 4;
-    machines.start(&[1]);
-    machines.expect_voters(&[1]).await;
-    machines.stop(1).await;
-
+    let mut machines = stopped_with_four_shards(folder.path()).await;
     let settings = &mut machines.machine(1).settings;
     (settings.cluster.shards, settings.storage) = (1, cairn_node::StorageSettings::default());
     settings.disk.read_only_below_bytes = 192 << 20;
