@@ -33,12 +33,12 @@ async fn invalid_input_leaks_no_memory_or_permits() {
     for number in 1..=4 {
         cluster.write("large", number, &vec![7; MIB as usize]).await;
     }
-    let (mut before, worst) = (0, Worst::new());
+    let (mut before, invalid) = (0, InvalidInput::new());
     for round in 0..ROUNDS_BEFORE + ROUNDS {
         if round == ROUNDS_BEFORE {
             before = OwnProcess.usage().memory_bytes;
         }
-        send_the_worst(&cluster, &worst).await;
+        send_invalid_input(&cluster, &invalid).await;
     }
     let after = OwnProcess.usage().memory_bytes;
     println!("resident: {} MiB, and {} MiB after {ROUNDS} rounds", before / MIB, after / MIB);
@@ -54,14 +54,14 @@ async fn invalid_input_leaks_no_memory_or_permits() {
 }
 
 /// The most expensive messages for a node.
-struct Worst {
+struct InvalidInput {
     unknown_fields: Bytes,
     /// Announces 7 MiB but sends only 6.
     cut: Bytes,
     empty_writes: Bytes,
 }
 
-impl Worst {
+impl InvalidInput {
     fn new() -> Self {
         let atomic_writes = vec![v1::AtomicWrite::default(); 50_000];
         let empty_writes = v1::WriteRequest { atomic_writes, ..write_request("account-1", 1, b"") };
@@ -74,11 +74,11 @@ impl Worst {
 }
 
 /// One of each kind.
-async fn send_the_worst(cluster: &Cluster, worst: &Worst) {
+async fn send_invalid_input(cluster: &Cluster, invalid: &InvalidInput) {
     for port in PORTS {
         let method = port.method();
-        call(cluster, port, post(method, GRPC), vec![worst.unknown_fields.clone()]).await;
-        call(cluster, port, post(method, GRPC), vec![worst.cut.clone()]).await;
+        call(cluster, port, post(method, GRPC), vec![invalid.unknown_fields.clone()]).await;
+        call(cluster, port, post(method, GRPC), vec![invalid.cut.clone()]).await;
         let resets = |index| {
             let stream = index * 2 + 1;
             [frame(1, 4, stream, &header_block(method)), frame(3, 0, stream, &8u32.to_be_bytes())].concat()
@@ -92,7 +92,7 @@ async fn send_the_worst(cluster: &Cluster, worst: &Worst) {
             stopped.write_all(&[preface(), frame(1, 4, 1, &header_block(method))].concat()).await.expect("is written");
         }
     }
-    call(cluster, Port::Client, post(WRITE, GRPC), vec![worst.empty_writes.clone()]).await;
+    call(cluster, Port::Client, post(WRITE, GRPC), vec![invalid.empty_writes.clone()]).await;
     refused_writes(cluster).await;
     abandoned_replay(cluster).await;
 }

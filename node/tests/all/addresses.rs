@@ -73,18 +73,18 @@ async fn interrupted_replacement_of_one_of_two_members_resumes_at_that_member() 
 }
 
 /// Asks the first initial member to replace itself, and kills it after it has left two shards.
-async fn check_replacement_resumes(founders: u64) {
+async fn check_replacement_resumes(initial_members: u64) {
     const MANY: u16 = 16;
-    let (mut cluster, new) = (Cluster::bootstrap(founders, MANY).await, founders + 1);
+    let (mut cluster, new) = (Cluster::bootstrap(initial_members, MANY).await, initial_members + 1);
     cluster.add(joining_settings(new, MANY), Disk::memory());
     cluster.start(new).await;
-    let to_the_last = || v1::TransferLeaderRequest { shard: Some(1), node_id: founders };
+    let to_the_last = || v1::TransferLeaderRequest { shard: Some(1), node_id: initial_members };
     eventually("the last one leads", async || cluster.admin(1).transfer_leader(to_the_last()).await.ok()).await;
     let request = move || v1::ReplaceRequest { node_id: 1, peer_address: peer_address(new) };
     let mut admin = cluster.admin(1);
     tokio::spawn(async move { admin.replace(request()).await });
     let has_left_one = async {
-        while cluster.node(founders).status()[1].members.get(NodeId(1)).is_some() {
+        while cluster.node(initial_members).status()[1].members.get(NodeId(1)).is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

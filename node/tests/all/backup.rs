@@ -156,7 +156,7 @@ async fn restore_points_under_load_keep_dependent_writes_in_order_and_replay_to_
 }
 
 #[tokio::test]
-async fn idle_cluster_is_marked_without_a_pause_and_one_without_a_quorum_is_not_marked() {
+async fn restore_point_needs_a_quorum_but_no_pause_when_idle() {
     let mut cluster = Cluster::bootstrap_stable(3, 2).await;
     let applied = |id| cluster.node(id).status().iter().map(|shard| shard.applied).collect::<Vec<_>>();
     eventually("the cluster is idle", async || {

@@ -92,7 +92,7 @@ impl Nodes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clock_that_is_wrong_from_the_start_dates_nothing() {
+async fn clock_that_is_wrong_from_the_start_affects_no_timestamp() {
     for error in ERRORS {
         let mut nodes = Nodes::new(error).await;
         for leader in [1, 2] {
@@ -104,7 +104,7 @@ async fn clock_that_is_wrong_from_the_start_dates_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clock_that_jumps_on_the_leader_dates_nothing_even_with_a_node_down() {
+async fn leader_clock_jump_affects_no_timestamp_even_with_a_node_down() {
     let mut nodes = Nodes::new(0).await;
     nodes.make_leader(1).await;
     for down in [&[][..], &[3]] {
@@ -120,7 +120,7 @@ async fn clock_that_jumps_on_the_leader_dates_nothing_even_with_a_node_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_that_restarts_with_a_wrong_clock_and_leads_one_peer_dates_nothing() {
+async fn restart_with_a_wrong_clock_and_one_peer_affects_no_timestamp() {
     for error in ERRORS {
         let mut nodes = Nodes::new(0).await;
         nodes.check_times("at first").await;
@@ -143,7 +143,7 @@ async fn node_that_restarts_with_a_wrong_clock_and_leads_one_peer_dates_nothing(
 }
 
 #[tokio::test(start_paused = true)]
-async fn vote_tells_the_time_to_a_leader_whose_probes_came_too_early() {
+async fn vote_reports_the_time_to_a_leader_whose_probes_came_too_early() {
     for error in ERRORS {
         let mut nodes = Nodes::new(0).await;
         nodes.make_leader(1).await;

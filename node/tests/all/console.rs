@@ -1,7 +1,7 @@
 //! The web console over HTTP. `console/key.rs` covers the key, `access/console.rs` tokens, and `../browser` the scripts.
 
-mod finding;
 mod key;
+mod search;
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -337,7 +337,7 @@ async fn follower_marks_lost_nodes_and_shows_events_without_a_quorum() {
 struct SlowPeer {
     network: DuplexNetwork,
     is_slow: AtomicBool,
-    hung: Notify,
+    stalled: Notify,
 }
 
 #[async_trait::async_trait]
@@ -348,7 +348,7 @@ impl Network for SlowPeer {
 
     async fn connect(&self, address: &str) -> io::Result<Io> {
         if address == peer_address(2) && self.is_slow.load(Ordering::SeqCst) {
-            self.hung.notify_waiters();
+            self.stalled.notify_waiters();
             std::future::pending::<()>().await;
         }
         self.network.connect(address).await
@@ -364,7 +364,7 @@ async fn visitors_share_one_survey_and_a_slow_peer_delays_no_journal_page() {
         settings.console.show_journals = true;
         cluster.add(settings, Disk::memory());
     }
-    let slow = Arc::new(SlowPeer { network: cluster.network.clone(), is_slow: AtomicBool::new(false), hung: Notify::new() });
+    let slow = Arc::new(SlowPeer { network: cluster.network.clone(), is_slow: AtomicBool::new(false), stalled: Notify::new() });
     cluster.member(1).network = slow.clone();
     cluster.start_all().await;
     eventually("node 2 is probed", async || cluster.status(1).await.peers.iter().any(|peer| peer.reachable).then_some(())).await;
@@ -378,9 +378,9 @@ async fn visitors_share_one_survey_and_a_slow_peer_delays_no_journal_page() {
             has_responded.store(true, Ordering::SeqCst);
             page
         };
-        let hung = slow.hung.notified();
+        let stalled = slow.stalled.notified();
         let journal_page = async {
-            tokio::time::timeout(std::time::Duration::from_secs(5), hung).await.ok()?;
+            tokio::time::timeout(std::time::Duration::from_secs(5), stalled).await.ok()?;
             get(&cluster, "/journals").await.assert(200, "Journals");
             (!has_responded.load(Ordering::SeqCst)).then_some(())
         };

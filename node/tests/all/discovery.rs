@@ -1,7 +1,7 @@
 //! Nodes with `discovery.peers`: bootstrap, joining and self-repair.
 
 mod disks;
-mod founders;
+mod initial_members;
 mod machines;
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn has_old_files(files: &[String]) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cluster_forms_only_with_all_listed_peers_and_a_fourth_node_joins() {
+async fn bootstrap_needs_all_listed_peers_and_a_fourth_node_joins() {
     let mut machines = Machines::new(3);
     machines.machine(2).settings.discovery.peers.reverse();
     // A later node takes the shard count from the cluster.
@@ -54,7 +54,7 @@ async fn bootstrap_finishes_if_the_first_peer_is_wiped_in_the_middle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_peer_is_to_be_emptied_if_the_others_are_wiped_before_they_have_its_list() {
+async fn first_peer_must_be_wiped_if_the_others_are_wiped_during_bootstrap() {
     let mut machines = Machines::new(3);
     machines.start(&[1, 2, 3]);
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -130,7 +130,7 @@ async fn without_a_quorum_nodes_wait_and_keep_their_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_second_cluster_forms_while_any_member_has_its_files() {
+async fn no_second_cluster_bootstraps_while_any_member_has_its_files() {
     let mut machines = Machines::three().await;
     machines.start(&[4]);
     machines.expect_voters(&[1, 2, 3, 4]).await;
@@ -202,14 +202,14 @@ async fn node_with_another_name_or_the_address_of_a_live_member_is_not_admitted(
 }
 
 #[tokio::test(start_paused = true)]
-async fn cluster_with_a_founder_list_switches_to_peers() {
+async fn cluster_with_a_member_list_switches_to_peers() {
     let mut machines = Machines::new(3);
     for n in 1..=3 {
         machines.machine(n).settings = member_settings(n, 3, 4);
     }
-    let mut machines = machines.formed().await;
+    let mut machines = machines.bootstrapped().await;
 
-    // Without peers, damage stops the node, which names the remedy.
+    // Without peers, corruption stops the node, which names the remedy.
     machines.stop(3).await;
     machines.corrupt_log(3).await;
     machines.start(&[3]);

@@ -166,17 +166,17 @@ async fn no_data_is_lost_when_all_nodes_are_killed_twice() {
 const EVENTS: i64 = 700;
 
 /// Registers a node with a small memtable and short log retention.
-fn enlist_with_small_buffers(cluster: &mut Cluster, mut settings: Settings, dir: PathBuf) {
+fn add_with_small_buffers(cluster: &mut Cluster, mut settings: Settings, dir: PathBuf) {
     settings.raft.log_keep_entries = 10;
     settings.storage.memtable_bytes = 64 * 1024;
     cluster.add(settings, Disk::Files { dir });
 }
 
 /// Initial members on files, whose logs have been partly purged.
-async fn with_purged_logs(founders: u64, dir: impl Fn(u64) -> PathBuf) -> Cluster {
+async fn with_purged_logs(initial_members: u64, dir: impl Fn(u64) -> PathBuf) -> Cluster {
     let mut cluster = Cluster::empty();
-    for id in 1..=founders {
-        enlist_with_small_buffers(&mut cluster, member_settings(id, founders, 1), dir(id));
+    for id in 1..=initial_members {
+        add_with_small_buffers(&mut cluster, member_settings(id, initial_members, 1), dir(id));
         cluster.start(id).await;
     }
     cluster.all_ready().await;
@@ -341,7 +341,7 @@ async fn corruption_found_by_a_read_stops_the_node_and_is_repaired_from_a_peer()
 }
 
 #[tokio::test]
-async fn initial_member_advertises_its_entry_in_the_founders_list() {
+async fn initial_member_advertises_its_entry_in_the_member_list() {
     let cluster = Cluster::with_settings(1, 1, |settings| {
         settings.cluster.founders[0].client_address = "outside:1".to_owned();
         settings.cluster.founders[0].peer_address = "outside:2".to_owned();
@@ -388,7 +388,7 @@ async fn joined_node_fetches_a_lost_store_from_a_peer() {
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let mut cluster = Cluster::empty();
     for (id, settings) in [(1, member_settings(1, 1, 1)), (2, joining_settings(2, 1))] {
-        enlist_with_small_buffers(&mut cluster, settings, dir(id));
+        add_with_small_buffers(&mut cluster, settings, dir(id));
         cluster.start(id).await;
     }
     let add = cairn_api::v1::AddRequest { peer_address: peer_address(2) };

@@ -153,7 +153,7 @@ async fn node_leaves_no_shard_while_another_shard_needs_it() {
 }
 
 #[tokio::test]
-async fn rejection_is_definite_even_if_an_earlier_call_changed_shards() {
+async fn rejection_is_definite_even_if_an_earlier_attempt_changed_shards() {
     let HalfReplaced { cluster, lost, alive: [asked, _] } = HalfReplaced::new().await;
     until_final(async || cluster.admin(asked).add(add(4)).await).await.expect("it votes in the other shard, too");
     let refused = until_final(async || cluster.admin(asked).replace(replace(lost, 4)).await).await;

@@ -298,13 +298,13 @@ async fn incompatible_nodes_are_not_added() {
     // Another number of shards.
     let shards = joining_settings(5, 4);
     // An initial member of its own cluster.
-    let mut founder = member_settings(6, 3, 2);
-    founder.cluster.founders.remove(0);
-    founder.cluster.founders[0].node_id = 6;
-    founder.cluster.founders[0].peer_address = peer_address(6);
-    founder.cluster.founders[0].client_address = client_address(6);
-    founder.cluster.founders[1].node_id = 7;
-    founder.cluster.founders[1].peer_address = peer_address(7);
+    let mut initial_member = member_settings(6, 3, 2);
+    initial_member.cluster.founders.remove(0);
+    initial_member.cluster.founders[0].node_id = 6;
+    initial_member.cluster.founders[0].peer_address = peer_address(6);
+    initial_member.cluster.founders[0].client_address = client_address(6);
+    initial_member.cluster.founders[1].node_id = 7;
+    initial_member.cluster.founders[1].peer_address = peer_address(7);
     // Its settings were copied from a member.
     let mut copied = joining_settings(9, 2);
     copied.advertise.client = Some(client_address(1));
@@ -316,7 +316,7 @@ async fn incompatible_nodes_are_not_added() {
     taken.listen.peer = peer_address(8);
     taken.listen.client = client_address(8);
     taken.listen.http = String::new();
-    for (at, settings) in [(4, foreign), (5, shards), (6, founder), (8, taken), (9, copied), (10, fast_heartbeat)] {
+    for (at, settings) in [(4, foreign), (5, shards), (6, initial_member), (8, taken), (9, copied), (10, fast_heartbeat)] {
         let id = settings.node.id;
         if id == 2 {
             // Runs alongside the real node 2, in a separate `Cluster`.
@@ -514,7 +514,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
     foreign.cluster.founders[0] =
         cairn_node::FounderSettings { node_id: 4, peer_address: peer_address(4), client_address: client_address(4) };
     // It lists nodes 2 and 3 as its own initial members.
-    foreign.cluster.founders.sort_by_key(|founder| founder.node_id);
+    foreign.cluster.founders.sort_by_key(|initial_member| initial_member.node_id);
     foreign.cluster.founders.rotate_right(1);
     foreign.cluster.founders[0].node_id = 1;
     foreign.node.id = 1;
@@ -530,9 +530,9 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
 }
 
 /// Diverges by deciding every command 1 microsecond later.
-struct Late;
+struct LateStateMachine;
 
-impl StateMachine for Late {
+impl StateMachine for LateStateMachine {
     fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         CairnStateMachine.decide(view, command, Timestamp(moment.0 + 1))
     }
@@ -543,7 +543,7 @@ async fn leader_reports_a_diverged_member_until_it_is_removed() {
     let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     let (leader, differs) = (cluster.leader(0).await, cluster.follower(0).await);
     cluster.kill(differs);
-    cluster.member(differs).customize(|components| components.state_machine = Arc::new(Late));
+    cluster.member(differs).customize(|components| components.state_machine = Arc::new(LateStateMachine));
     cluster.start(differs).await;
     cluster.write("account-1", 1, b"x").await;
     let names = async |nodes: &[u64]| (cluster.status(leader).await.shard_states[0].differing == nodes).then_some(());

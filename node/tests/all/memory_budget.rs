@@ -79,7 +79,7 @@ fn narrow_channel(cluster: &Cluster) -> Channel {
 }
 
 #[tokio::test]
-async fn readers_of_every_kind_wait_their_turn_within_the_budget_and_are_all_served() {
+async fn readers_of_every_kind_queue_within_the_budget_and_are_all_served() {
     let cluster = node().await;
     for kind in 0..READ_KINDS {
         // Together they ask for four times the responses' share.

@@ -278,28 +278,28 @@ async fn every_journal_is_claimed_however_many_pages_they_fill() {
 #[tokio::test]
 async fn corrupt_or_incomplete_input_is_reported() {
     #[track_caller]
-    fn damaged<T>(outcome: Result<T, RestoreError>, text: &str) {
+    fn assert_corrupt<T>(outcome: Result<T, RestoreError>, text: &str) {
         let error = outcome.err().expect("is refused");
         assert!(error.is_damage() && error.to_string().contains(text), "{error}");
     }
     let backup = Backup::of_journals(3).await;
     let mut restore = backup.install(&Disk::memory()).await.expect("installs");
-    damaged(restore.apply(SHARD, entry(3), backup.record.clone()).await, "entries 1 to 2 are missing");
-    damaged(restore.apply(SHARD, entry(1), backup.record.slice(..9)).await, "entry 1.1.1");
-    damaged(restore.apply(ShardId(1), entry(1), backup.record.clone()).await, "no such shard");
-    damaged(restore.check_state(SHARD, 1, backup.state_hash), "at entry 0, not 1");
+    assert_corrupt(restore.apply(SHARD, entry(3), backup.record.clone()).await, "entries 1 to 2 are missing");
+    assert_corrupt(restore.apply(SHARD, entry(1), backup.record.slice(..9)).await, "entry 1.1.1");
+    assert_corrupt(restore.apply(ShardId(1), entry(1), backup.record.clone()).await, "no such shard");
+    assert_corrupt(restore.check_state(SHARD, 1, backup.state_hash), "at entry 0, not 1");
     for _ in 0..2 {
         restore.apply(SHARD, entry(1), backup.record.clone()).await.expect("a repeated entry is skipped");
     }
     restore.check_state(SHARD, 1, backup.state_hash).expect("matches");
-    damaged(restore.check_state(SHARD, 1, backup.state_hash ^ 1), "state hash");
+    assert_corrupt(restore.check_state(SHARD, 1, backup.state_hash ^ 1), "state hash");
 
-    damaged(begin(&Disk::memory()).await.expect("begins").finish().await, "neither a checkpoint nor an entry");
+    assert_corrupt(begin(&Disk::memory()).await.expect("begins").finish().await, "neither a checkpoint nor an entry");
     let truncated = Backup { frames: backup.frames[..1].to_vec(), record: backup.record.clone(), ..backup };
-    damaged(truncated.restore(&Disk::memory()).await, "last frame is missing");
+    assert_corrupt(truncated.restore(&Disk::memory()).await, "last frame is missing");
     let mut flipped = backup.frames[0].to_vec();
     flipped[30] ^= 1;
-    damaged(Backup { frames: vec![flipped.into()], ..truncated }.restore(&Disk::memory()).await, "corrupt");
+    assert_corrupt(Backup { frames: vec![flipped.into()], ..truncated }.restore(&Disk::memory()).await, "corrupt");
 }
 
 #[tokio::test]

@@ -277,7 +277,7 @@ async fn command_in_the_log_at_its_deadline_has_an_unknown_outcome() {
 
 #[tokio::test]
 async fn highest_waits_for_a_cancelled_write_in_the_log_unless_acknowledged_only() {
-    const MOMENT: Duration = Duration::from_millis(200);
+    const BRIEF_WAIT: Duration = Duration::from_millis(200);
     let mut cluster = Cluster::bootstrap_stable(3, 1).await;
     cluster.write("account-1", 1, b"first").await;
     let leader = cluster.leader(0).await;
@@ -313,7 +313,7 @@ async fn highest_waits_for_a_cancelled_write_in_the_log_unless_acknowledged_only
     reads.push(async { journal.delete_snapshots(Criteria::LATEST).await == Ok(1) }.boxed());
     let mut other_writer = journal.writer(WriterId::new("other").expect("a name"), None, SequenceNumber(1));
     reads.push(async move { matches!(other_writer.resume().await, Err(Error::Conflict { .. })) }.boxed());
-    assert!(tokio::time::timeout(MOMENT, reads.next()).await.is_err(), "they wait");
+    assert!(tokio::time::timeout(BRIEF_WAIT, reads.next()).await.is_err(), "they wait");
     fs.hold_syncs(false);
     assert_eq!(reads.collect::<Vec<_>>().await, [true; 8], "every read, deletion and takeover sees the write");
 }

@@ -18,13 +18,13 @@ use futures::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::operating::{FULL, set_free_space};
+use crate::operations::{FULL, set_free_space};
 
 /// Enough shards that stopping stuck Raft cores one by one would be slow.
 const SHARDS: u16 = 16;
 
 /// Waits until no task is left on this runtime.
-async fn everything_ends() {
+async fn wait_until_all_tasks_end() {
     let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     eventually("all tasks have ended", async || (alive() == 0).then_some(())).await;
 }
@@ -118,7 +118,7 @@ async fn failed_start_leaves_no_raft_core_or_wal_writer_running() {
     drop(writer);
     node.shutdown().await;
     drop(node);
-    everything_ends().await;
+    wait_until_all_tasks_end().await;
 
     let failing = FailingShard::new(disk);
     let starting =
@@ -130,7 +130,7 @@ async fn failed_start_leaves_no_raft_core_or_wal_writer_running() {
     let (refused, ()) = tokio::join!(starting, other_opens);
     assert!(matches!(refused, Err(StartError::Tables(_))), "{:?}", refused.err());
     // Includes the other shard's Raft core, the WAL writer and the peer port.
-    everything_ends().await;
+    wait_until_all_tasks_end().await;
 
     let node = Node::start(settings, components).await.expect("starts in the same process");
     assert_eq!(payloads(&client_of(&node).await, "account-1").await, [b"opened"]);
@@ -215,7 +215,7 @@ async fn failed_start_waits_for_a_partly_started_wal_writer() {
     let components = Components { log_runner: Arc::new(OneThread), ..Components::memory().expect("randomness") };
     let refused = Node::start(member_settings(1, 1, 1), components).await;
     assert!(matches!(refused, Err(StartError::LogThread(_))), "{:?}", refused.err());
-    everything_ends().await;
+    wait_until_all_tasks_end().await;
 }
 
 /// Fails to spawn any thread.
@@ -258,7 +258,7 @@ async fn stopped_cluster_leaves_no_tasks() {
     }
     futures::future::join_all(nodes.iter().map(Node::shutdown)).await;
     drop(nodes);
-    everything_ends().await;
+    wait_until_all_tasks_end().await;
 }
 
 /// Cancels a start after 1, 2, ... polls until one completes, and returns its result.
@@ -277,7 +277,7 @@ async fn start_after_cancellations<T>(start: impl AsyncFn() -> T) -> T {
             return started;
         }
         drop(starting);
-        everything_ends().await;
+        wait_until_all_tasks_end().await;
     }
     unreachable!("a start eventually completes")
 }
@@ -302,7 +302,7 @@ async fn shutdown_continues_after_its_future_is_dropped() {
     node.ready().await;
     assert!(node.shutdown().now_or_never().is_none(), "it takes a while");
     drop(node);
-    everything_ends().await;
+    wait_until_all_tasks_end().await;
 }
 
 #[tokio::test(start_paused = true)]

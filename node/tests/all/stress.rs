@@ -9,7 +9,7 @@ use cairn_testkit::client_of;
 /// Tasks that write to a journal of their own.
 const OWNERS: u64 = 48;
 /// Tasks that claim one journal from each other.
-const RIVALS: u64 = 8;
+const CONTENDERS: u64 = 8;
 /// Events that each owner writes, some in batches.
 const EVENTS: u64 = 120;
 
@@ -29,7 +29,7 @@ async fn own(cairn: Cairn, number: u64) -> Vec<u64> {
 }
 
 /// Repeatedly claims the contested journal and writes to it. Returns the acknowledged events.
-async fn rival(cairn: Cairn, number: u64) -> Vec<String> {
+async fn contender(cairn: Cairn, number: u64) -> Vec<String> {
     let mut acknowledged = Vec::new();
     for round in 0..20 {
         let journal = cairn.journal("rivals").expect("a name");
@@ -54,24 +54,24 @@ async fn concurrent_writes_are_stored_once_at_distinct_positions() {
     let node = Node::start(settings, Components::files().expect("components")).await.expect("starts");
     let cairn = client_of(&node).await;
     let owners: Vec<_> = (0..OWNERS).map(|number| tokio::spawn(own(cairn.clone(), number))).collect();
-    let rivals: Vec<_> = (0..RIVALS).map(|number| tokio::spawn(rival(cairn.clone(), number))).collect();
+    let contenders: Vec<_> = (0..CONTENDERS).map(|number| tokio::spawn(contender(cairn.clone(), number))).collect();
     let mut positions = Vec::new();
     for owner in owners {
         positions.extend(owner.await.expect("no panic"));
     }
     let mut acknowledged = BTreeSet::new();
-    for rival in rivals {
-        acknowledged.extend(rival.await.expect("no panic"));
+    for contender in contenders {
+        acknowledged.extend(contender.await.expect("no panic"));
     }
     for number in 0..OWNERS {
         let stored = cairn_testkit::payloads(&cairn, &format!("own-{number}")).await;
         let expected: Vec<_> = (0..stored.len()).map(|event| format!("{number} {event}").into_bytes()).collect();
         assert!(stored.len() as u64 >= EVENTS && stored == expected, "journal {number}");
     }
-    let rivals: Vec<_> = cairn_testkit::payloads(&cairn, "rivals").await;
-    let stored: BTreeSet<_> = rivals.iter().map(|bytes| String::from_utf8_lossy(bytes).into_owned()).collect();
+    let contenders: Vec<_> = cairn_testkit::payloads(&cairn, "rivals").await;
+    let stored: BTreeSet<_> = contenders.iter().map(|bytes| String::from_utf8_lossy(bytes).into_owned()).collect();
     assert_eq!(stored, acknowledged, "exactly the acknowledged events are stored");
-    assert_eq!(stored.len(), rivals.len(), "nothing is there twice");
+    assert_eq!(stored.len(), contenders.len(), "nothing is there twice");
     let distinct: BTreeSet<u64> = positions.iter().copied().collect();
     assert_eq!(distinct.len(), positions.len(), "no two events have the same position");
     node.shutdown().await;

@@ -122,7 +122,7 @@ async fn filters_combine_and_every_offset_resumes_after_its_event() {
 }
 
 #[tokio::test]
-async fn shards_take_turns_but_never_inside_an_atomic_write() {
+async fn shards_interleave_but_never_inside_an_atomic_write() {
     const WRITE_EVENTS: i64 = 7;
     let cluster = Cluster::bootstrap_stable(1, SHARDS).await;
     let ids = [id_in("a", 0), id_in("b", 2)];

@@ -87,12 +87,12 @@ fn builder(cluster: &Cluster) -> Builder {
     Cairn::builder().endpoints(endpoints).connector(cluster.node(1).connector()).deadline(LONG_DEADLINE)
 }
 
-async fn soon<T>(future: impl Future<Output = T>) -> T {
+async fn promptly<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_MAX, future).await.expect("it ends long before its deadline")
 }
 
 async fn append(cairn: &Cairn, persistence_id: &str) -> Result<(), Error> {
-    soon(async { cairn.journal(persistence_id)?.claim().await?.append("event").await.map(drop) }).await
+    promptly(async { cairn.journal(persistence_id)?.claim().await?.append("event").await.map(drop) }).await
 }
 
 #[track_caller]
@@ -132,7 +132,7 @@ async fn mutual_tls_carries_large_events_and_probes_need_no_certificate() {
 }
 
 #[tokio::test]
-async fn each_mistake_of_a_client_fails_at_once_and_is_named() {
+async fn each_client_misconfiguration_fails_immediately_and_is_named() {
     let files = Files::new();
     let foreign = authority("theirs");
     files.write("foreign-ca.crt", &foreign.pem());
@@ -148,24 +148,24 @@ async fn each_mistake_of_a_client_fails_at_once_and_is_named() {
         (Some(files.tls("client").server_name("elsewhere")), "wrong host name"),
     ] {
         let client = || tls.iter().cloned().fold(builder(&cluster), Builder::tls);
-        assert_refused(soon(client().connect()).await, expected);
+        assert_refused(promptly(client().connect()).await, expected);
         let cairn = client().build().expect("the files are valid");
         assert_refused(append(&cairn, "a").await, expected);
-        assert_refused(soon(cairn.cluster().status()).await, expected);
-        assert_refused(soon(cairn.cluster().at(client_address(2)).status()).await, expected);
+        assert_refused(promptly(cairn.cluster().status()).await, expected);
+        assert_refused(promptly(cairn.cluster().at(client_address(2)).status()).await, expected);
     }
     let http_port = builder(&cluster).endpoints([http_address(1)]).tls(files.tls("client"));
-    assert_refused(soon(http_port.connect()).await, "HTTP port");
+    assert_refused(promptly(http_port.connect()).await, "HTTP port");
 }
 
 #[tokio::test]
 async fn client_refuses_a_plain_text_node_and_an_expired_certificate() {
     let files = Files::new();
     let plain = start(1, |_| ()).await;
-    assert_refused(soon(builder(&plain).tls(files.anonymous()).connect()).await, "answered in plain text");
+    assert_refused(promptly(builder(&plain).tls(files.anonymous()).connect()).await, "answered in plain text");
     files.issue(&files.ca, "node", &NODES, EXPIRED);
     let expired = start(1, |settings| files.secure(settings, "node")).await;
-    assert_refused(soon(builder(&expired).tls(files.tls("client")).connect()).await, "node's certificate expired");
+    assert_refused(promptly(builder(&expired).tls(files.tls("client")).connect()).await, "node's certificate expired");
 }
 
 #[tokio::test]
@@ -178,7 +178,7 @@ async fn fixed_server_name_replaces_the_host() {
 }
 
 #[tokio::test]
-async fn plain_text_is_told_to_use_tls_unless_it_is_optional() {
+async fn plain_text_is_refused_with_a_hint_unless_tls_is_optional() {
     let files = Files::new();
     let required = start(1, |settings| files.secure(settings, "node")).await;
     assert_eq!(reason(required.admin(1).status(StatusRequest {}).await), Reason::Unauthenticated);
@@ -197,7 +197,7 @@ async fn plain_text_is_told_to_use_tls_unless_it_is_optional() {
 }
 
 #[tokio::test]
-async fn anonymous_grants_admit_nobody_whom_mutual_tls_refused() {
+async fn anonymous_grants_do_not_bypass_mutual_tls() {
     let files = Files::new();
     files.issue(&files.ca, "nameless", &[], VALID);
     files.write(
@@ -221,7 +221,7 @@ async fn anonymous_grants_admit_nobody_whom_mutual_tls_refused() {
 }
 
 #[tokio::test]
-async fn one_refusing_node_fails_no_call_even_if_it_leads() {
+async fn one_refusing_node_fails_no_rpc_even_if_it_leads() {
     let files = Files::new();
     files.issue(&authority("theirs"), "foreign", &NODES, VALID);
     let cluster = start(3, |settings| {
@@ -231,26 +231,26 @@ async fn one_refusing_node_fails_no_call_even_if_it_leads() {
     .await;
     let client = || builder(&cluster).tls(files.tls("client")).build().expect("builds");
     let admin = client();
-    soon(admin.cluster().transfer_leader(None, Some(cairn_client::NodeId(1)))).await.expect("another node serves it");
+    promptly(admin.cluster().transfer_leader(None, Some(cairn_client::NodeId(1)))).await.expect("another node serves it");
     for cairn in [admin, client()] {
         append(&cairn, "a").await.expect("another node relays it");
-        soon(cairn.cluster().status()).await.expect("another node serves it");
+        promptly(cairn.cluster().status()).await.expect("another node serves it");
     }
-    assert_eq!(soon(payloads(&client(), "a")).await.len(), 2);
+    assert_eq!(promptly(payloads(&client(), "a")).await.len(), 2);
 }
 
 #[tokio::test]
 async fn certificates_are_reloaded_and_invalid_files_keep_the_old_ones() {
     let files = Files::new();
     let cluster = start(1, |settings| files.secure(settings, "node")).await;
-    let connect = async |tls| soon(builder(&cluster).tls(tls).connect()).await;
+    let connect = async |tls| promptly(builder(&cluster).tls(tls).connect()).await;
     let before = connect(files.tls("client")).await.expect("connects");
     wait_for_metric(&cluster, &files, &expiry_metric(VALID)).await;
 
     let invalid = |value| format!("cairn_config_file_invalid{{files=\"tls\"}} {value}");
-    let breakages: [&dyn Fn(); 2] =
+    let corruptions: [&dyn Fn(); 2] =
         [&|| files.write("node.key", "truncated"), &|| files.issue(&files.ca, "node", &NODES, EXPIRED)];
-    for (year, breakage) in (VALID + 1..).zip(breakages) {
+    for (year, breakage) in (VALID + 1..).zip(corruptions) {
         breakage();
         wait_for_metric(&cluster, &files, &invalid(1)).await;
         connect(files.tls("client")).await.expect("the old certificate is served");
@@ -275,7 +275,7 @@ async fn client_authority_is_replaced_through_a_bundle() {
         settings.tls.client_ca_file = Some(files.path("clients.crt"));
     })
     .await;
-    let connect = async |name| soon(builder(&cluster).tls(files.tls(name)).connect()).await;
+    let connect = async |name| promptly(builder(&cluster).tls(files.tls(name)).connect()).await;
     assert_refused(connect("renewed").await, "not issued by a CA");
     files.write("clients.crt", &(files.ca.pem() + &new.pem()));
     eventually("the new CA is trusted", async || connect("renewed").await.ok()).await;
@@ -344,7 +344,7 @@ async fn refusal_after_a_lost_response_stays_unknown() {
     let mut writer = cairn.journal("a").expect("an id").claim().await.expect("claims");
     writer.append("first").await.expect("stores");
     lose.store(true, Ordering::Relaxed);
-    let result = soon(writer.append("second")).await;
+    let result = promptly(writer.append("second")).await;
     assert!(matches!(&result, Err(Error::Unknown { message }) if message.contains("plain text")), "{result:?}");
     assert_refused(append(&cairn, "b").await, "plain text");
 }
@@ -362,7 +362,7 @@ async fn unfinished_handshake_is_closed_at_the_deadline() {
     for sent in [&[][..], &unfinished] {
         let mut io = cluster.network.connect(&client_address(1)).await.expect("connects");
         io.write_all(sent).await.expect("writes");
-        assert_eq!(soon(io.read_to_end(&mut Vec::new())).await.expect("it is closed"), 0);
+        assert_eq!(promptly(io.read_to_end(&mut Vec::new())).await.expect("it is closed"), 0);
     }
 }
 

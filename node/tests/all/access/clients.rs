@@ -20,7 +20,7 @@ async fn promptly<T>(call: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test]
-async fn wrong_credentials_and_missing_grants_fail_at_once_and_say_why() {
+async fn wrong_credentials_and_missing_grants_fail_immediately_with_a_reason() {
     let secured = Secured::start(1, 1, &policy(&[("app", "write = ['own|']\nread = ['shared|']")])).await;
     let with = |token| builder(&secured).token(token).allow_plaintext_token();
     for (builder, expected) in [(builder(&secured), "requires a token"), (with("forged"), "unknown or was revoked")] {
@@ -42,7 +42,7 @@ async fn wrong_credentials_and_missing_grants_fail_at_once_and_say_why() {
 }
 
 #[tokio::test]
-async fn token_rotation_fails_no_call_and_a_revocation_ends_a_subscription() {
+async fn token_rotation_fails_no_rpc_and_a_revocation_ends_a_subscription() {
     let accepting = |tokens: &[&str]| {
         let hashes: Vec<_> = tokens.iter().map(token_hash).collect();
         policy(&[]) + &format!("[principals.app]\ntokens = {hashes:?}\nwrite = ['']")
@@ -78,7 +78,7 @@ async fn token_rotation_fails_no_call_and_a_revocation_ends_a_subscription() {
 }
 
 #[tokio::test]
-async fn refusal_after_an_unanswered_write_leaves_its_outcome_unknown() {
+async fn refusal_after_a_write_without_a_response_leaves_its_outcome_unknown() {
     for after in [policy(&[]), policy(&[("app", "read = ['']")])] {
         let secured = Secured::start(1, 1, &policy(&[("app", "write = ['']")])).await;
         let builder = builder(&secured).token("app").allow_plaintext_token().attempt_timeout(Duration::from_millis(500));

@@ -128,7 +128,7 @@ async fn anonymous_grants_show_no_journal_without_the_setting() {
 }
 
 #[tokio::test]
-async fn dead_ends_name_the_readable_prefixes_and_keep_the_form() {
+async fn denied_pages_name_the_readable_prefixes_and_keep_the_form() {
     let secured = Secured::start(1, 2, &policy(&[("reader", "read = ['a-', '<c>']")])).await;
     secured.seed("b-1", 1).await;
     let session = secured.sign_in("reader").await;
@@ -183,7 +183,7 @@ async fn many_sign_ins_end_only_the_oldest_sessions_of_their_token() {
 }
 
 #[tokio::test]
-async fn refusing_a_revoked_token_ends_its_sessions_for_good() {
+async fn refusing_a_revoked_token_ends_its_sessions_permanently() {
     let with = |principals: &[(&str, &str)]| format!("{}[anonymous]\nread = ['a-']", policy(principals));
     let reader = [("reader", "read = ['']")];
     let secured = Secured::start_with(1, 1, &with(&reader), |settings| settings.console.show_journals = true).await;

@@ -105,7 +105,7 @@ async fn invalid_file_keeps_the_policy_and_raises_a_metric_and_stops_a_start() {
 }
 
 #[tokio::test]
-async fn call_that_is_opened_before_a_revocation_and_completed_after_it_is_refused() {
+async fn rpc_that_spans_a_revocation_is_refused() {
     const ROLES: &str = "roles = ['admin', 'backup']";
     const METHODS: [&str; 9] = [
         "Cluster/Add",

@@ -41,7 +41,7 @@ async fn unauthenticated_caller_gets_no_message_buffer() {
 }
 
 #[tokio::test]
-async fn unauthenticated_callers_hold_few_calls_and_no_connection_that_a_principal_needs() {
+async fn unauthenticated_callers_hold_few_rpcs_and_displace_no_principal() {
     let secured = Secured::start_with(1, 1, &policy(&[]), |settings| settings.limits.connections_max = 4).await;
     let (requests, pipeline) = Call::start(secured.cluster.channel(1), Some(ROOT), "cairn.v1.Journal/Pipeline");
     let mut pipeline = pipeline.await;

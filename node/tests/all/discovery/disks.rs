@@ -7,8 +7,8 @@ use cairn_node::StartError;
 use cairn_storage::fs::{Fs, MemoryFs, make_dir, read_file, write_file_atomically};
 use cairn_testkit::{Disk, SECRET};
 
-use super::founders::{founders, remove_marks};
 use super::has_old_files;
+use super::initial_members::{initial_members, remove_marks};
 use super::machines::{Machines, settings};
 
 const LOG: &str = "memory/log";
@@ -55,13 +55,13 @@ async fn old_wal_returns(mut machines: Machines, owner: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_does_not_vote_on_the_wal_of_its_former_self() {
+async fn node_does_not_vote_on_the_wal_of_a_previous_instance() {
     old_wal_returns(Machines::three().await, "node 2").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_does_not_vote_on_an_older_wal_that_names_no_owner() {
-    let mut machines = founders(3).formed().await;
+    let mut machines = initial_members(3).bootstrapped().await;
     for n in 1..=3 {
         machines.stop(n).await;
         machines.machine(n).settings = settings(n, 3);
@@ -85,14 +85,14 @@ async fn corrupt_wal_that_names_no_owner_is_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_wal_is_not_repaired_whatever_else_is_damaged() {
+async fn missing_wal_is_not_repaired_whatever_else_is_corrupt() {
     let mut machines = Machines::three().await;
     machines.stop(3).await;
     let log = swap_log(machines.machine(3).memory_fs(), Vec::new()).await;
-    for damaged in ["log/notes", "condemned", "identity"] {
-        machines.overwrite(3, damaged, 20, b"?").await;
+    for corrupt in ["log/notes", "condemned", "identity"] {
+        machines.overwrite(3, corrupt, 20, b"?").await;
         let error = refusal(&mut machines, 3).await;
-        assert!(error.is_damage() && error.to_string().contains("check that it is mounted"), "{damaged}: {error}");
+        assert!(error.is_damage() && error.to_string().contains("check that it is mounted"), "{corrupt}: {error}");
     }
     machines.machine(3).memory_fs().remove(Path::new("memory/identity")).await.expect("is removed");
     assert!(refusal(&mut machines, 3).await.to_string().contains("check that it is mounted"));
@@ -103,7 +103,7 @@ async fn missing_wal_is_not_repaired_whatever_else_is_damaged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stray_file_in_log_does_not_block_the_bootstrap_but_foreign_tables_are_refused() {
+async fn stray_file_in_log_does_not_block_the_bootstrap_but_a_foreign_store_is_refused() {
     let mut machines = Machines::new(3);
     let fs = machines.machine(3).memory_fs().clone();
     for dir in [LOG, "memory/tables"] {
@@ -115,7 +115,7 @@ async fn stray_file_in_log_does_not_block_the_bootstrap_but_foreign_tables_are_r
     assert!(error.contains("is not a state store") && error.contains("customers.csv"), "{error}");
 
     fs.remove(Path::new("memory/tables/customers.csv")).await.expect("is still there");
-    let mut machines = machines.formed().await;
+    let mut machines = machines.bootstrapped().await;
     assert!(machines.files(3).await.contains(&"cairn.log".to_owned()));
 }
 
@@ -146,7 +146,7 @@ async fn repair_keeps_foreign_files_and_the_disk_of_the_state_store() {
     machines.put_on_files(3, dir.clone());
     assert!(refusal(&mut machines, 3).await.to_string().contains("mount its disk"));
     std::fs::create_dir(&disk).expect("is made");
-    let mut machines = machines.formed().await;
+    let mut machines = machines.bootstrapped().await;
 
     machines.stop(3).await;
     let foreign = ["log/app.log", "log/saved/LAST", "log/a.replaced-by-4", "tables/customers.csv", "b.replaced-by-4/c"];

@@ -46,10 +46,10 @@ impl Machines {
 
     /// Three voters with some events.
     pub async fn three() -> Self {
-        Self::new(3).formed().await
+        Self::new(3).bootstrapped().await
     }
 
-    pub async fn formed(mut self) -> Self {
+    pub async fn bootstrapped(mut self) -> Self {
         self.start(&[1, 2, 3]);
         self.expect_voters(&[1, 2, 3]).await;
         self.write(1).await;

@@ -66,9 +66,9 @@ impl Machines {
     }
 
     /// Nodes 1, 2 and 3 on the machines with those numbers, with some events.
-    fn with_founders() -> Self {
+    fn with_initial_members() -> Self {
         let mut machines = Self::new();
-        (1..=3).for_each(|node| machines.start(node, machines.founder(node, node, [1, 2, 3], "")));
+        (1..=3).for_each(|node| machines.start(node, machines.initial_member(node, node, [1, 2, 3], "")));
         wait_until_ready_at([1, 2, 3]);
         machines.write(1, "before");
         machines
@@ -90,7 +90,7 @@ impl Machines {
     }
 
     /// Like [`Self::node`], with a file that lists the initial members on the machines `listed`, followed by `more`.
-    fn founder(&self, node: usize, host: usize, listed: [usize; 3], more: &str) -> Command {
+    fn initial_member(&self, node: usize, host: usize, listed: [usize; 3], more: &str) -> Command {
         let entry =
             |(id, host)| format!("{{ node_id = {id}, peer_address = {:?}, client_address = {:?} }}", peer(host), client(host));
         let founders = Vec::from_iter((1..).zip(listed).map(entry)).join(", ");
@@ -105,7 +105,12 @@ impl Machines {
 
     /// An initial member on another machine than its list says.
     fn with_stale_list(&self, node: usize, host: usize) -> Command {
-        self.founder(node, host, [1, 2, 3], &format!("advertise = {{ peer = {:?}, client = {:?} }}", peer(host), client(host)))
+        self.initial_member(
+            node,
+            host,
+            [1, 2, 3],
+            &format!("advertise = {{ peer = {:?}, client = {:?} }}", peer(host), client(host)),
+        )
     }
 
     fn start(&mut self, host: usize, mut command: Command) {
@@ -133,18 +138,18 @@ impl Machines {
 #[test]
 fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
     let _serial = serialize_tests();
-    let mut machines = Machines::with_founders();
+    let mut machines = Machines::with_initial_members();
     machines.cluster.kill_all();
 
     let (new, overrides) = ([11, 12, 13], [11, 12, 13].map(peer));
-    machines.start(11, machines.founder(1, 11, new, &format!("addresses.overrides = {overrides:?}")));
+    machines.start(11, machines.initial_member(1, 11, new, &format!("addresses.overrides = {overrides:?}")));
     machines.wait_for_log(11, &format!("run `cairn cluster set-address 1 {}`", peer(11)));
     let without_quorum = through(11, &["--deadline", "2s", "cluster", "set-address", "1", &peer(11)]);
     assert_fails(&without_quorum, "`addresses.overrides`");
     let rejected = through(11, &["--deadline", "2s", "journal", "read", "a"]);
     assert!(rejected.code != 0 && rejected.err.matches("rejected a node's status").count() <= 1, "{rejected:?}");
 
-    let (mut by_variable, mut by_flag) = (machines.founder(2, 12, new, ""), machines.with_stale_list(3, 13));
+    let (mut by_variable, mut by_flag) = (machines.initial_member(2, 12, new, ""), machines.with_stale_list(3, 13));
     by_variable.env("CAIRN_ADDRESSES__OVERRIDES", overrides.join(","));
     by_flag.args(["--set", &format!("addresses.overrides={}", overrides.join(","))]);
     machines.start(12, by_variable);
@@ -161,8 +166,8 @@ fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
     machines.write(11, "all-recorded");
 
     machines.cluster.kill_all();
-    machines.start(11, machines.founder(1, 11, new, ""));
-    machines.start(12, machines.founder(2, 12, new, ""));
+    machines.start(11, machines.initial_member(1, 11, new, ""));
+    machines.start(12, machines.initial_member(2, 12, new, ""));
     machines.start(13, machines.with_stale_list(3, 13));
     wait_until_ready_at(new);
     machines.write(13, "restarted");
@@ -171,7 +176,7 @@ fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
 #[test]
 fn nodes_move_one_at_a_time_while_a_client_keeps_writing() {
     let _serial = serialize_tests();
-    let (mut machines, runtime) = (Machines::with_founders(), one_thread());
+    let (mut machines, runtime) = (Machines::with_initial_members(), one_thread());
     let application = runtime.block_on(Cairn::builder().endpoints([client(1)]).deadline(DEADLINE).connect()).expect("connects");
     let claim = |id| runtime.block_on(async { application.journal(id).expect("a valid id").claim().await }).expect("is claimed");
     let mut writers = ["w", "x", "y", "z"].map(claim);
@@ -207,10 +212,10 @@ fn nodes_move_one_at_a_time_while_a_client_keeps_writing() {
 #[test]
 fn two_nodes_swap_addresses() {
     let _serial = serialize_tests();
-    let mut machines = Machines::with_founders();
+    let mut machines = Machines::with_initial_members();
     machines.cluster.kill_all();
     let (swapped, overrides) = ([2, 1, 3], format!("addresses.overrides = {:?}", [1, 2, 3].map(peer)));
-    (1..).zip(swapped).for_each(|(node, host)| machines.start(host, machines.founder(node, host, swapped, &overrides)));
+    (1..).zip(swapped).for_each(|(node, host)| machines.start(host, machines.initial_member(node, host, swapped, &overrides)));
     machines.wait_for_log(3, "has moved from");
     set_address(3, 1, 2).ok();
     machines.write(3, "half-swapped");
@@ -219,7 +224,7 @@ fn two_nodes_swap_addresses() {
     machines.write(1, "swapped");
 
     machines.cluster.kill_all();
-    (1..).zip(swapped).for_each(|(node, host)| machines.start(host, machines.founder(node, host, swapped, "")));
+    (1..).zip(swapped).for_each(|(node, host)| machines.start(host, machines.initial_member(node, host, swapped, "")));
     wait_until_ready_at(swapped);
     machines.write(2, "restarted");
 }
@@ -227,11 +232,11 @@ fn two_nodes_swap_addresses() {
 #[test]
 fn live_copy_and_bad_input_are_refused() {
     let _serial = serialize_tests();
-    let mut machines = Machines::with_founders();
+    let mut machines = Machines::with_initial_members();
     machines.cluster.kill_node(3);
     let copied = Command::new("cp").arg("-r").args([machines.path("data-3"), machines.path("copy")]).status();
     assert!(copied.expect("cp runs").success());
-    machines.start(3, machines.founder(3, 3, [1, 2, 3], ""));
+    machines.start(3, machines.initial_member(3, 3, [1, 2, 3], ""));
     let mut copy = machines.with_stale_list(3, 13);
     copy.env("CAIRN_DATA_DIR", machines.path("copy")).env("CAIRN_ADDRESSES__OVERRIDES", peer(13));
     machines.start(13, copy);
@@ -244,7 +249,7 @@ fn live_copy_and_bad_input_are_refused() {
     machines.cluster.kill_node(2);
     machines.wait_for_log(13, "two processes respond as one node");
     machines.cluster.kill_node(13);
-    machines.start(2, machines.founder(2, 2, [1, 2, 3], ""));
+    machines.start(2, machines.initial_member(2, 2, [1, 2, 3], ""));
     wait_until_ready_at([1, 2, 3]);
 
     let mut wiped = machines.with_stale_list(3, 14);

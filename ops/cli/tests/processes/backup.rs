@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::one_address::{make_leader, texts};
 use crate::support::{Cluster, Process, RunResult, cairn, closed_address, pause, read_to_end, send, wait_for};
-use crate::{ClusterDir, laid_out, one_thread, serialize_tests};
+use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
 
 const SAMPLE: &str = include_str!("../../data/sample.jsonl");
 
@@ -137,7 +137,7 @@ fn everything(cluster: &Cluster, node: usize) -> Vec<String> {
 /// Backs up an import during which the leader is killed, destroys all nodes, restores and grows to three nodes.
 pub fn round_trip(root: &ClusterDir, archive: &Archive) {
     let dir = root.cluster();
-    let mut cluster = laid_out(&dir);
+    let mut cluster = create_cluster(&dir);
     (1..=3).for_each(|node| cluster.start_node(node));
     let old_id = cluster.ready()["cluster_id"].clone();
     cluster.run(&["journal", "append", "in the base", "a", "b", "c"]).ok();

@@ -10,14 +10,14 @@ use crate::backup::Archive;
 use crate::monitoring::SkewedClock;
 use crate::one_address::{make_leader, texts};
 use crate::support::{Cluster, pause};
-use crate::{ClusterDir, laid_out, serialize_tests};
+use crate::{ClusterDir, create_cluster, serialize_tests};
 
 #[test]
 fn restore_to_just_before_a_deletion_is_not_misled_by_the_clock_of_one_node() {
     let _serial = serialize_tests();
     for error_seconds in [-3_600, 10 * 365 * 24 * 3_600] {
         let root = ClusterDir::new();
-        let mut cluster = laid_out(&root.cluster());
+        let mut cluster = create_cluster(&root.cluster());
         (1..=2).for_each(|node| cluster.start_node(node));
         // Node 3 runs in this process, where its clock can be replaced.
         let settings: Settings =

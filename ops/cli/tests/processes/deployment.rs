@@ -194,7 +194,7 @@ fn bootstraps_and_repairs_itself(containers: Vec<Container>, seed: u64) {
     assert!(!deployment.is_ready(1));
     deployment.start(2);
     deployment.start(3);
-    let founders = deployment.three_voters();
+    let initial_members = deployment.three_voters();
     let load = Load::start(&deployment.cluster, seed);
     load.wait_for_progress(50);
 
@@ -202,7 +202,7 @@ fn bootstraps_and_repairs_itself(containers: Vec<Container>, seed: u64) {
     std::fs::remove_dir_all(deployment.volume(1)).expect("the volume exists");
     deployment.create_volume(1);
     load.wait_for_progress(20);
-    let after_wipe = deployment.restart_and_repair(1, &founders);
+    let after_wipe = deployment.restart_and_repair(1, &initial_members);
 
     // Snapshots, because the checker accounts for every event. The second keeps the damage from looking like a torn tail.
     let [(segment, offset), _] = [("marker", MARKER), ("later", "the bytes of a later batch")].map(|(name, bytes)| {
@@ -216,7 +216,7 @@ fn bootstraps_and_repairs_itself(containers: Vec<Container>, seed: u64) {
     load.wait_for_progress(20);
     let after_corruption = deployment.restart_and_repair(2, &after_wipe);
 
-    // Without the last founder, everything comes from the two repaired nodes.
+    // Without the last initial member, everything comes from the two repaired nodes.
     deployment.kill(3);
     load.wait_for_progress(20);
     wait_for("only the stopped node fails its probe", || {
@@ -225,7 +225,7 @@ fn bootstraps_and_repairs_itself(containers: Vec<Container>, seed: u64) {
     assert_eq!(deployment.cluster.run(&["snapshot", "load", "marker"]).ok(), MARKER);
     deployment.start(3);
     assert_eq!(deployment.three_voters(), after_corruption, "an intact node keeps its id");
-    load.judge(150);
+    load.check_history(150);
 }
 
 #[test]

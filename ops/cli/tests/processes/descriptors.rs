@@ -8,7 +8,7 @@ use cairn_client::Cairn;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{Cluster, DEADLINE, skip, wait_for};
-use crate::{ClusterDir, laid_out, one_thread, serialize_tests};
+use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
 
 /// Idle connections per port.
 const FLOOD: usize = 1_100;
@@ -20,12 +20,12 @@ fn start_under(cluster: &mut Cluster, node: usize, limit: usize) {
 }
 
 /// Opens idle connections to a port of node 1. Every second one sends `greeting`.
-fn flood(cluster: &Cluster, port: &str, greeting: &[u8]) -> Vec<TcpStream> {
+fn flood(cluster: &Cluster, port: &str, preamble: &[u8]) -> Vec<TcpStream> {
     let address = cluster.layout()["nodes"][0][port].as_str().expect("an address").to_owned();
     let connect = |number| {
         let mut stream = TcpStream::connect(&address).expect("connects");
         // The node may have closed it already.
-        let _ = stream.write_all(if number % 2 == 0 { greeting } else { b"" });
+        let _ = stream.write_all(if number % 2 == 0 { preamble } else { b"" });
         stream
     };
     (0..FLOOD).map(connect).collect()
@@ -41,7 +41,7 @@ fn flood_of_idle_connections_stops_neither_storage_nor_other_ports() {
         return skip("the hard limit on open files is too low for the test's own connections");
     }
     let dir = ClusterDir::new();
-    let mut cluster = laid_out(&dir.cluster());
+    let mut cluster = create_cluster(&dir.cluster());
     for node in 1..=3 {
         let file = cluster.settings_file(node);
         let text = std::fs::read_to_string(&file).expect("dev wrote it");
@@ -86,7 +86,7 @@ fn flood_of_idle_connections_stops_neither_storage_nor_other_ports() {
 fn node_runs_under_a_very_low_limit_and_names_a_safe_one() {
     let _alone = serialize_tests();
     let dir = ClusterDir::new();
-    let mut cluster = laid_out(&dir.cluster());
+    let mut cluster = create_cluster(&dir.cluster());
     (1..=3).for_each(|node| start_under(&mut cluster, node, 256));
     cluster.ready();
     wait_for("the node warns", || cluster.log(1).contains("raise it to at least 509").then_some(()));

@@ -10,36 +10,36 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{Builder, Scope, ScopedJoinHandle};
 
-use crate::one_address::{Hidden, Tail, make_leader, texts, use_data_commands, wait_until_healthy};
+use crate::one_address::{Proxied, Tail, make_leader, texts, use_data_commands, wait_until_healthy};
 use crate::serialize_tests;
 use crate::support::{Cluster, Process, wait_for};
 
 /// Starts HAProxy in front of the first three nodes, and makes the port that replaces `bind` the only endpoint.
-fn start_haproxy(hidden: &mut Hidden, bind: &str) -> Process {
+fn start_haproxy(proxied: &mut Proxied, bind: &str) -> Process {
     let mut config = include_str!("../../../config/haproxy.cfg").to_owned();
     for (shipped, port) in ["127.0.0.1:7100", "127.0.0.1:7099"].into_iter().zip(cairn_bench::free_ports(2).expect("free ports")) {
         let address = format!("127.0.0.1:{port}");
         config = config.replace(shipped, &address);
         if shipped == bind {
-            hidden.cluster.endpoints = address;
+            proxied.cluster.endpoints = address;
         }
     }
     let with_addresses = |line: &str| {
-        let Some((id, node)) = (1..=3).zip(&hidden.nodes).find(|(id, _)| line.contains(&format!("server cairn-{id} "))) else {
+        let Some((id, node)) = (1..=3).zip(&proxied.nodes).find(|(id, _)| line.contains(&format!("server cairn-{id} "))) else {
             assert!(!line.trim_start().starts_with("server "), "{line}");
             return format!("{line}\n");
         };
         let http_port = node.http.rsplit_once(':').expect("host:port").1;
         line.replace("port 7301", &format!("port {http_port}")).replace(&format!("cairn-{id}.example:7101"), &node.client) + "\n"
     };
-    let file = hidden.cluster.dir.join("haproxy.cfg");
+    let file = proxied.cluster.dir.join("haproxy.cfg");
     std::fs::write(&file, config.lines().map(with_addresses).collect::<String>()).expect("the directory is writable");
     let log = std::fs::File::create(file.with_extension("log")).expect("the directory is writable");
     // Debian installs it outside an ordinary user's PATH.
     let program = Some("/usr/sbin/haproxy").filter(|path| Path::new(path).exists()).unwrap_or("haproxy");
     let child = Command::new(program).args(["-db", "-f"]).arg(&file).stdin(Stdio::null()).stderr(log).spawn();
     let haproxy = Process(child.expect("haproxy is installed"));
-    wait_until_healthy(&hidden.cluster);
+    wait_until_healthy(&proxied.cluster);
     haproxy
 }
 
@@ -94,9 +94,9 @@ impl Drop for Repeated<'_> {
 fn survives_killed_leaders(bind: &str) {
     const BATCH: usize = 50;
     let _serial = serialize_tests();
-    let mut hidden = Hidden::start(3);
-    let _haproxy = start_haproxy(&mut hidden, bind);
-    let user = &Cluster::not_started(&hidden.cluster.dir, &hidden.cluster.endpoints, 0);
+    let mut proxied = Proxied::start(3);
+    let _haproxy = start_haproxy(&mut proxied, bind);
+    let user = &Cluster::not_started(&proxied.cluster.dir, &proxied.cluster.endpoints, 0);
     let sample: Vec<_> = include_str!("../../data/sample.jsonl").lines().take(1_500).collect();
     let mut import = user.command(&["journal", "import", "-"]);
     let mut import = Process(import.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("the binary runs"));
@@ -114,10 +114,10 @@ fn survives_killed_leaders(bind: &str) {
             make_leader(user, leader);
             appends.wait_for_steps(1);
             lines.iter().for_each(|line| writeln!(input, "{line}").expect("the import runs"));
-            hidden.cluster.kill_node(leader);
+            proxied.cluster.kill_node(leader);
             appends.wait_for_steps(2);
             commands.wait_for_steps(1);
-            hidden.cluster.start_node(leader);
+            proxied.cluster.start_node(leader);
             wait_until_healthy(user);
         }
         commands.stop();
@@ -136,7 +136,7 @@ fn survives_killed_leaders(bind: &str) {
     sample.sort_unstable();
     assert!(imported == sample, "{} of {} imported events", imported.len(), sample.len());
 
-    hidden.use_cluster_commands();
+    proxied.use_cluster_commands();
     assert!(user.run(&["journal", "export"]).ok() == exported, "the membership changes lost nothing");
 }
 

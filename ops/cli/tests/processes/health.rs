@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use crate::monitoring::{lines, metric, wait_for_line};
 use crate::one_address::make_leader;
 use crate::support::{Cluster, cairn, read_to_end, wait_for};
-use crate::{ClusterDir, Load, laid_out, serialize_tests};
+use crate::{ClusterDir, Load, create_cluster, serialize_tests};
 
 /// The content of a snapshot that no client reads, repeated.
 const COLD: &str = "data that only the scrubber reads ";
@@ -45,12 +45,12 @@ fn with_cold_data(mut cluster: Cluster, scrubs: &[Scrub]) -> Cluster {
 }
 
 /// The byte in the middle of a file.
-struct Spot(PathBuf, u64);
+struct Corruption(PathBuf, u64);
 
-impl Spot {
+impl Corruption {
     /// Flips a bit of the cold data in a blob file that is too large to be merged with others.
     fn corrupt(cluster: &Cluster, node: usize) -> Self {
-        let spot = wait_for("the cold data is flushed", || {
+        let corruption = wait_for("the cold data is flushed", || {
             let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
             let files = list(cluster.dir.join(format!("node-{node}/tables/keyspaces"))).flat_map(|dir| list(dir.join("blobs")));
             let mut files: Vec<_> = files.filter_map(|file| Some((file.metadata().ok()?.len(), file))).collect();
@@ -59,8 +59,8 @@ impl Spot {
             files.sort_by_key(|(_, file)| file.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok()));
             (files.len() >= 2).then(|| Self(files[0].1.clone(), files[0].0 / 2))
         });
-        spot.flip();
-        spot
+        corruption.flip();
+        corruption
     }
 
     fn flip(&self) {
@@ -103,9 +103,9 @@ fn wait_until_healthy(cluster: &Cluster) {
 
 /// Waits for the repair, and checks that the running node has lost the corrupt file and can read the cold data.
 #[track_caller]
-fn wait_until_repaired(cluster: &mut Cluster, node: usize, spot: &Spot) {
+fn wait_until_repaired(cluster: &mut Cluster, node: usize, corruption: &Corruption) {
     wait_for_line(cluster, node, &[REPAIRED]);
-    wait_for("the corrupt file is gone", || (!spot.0.exists()).then_some(()));
+    wait_for("the corrupt file is gone", || (!corruption.0.exists()).then_some(()));
     let address = cluster.endpoints.split(',').nth(node - 1).expect("an endpoint").to_owned();
     let exported = cluster.run(&["snapshot", "export", "-", "--prefix", "cold", "--from-node", &address, "--local"]).ok();
     assert!(exported.len() >= cold().len(), "{} bytes", exported.len());
@@ -117,13 +117,13 @@ fn wait_until_repaired(cluster: &mut Cluster, node: usize, spot: &Spot) {
 fn corrupt_leader_fails_the_check_and_is_repaired_while_clients_are_served() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = with_cold_data(laid_out(&root.cluster()), &[Scrub::Often; 3]);
+    let mut cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often; 3]);
     make_leader(&cluster, 1);
     let load = Load::start(&cluster, 5);
     load.wait_for_progress(50);
-    let spot = Spot::corrupt(&cluster, 1);
+    let corruption = Corruption::corrupt(&cluster, 1);
     wait_until_reported(&cluster, 1);
-    wait_until_repaired(&mut cluster, 1, &spot);
+    wait_until_repaired(&mut cluster, 1, &corruption);
     wait_until_healthy(&cluster);
     assert_eq!(["cairn_store_corrupt", "cairn_store_repairs_total"].map(|name| of_both_shards(&cluster, 1, name)), [0.0, 1.0]);
 
@@ -133,7 +133,7 @@ fn corrupt_leader_fails_the_check_and_is_repaired_while_clients_are_served() {
     start(&mut cluster, 1, Scrub::Often);
     wait_until_healthy(&cluster);
     load.wait_for_progress(50);
-    load.judge(100);
+    load.check_history(100);
     assert_eq!(cluster.run(&["snapshot", "load", "cold"]).ok(), cold());
 }
 
@@ -141,10 +141,10 @@ fn corrupt_leader_fails_the_check_and_is_repaired_while_clients_are_served() {
 fn source_that_turns_out_to_be_corrupt_keeps_running_and_is_repaired_next() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = with_cold_data(laid_out(&root.cluster()), &[Scrub::Often, Scrub::Off, Scrub::Off]);
+    let mut cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often, Scrub::Off, Scrub::Off]);
     // The leader is asked last.
     make_leader(&cluster, 3);
-    let [second, first] = [2, 1].map(|node| Spot::corrupt(&cluster, node));
+    let [second, first] = [2, 1].map(|node| Corruption::corrupt(&cluster, node));
     wait_until_repaired(&mut cluster, 1, &first);
     wait_until_reported(&cluster, 2);
     wait_until_repaired(&mut cluster, 2, &second);
@@ -157,9 +157,9 @@ fn source_that_turns_out_to_be_corrupt_keeps_running_and_is_repaired_next() {
 fn repair_resumes_after_a_kill_before_and_during_the_transfer() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = with_cold_data(laid_out(&root.cluster()), &[Scrub::Often; 3]);
+    let mut cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often; 3]);
     make_leader(&cluster, 3);
-    let spot = Spot::corrupt(&cluster, 1);
+    let corruption = Corruption::corrupt(&cluster, 1);
     wait_until_reported(&cluster, 1);
     cluster.kill_node(1);
     start(&mut cluster, 1, Scrub::Off);
@@ -168,7 +168,7 @@ fn repair_resumes_after_a_kill_before_and_during_the_transfer() {
     cluster.kill_node(1);
     start(&mut cluster, 1, Scrub::Off);
     wait_until_healthy(&cluster);
-    wait_for("the corrupt file is gone", || (!spot.0.exists()).then_some(()));
+    wait_for("the corrupt file is gone", || (!corruption.0.exists()).then_some(()));
     make_leader(&cluster, 1);
     assert_eq!(cluster.run(&["snapshot", "load", "cold"]).ok(), cold());
 }
@@ -177,13 +177,13 @@ fn repair_resumes_after_a_kill_before_and_during_the_transfer() {
 fn without_an_intact_copy_every_node_keeps_its_store_and_serves() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let cluster = with_cold_data(laid_out(&root.cluster()), &[Scrub::Often, Scrub::Off, Scrub::Off]);
-    let spots = [3, 2, 1].map(|node| Spot::corrupt(&cluster, node));
+    let cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often, Scrub::Off, Scrub::Off]);
+    let corruptions = [3, 2, 1].map(|node| Corruption::corrupt(&cluster, node));
     wait_for_line(&cluster, 1, &["cannot repair the state store", "node 2 at", "node 3 at"]);
     cluster.run(&["journal", "append", "warm", "event"]).ok();
     for node in 1..=3 {
         wait_for("it is reported", || probe(&cluster, node, "/readyz").contains("corrupt").then_some(()));
-        assert!(is_serving(&cluster, node) && spots[node - 1].0.exists());
+        assert!(is_serving(&cluster, node) && corruptions[node - 1].0.exists());
     }
     assert_eq!(cluster.run(&["cluster", "status", "--check"]).code, 5);
 }
@@ -194,7 +194,7 @@ fn single_node_stays_corrupt_and_serves_until_its_file_is_restored() {
     let root = ClusterDir::new();
     let endpoints = Cluster::lay_out(&root.cluster(), &["--nodes", "1", "--shards", "2"]);
     let mut cluster = with_cold_data(Cluster::not_started(&root.cluster(), &endpoints, 1), &[Scrub::Often]);
-    let spot = Spot::corrupt(&cluster, 1);
+    let corruption = Corruption::corrupt(&cluster, 1);
     wait_for_line(&cluster, 1, &["no other node has a copy"]);
     assert_eq!(cluster.stop_node(1), Some(0));
     start(&mut cluster, 1, Scrub::Off);
@@ -202,7 +202,7 @@ fn single_node_stays_corrupt_and_serves_until_its_file_is_restored() {
     cluster.run(&["journal", "append", "warm", "event"]).ok();
 
     assert_eq!(cluster.stop_node(1), Some(0));
-    spot.flip();
+    corruption.flip();
     start(&mut cluster, 1, Scrub::Often);
     wait_until_healthy(&cluster);
     assert_eq!(cluster.run(&["snapshot", "load", "cold"]).ok(), cold());
@@ -212,7 +212,7 @@ fn single_node_stays_corrupt_and_serves_until_its_file_is_restored() {
 fn leader_or_follower_that_reaches_no_peer_stops_serving_until_a_quorum_is_back() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     (1..=3).for_each(|node| start(&mut cluster, node, Scrub::Off));
     for (node, others) in [(1, [2, 3]), (2, [1, 3])] {
         cluster.ready();

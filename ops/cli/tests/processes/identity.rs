@@ -7,7 +7,7 @@ use cairn_client::Cairn;
 use serde_json::Value;
 
 use crate::support::{Cluster, run, wait_for};
-use crate::{ClusterDir, laid_out, one_thread, serialize_tests};
+use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
 
 const EXIT_INPUT: i32 = 3;
 
@@ -15,7 +15,7 @@ fn data_dir(cluster: &Cluster, node: usize) -> PathBuf {
     cluster.dir.join(format!("node-{node}"))
 }
 
-/// Rewrites the founder settings of `cairn dev` for `--peers`.
+/// Rewrites the member list of `cairn dev` for `--peers`.
 fn use_peers(cluster: &Cluster, name: &str) {
     let nodes = cluster.layout()["nodes"].as_array().expect("a list").clone();
     let peers = Value::from_iter(nodes.iter().map(|node| node["peer_address"].clone()));
@@ -66,7 +66,7 @@ fn check_swapped_disks(has_peers: bool) {
     let _serial = serialize_tests();
     let dirs = [ClusterDir::new(), ClusterDir::new()];
     let [(mut ours, our_id), (mut theirs, their_id)] = [(&dirs[0], "ours"), (&dirs[1], "theirs")].map(|(dir, name)| {
-        let mut cluster = laid_out(&dir.cluster());
+        let mut cluster = create_cluster(&dir.cluster());
         if has_peers {
             use_peers(&cluster, name);
         }
@@ -108,15 +108,15 @@ fn node_with_peers_exits_on_disks_of_another_node_or_cluster() {
 }
 
 #[test]
-fn node_with_a_founder_list_exits_on_disks_of_another_node_or_cluster() {
+fn node_with_a_member_list_exits_on_disks_of_another_node_or_cluster() {
     check_swapped_disks(false);
 }
 
 #[test]
-fn founders_without_their_volumes_form_a_cluster_that_old_clients_and_offsets_do_not_accept() {
+fn wiped_initial_members_bootstrap_a_cluster_that_old_clients_and_offsets_reject() {
     let _serial = serialize_tests();
     let (dir, runtime) = (ClusterDir::new(), one_thread());
-    let mut cluster = laid_out(&dir.cluster());
+    let mut cluster = create_cluster(&dir.cluster());
     let first_id = start_all(&mut cluster);
     cluster.run(&["journal", "append", "a", "old"]).ok();
     let connect = |cluster: &Cluster| {
@@ -154,7 +154,7 @@ fn founders_without_their_volumes_form_a_cluster_that_old_clients_and_offsets_do
 fn restored_node_acknowledges_no_write_until_a_majority_of_its_peers_votes() {
     let _serial = serialize_tests();
     let dir = ClusterDir::new();
-    let mut cluster = laid_out(&dir.cluster());
+    let mut cluster = create_cluster(&dir.cluster());
     use_peers(&cluster, "orders");
     start_all(&mut cluster);
     cluster.run(&["journal", "append", "a", "kept"]).ok();
@@ -179,10 +179,10 @@ fn restored_node_acknowledges_no_write_until_a_majority_of_its_peers_votes() {
 }
 
 #[test]
-fn node_with_a_founder_list_does_not_serve_everyone_unless_asked() {
+fn node_with_a_member_list_allows_no_anonymous_access_by_default() {
     let _serial = serialize_tests();
     let dir = ClusterDir::new();
-    let cluster = laid_out(&dir.cluster());
+    let cluster = create_cluster(&dir.cluster());
     let settings = cluster.settings_file(1).display().to_string();
     let open = ["--config", &settings, "--set", "listen.client=0.0.0.0:7101"];
     let refused = run(&[&["node"], &open[..]].concat());

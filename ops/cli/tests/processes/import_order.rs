@@ -6,9 +6,9 @@ use std::process::Stdio;
 use cairn_machine::{PersistenceId, Slice};
 use serde_json::Value;
 
-use crate::one_address::{Hidden, make_leader};
+use crate::one_address::{Proxied, make_leader};
 use crate::support::{Cluster, Process, read_to_end, wait_for};
-use crate::{ClusterDir, laid_out, serialize_tests};
+use crate::{ClusterDir, create_cluster, serialize_tests};
 
 const JOURNALS: u64 = 200;
 const EVENTS: u64 = 12_000;
@@ -39,7 +39,7 @@ fn history() -> String {
 }
 
 fn started(root: &ClusterDir) -> Cluster {
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.ready();
     cluster
@@ -145,8 +145,8 @@ fn killed_import_can_be_repeated_and_keeps_the_order() {
 #[test]
 fn import_through_one_address_keeps_the_order_when_the_leader_is_killed() {
     let _serial = serialize_tests();
-    let (mut hidden, text) = (Hidden::start(3), history());
-    let cluster = &mut hidden.cluster;
+    let (mut proxied, text) = (Proxied::start(3), history());
+    let cluster = &mut proxied.cluster;
     make_leader(cluster, 2);
     let mut import = Import::start(cluster, &text);
     import.feed(text.len() / 4);

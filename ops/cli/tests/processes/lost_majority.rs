@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::{Cluster, Process, RunResult, cairn, run, wait_for, without_settings};
-use crate::{ClusterDir, laid_out, serialize_tests};
+use crate::{ClusterDir, create_cluster, serialize_tests};
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("the path is text")
@@ -51,7 +51,7 @@ fn survivor_of_three_gives_a_working_cluster_with_everything_it_had() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
     let dir = root.cluster();
-    let mut cluster = laid_out(&dir);
+    let mut cluster = create_cluster(&dir);
     (1..=3).for_each(|node| cluster.start_node(node));
     let old_id = cluster.ready()["cluster_id"].clone();
     let sample: String = include_str!("../../data/sample.jsonl").lines().take(500).flat_map(|line| [line, "\n"]).collect();
@@ -139,12 +139,12 @@ fn unusable_directories_are_refused_with_the_remedy() {
     assert!(contents(&other) == files, "a directory with data is unchanged");
 
     // A complete WAL is enough without the state store. The WAL of a restored directory is not complete.
-    let damaged = dir.join("damaged");
+    let corrupt = dir.join("damaged");
     std::fs::remove_dir_all(other.join("tables")).expect("it exists");
     std::fs::write(other.join("condemned"), "").expect("writes");
-    refused(restore(&[&other], &damaged), 0, "It does not count toward a majority");
-    std::fs::remove_dir_all(damaged.join("tables")).expect("it exists");
-    let failed = restore(&[&damaged], &target);
+    refused(restore(&[&other], &corrupt), 0, "It does not count toward a majority");
+    std::fs::remove_dir_all(corrupt.join("tables")).expect("it exists");
+    let failed = restore(&[&corrupt], &target);
     assert!(failed.err.contains("empty it before the next attempt"), "{failed:?}");
     refused(failed, 8, "restore without this directory");
 

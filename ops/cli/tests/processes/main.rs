@@ -9,17 +9,17 @@
 
 mod addresses;
 mod backup;
-mod backup_damage;
+mod backup_corruption;
 mod backup_s3;
 mod backup_trust;
 mod clocks;
-mod cut_flush;
 mod deployment;
 mod descriptors;
 mod haproxy;
 mod health;
 mod identity;
 mod import_order;
+mod interrupted_flush;
 mod lost_majority;
 mod monitoring;
 mod one_address;
@@ -76,7 +76,7 @@ impl Drop for ClusterDir {
 }
 
 /// Creates the files of a three-node cluster in `dir` without leaving it running.
-fn laid_out(dir: &Path) -> Cluster {
+fn create_cluster(dir: &Path) -> Cluster {
     let endpoints = Cluster::lay_out(dir, &["--shards", "2"]);
     Cluster::not_started(dir, &endpoints, 3)
 }
@@ -111,7 +111,7 @@ impl Load {
     }
 
     /// Stops the clients and checks their history.
-    fn judge(self, acknowledged_min: usize) {
+    fn check_history(self, acknowledged_min: usize) {
         let counts = self.workload.outcome_counts();
         assert!(counts.acknowledged >= acknowledged_min, "too few acknowledged operations to check: {counts:?}");
         self.workload.until().stop();
@@ -129,7 +129,7 @@ impl Load {
 fn no_acknowledged_write_is_lost_when_nodes_are_killed_or_paused() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.ready();
     let load = Load::start(&cluster, 1);
@@ -150,7 +150,7 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed_or_paused() {
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.ready();
     load.wait_for_progress(50);
-    load.judge(200);
+    load.check_history(200);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn graceful_stop_transfers_leadership_without_client_errors() {
     const GAP_MAX: Duration = Duration::from_secs(3);
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     start_with(&mut cluster, "[raft]\nelection_timeout_ms_min = 2000\nelection_timeout_ms_max = 2500\n");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let over = Arc::new(AtomicBool::new(false));
@@ -209,7 +209,7 @@ fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
         return;
     }
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     for node in [1, 2] {
         cluster.start_node(node);
     }
@@ -228,14 +228,14 @@ fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
     cluster.start_node(3);
     cluster.ready();
     load.wait_for_progress(50);
-    load.judge(100);
+    load.check_history(100);
 }
 
 #[test]
 fn full_disks_make_the_cluster_read_only_until_space_is_freed() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 512 * MIB) else {
         return skip(NO_MOUNT);
     };
@@ -266,7 +266,7 @@ fn full_disks_make_the_cluster_read_only_until_space_is_freed() {
     cluster.ready();
     save(&cluster, "3").ok();
     load.wait_for_progress(50);
-    load.judge(100);
+    load.check_history(100);
     drop(cluster);
     drop(mounts);
 }
@@ -289,7 +289,7 @@ fn demo_rejects_a_small_disk_immediately() {
 fn nearly_full_wal_disk_makes_its_node_read_only() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     let small = root.cluster().join("small");
     (1..=3).for_each(|node| std::fs::create_dir_all(small.join(format!("node-{node}"))).expect("the directory is writable"));
     let Some(mounts) = Mounts::over(&small, 128 * MIB) else {
@@ -310,7 +310,7 @@ fn nearly_full_wal_disk_makes_its_node_read_only() {
 fn nodes_exit_on_enospc_and_recover_once_space_is_freed() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 128 * MIB) else {
         return skip(NO_MOUNT);
     };
@@ -337,7 +337,7 @@ fn nodes_exit_on_enospc_and_recover_once_space_is_freed() {
     }
     cluster.ready();
     load.wait_for_progress(50);
-    load.judge(100);
+    load.check_history(100);
     drop(cluster);
     drop(mounts);
 }

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 
 use crate::one_address::make_leader;
 use crate::support::{Cluster, now, read_to_end, wait_for};
-use crate::{ClusterDir, Load, laid_out, serialize_tests, start_with};
+use crate::{ClusterDir, Load, create_cluster, serialize_tests, start_with};
 
 const LOST: &str = "a peer is unreachable";
 const BACK: &str = "a peer is reachable again";
@@ -86,7 +86,7 @@ fn assert_quiet(cluster: &Cluster, node: usize) {
 
 /// Three nodes whose leadership moves only when a test says so.
 fn led_by_node_1(root: &ClusterDir) -> Cluster {
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     start_with(&mut cluster, "[raft]\nspread_leaders = false\n");
     make_leader(&cluster, 1);
     cluster
@@ -151,7 +151,7 @@ fn pauses_and_restarts_under_load_log_no_errors() {
         cluster.start_node(node);
         cluster.ready();
     }
-    load.judge(100);
+    load.check_history(100);
     (1..=3).for_each(|node| assert_quiet(&cluster, node));
 }
 
@@ -168,7 +168,7 @@ impl Clock for SkewedClock {
 fn skewed_clock_is_reported_and_a_removed_node_leaves_no_series() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     (1..=2).for_each(|node| cluster.start_node(node));
     // Node 3 runs in this process, where its clock can be replaced.
     let settings: Settings =

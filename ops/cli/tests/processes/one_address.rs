@@ -19,7 +19,7 @@ pub struct Listening {
 
 /// A cluster whose advertised client addresses belong to the test. Those of odd nodes never respond, and the others refuse
 /// connections.
-pub struct Hidden {
+pub struct Proxied {
     pub cluster: Cluster,
     /// The initial members, and then two nodes that can join.
     pub nodes: Vec<Listening>,
@@ -28,10 +28,10 @@ pub struct Hidden {
     _root: ClusterDir,
 }
 
-impl Hidden {
+impl Proxied {
     /// Starts the initial members. The endpoint is the last one's port.
-    pub fn start(founders: usize) -> Self {
-        let (root, count) = (ClusterDir::new(), founders + 2);
+    pub fn start(initial_members: usize) -> Self {
+        let (root, count) = (ClusterDir::new(), initial_members + 2);
         let (dir, mut silent, mut refusing) = (root.cluster(), Vec::new(), Vec::new());
         std::fs::create_dir(&dir).expect("the directory is writable");
         let reserve = |id: usize| {
@@ -52,7 +52,7 @@ impl Hidden {
             Listening { client, peer, http }
         };
         let nodes: Vec<_> = cairn_bench::free_ports(3 * count).expect("free ports").chunks(3).map(listening).collect();
-        let mut cluster = Cluster::not_started(&dir, &nodes[founders - 1].client, count);
+        let mut cluster = Cluster::not_started(&dir, &nodes[initial_members - 1].client, count);
         let cluster_id = uuid::Uuid::new_v4();
         for (id, Listening { client, peer, http }) in (1..).zip(&nodes) {
             let mut text = format!(
@@ -60,16 +60,16 @@ impl Hidden {
                  [advertise]\nclient = '{}'\n[raft]\nspread_leaders = false\n[cluster]\nid = '{cluster_id}'\njoin = {}\n",
                 dir.join(format!("node-{id}")),
                 advertised[id - 1],
-                id > founders,
+                id > initial_members,
             );
-            for founder in (1..=founders).filter(|_| id <= founders) {
-                let (peer, client) = (&nodes[founder - 1].peer, advertised[founder - 1]);
-                writeln!(text, "[[cluster.founders]]\nnode_id = {founder}\npeer_address = '{peer}'\nclient_address = '{client}'")
+            for member in (1..=initial_members).filter(|_| id <= initial_members) {
+                let (peer, client) = (&nodes[member - 1].peer, advertised[member - 1]);
+                writeln!(text, "[[cluster.founders]]\nnode_id = {member}\npeer_address = '{peer}'\nclient_address = '{client}'")
                     .expect("a string grows");
             }
             std::fs::write(cluster.settings_file(id), text).expect("the directory is writable");
         }
-        (1..=founders).for_each(|node| cluster.start_node(node));
+        (1..=initial_members).for_each(|node| cluster.start_node(node));
         wait_until_healthy(&cluster);
         Self { cluster, nodes, _silent: silent, _refusing: refusing, _root: root }
     }
@@ -203,19 +203,19 @@ pub fn use_data_commands(cluster: &Cluster, prefix: &str) {
 #[test]
 fn every_command_works_through_the_port_of_a_follower() {
     let _serial = serialize_tests();
-    let mut hidden = Hidden::start(3);
+    let mut proxied = Proxied::start(3);
     for leader in [1, 2] {
-        make_leader(&hidden.cluster, leader);
-        use_data_commands(&hidden.cluster, &format!("led-by-{leader}"));
+        make_leader(&proxied.cluster, leader);
+        use_data_commands(&proxied.cluster, &format!("led-by-{leader}"));
     }
-    hidden.use_cluster_commands();
-    use_data_commands(&hidden.cluster, "replaced");
+    proxied.use_cluster_commands();
+    use_data_commands(&proxied.cluster, "replaced");
 }
 
 #[test]
 fn single_node_works_through_a_port_that_it_does_not_advertise() {
     let _serial = serialize_tests();
-    let Hidden { cluster, .. } = &Hidden::start(1);
+    let Proxied { cluster, .. } = &Proxied::start(1);
     use_data_commands(cluster, "alone");
     // Shorter than any timeout of a request to the advertised address.
     wait_for("a command is quick", || {

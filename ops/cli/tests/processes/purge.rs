@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::backup::Archive;
 use crate::support::{Cluster, Process, send, wait_for};
-use crate::{ClusterDir, Load, laid_out, serialize_tests, start_with};
+use crate::{ClusterDir, Load, create_cluster, serialize_tests, start_with};
 
 /// Each kind of deleted data has its own marker, which starts with this.
 const MARKER: &str = "ERASE-ME";
@@ -17,7 +17,7 @@ const KINDS: [&str; 5] = ["whole", "chunk", "split", "deleted", "replaced"];
 const SIZES: [usize; 2] = [40, 4_000];
 
 fn started(root: &ClusterDir) -> Cluster {
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     start_with(&mut cluster, "[storage]\ncompressed = false\nsegment_bytes = 8388608\n");
     cluster
 }
@@ -170,7 +170,7 @@ fn clients_are_served_correctly_while_nodes_are_purged_and_killed() {
         assert!(ended.success(), "the restarted node is purged again");
     }
     load.wait_for_progress(50);
-    load.judge(300);
+    load.check_history(300);
 }
 
 #[test]

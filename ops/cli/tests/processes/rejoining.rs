@@ -20,7 +20,7 @@ struct Machines {
 }
 
 impl Machines {
-    fn formed() -> Self {
+    fn bootstrapped() -> Self {
         let (root, mut ports) = (ClusterDir::new(), cairn_bench::free_ports(6).expect("free ports"));
         std::fs::create_dir(root.cluster()).expect("the directory is writable");
         ports.sort_by_key(ToString::to_string);
@@ -75,7 +75,7 @@ fn of_each_shard(status: &Value, field: &str) -> Vec<Value> {
 #[test]
 fn wiped_or_corrupt_node_replaces_the_member_whose_address_leads_to_it_under_any_name() {
     let _serial = serialize_tests();
-    let mut machines = Machines::formed();
+    let mut machines = Machines::bootstrapped();
     machines.kill(3);
     machines.start(3, "new-volume", "localhost");
     machines.wait_for_voters([1, 2, 4]);
@@ -94,7 +94,7 @@ fn wiped_or_corrupt_node_replaces_the_member_whose_address_leads_to_it_under_any
 #[test]
 fn learner_is_dropped_once_a_voter_responds_at_its_address_and_not_while_it_is_only_unreachable() {
     let _serial = serialize_tests();
-    let mut machines = Machines::formed();
+    let mut machines = Machines::bootstrapped();
     // Killed once it is admitted to the first shard, and once it is a learner of all.
     for (id, shards) in [(4, 1), (5, 2)] {
         machines.kill(3);

@@ -92,7 +92,7 @@ fn client_history_stays_correct_through_a_rolling_upgrade_and_a_rollback() {
     for build in [Build::Current, Build::Released] {
         roll(&mut cluster, build, || load.wait_for_progress(50));
     }
-    load.judge(700);
+    load.check_history(700);
 }
 
 #[test]

@@ -179,9 +179,9 @@ impl Cluster {
 
     /// Creates a cluster with `cairn dev`, stops it and returns its endpoints.
     pub fn lay_out(dir: &Path, more: &[&str]) -> String {
-        let laid_out = Self::dev(dir, more);
-        let endpoints = laid_out.endpoints.clone();
-        assert_eq!(laid_out.stop(), 0);
+        let dev = Self::dev(dir, more);
+        let endpoints = dev.endpoints.clone();
+        assert_eq!(dev.stop(), 0);
         endpoints
     }
 

@@ -11,7 +11,7 @@ use super::{metrics, scrape};
 use crate::backup::Archive;
 use crate::one_address::make_leader;
 use crate::support::{RunResult, cairn, wait_for};
-use crate::{ClusterDir, laid_out, serialize_tests};
+use crate::{ClusterDir, create_cluster, serialize_tests};
 
 /// Labels that Prometheus adds to every series.
 const TARGET_LABELS: [&str; 2] = ["job", "instance"];
@@ -22,7 +22,7 @@ fn deployed(name: &str) -> PathBuf {
 
 /// `/metrics` of a leader with TLS, which has every metric, and of a backup agent.
 fn real_output(root: &ClusterDir) -> [String; 2] {
-    let mut cluster = laid_out(&root.cluster());
+    let mut cluster = create_cluster(&root.cluster());
     for line in ["certs ca", "certs node node --host 127.0.0.1"] {
         RunResult::from(cairn().current_dir(&cluster.dir).args(line.split(' ')).output().expect("the binary runs")).ok();
     }

@@ -1,4 +1,4 @@
-//! Nodes with a founder list, and the directories that earlier releases made for them.
+//! Nodes with a list of initial members, and the directories that earlier releases made for them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::candidates::write_identity;
 
 const MARKS: [&str; 3] = ["memory/wal-owner", "memory/log/OWNER", "memory/tables/OWNER"];
 
-pub fn founders(count: u64) -> Machines {
+pub fn initial_members(count: u64) -> Machines {
     let mut machines = Machines::new(count);
     (1..=count).for_each(|n| machines.machine(n).settings = member_settings(n, count, 2));
     machines
@@ -56,13 +56,13 @@ async fn interrupted_bootstrap_of_an_earlier_release_is_finished() {
     for progress in
         [[Some(0), None, None], [None, Some(0), Some(0)], [Some(0); 3], [Some(1), Some(0), Some(0)], [Some(2), Some(1), Some(0)]]
     {
-        let mut machines = founders(3);
+        let mut machines = initial_members(3);
         for (n, shards) in (1..).zip(progress) {
             if let Some(shards) = shards {
                 begin_old_bootstrap(&mut machines, n, shards).await;
             }
         }
-        let mut machines = machines.formed().await;
+        let mut machines = machines.bootstrapped().await;
         let keeps_id = progress[0] > Some(0);
         assert_eq!(machines.node(3).await.identity().cluster_id == name(), keeps_id, "{progress:?}");
         for n in 1..=3 {
@@ -76,7 +76,7 @@ async fn interrupted_bootstrap_of_an_earlier_release_is_finished() {
 
 #[tokio::test(start_paused = true)]
 async fn older_directory_is_marked_at_its_next_start_unless_its_state_store_is_foreign() {
-    let (mut machines, mut others) = (founders(3).formed().await, founders(3).formed().await);
+    let (mut machines, mut others) = (initial_members(3).bootstrapped().await, initial_members(3).bootstrapped().await);
     for machines in [&mut machines, &mut others] {
         machines.stop(1).await;
         remove_marks(machines, 1).await;
@@ -95,9 +95,9 @@ async fn older_directory_is_marked_at_its_next_start_unless_its_state_store_is_f
 }
 
 #[tokio::test(start_paused = true)]
-async fn wiped_founder_neither_bootstraps_nor_replaces_itself() {
+async fn wiped_initial_member_neither_bootstraps_nor_replaces_itself() {
     for n in [1, 3] {
-        let mut machines = founders(3).formed().await;
+        let mut machines = initial_members(3).bootstrapped().await;
         machines.wipe(n).await;
         machines.start(&[n]);
         machines.expect_waiting(n, "run `cairn cluster replace OLD_ID PEER_ADDRESS`").await;
@@ -107,8 +107,8 @@ async fn wiped_founder_neither_bootstraps_nor_replaces_itself() {
 }
 
 #[tokio::test]
-async fn wiped_sole_founder_never_serves_under_the_id_of_its_cluster() {
-    let mut machines = founders(1);
+async fn wiped_sole_member_never_serves_under_the_id_of_its_cluster() {
+    let mut machines = initial_members(1);
     machines.start(&[1]);
     machines.expect_voters(&[1]).await;
     let first_id = machines.node(1).await.identity().cluster_id;
@@ -137,7 +137,7 @@ async fn wiped_sole_founder_never_serves_under_the_id_of_its_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn joining_node_must_have_the_name_or_the_id_of_the_cluster() {
-    let mut machines = founders(3).formed().await;
+    let mut machines = initial_members(3).bootstrapped().await;
     let id = machines.node(1).await.identity().cluster_id;
     for (configured, is_added) in [(Uuid::max(), false), (id, true)] {
         machines.stop(4).await;
@@ -155,7 +155,7 @@ async fn joining_node_must_have_the_name_or_the_id_of_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn founders_that_disagree_wait_and_say_why() {
+async fn initial_members_that_disagree_wait_and_report_why() {
     type Mistake = (&'static str, fn(&mut Settings));
     let mistakes: [Mistake; 6] = [
         ("has the cluster.id", |settings| settings.cluster.id = Uuid::max()),
@@ -166,7 +166,7 @@ async fn founders_that_disagree_wait_and_say_why() {
         ("advertises nowhere:1, but is not there", |settings| settings.advertise.peer = Some("nowhere:1".to_owned())),
     ];
     for (reason, mistake) in mistakes {
-        let mut machines = founders(3);
+        let mut machines = initial_members(3);
         mistake(&mut machines.machine(2).settings);
         machines.start(&[1, 2, 3]);
         machines.expect_waiting(1, reason).await;
@@ -179,8 +179,8 @@ async fn founders_that_disagree_wait_and_say_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handle_of_a_waiting_founder_reports_a_failed_start() {
-    let mut machines = founders(3);
+async fn handle_of_a_waiting_initial_member_reports_a_failed_start() {
+    let mut machines = initial_members(3);
     machines.start(&[1, 2]);
     let node = machines.node(2).await;
     assert_eq!((node.not_ready(), node.identity().cluster_id), (vec!["waiting_for_cluster".to_owned()], Uuid::nil()));

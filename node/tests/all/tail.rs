@@ -353,7 +353,7 @@ async fn catching_up_subscriber_gets_large_pages_among_many_idle_ones() {
 const LARGE_EVENTS: i64 = 16;
 
 /// A node with those events and a limit of one subscription. Each client has its own connection.
-async fn node_with_one_follow() -> (Node, impl Fn() -> JournalClient<Channel>) {
+async fn node_with_one_subscription() -> (Node, impl Fn() -> JournalClient<Channel>) {
     let network = DuplexNetwork::new();
     let components = Components { network: Arc::new(network.clone()), ..Components::memory().expect("randomness") };
     let mut settings = member_settings(1, 1, 1);
@@ -369,7 +369,7 @@ async fn node_with_one_follow() -> (Node, impl Fn() -> JournalClient<Channel>) {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_replay_is_not_evicted_for_a_subscription() {
-    let (_node, journal) = node_with_one_follow().await;
+    let (_node, journal) = node_with_one_subscription().await;
     let mut unread = journal().replay(replay_request("account-1", strong())).await.expect("opens").into_inner();
     let follow = v1::FollowRequest { persistence_id: "account-2".into(), from: 1 };
     let _followed = journal().follow(follow.clone()).await.expect("opens");
@@ -386,7 +386,7 @@ async fn stalled_replay_is_not_evicted_for_a_subscription() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_subscriber_is_evicted_for_another_subscription() {
-    let (_node, journal) = node_with_one_follow().await;
+    let (_node, journal) = node_with_one_subscription().await;
     let follow = v1::FollowRequest { persistence_id: "account-1".into(), from: 1 };
     let mut unread = journal().follow(follow.clone()).await.expect("opens").into_inner();
     let (start_time, other) = (tokio::time::Instant::now(), journal());
@@ -408,10 +408,10 @@ async fn stalled_subscriber_is_evicted_for_another_subscription() {
 const LATENCY: Duration = Duration::from_millis(20);
 
 /// A network with latency between nodes, and none for clients.
-struct Distant(DuplexNetwork);
+struct DelayedNetwork(DuplexNetwork);
 
 #[async_trait::async_trait]
-impl Network for Distant {
+impl Network for DelayedNetwork {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         self.0.listen(address).await
     }
@@ -420,13 +420,13 @@ impl Network for Distant {
         let (far_reader, far_writer) = tokio::io::split(self.0.connect(address).await?);
         let (near, middle) = tokio::io::duplex(256 * 1024);
         let (near_reader, near_writer) = tokio::io::split(middle);
-        tokio::spawn(async move { tokio::try_join!(carry(near_reader, far_writer), carry(far_reader, near_writer)) });
+        tokio::spawn(async move { tokio::try_join!(relay(near_reader, far_writer), relay(far_reader, near_writer)) });
         Ok(Box::new(near))
     }
 }
 
 /// Returns an error at EOF, so that the other direction ends too.
-async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+async fn relay(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut bytes = vec![0; 64 * 1024];
     loop {
         let count = from.read(&mut bytes).await?;
@@ -446,7 +446,7 @@ async fn sparse_subscription_gets_progress_on_a_busy_shard() {
     for id in 1..=3 {
         let seed = [id as u8; 32];
         let components =
-            Components { network: Arc::new(Distant(network.clone())), seed, ..Components::memory().expect("randomness") };
+            Components { network: Arc::new(DelayedNetwork(network.clone())), seed, ..Components::memory().expect("randomness") };
         nodes.push(Node::start(member_settings(id, 3, 1), components).await.expect("starts"));
     }
     for node in &nodes {

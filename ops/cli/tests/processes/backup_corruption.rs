@@ -1,4 +1,4 @@
-//! The archive fixture: it restores as it is, and is refused once damaged.
+//! The archive fixture: it restores as it is, and is refused once corrupt.
 //!
 //! Every later release must read the fixture, so it is never regenerated. `ops/backup/testdata/README.md` lists its contents.
 
@@ -63,8 +63,8 @@ fn flipped_bit_or_truncation_in_any_object_fails_verify_and_restore() {
     for name in &objects {
         let intact = std::fs::read(copy.join(name)).expect("reads");
         let flipped = |at: usize| [&intact[..at], &[intact[at] ^ 4], &intact[at + 1..]].concat();
-        for damaged in [flipped(20), flipped(intact.len() - 9), intact[..intact.len() - 1].to_vec(), Vec::new()] {
-            std::fs::write(copy.join(name), damaged).expect("the directory is writable");
+        for corrupt in [flipped(20), flipped(intact.len() - 9), intact[..intact.len() - 1].to_vec(), Vec::new()] {
+            std::fs::write(copy.join(name), corrupt).expect("the directory is writable");
             refused(archive.run(&["backup", "verify", "--from"]), 8, name);
             refused(archive.run(&["restore", "--data-dir", text(&target), "--from"]), 8, name);
             if target.exists() {

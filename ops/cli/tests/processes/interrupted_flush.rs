@@ -57,19 +57,19 @@ struct Content {
 /// Opens a state store, applies entries up to `to_index`, flushes, and returns the content.
 fn advance(engine: impl Engine + 'static, to_index: u64) -> Content {
     one_thread().block_on(async {
-        let tables = ShardStore::open(Arc::new(engine), ShardId(0), Arc::new(InlineBlocking), None, StoreSettings::default());
-        let tables = tables.await.expect("the store opens");
-        for index in tables.applied().map_or(1, |applied| applied.index + 1)..=to_index {
-            tables.apply(EntryId { term: 1, leader: 1, index }, Some(&batch(index)), None).await.expect("it is applied");
+        let store = ShardStore::open(Arc::new(engine), ShardId(0), Arc::new(InlineBlocking), None, StoreSettings::default());
+        let store = store.await.expect("the store opens");
+        for index in store.applied().map_or(1, |applied| applied.index + 1)..=to_index {
+            store.apply(EntryId { term: 1, leader: 1, index }, Some(&batch(index)), None).await.expect("it is applied");
         }
-        tables.flush().await.expect("it is flushed");
+        store.flush().await.expect("it is flushed");
         let mut heads = Vec::new();
         for journal in 0..JOURNALS {
-            heads.push(tables.head(&name(journal)).await.expect("it is read"));
+            heads.push(store.head(&name(journal)).await.expect("it is read"));
         }
-        let events = tables.read_positions(PositionsRead::ALL).await.expect("they are read");
-        let tagged = tables.read_tag(TAG, PositionsRead::ALL).await.expect("they are read");
-        Content { state: tables.state_hash(), heads, events, tagged }
+        let events = store.read_positions(PositionsRead::ALL).await.expect("they are read");
+        let tagged = store.read_tag(TAG, PositionsRead::ALL).await.expect("they are read");
+        Content { state: store.state_hash(), heads, events, tagged }
     })
 }
 
