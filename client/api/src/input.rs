@@ -7,28 +7,35 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// The limit for a file that has no smaller one, in bytes.
 pub const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// This many hex digits in a row are a token or a secret.
 const SECRET_DIGITS_MIN: usize = 32;
 
-/// Reads a whole text file or pipe. Converts UTF-16 to UTF-8, and removes the byte order mark. This blocks.
+/// Reads a whole text file or pipe. Removes a byte order mark, and converts to UTF-8 if it marks UTF-16. This blocks.
 ///
 /// Other bytes stay as they are, because the comments of a PEM file may have any encoding. [`text`] checks them.
 ///
 /// # Errors
-/// If it is unreadable, longer than `bytes_max`, or invalid UTF-16.
+/// If it is unreadable, longer than `bytes_max`, invalid UTF-16, or ASCII with a zero byte.
 pub fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
         return Err(io::Error::other(format!("it is longer than {bytes_max} bytes; is it the right file?")));
     }
-    if let Some(unit) = utf16_byte_order(&bytes) {
-        let (units, rest) = bytes.as_chunks();
-        let text = String::from_utf16(&Vec::from_iter(units.iter().copied().map(unit))).ok().filter(|_| rest.is_empty());
-        bytes = text.ok_or_else(|| io::Error::other("it is not valid UTF-16; save the file as UTF-8"))?.into();
+    let (encoding, start) = Encoding::for_bom(&bytes).unwrap_or((UTF_8, 0));
+    bytes.drain(..start);
+    if encoding != UTF_8 {
+        let decoded = encoding.decode_without_bom_handling_and_without_replacement(&bytes);
+        bytes = decoded.ok_or_else(|| io::Error::other("it is not valid UTF-16; save the file as UTF-8"))?.into_owned().into();
     }
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).map(<[u8]>::to_vec).unwrap_or(bytes))
+    // A PEM file or a token in UTF-16 without a byte order mark is ASCII with zero bytes.
+    if bytes.is_ascii() {
+        text(&bytes)?;
+    }
+    Ok(bytes)
 }
 
 /// The contents of a file as text.
@@ -37,23 +44,12 @@ pub fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// If they are not UTF-8 text.
 pub fn text(bytes: &[u8]) -> io::Result<&str> {
     let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    // UTF-32 and binary files can be valid UTF-8.
+    // UTF-16, UTF-32 and binary files can be valid UTF-8.
     let text = valid.split('\0').next().unwrap_or(valid);
     if text.len() == bytes.len() {
         return Ok(text);
     }
     Err(io::Error::other(format!("line {} is not UTF-8 text; save the file as UTF-8", text.split('\n').count())))
-}
-
-/// How to read the code units of text that begins with `start`, if it is UTF-16. Cairn's formats begin with an ASCII character
-/// and contain no zero byte, so this needs no byte order mark.
-#[must_use]
-pub fn utf16_byte_order(start: &[u8]) -> Option<fn([u8; 2]) -> u16> {
-    match start {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    }
 }
 
 /// A path for an error message. Hides a key, a token or a secret that was given in place of its file.
@@ -90,11 +86,10 @@ mod tests {
     #[test]
     fn every_encoding_gives_the_same_text() {
         const TEXT: &str = "name = 'Zoë 🪨'\r\n";
-        for saved in [TEXT.to_owned(), format!("\u{feff}{TEXT}")] {
-            let utf16 = |order: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(order).collect::<Vec<_>>();
-            for bytes in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), saved.clone().into_bytes()] {
-                assert_eq!(read(&bytes).expect("it is valid"), TEXT);
-            }
+        let marked = format!("\u{feff}{TEXT}");
+        let utf16 = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<_>>();
+        for bytes in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked.clone().into_bytes(), TEXT.into()] {
+            assert_eq!(read(&bytes).expect("it is valid"), TEXT);
         }
         assert_eq!(read(b"").expect("it is empty"), "");
     }
@@ -106,6 +101,8 @@ mod tests {
             (b"\xff\xfea\0b", "not valid UTF-16"),
             (b"\xff\xfea\0\x3e\xd8", "not valid UTF-16"),
             (b"\xff\xfe\0\0a\0\0\0", "line 1 is not UTF-8"),
+            (b"a\0b\0", "save the file as UTF-8"),
+            (b"\0a\0\xeb", "save the file as UTF-8"),
             (&[b'a'; 65], "longer than 64 bytes"),
         ] {
             let error = read(bytes).expect_err(expected).to_string();
