@@ -1,44 +1,20 @@
-//! Generates the forwarding, backup and discovery services of the peer port. Their messages are Rust types, because they embed those of `cairn-api`.
+//! Generates the node's services on the peer port. `proto/cairn/v1` links to the public schema, whose types come from `cairn-api`.
 
-use tonic_build::manual::{Builder, Method, MethodBuilder, Service};
-
-fn method(name: &str, route: &str, input: &str, output: &str) -> MethodBuilder {
-    let codec = "cairn_api::wire::bounded_codec::CountingCodec";
-    Method::builder().name(name).route_name(route).input_type(input).output_type(output).codec_path(codec)
-}
-
-fn main() {
-    println!("cargo:rerun-if-changed=build.rs");
-    let forward = method("forward", "Forward", "super::ForwardRequest", "super::ForwardResponse");
-    let status = method("status", "Status", "cairn_api::v1::StatusRequest", "cairn_api::v1::StatusResponse");
-    let timings = method("timings", "Timings", "cairn_api::v1::StatusRequest", "crate::telemetry::timings::Timings");
-    let purge = method("purge", "Purge", "cairn_api::v1::PurgeRequest", "cairn_api::v1::PurgeResponse");
-    let service = Service::builder()
-        .package("cairn.peer.v1")
-        .name("Forwarding")
-        .method(forward.client_streaming().server_streaming().build())
-        .method(purge.build())
-        .method(timings.build())
-        .method(status.build());
-    Builder::new().build_transport(false).compile(&[service.build(), backup(), discovery()]);
-}
-
-fn backup() -> Service {
-    Service::builder()
-        .package("cairn.peer.v1")
-        .name("Backup")
-        .method(method("hold", "Hold", "super::HoldRequest", "super::HoldResponse").build())
-        .method(method("entries", "Entries", "cairn_api::v1::EntriesRequest", "cairn_api::v1::EntriesResponse").build())
-        .method(method("pause", "Pause", "super::PauseRequest", "cairn_api::v1::ShardPoint").server_streaming().build())
-        .build()
-}
-
-fn discovery() -> Service {
-    Service::builder()
-        .package("cairn.peer.v1")
-        .name("Discovery")
-        .method(method("discover", "Discover", "super::DiscoverRequest", "super::DiscoverResponse").build())
-        .method(method("admit", "Admit", "super::JoinRequest", "super::JoinResponse").build())
-        .method(method("promote", "Promote", "super::JoinRequest", "super::JoinResponse").build())
-        .build()
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo:rerun-if-changed=proto/cairn/peer");
+    let files = ["forwarding", "backup", "discovery"].map(|name| format!("cairn/peer/v1/{name}.proto"));
+    let mut descriptors = protox::compile(files, ["proto"])?;
+    for file in descriptors.file.iter_mut().filter(|file| file.package() == "cairn.v1") {
+        file.service.clear();
+    }
+    tonic_prost_build::configure()
+        .build_transport(false)
+        .emit_rerun_if_changed(false)
+        .bytes(".")
+        .btree_map(".")
+        .extern_path(".cairn.v1", "::cairn_api::v1")
+        .codec_path("cairn_api::wire::bounded_codec::CountingCodec")
+        .type_attribute(".cairn.peer.v1.Timings", "#[derive(serde::Serialize)]")
+        .compile_fds(descriptors)?;
+    Ok(())
 }

@@ -11,6 +11,7 @@
 //! - No token is stored or logged.
 
 mod caller;
+mod console_key;
 mod gate;
 mod layer;
 mod policy;
@@ -19,8 +20,10 @@ mod recheck;
 mod rules;
 
 pub(crate) use caller::{Caller, Grants, Visible};
+pub use console_key::CONSOLE_KEY_FILE;
+pub(crate) use console_key::ConsoleKey;
 pub(crate) use gate::{Gate, check_file, is_open_to_anyone};
-pub(crate) use layer::{AccessLayer, Remote};
+pub(crate) use layer::AccessLayer;
 pub(crate) use policy::Access;
 pub use policy::token_hash;
 pub(crate) use recheck::Rechecked;

@@ -1,6 +1,6 @@
 //! The node's side of online backup. See `ops/docs/design/backup.md`.
 //!
-//! [`holds`] keeps the log for each agent on every replica, [`entries`] reads it, and [`mark`] takes restore points. They reach
+//! [`log_holds`](crate::core::log_holds) keeps the log for each agent on every replica, [`entries`] reads it, and [`restore_point`] takes restore points. They reach
 //! the other nodes through [`peers`]. The public RPCs are in `service/backup.rs`.
 //!
 //! Invariants
@@ -9,10 +9,6 @@
 //! - An agent can delay writes only by a bounded pause, and can keep only a bounded amount of log.
 
 pub(crate) mod entries;
-pub(crate) mod holds;
-pub(crate) mod mark;
 pub(crate) mod peers;
-mod replica;
-mod wire;
-
-pub use replica::{BackupReplica, WrapBackupReplica};
+pub mod restore;
+pub(crate) mod restore_point;

@@ -8,11 +8,12 @@
 
 mod address;
 mod assets;
+mod browse;
 mod cluster;
 mod format;
 mod journals;
-mod key;
 mod origin;
+pub mod payload;
 mod sign_in;
 mod views;
 
@@ -32,15 +33,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Caller;
-use crate::forwarding::CoreSlot;
+use crate::core::{Core, CoreSlot};
+use crate::error::rpc_error;
 use crate::network::ConnectionSecurity;
-use crate::rpc_error;
-use crate::service::browse::Browser;
 use crate::settings::is_loopback;
-use crate::shards::Core;
 use address::Parameters;
-pub use key::CONSOLE_KEY_FILE;
-pub(crate) use key::Key;
+use browse::Browser;
 use sign_in::Sessions;
 
 /// Pages are rendered on the threads that run Raft, so only this many are in progress at once. Others wait.
@@ -250,7 +248,7 @@ impl Console {
                     }),
             };
         let Abort(abort) = request.extensions.get::<Abort>().expect("every connection has one");
-        let (account, deadline) = (core.memory.account(abort.clone()), Instant::now() + core.settings.request_deadline());
+        let (account, deadline) = (core.limits.memory.account(abort.clone()), Instant::now() + core.settings.request_deadline());
         Ok(Visit { browser: Browser { core: Arc::clone(core), caller, account, deadline }, frame, parameters })
     }
 

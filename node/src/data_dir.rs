@@ -4,6 +4,7 @@ pub(crate) mod candidate;
 pub(crate) mod checksummed_file;
 pub(crate) mod cluster_id;
 pub(crate) mod cluster_name;
+pub(crate) mod engine;
 pub(crate) mod founders;
 pub(crate) mod identity;
 pub(crate) mod old_files;

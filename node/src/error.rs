@@ -1,5 +1,8 @@
 //! Startup errors and fatal runtime errors.
 
+mod identity;
+pub(crate) mod rpc_error;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,10 +13,15 @@ use cairn_storage::log::LogError;
 use cairn_storage::{EngineError, StoreError};
 use tokio::sync::watch;
 
-use crate::data_dir::identity::IdentityError;
-use crate::data_dir::{owner, restore_marker};
 use crate::settings::Problem;
 
+pub use identity::IdentityError;
+
+/// How the error for a WAL without any files describes it.
+pub(crate) const WAL_MISSING: &str = "the file is missing, like the rest of the WAL";
+/// What the restore marker means, with the remedy.
+pub(crate) const RESTORE_INCOMPLETE: &str =
+    "it holds an incomplete restore, which cannot be used or resumed; delete its contents and run `cairn restore` again";
 /// The remedy for a data directory that cannot be used again.
 const REPLACE: &str = ". If the other nodes have a quorum, empty the data directory. A node with --peers then rejoins by itself. \
     Start any other with --join, a new node.id and no cluster.founders, and run `cairn cluster replace OLD_ID PEER_ADDRESS`. \
@@ -25,7 +33,7 @@ fn remedy_if(is_damage: bool) -> &'static str {
 
 fn log_remedy(error: &LogError) -> String {
     match error {
-        LogError::Damaged { what, .. } if what == owner::MISSING => format!(
+        LogError::Damaged { what, .. } if what == WAL_MISSING => format!(
             ". If `log` has its own disk, check that it is mounted, and restart. Go on only if the WAL is lost for good{REPLACE}"
         ),
         LogError::Damaged { .. } => REPLACE.to_owned(),
@@ -66,7 +74,7 @@ pub enum StartError {
         reason: String,
     },
     /// The data directory was left by a restore that did not finish.
-    #[error("data directory {}: {}", dir.display(), restore_marker::INCOMPLETE)]
+    #[error("data directory {}: {}", dir.display(), RESTORE_INCOMPLETE)]
     RestoreIncomplete {
         /// Path of the directory.
         dir: PathBuf,

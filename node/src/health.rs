@@ -1,7 +1,6 @@
-//! Health checks: readiness, replica lag, disk space and peers, and the log lines for their changes.
+//! Health checks: readiness, replica lag and peers, and the log lines for their changes.
 
 mod change_log;
-pub(crate) mod disk_space;
 mod events;
 pub(crate) mod monitor;
 pub(crate) mod peers;

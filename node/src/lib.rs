@@ -9,60 +9,45 @@
 //! - Every queue, stream, wait and retry is bounded. Every limit is checked before a command is proposed.
 
 mod access;
-mod admission;
 mod backup;
-mod clock;
-mod components;
 mod console;
+mod core;
 mod data_dir;
-mod discovery;
-mod dispatch;
-mod embedded;
 mod error;
-mod forwarding;
 mod health;
-mod lifecycle;
-mod memory;
+mod limits;
+mod membership;
 mod network;
 mod node;
-mod outcome;
-pub mod payload;
-mod proposer;
-mod purge;
-mod reload;
-pub mod restore;
-mod rpc_error;
-mod server;
+mod ports;
+mod read;
+mod runtime;
 mod service;
 mod settings;
-mod shards;
 mod telemetry;
+mod write;
 
-pub use access::token_hash;
-pub use admission::InFlight;
+pub use access::{CONSOLE_KEY_FILE, token_hash};
+pub use backup::restore;
 pub use cairn_raft::{GroupMembers, GroupStatus, NodeInfo, Replication, Role, TimeControl, Voted};
 pub use cairn_storage::EntryId;
 pub use cairn_storage::store::{AppliedEntry, AppliedObserver, Applying, CairnStateMachine, StateMachine};
-pub use clock::{Clock, SystemClock};
-pub use components::{Components, EngineFactory, FjallFactory, LogOpening, LogRunner, OnRuntime, OnThread};
-pub use console::CONSOLE_KEY_FILE;
-pub use data_dir::identity::IdentityError;
-pub use embedded::EmbeddedError;
-pub use error::{DigestError, Failed, StartError};
-pub use network::{Addresses, DualStackNetwork, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
-pub use node::{Node, ShardDigest};
+pub use console::payload;
+pub use data_dir::engine::{EngineFactory, FjallFactory};
+pub use error::{DigestError, Failed, IdentityError, StartError};
+pub use limits::admission::InFlight;
+pub use network::{DualStackNetwork, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
+pub use node::{EmbeddedError, Node, ShardDigest};
+pub use runtime::clock::{Clock, SystemClock};
 pub use settings::{
-    AddressSettings, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, ConsoleSettings, DiscoverySettings,
-    DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings, NodeSettings, Problem, RaftSettings,
-    Secret, Settings, StorageSettings, TelemetrySettings, TlsMode, TlsSettings,
+    AddressSettings, Addresses, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, ConsoleSettings,
+    DiscoverySettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings, NodeSettings,
+    Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings, TlsMode, TlsSettings,
 };
 pub use telemetry::process::{OwnProcess, Process, Usage};
+pub use write::forwarding::{Relay, Respond, WrapRelay};
+pub use write::outcome::Outcome;
 
-// Public for the simulation, which injects bugs into forwarding, backup and discovery.
-#[doc(hidden)]
-pub use {
-    backup::{BackupReplica, WrapBackupReplica},
-    discovery::{CairnDiscovery, DiscoveryRules},
-    forwarding::{Relay, Respond, WrapRelay},
-    outcome::Outcome,
+pub use crate::core::components::{
+    BackupReplica, CairnDiscovery, Components, DiscoveryRules, LogOpening, LogRunner, OnRuntime, OnThread, WrapBackupReplica,
 };

@@ -11,12 +11,14 @@ mod acceptor;
 pub(crate) mod connector;
 mod dual_stack;
 mod in_process;
+mod lazy;
 mod peer_keys;
 pub(crate) mod port_tls;
+pub(crate) mod proto;
 mod security;
 mod tls;
 
-pub(crate) use acceptor::{Acceptor, AcceptorSettings, Connection};
+pub(crate) use acceptor::{Acceptor, AcceptorSettings, Connection, keep_serving};
 pub use dual_stack::DualStackNetwork;
 pub use in_process::DuplexNetwork;
 pub(crate) use security::ConnectionSecurity;
@@ -25,17 +27,6 @@ pub(crate) use tls::{CurrentPeerTls, PeerTls, TlsNetwork};
 /// The listen backlog, capped by the OS. After a failover all clients connect together, and one that finds the backlog full
 /// retries only after 1 s.
 const LISTEN_BACKLOG: u32 = 4096;
-
-/// The addresses that a node is bound to, with port 0 resolved.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Addresses {
-    /// The client port.
-    pub client: String,
-    /// The peer port.
-    pub peer: String,
-    /// The HTTP port for probes and metrics, if enabled.
-    pub http: Option<String>,
-}
 
 /// The transport between nodes and clients.
 #[async_trait]

@@ -8,6 +8,11 @@
 //! Shutdown order: report not ready, transfer leadership, end streams, drain commands in flight, flush the state stores, close
 //! the groups, close the WAL. Each step has a timeout.
 
+mod embedded;
+mod recovery_progress;
+mod startup;
+mod tasks;
+
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,33 +30,31 @@ use tokio::sync::{OnceCell, SetOnce, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::access;
-use crate::admission::read_budget::ReadBudgets;
-use crate::admission::stream_permits::PermitPool;
-use crate::admission::{Admission, InFlight};
-use crate::backup::holds::Holds;
-use crate::clock::ClusterClock;
-use crate::components::Components;
+use crate::access::{self, ConsoleKey};
+use crate::core::components::Components;
+use crate::core::log_holds::Holds;
+use crate::core::status::PeerHealth;
+use crate::core::{Core, CoreSlot, WaitReason};
 use crate::data_dir::candidate;
-use crate::discovery::joining::{Joining, WaitReason};
-use crate::discovery::{self, Waiting};
 use crate::error::{DigestError, Failed, StartError};
-use crate::forwarding::{Channels, CoreSlot, ShardRelay};
-use crate::health::disk_space::{DiskState, LocalDisk};
-use crate::health::peers::PeerHealth;
-use crate::lifecycle::ports::Ports;
-use crate::lifecycle::recovery_progress::Recovery;
-use crate::lifecycle::shutdown::{Resources, StartupGuard};
-use crate::lifecycle::startup;
-use crate::lifecycle::tasks::Background;
-use crate::memory::Budget;
-use crate::network::{Addresses, Network};
-use crate::server;
-use crate::service::BASES_MAX;
-use crate::settings::Settings;
-use crate::shards::Core;
-use crate::telemetry::http::Probes;
+use crate::limits::Limits;
+use crate::limits::admission::InFlight;
+use crate::limits::disk_space::{DiskState, LocalDisk};
+use crate::membership::discovery::joining::Joining;
+use crate::membership::discovery::{self, Waiting};
+use crate::network::Network;
+use crate::ports::Ports;
+use crate::ports::http::Probes;
+use crate::runtime::clock::ClusterClock;
+use crate::runtime::resources::{Resources, StartupGuard};
+use crate::service::server;
+use crate::settings::{Addresses, Settings};
 use crate::telemetry::metrics::Metrics;
+use crate::write::forwarding::{Channels, ShardRelay};
+use recovery_progress::Recovery;
+use tasks::Background;
+
+pub use embedded::EmbeddedError;
 
 /// Poll interval while draining commands at shutdown.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
@@ -120,7 +123,7 @@ impl Node {
     /// The key that the web console asks for before it shows journals. `None` if it asks for none.
     #[must_use]
     pub fn console_key(&self) -> Option<&str> {
-        self.core()?.console_key.as_ref().map(crate::console::Key::reveal)
+        self.core()?.console_key.as_ref().map(ConsoleKey::reveal)
     }
 
     /// The node's network. Clients in the same program use [`Node::connector`].
@@ -204,7 +207,7 @@ impl Node {
     /// The client work currently in progress on this node.
     #[must_use]
     pub fn in_flight(&self) -> InFlight {
-        self.core().map(|core| core.in_flight()).unwrap_or_default()
+        self.core().map(|core| core.limits.in_flight(&core.settings.limits)).unwrap_or_default()
     }
 
     /// Hashes everything that this node stores for a shard. Replicas at the same applied entry have the same digest. This
@@ -277,7 +280,7 @@ impl Member {
     }
 
     async fn drain(&self, deadline: Instant) {
-        while self.core.admission.commands() > 0 && Instant::now() < deadline {
+        while self.core.limits.admission.commands() > 0 && Instant::now() < deadline {
             tokio::time::sleep(DRAIN_INTERVAL).await;
         }
     }
@@ -428,8 +431,7 @@ async fn start(
     let groups = recovery.report_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
-    let console_key = crate::console::Key::open(&settings, &*components.fs, &dir).await;
-    let command_bytes_max = settings.limits.in_flight_bytes_max.min(Budget::command_bytes(settings.memory.buffer_bytes_max));
+    let console_key = ConsoleKey::open(&settings, &*components.fs, &dir).await;
     // A sequence of its own, so that requests do not change what the rest of the node draws.
     let request_random = StdRng::from_seed(components.seed.map(|byte| !byte));
     let forwarding = Channels::new(Arc::clone(&peers), connector.clone());
@@ -444,22 +446,13 @@ async fn start(
     let core = Arc::new(Core {
         shards: startup::shards(&groups, &settings, &clock, &metrics, &resources, relay, &components.wrap_backup),
         backup_holds: Holds::new(groups.all(), &settings.backup),
-        bases: PermitPool::new(BASES_MAX),
+        limits: Limits::new(&settings, &metrics),
         forwarding,
         gate,
         console_key,
         listen_address: addresses.client.clone(),
-        admission: Admission::new(settings.limits.in_flight_commands_max, command_bytes_max),
-        memory: Budget::new(settings.memory.buffer_bytes_max, &metrics),
         random: Mutex::new(request_random),
-        pipelined: Arc::default(),
-        replays: PermitPool::new(settings.limits.replays_max),
-        short_reads: PermitPool::new(settings.limits.replays_max),
-        waiting_reads: PermitPool::new(settings.limits.in_flight_commands_max),
-        waiting_replays: PermitPool::new(settings.limits.replays_max),
-        follows: PermitPool::new(settings.limits.follows_max),
-        purges: crate::purge::Purges::default(),
-        read_budgets: ReadBudgets::new(),
+        purges: crate::core::purge::Purges::default(),
         identity,
         own: groups.card().node.clone(),
         groups: Arc::clone(&groups),

@@ -13,37 +13,28 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use crate::access::{Access, Caller};
-use crate::forwarding::Routing;
-use crate::memory::{ResponseStream, framed_response};
-use crate::outcome::Outcome;
-use crate::shards::Core;
+use crate::core::Core;
+use crate::limits::memory::{ResponseStream, framed_response};
+use crate::write::forwarding::Routing;
+use crate::write::outcome::Outcome;
 
-mod addresses;
 mod backup;
-pub(crate) mod browse;
 mod cluster;
-mod erasure;
-pub(crate) mod follow;
-mod inline_read;
+pub(crate) mod forwarding;
 mod journal;
-mod membership;
 mod pipeline;
-mod read;
-mod recover;
-pub(crate) mod replay;
 mod save_snapshot;
+pub(crate) mod server;
 mod snapshots;
-mod stream;
 mod streams;
-mod subscribe;
 
-pub(crate) use backup::{BASES_MAX, BackupService};
-pub(crate) use cluster::{ClusterService, member, status as cluster_status};
-pub(crate) use erasure::{ErasureService, purge_here};
-pub(crate) use journal::JournalService;
-pub(crate) use membership::{Changes, remove_abandoned_learners};
-pub(crate) use snapshots::SnapshotsService;
-pub(crate) use streams::StreamsService;
+/// The caller of an RPC.
+fn caller<T>(core: &Core, request: &Request<T>) -> Caller {
+    if core.gate.is_none() {
+        return Caller::unrestricted();
+    }
+    request.extensions().get::<Caller>().expect("every call has passed the access layer").clone()
+}
 
 /// Counts an RPC and converts its result to a gRPC response.
 fn respond<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) -> Result<Response<T>, Status> {
@@ -60,7 +51,7 @@ fn respond<T>(core: &Core, method: &'static str, outcome: Result<T, Failure>) ->
     }
 }
 
-/// The stream type that generated code sees. It is empty, because the [memory budget](crate::memory) frames the real stream.
+/// The stream type that generated code sees. It is empty, because the [memory budget](crate::limits::memory) frames the real stream.
 type Framed<T> = futures::stream::Empty<Result<T, Status>>;
 
 /// Like [`respond`], for a server stream.
@@ -84,7 +75,7 @@ where
     Output: TryFrom<Outcome, Error = Failure>,
 {
     let (deadline, routing) = (deadline(core, request.metadata()), Routing::of(request.metadata()));
-    let caller = Caller::of(core, &request);
+    let caller = caller(core, &request);
     let outcome = async {
         let command = wrap(Parsed::try_from(request.into_inner())?);
         caller.authorize(Access::of_command(&command), command.persistence_id())?;
@@ -99,7 +90,7 @@ fn authorized_read<Message, Parsed: TryFrom<Message, Error = Invalid>>(
     request: Request<Message>,
     journal: impl FnOnce(&Parsed) -> &PersistenceId,
 ) -> Result<Parsed, Failure> {
-    let caller = Caller::of(core, &request);
+    let caller = caller(core, &request);
     let read = Parsed::try_from(request.into_inner())?;
     caller.authorize(Access::Read, journal(&read))?;
     Ok(read)

@@ -460,3 +460,14 @@ impl Settings {
         Duration::from_millis(self.limits.request_deadline_ms)
     }
 }
+
+/// The addresses that a node is bound to, with port 0 resolved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    /// The client port.
+    pub client: String,
+    /// The peer port.
+    pub peer: String,
+    /// The HTTP port for probes and metrics, if enabled.
+    pub http: Option<String>,
+}

@@ -1,8 +1,6 @@
-//! Metrics and the HTTP probe endpoints.
+//! Metrics, resource usage and gRPC health.
 
 pub(crate) mod fsync;
 pub(crate) mod grpc_health;
-pub(crate) mod http;
 pub(crate) mod metrics;
 pub(crate) mod process;
-pub(crate) mod timings;

@@ -12,8 +12,7 @@ use super::gate::{Credentials, Gate};
 use super::policy::{Access, Principal, Role};
 use super::prefixes::Prefixes;
 use super::rules::Need;
-use crate::rpc_error;
-use crate::shards::Core;
+use crate::error::rpc_error;
 
 /// Allows everything on a node without access control.
 #[derive(Clone)]
@@ -60,13 +59,6 @@ impl Caller {
     /// The caller on a node without access control.
     pub(crate) fn unrestricted() -> Self {
         Self(None)
-    }
-
-    pub(crate) fn of<T>(core: &Core, request: &tonic::Request<T>) -> Self {
-        if core.gate.is_none() {
-            return Self(None);
-        }
-        request.extensions().get::<Self>().expect("every call has passed the access layer").clone()
     }
 
     /// Applies the method's rule under the current policy, just before the handler runs.

@@ -14,7 +14,7 @@ use super::policy::{Policy, Principal, Role, token_hash};
 use super::rules::Need;
 use crate::error::StartError;
 use crate::network::ConnectionSecurity;
-use crate::reload::{self, File, Reloader, Source};
+use crate::runtime::reload::{self, File, Reloader, Source};
 use crate::settings::{AuthSettings, Problem, Settings, TlsMode, TlsSettings};
 use crate::telemetry::metrics::Metrics;
 

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -19,31 +19,12 @@ use tower::{Layer, Service};
 use super::caller::{Caller, interrupted};
 use super::gate::Gate;
 use super::rules::{Rule, rule_of};
-use crate::memory::ConnectionInfo;
-use crate::network::{Connection, ConnectionSecurity};
-use crate::rpc_error::RETRY_LATER;
+use crate::error::rpc_error::RETRY_LATER;
+use crate::limits::memory::{ConnectionInfo, Remote};
 
-/// Anyone may check health, so those calls are few, small and prompt. A request holds one service name.
-const HEALTH_CALLS_PER_CONNECTION_MAX: usize = 16;
+/// Anyone may check health, so those calls are small and prompt. A request holds one service name.
 const HEALTH_REQUEST_BYTES_MAX: usize = 512;
 const HEALTH_REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// What access control knows about a connection.
-pub(crate) struct Remote {
-    security: ConnectionSecurity,
-    is_authenticated: Arc<AtomicBool>,
-    health_calls: Arc<Semaphore>,
-}
-
-impl Remote {
-    pub(crate) fn of(connection: &Connection) -> Self {
-        Self {
-            security: connection.security(),
-            is_authenticated: connection.authenticated_flag(),
-            health_calls: Arc::new(Semaphore::new(HEALTH_CALLS_PER_CONNECTION_MAX)),
-        }
-    }
-}
 
 /// Without a gate, it passes every call on unchanged.
 #[derive(Clone)]

@@ -1,7 +1,7 @@
 //! What each method requires, as far as its headers can tell. Handlers check persistence ids.
 
-use super::policy::Access::{Delete, Read, Write};
-use super::policy::{Access, Principal, Role};
+use super::policy::Access::{self, Delete, Read, Write};
+use super::policy::{Principal, Role};
 
 /// What a principal needs to call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use cairn_api::v1::{EntriesRequest, EntriesResponse, Failure, LogEntry, Reason};
 use tokio::time::{Instant, timeout_at};
 
-use super::mark::applied_point;
 use super::peers;
-use crate::rpc_error;
-use crate::shards::{Core, Shard};
+use super::restore_point::applied_point;
+use crate::core::{Core, Shard};
+use crate::error::rpc_error;
 
 /// Target size of a response. It is small because encoding it does not yield to Raft.
 const RESPONSE_BYTES_TARGET: usize = 1024 * 1024;

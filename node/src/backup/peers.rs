@@ -2,21 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::{EntriesRequest, EntriesResponse, Failure, Reason, ShardPoint};
 use cairn_machine::ShardId;
 use cairn_raft::{NodeInfo, PeerService};
 use futures::StreamExt;
+use futures::future::{OptionFuture, join_all};
 use futures::stream::{self, BoxStream};
+use tokio::time::{sleep, sleep_until};
 use tonic::service::Routes;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
-use super::wire::{Backup, BackupClient, BackupServer, HoldRequest, HoldResponse, PauseRequest};
-use super::{entries, mark};
-use crate::forwarding::CoreSlot;
-use crate::shards::{Core, Shard};
+use super::{entries, restore_point};
+use crate::core::{Core, CoreSlot, Shard};
+use crate::network::proto::backup_client::BackupClient;
+use crate::network::proto::backup_server::{Backup, BackupServer};
+use crate::network::proto::{HoldRequest, HoldResponse, PauseRequest};
+
+/// Minimum time between two messages that share log holds.
+const SHARE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The members of any of `shards`, except this node.
 pub(super) fn other_members(core: &Core, shards: &[Shard]) -> Vec<NodeInfo> {
@@ -50,8 +57,7 @@ pub(super) async fn pause(core: &Core, leader: &NodeInfo, shard: ShardId) -> Res
     };
     paused.await.map_err(|status: Status| {
         Failure::from_status(&status).unwrap_or_else(|| {
-            let is_old = status.code() == Code::Unimplemented;
-            let why = if is_old { "it runs a version without backup; upgrade all nodes" } else { status.message() };
+            let why = status.message();
             Failure::new(Reason::NoLeader, format!("no restore point: node {}, which leads shard {shard}: {why}", leader.node_id))
         })
     })
@@ -95,8 +101,28 @@ impl Backup for BackupService {
     /// The stream has one message. It owns the pause, so the caller resumes the proposer by cancelling it.
     async fn pause(&self, request: Request<PauseRequest>) -> Result<Response<Self::PauseStream>, Status> {
         let core = self.admit(&request)?;
-        let (point, pause) = mark::pause(&core, core.shard_numbered(request.get_ref().shard)?).await?;
+        let (point, pause) = restore_point::pause(&core, core.shard_numbered(request.get_ref().shard)?).await?;
         let ended = stream::once(pause.ended()).filter_map(async |()| None);
         Ok(Response::new(stream::iter([Ok(point)]).chain(ended).boxed()))
+    }
+}
+
+/// Shares and expires the holds while the node runs. Without an agent it sends nothing and sets no timer.
+pub(crate) async fn share_holds(core: Arc<Core>) {
+    let holds = &core.backup_holds;
+    loop {
+        let expiry = OptionFuture::from(holds.expire().map(sleep_until));
+        tokio::select! {
+            biased;
+            () = holds.changed.notified() => {}
+            Some(()) = expiry => {}
+        }
+        let request = HoldRequest { agents: holds.take_unshared() };
+        if !request.agents.is_empty() {
+            let members = other_members(&core, &core.shards);
+            // A member that misses this message gets the next, which repeats all of the agent's holds.
+            join_all(members.iter().map(|member| hold(&core, member, request.clone()))).await;
+        }
+        sleep(SHARE_INTERVAL).await;
     }
 }

@@ -16,9 +16,8 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::{Frame, Visit, format, render};
-use crate::service::cluster_status;
-use crate::shards::Core;
-use crate::telemetry::timings::Timings;
+use crate::core::{Core, status};
+use crate::network::proto::Timings;
 use alarms::{Alarm, Level};
 
 /// Shorter than the script's interval, because its charts need a new sample each time.
@@ -92,7 +91,7 @@ struct ShardState<'a> {
 
 impl Survey {
     async fn of(core: &Core) -> Self {
-        let own = cluster_status(core);
+        let own = status::status(core);
         let mut nodes = own.nodes.clone();
         // It waits to join, or was removed.
         if !nodes.iter().any(|node| node.node_id == own.node_id) {
@@ -150,7 +149,7 @@ async fn ask(core: &Core, own: &StatusResponse, node: v1::Node) -> Member {
         };
     }
     let asking = async {
-        let peer = crate::service::member(core, NodeId(node.node_id))?;
+        let peer = status::member(core, NodeId(node.node_id))?;
         let status = core.forwarding.status_of(&peer).await?;
         Ok::<_, Failure>((status, core.forwarding.timings_of(&peer).await))
     };

@@ -5,9 +5,9 @@ use cairn_api::v1::{Failure, JournalInfo, Reason};
 use cairn_machine::{PersistenceId, Position, StoredEvent};
 
 use super::address::{incomplete, trim};
+use super::browse::{Cursor, Journal};
 use super::views::{Detail, EventView, PayloadView, SnapshotView};
 use super::{Frame, Visit, format, render};
-use crate::service::browse::{Cursor, Journal};
 
 const PAGE_JOURNALS: usize = 50;
 /// Events or snapshots.

@@ -1,4 +1,4 @@
-//! Signing in with a token, or with the [key](super::key) on a node without access control.
+//! Signing in with a token, or with the [key](crate::access::ConsoleKey) on a node without access control.
 //!
 //! The cookie holds a session id and not the token, because a browser sends cookies to every port of a host, and the token may
 //! allow writes. A session stands for its token's hash, which is looked up in the current policy on every request.
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::{Console, Frame, PAGES, format, origin, problem, render, security};
 use crate::access::token_hash;
-use crate::shards::Core;
+use crate::core::Core;
 
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Beyond this, signing in ends the token's oldest session. There is no limit for all tokens, which one holder could use up.

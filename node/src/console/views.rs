@@ -6,7 +6,7 @@ use cairn_api::SnapshotInfo;
 use cairn_machine::{Payload, PersistenceId, StoredEvent};
 
 use super::format;
-use crate::payload::{self, Decoded};
+use super::payload::{self, Decoded};
 
 /// The size of the one-line form of a payload.
 const PREVIEW_BYTES_MAX: usize = 240;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_storage::fs::{Fs, read_file, write_file_atomically};
 use uuid::Uuid;
 
-use crate::data_dir::checksummed_file;
+use super::checksummed_file;
 
 const FILE: &str = "candidate";
 const JOINING_FILE: &str = "joining";

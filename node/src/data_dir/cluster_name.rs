@@ -7,8 +7,8 @@ use std::path::Path;
 use bytes::Bytes;
 use cairn_storage::fs::{Fs, read_file, write_file_atomically};
 
-use crate::data_dir::checksummed_file;
-use crate::data_dir::identity::IdentityError;
+use super::checksummed_file;
+use crate::error::IdentityError;
 use crate::settings::DiscoverySettings;
 
 const FILE: &str = "cluster-name";

@@ -12,7 +12,7 @@ use cairn_raft::{Identity, NodeInfo};
 use cairn_storage::fs::{Fs, read_file, write_file_atomically};
 use uuid::Uuid;
 
-use crate::data_dir::checksummed_file;
+use super::checksummed_file;
 
 pub(super) const FILE: &str = "founders";
 /// The first line, with the format version. Persisted.

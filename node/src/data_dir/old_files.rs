@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_machine::NodeId;
-use cairn_storage::blocking::BlockingExt;
+use cairn_storage::blocking::{Blocking, BlockingExt};
 use cairn_storage::fs::Fs;
 use cairn_storage::log::{LAST_NAME, PREPARING_ENDING};
 
-use crate::components::Components;
-use crate::data_dir::{LOST_AND_FOUND, founders, identity, log_dir, owner, quarantine, store_dir};
+use super::engine::EngineFactory;
+use super::{LOST_AND_FOUND, founders, identity, log_dir, owner, quarantine, store_dir};
 use crate::settings::StorageSettings;
 
 const INFIX: &str = ".replaced-by-";
@@ -99,12 +99,14 @@ pub(crate) async fn check_links(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
 
 /// Makes room for the node `successor`.
 pub(crate) async fn set_aside(
-    components: &Components,
+    fs: &dyn Fs,
+    blocking: &dyn Blocking,
+    engine: Arc<dyn EngineFactory>,
     settings: &StorageSettings,
     dir: &Path,
     successor: NodeId,
 ) -> io::Result<()> {
-    let (fs, suffix) = (&*components.fs, format!("{INFIX}{successor}"));
+    let suffix = format!("{INFIX}{successor}");
     rename_all(fs, dir, &[identity::FILE], &suffix).await?;
     let log = names(fs, &log_dir(dir)).await?;
     // Also if all are renamed: a killed process may have left that unsynced.
@@ -112,16 +114,15 @@ pub(crate) async fn set_aside(
         let own: Vec<_> = log.iter().map(String::as_str).filter(|name| is_of_log(name) && !owner::is_file(name)).collect();
         rename_all(fs, &log_dir(dir), &own, &suffix).await?;
     }
-    let (engine, store, settings, ending) = (Arc::clone(&components.engine), store_dir(dir), settings.clone(), suffix.clone());
-    components.blocking.run_in_background(move || engine.set_aside(&store, &settings, &ending)).await?;
+    let (store, settings, ending) = (store_dir(dir), settings.clone(), suffix.clone());
+    blocking.run_in_background(move || engine.set_aside(&store, &settings, &ending)).await?;
     rename_all(fs, dir, &[quarantine::FILE, founders::FILE], &suffix).await
 }
 
 /// Deletes everything that was set aside. Returns whether there was anything.
-pub(crate) async fn remove(components: &Components, dir: &Path) -> io::Result<bool> {
-    let fs = &*components.fs;
-    let (engine, store) = (Arc::clone(&components.engine), store_dir(dir));
-    components.blocking.run_in_background(move || engine.remove_set_aside(&store)).await?;
+pub(crate) async fn remove(fs: &dyn Fs, blocking: &dyn Blocking, engine: Arc<dyn EngineFactory>, dir: &Path) -> io::Result<bool> {
+    let store = store_dir(dir);
+    blocking.run_in_background(move || engine.remove_set_aside(&store)).await?;
     let paths = list(fs, dir).await?;
     for path in &paths {
         fs.remove(path).await?;

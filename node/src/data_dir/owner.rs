@@ -17,18 +17,15 @@ use cairn_storage::fs::{Fs, make_dir, read_file, write_file_atomically};
 use cairn_storage::log::{LAST_NAME, LogError};
 use uuid::Uuid;
 
-use crate::data_dir::checksummed_file::{self, Corruption};
-use crate::data_dir::identity::IdentityError;
-use crate::data_dir::{candidate, log_dir, old_files, store_dir};
-use crate::error::StartError;
+use super::checksummed_file::{self, Corruption};
+use super::{candidate, log_dir, old_files, store_dir};
+use crate::error::{IdentityError, StartError, WAL_MISSING};
 
 pub(super) const FILE: &str = "OWNER";
 const COPY: &str = "wal-owner";
 /// The first line, with the format version. Persisted.
 const HEADING: &str = "cairn-wal-owner 1";
 const FILE_BYTES_MAX: usize = 4096;
-/// How the error for a WAL without any files describes it.
-pub(crate) const MISSING: &str = "the file is missing, like the rest of the WAL";
 
 /// The contents of a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +129,7 @@ pub(crate) async fn write(fs: &dyn Fs, dir: &Path, own: Identity, wal_id: Uuid) 
 /// Rejects a used data directory that has no WAL at all.
 pub(crate) async fn check_wal_present(fs: &dyn Fs, dir: &Path) -> Result<(), StartError> {
     let has_log = old_files::has_log(fs, dir).await.map_err(StartError::of_dir(dir))?;
-    if has_log { Ok(()) } else { Err(damaged(log_dir(dir).join(LAST_NAME), MISSING)) }
+    if has_log { Ok(()) } else { Err(damaged(log_dir(dir).join(LAST_NAME), WAL_MISSING)) }
 }
 
 /// The error for a state store whose membership has the instance id `found` for the node id of `own`.

@@ -17,7 +17,7 @@ use cairn_raft::{Group, Leadership};
 use cairn_storage::fs::{Fs, read_file, write_file_atomically};
 use tokio::sync::watch;
 
-use crate::data_dir::checksummed_file;
+use super::checksummed_file;
 
 /// Retry interval for a failed write. The membership may not change again for months.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cairn_storage::fs::{Fs, read_file, write_file_atomically};
 use tokio::sync::OnceCell;
 
-use crate::data_dir::checksummed_file;
+use super::checksummed_file;
 use crate::error::StartError;
 
 pub(super) const FILE: &str = "condemned";

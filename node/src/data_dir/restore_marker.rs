@@ -9,10 +9,6 @@ use cairn_storage::fs::{Fs, OpenMode};
 
 const FILE: &str = "restoring";
 
-/// What the marker means, with the remedy.
-pub(crate) const INCOMPLETE: &str =
-    "it holds an incomplete restore, which cannot be used or resumed; delete its contents and run `cairn restore` again";
-
 pub(crate) async fn exists(fs: &dyn Fs, dir: &Path) -> io::Result<bool> {
     fs.exists(&dir.join(FILE)).await
 }

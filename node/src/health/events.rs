@@ -7,7 +7,7 @@ use cairn_api::readiness::NotReady;
 use cairn_machine::NodeId;
 use cairn_raft::{GroupStatus, NodeInfo};
 
-use crate::health::change_log::{ChangeLog, Line};
+use super::change_log::{ChangeLog, Line};
 
 /// What has been logged so far.
 pub(crate) struct EventLog {

@@ -13,10 +13,10 @@ use futures::future::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::events::EventLog;
+use super::replica_lag::{CommitSample, LagTracker};
+use crate::core::{Core, Shard};
 use crate::error::Failed;
-use crate::health::events::EventLog;
-use crate::health::replica_lag::{CommitSample, LagTracker};
-use crate::shards::{Core, Shard};
 use crate::telemetry::metrics::ShardMetrics;
 
 /// Interval between shard polls, which cost an idle node almost nothing.
@@ -255,8 +255,8 @@ impl Monitor {
         }
         events.readiness(&reasons);
         self.core.metrics.ready.set(reasons.is_empty().into());
-        self.core.metrics.in_flight_commands.set(self.core.admission.commands() as f64);
-        self.core.metrics.in_flight_bytes.set(self.core.admission.bytes() as f64);
+        self.core.metrics.in_flight_commands.set(self.core.limits.admission.commands() as f64);
+        self.core.metrics.in_flight_bytes.set(self.core.limits.admission.bytes() as f64);
         self.readiness.send_if_modified(|known| {
             let changed = *known != reasons;
             if changed {

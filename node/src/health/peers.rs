@@ -2,11 +2,11 @@
 //!
 //! Raft sends nothing between two followers, and an idle shard shows no lag for a dead one. Clock offsets are estimated with
 //! Cristian's algorithm. They feed logs, metrics and the status. The same responses keep the [cluster's
-//! time](crate::clock::ClusterClock).
+//! time](crate::runtime::clock::ClusterClock).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
@@ -16,9 +16,10 @@ use cairn_raft::{NodeInfo, Pinger};
 use futures::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::clock::Certainty;
-use crate::health::change_log::{ChangeLog, Line};
-use crate::shards::Core;
+use super::change_log::{ChangeLog, Line};
+use crate::core::Core;
+use crate::core::status::clock_skew_micros;
+use crate::runtime::clock::Certainty;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval of extra probes while two clocks disagree, so that a third decides as soon as its node is up.
@@ -29,25 +30,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 3;
 /// A slower probe does not measure the clock, because the error is up to half the round trip.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-
-/// The latest results, by node id. A peer is absent until it has responded or is unreachable.
-#[derive(Default)]
-pub(crate) struct PeerHealth(Mutex<Vec<v1::PeerStatus>>);
-
-impl PeerHealth {
-    pub(crate) fn statuses(&self) -> Vec<v1::PeerStatus> {
-        self.0.lock().expect("lock is not poisoned").clone()
-    }
-}
-
-/// This node's clock minus the median of the known clocks, in microseconds. Of two middle values the farther one counts, because
-/// it is unknown which half is right.
-pub(crate) fn clock_skew_micros(peers: &[v1::PeerStatus]) -> Option<i64> {
-    let mut offsets: Vec<_> = peers.iter().filter_map(|peer| peer.clock_offset_micros).chain([0]).collect();
-    offsets.sort_unstable();
-    let (lower, upper) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
-    (offsets.len() > 1).then(|| std::cmp::max_by_key(lower, upper, |offset| offset.unsigned_abs()).saturating_neg())
-}
 
 /// Probes the members until the node stops.
 pub(crate) async fn monitor(core: Arc<Core>) {

@@ -18,6 +18,7 @@ use std::time::Duration;
 use cairn_raft::LogThrottle;
 use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -25,6 +26,7 @@ use tonic::transport::server::Connected;
 
 use super::port_tls::PortTls;
 use super::{ConnectionSecurity, Io, Listener};
+use crate::error::Failed;
 
 /// Backoff after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -301,6 +303,20 @@ impl AsyncWrite for Connection {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let shut = Pin::new(&mut self.io).poll_shutdown(cx);
         self.unless_stalled(shut, cx)
+    }
+}
+
+/// Serves a port until `stop`. An earlier exit is fatal to the node.
+pub(crate) async fn keep_serving(
+    port: &'static str,
+    serving: impl Future<Output = Result<(), tonic::transport::Error>>,
+    stop: CancellationToken,
+    failed: watch::Sender<Option<Failed>>,
+) {
+    let served = serving.await;
+    if !stop.is_cancelled() {
+        let reason = served.err().map_or_else(|| "it exited unexpectedly".to_owned(), |error| error.to_string());
+        Failed::Port { port, reason }.report(&failed);
     }
 }
 

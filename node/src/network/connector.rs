@@ -7,7 +7,7 @@ use cairn_raft::limits::PEER_FRAME_BYTES;
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::network::Network;
+use super::Network;
 
 /// Connect timeout for peers.
 pub(crate) const CONNECT_MAX: Duration = Duration::from_millis(1_000);

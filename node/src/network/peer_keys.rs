@@ -10,7 +10,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::reload::File;
+use crate::runtime::reload::File;
 use crate::settings::{Problem, SECRET_CHARACTERS_MIN};
 
 /// PBKDF2 iterations, to slow down guessing of a weak secret. They take about 50 ms per secret.

@@ -7,7 +7,6 @@
 //! - Handshakes are rate-limited, because they share a thread with Raft.
 
 mod certificates;
-mod lazy;
 mod refusal;
 
 use std::io;
@@ -23,10 +22,10 @@ use tokio::time::Instant;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use super::lazy::Lazy;
 use super::{ConnectionSecurity, Io};
 use crate::settings::TlsMode;
 pub(crate) use certificates::{Certificates, check_files};
-use lazy::Lazy;
 
 /// The record type of a TLS handshake. No HTTP request starts with it.
 const HANDSHAKE_RECORD: u8 = 22;
@@ -72,7 +71,7 @@ impl PortTls {
         let tls = Arc::clone(self);
         let opening = async move {
             let opened = tls.stop.run_until_cancelled(tls.open(io, security)).await;
-            opened.unwrap_or_else(|| Err(io::ErrorKind::ConnectionAborted.into()))
+            Ok(Lazy::Open { io: opened.ok_or(io::ErrorKind::ConnectionAborted)??, revoked: None })
         };
         Box::new(Lazy::Opening(opening.boxed()))
     }

@@ -10,15 +10,12 @@
 //!   end authenticated with it.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
 use cairn_api::tls_error;
 use cairn_raft::LogThrottle;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
@@ -27,14 +24,14 @@ use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
-use tokio_rustls::{Accept, TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use super::lazy::Lazy;
 use super::peer_keys::{derive_key, fingerprint, secrets_in};
 use super::{Io, Listener, Network};
 use crate::error::StartError;
-use crate::reload::{self, File, Reloader, Source};
+use crate::runtime::reload::{self, File, Reloader, Source};
 use crate::settings::{Problem, Settings};
 
 /// Placeholder server name. Peers are authenticated by key.
@@ -140,7 +137,7 @@ impl Network for TlsNetwork {
         let name = ServerName::try_from(NAME).expect("valid server name");
         let handshake = self.current.borrow().connector.connect(name, io);
         match handshake.await {
-            Ok(stream) => Ok(Box::new(PeerStream::open(stream.into(), self.current.clone()))),
+            Ok(stream) => Ok(Box::new(until_revoked(stream.into(), self.current.clone())?)),
             // Other error kinds are connection failures.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let (kind, error) = (error.kind(), tls_error::of_handshake(&error));
@@ -172,104 +169,32 @@ impl Listener for TlsListener {
     async fn accept(&mut self) -> io::Result<Io> {
         let io = self.inner.accept().await?;
         let handshake = self.current.borrow().acceptor.accept(io);
-        Ok(Box::new(PeerStream::Accepting {
-            handshake,
-            current: self.current.clone(),
-            inbound_log: Arc::clone(&self.inbound_log),
-        }))
-    }
-}
-
-/// A connection to or from a peer.
-enum PeerStream {
-    /// Reads and writes drive the handshake, so the accept loop does not wait for it.
-    Accepting {
-        handshake: Accept<Io>,
-        current: CurrentPeerTls,
-        inbound_log: Arc<LogThrottle>,
-    },
-    /// `revoked` resolves once the peer's key is no longer accepted.
-    Open {
-        stream: TlsStream<Io>,
-        revoked: BoxFuture<'static, ()>,
-    },
-    Closed,
-}
-
-impl PeerStream {
-    fn open(stream: TlsStream<Io>, mut current: CurrentPeerTls) -> Self {
-        let Some([key]) = stream.get_ref().1.peer_certificates() else { return Self::Closed };
-        let key = key.clone();
-        let revoked = async move {
-            // Without a sender, the secrets never change.
-            if current.wait_for(|tls| tls.known.check(&key).is_err()).await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        Self::Open { stream, revoked: revoked.boxed() }
-    }
-
-    fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut TlsStream<Io>>>> {
-        if let Self::Accepting { handshake, current, inbound_log } = self {
-            let result = ready!(Pin::new(handshake).poll(cx));
-            let result = result.inspect_err(|error| {
+        let (current, inbound_log) = (self.current.clone(), Arc::clone(&self.inbound_log));
+        let opening = async move {
+            let stream = handshake.await.inspect_err(|error| {
                 if error.kind() == io::ErrorKind::InvalidData && inbound_log.is_due() {
                     let error = tls_error::of_handshake(error);
                     tracing::warn!(%error, "rejected a connection to the peer port: it has a different cluster secret, or none");
                 }
-            });
-            match result {
-                Ok(stream) => *self = Self::open(stream.into(), current.clone()),
-                Err(error) => {
-                    *self = Self::Closed;
-                    return Poll::Ready(Err(error));
-                }
-            }
-        }
-        // Checked before every read, so that a peer cannot stay connected by never pausing.
-        if let Self::Open { revoked, .. } = self
-            && revoked.poll_unpin(cx).is_ready()
-        {
-            *self = Self::Closed;
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's cluster secret was dropped")));
-        }
-        match self {
-            Self::Open { stream, .. } => Poll::Ready(Ok(Pin::new(stream))),
-            Self::Accepting { .. } | Self::Closed => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
-        }
+            })?;
+            until_revoked(stream.into(), current)
+        };
+        Ok(Box::new(Lazy::Opening(opening.boxed())))
     }
 }
 
-impl AsyncRead for PeerStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_open(cx))?.poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for PeerStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_open(cx))?.poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_open(cx))?.poll_write_vectored(cx, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_open(cx))?.poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_open(cx))?.poll_shutdown(cx)
-    }
+/// A connection that closes once the peer's key is no longer accepted.
+fn until_revoked(stream: TlsStream<Io>, mut current: CurrentPeerTls) -> io::Result<Lazy> {
+    let Some([key]) = stream.get_ref().1.peer_certificates() else { return Err(io::ErrorKind::NotConnected.into()) };
+    let key = key.clone();
+    let revoked = async move {
+        // Without a sender, the secrets never change.
+        if current.wait_for(|tls| tls.known.check(&key).is_err()).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's cluster secret was dropped")
+    };
+    Ok(Lazy::Open { io: Box::new(stream), revoked: Some(revoked.boxed()) })
 }
 
 /// The accepted public keys.

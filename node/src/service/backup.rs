@@ -10,16 +10,13 @@ use cairn_storage::checkpoint::CheckpointCursor;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce_with_timeout};
 use super::{Framed, deadline, respond, respond_with_stream};
-use crate::backup::{entries, mark};
-use crate::health::disk_space::DiskState;
-use crate::memory::{Account, account_of};
-use crate::rpc_error::{self, RETRY_LATER};
-use crate::shards::{Core, Shard};
-
-/// Limit on the bases that a node streams concurrently. Each pins files of the state store.
-pub(crate) const BASES_MAX: usize = 8;
+use crate::backup::{entries, restore_point};
+use crate::core::{Core, Shard};
+use crate::error::rpc_error::{self, RETRY_LATER};
+use crate::limits::disk_space::DiskState;
+use crate::limits::memory::{Account, account_of};
+use crate::read::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce_with_timeout};
 
 #[derive(Clone)]
 pub(crate) struct BackupService {
@@ -42,7 +39,7 @@ impl Backup for BackupService {
 
     async fn mark(&self, request: Request<v1::MarkRequest>) -> Result<Response<v1::MarkResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        respond(&self.core, "Backup/Mark", mark::take(&self.core, deadline).await)
+        respond(&self.core, "Backup/Mark", restore_point::take(&self.core, deadline).await)
     }
 }
 
@@ -73,7 +70,7 @@ async fn base(core: &Arc<Core>, request: v1::BaseRequest, deadline: Instant) -> 
     if request.deferrable && shortage_at_start != Shortage::None {
         return Err(low_on_space());
     }
-    let permit = core.bases.take().ok_or_else(|| Failure::overloaded("bases of backups", RETRY_LATER))?;
+    let permit = core.limits.bases.take().ok_or_else(|| Failure::overloaded("bases of backups", RETRY_LATER))?;
     core.barrier_of_member(&shard, deadline).await?;
     let core = Arc::clone(core);
     Ok(produce_with_timeout(core.settings.backup.agent_timeout(), permit, move |sink| async move {
@@ -88,11 +85,11 @@ async fn base(core: &Arc<Core>, request: v1::BaseRequest, deadline: Instant) -> 
 
 async fn send_base(core: &Core, shard: &Shard, agent_id: u64, sink: &Sink<BaseResponse>) -> Result<(), End> {
     // The hold comes first, because the checkpoint's flush lets the log be purged.
-    let held_after = mark::applied_point(shard)?.index;
+    let held_after = restore_point::applied_point(shard)?.index;
     core.backup_holds.keep(agent_id, shard.id, held_after);
     let checkpoint = shard.store().checkpoint().await.map_err(base_failure)?;
     let index = checkpoint.applied().expect("a checkpoint includes every applied entry").index;
-    let point = mark::point(shard.id, index, checkpoint.state_hash());
+    let point = restore_point::point(shard.id, index, checkpoint.state_hash());
     sink.send(BaseResponse { point: Some(point), ..BaseResponse::default() }).await?;
     let mut next = Some(CheckpointCursor::default());
     while let Some(cursor) = next {

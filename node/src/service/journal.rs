@@ -3,25 +3,18 @@
 use std::sync::Arc;
 
 use cairn_api::v1::journal_server::Journal;
-use cairn_api::v1::{self, Failure};
-use cairn_api::{Follow, Freshness, List, Listing, MESSAGE_BYTES_MAX, ReadHighest, Recover, Replay};
-use cairn_machine::{Command, PersistenceId};
-use cairn_storage::StoreError;
-use futures::future::try_join_all;
-use prost::Message;
+use cairn_api::v1::{self};
+use cairn_api::{Follow, Freshness, ReadHighest, Recover, Replay};
+use cairn_machine::Command;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Framed, authorized_read, command, deadline, follow, pipeline, recover, replay, respond, respond_with_stream};
-use crate::access::{Access, Caller, Visible};
-use crate::forwarding::Routing;
-use crate::memory::{Account, account_of, requests_of};
-use crate::shards::{Core, Shard};
-
-/// A listing page ends once it reaches this size, to stay within gRPC's default limit of 4 MiB.
-const PAGE_BYTES_TARGET: usize = MESSAGE_BYTES_MAX / 4;
-
-/// Each shard is asked for twice its share of a page plus this many journals, because consecutive ids may be in one shard.
-const SHARD_JOURNALS_SPARE: usize = 32;
+use super::{Framed, authorized_read, caller, command, deadline, pipeline, respond, respond_with_stream};
+use crate::access::Access;
+use crate::core::Core;
+use crate::limits::memory::{account_of, requests_of};
+use crate::read::journals::list;
+use crate::read::{follow, recover, replay};
+use crate::write::forwarding::Routing;
 
 #[derive(Clone)]
 pub(crate) struct JournalService {
@@ -41,7 +34,7 @@ impl Journal for JournalService {
         respond_with_stream(
             &self.core,
             "Journal/Pipeline",
-            routing.map(|routing| pipeline::open(&self.core, requests_of(&request), Caller::of(&self.core, &request), routing)),
+            routing.map(|routing| pipeline::open(&self.core, requests_of(&request), caller(&self.core, &request), routing)),
         )
     }
 
@@ -59,7 +52,7 @@ impl Journal for JournalService {
             let read = authorized_read(&self.core, request, |read: &ReadHighest| &read.persistence_id)?;
             let shard = self.core.shard_of(&read.persistence_id);
             if let Freshness::AtLeast(number) = read.freshness {
-                let permit = self.core.waiting_read_permit(&self.core.waiting_reads, shard)?;
+                let permit = self.core.waiting_read_permit(&self.core.limits.waiting_reads, shard)?;
                 self.core.wait_for_number(permit, &read.persistence_id, number, deadline).await?;
             } else {
                 shard.freshen_after_commands((&read).into(), routing?, deadline).await?;
@@ -80,7 +73,7 @@ impl Journal for JournalService {
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<Self::RecoverStream>, Status> {
         let (deadline, routing) = (deadline(&self.core, request.metadata()), Routing::of(request.metadata()));
-        let caller = Caller::of(&self.core, &request);
+        let caller = caller(&self.core, &request);
         let outcome = async {
             let recover = Recover::try_from(request.into_inner())?;
             caller.authorize(Access::of_recovery(&recover), &recover.persistence_id)?;
@@ -98,7 +91,7 @@ impl Journal for JournalService {
 
     async fn follow_shard(&self, request: Request<v1::FollowShardRequest>) -> Result<Response<Self::FollowShardStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let visible = Caller::of(&self.core, &request).authorize_prefix("");
+        let visible = caller(&self.core, &request).authorize_prefix("");
         let outcome = async { follow::open_shard(&self.core, request.into_inner().try_into()?, visible?, deadline).await };
         respond_with_stream(&self.core, "Journal/FollowShard", outcome.await)
     }
@@ -110,105 +103,8 @@ impl Journal for JournalService {
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let account = account_of(&request);
-        let visible = Caller::of(&self.core, &request).authorize_prefix(&request.get_ref().prefix);
+        let visible = caller(&self.core, &request).authorize_prefix(&request.get_ref().prefix);
         let outcome = async { list(&self.core, &account, request.into_inner().try_into()?, &visible?, deadline).await };
         respond(&self.core, "Journal/List", outcome.await)
-    }
-}
-
-/// Lists one page across all shards in bytewise order.
-pub(super) async fn list(
-    core: &Core,
-    account: &Account,
-    list: List,
-    visible: &Visible,
-    deadline: tokio::time::Instant,
-) -> Result<v1::ListResponse, Failure> {
-    let _permit = core.list_request_permit()?;
-    if list.freshness == Freshness::Local {
-        // A node that was added to only some shards may hold the only surviving data.
-        core.shards.iter().map(Shard::check_is_replica).reduce(Result::or).transpose()?;
-    } else {
-        try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
-    }
-    let after = (!list.after.is_empty()).then(|| PersistenceId::new(list.after)).transpose()?;
-    let _listing = core.read_budgets.listing_permit(deadline).await?;
-    let _memory = account.reserve_response_by(MESSAGE_BYTES_MAX, deadline).await?;
-    let limit = list.limit as usize;
-    let listed = merge_shards(core, visible, after.as_ref(), limit).await;
-    let Listed { journals, more } = listed.map_err(|error| visible.failure(&error))?;
-    let page = page(journals, limit);
-    Ok(v1::ListResponse { more: more || page.more, ..page })
-}
-
-/// The first visible journals, in order and without a gap.
-struct Listed {
-    journals: Vec<Listing>,
-    more: bool,
-}
-
-/// Merges a page from each shard.
-async fn merge_shards(core: &Core, visible: &Visible, after: Option<&PersistenceId>, limit: usize) -> Result<Listed, StoreError> {
-    let shard_limit = limit.min(2 * limit / core.shards.len() + SHARD_JOURNALS_SPARE);
-    let mut journals = Vec::new();
-    // If a shard's page ends early, later ids from other shards must wait for the next page.
-    let mut complete_to: Option<PersistenceId> = None;
-    let mut more = false;
-    for shard in &core.shards {
-        let page = shard.store().list_journals_within(visible.prefixes(), after, shard_limit).await?;
-        if page.has_more {
-            more = true;
-            let last = page.journals.last().map(|journal| journal.persistence_id.clone());
-            complete_to = [complete_to, last].into_iter().flatten().min();
-        }
-        let listings = page.journals.into_iter();
-        journals.extend(listings.map(|journal| Listing::new(journal.persistence_id, &journal.head, shard.id)));
-    }
-    journals.retain(|journal| complete_to.as_ref().is_none_or(|end| journal.persistence_id <= *end));
-    journals.sort_by(|left, right| left.persistence_id.cmp(&right.persistence_id));
-    Ok(Listed { journals, more })
-}
-
-/// The first `limit` journals, or as many as fit in a message.
-fn page(journals: Vec<Listing>, limit: usize) -> v1::ListResponse {
-    let mut page = v1::ListResponse::default();
-    let mut bytes = 0;
-    for journal in journals {
-        page.more = page.journals.len() >= limit || bytes >= PAGE_BYTES_TARGET;
-        if page.more {
-            break;
-        }
-        let info = v1::JournalInfo::from(journal);
-        bytes += info.encoded_len();
-        page.journals.push(info);
-    }
-    page
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_machine::limits::{LIST_LIMIT_MAX, PERSISTENCE_ID_BYTES_MAX};
-    use cairn_machine::{Head, ShardId};
-
-    use super::*;
-
-    #[test]
-    fn largest_listing_is_split_into_pages_that_fit_a_message() {
-        let name = |number| PersistenceId::new(format!("{number:0>PERSISTENCE_ID_BYTES_MAX$}")).expect("valid");
-        let limit = LIST_LIMIT_MAX as usize;
-        let mut left: Vec<_> = (0..limit).map(|number| Listing::new(name(number), &Head::default(), ShardId(0))).collect();
-        let mut pages = 0;
-        loop {
-            let page = page(left.clone(), limit);
-            assert!(page.encoded_len() <= MESSAGE_BYTES_MAX, "{} bytes", page.encoded_len());
-            assert_eq!(page.journals[0].persistence_id, left[0].persistence_id.as_str());
-            assert_eq!(page.more, page.journals.len() < left.len());
-            left.drain(..page.journals.len());
-            pages += 1;
-            if !page.more {
-                break;
-            }
-        }
-        assert!(left.is_empty() && pages > 1);
     }
 }

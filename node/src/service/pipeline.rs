@@ -29,16 +29,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::inline_read::InlineRead;
 use crate::access::{Access, Caller, Grants};
-use crate::admission::pipeline_window::Window;
-use crate::admission::stream_permits::{Permit, PermitPool};
-use crate::dispatch::{self, OUTCOMES_MAX};
-use crate::forwarding::Routing;
-use crate::memory::{Charge, Requests, ResponseStream};
-use crate::outcome::Outcome;
-use crate::proposer::{Item, Responses, Ticket};
-use crate::shards::{Awaits, Core, Shard};
+use crate::core::dispatch::{self, OUTCOMES_MAX};
+use crate::core::{Awaits, Core, Shard};
+use crate::limits::memory::{Charge, Requests, ResponseStream};
+use crate::limits::pipeline_window::Window;
+use crate::limits::stream_permits::{Permit, PermitPool};
+use crate::read::inline_read::InlineRead;
+use crate::write::forwarding::Routing;
+use crate::write::outcome::Outcome;
+use crate::write::proposer::{Item, Responses, Ticket};
 
 /// Limit on responses per message.
 const RESPONSES_MAX: usize = 1024;
@@ -64,7 +64,7 @@ pub(super) fn open(
 ) -> ResponseStream<v1::PipelineResponse> {
     let (responses, from_proposers) = mpsc::unbounded_channel();
     let (reads, read) = mpsc::unbounded_channel();
-    let window = Arc::new(Window::within(&core.pipelined));
+    let window = Arc::new(Window::within(&core.limits.pipelined));
     let (end, ended) = oneshot::channel();
     let waiting_reads = PermitPool::new(core.settings.limits.pipeline_requests_max);
     let inbound = Inbound {
@@ -204,7 +204,7 @@ impl Inbound {
                 let shard = self.core.shard_of(&read.persistence_id);
                 if let Freshness::AtLeast(number) = read.freshness {
                     let stream_permit = self.core.waiting_read_permit(&self.waiting_reads, shard)?;
-                    let node_permit = self.core.waiting_read_permit(&self.core.waiting_reads, shard)?;
+                    let node_permit = self.core.waiting_read_permit(&self.core.limits.waiting_reads, shard)?;
                     sorted.waiting_reads.push(WaitingRead { request_id, read, number, stream_permit, node_permit });
                 } else {
                     sorted.reads.entry((shard.id, (&read).into())).or_default().push((request_id, read));
@@ -233,7 +233,7 @@ impl Inbound {
 
     fn sort_inline(&self, request_id: u64, read: InlineRead, sorted: &mut Sorted) {
         self.core.metrics.short_reads.inc();
-        let Some(permit) = self.core.short_reads.take() else {
+        let Some(permit) = self.core.limits.short_reads.take() else {
             self.core.metrics.short_reads_declined.inc();
             let declined = ResponseKind::Short(v1::ShortAnswer::default());
             return sorted.rejected.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), declined));
@@ -425,7 +425,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::admission::pipeline_window::Pipelined;
+    use crate::limits::pipeline_window::Pipelined;
 
     #[tokio::test]
     async fn message_limits_responses_and_outcomes_but_holds_at_least_one() {

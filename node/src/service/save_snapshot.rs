@@ -16,10 +16,10 @@ use rand::Rng;
 use tokio::time::Instant;
 
 use crate::access::{Access, Caller};
-use crate::forwarding::Routing;
-use crate::memory::Requests;
-use crate::rpc_error;
-use crate::shards::Core;
+use crate::core::Core;
+use crate::error::rpc_error;
+use crate::limits::memory::Requests;
+use crate::write::forwarding::Routing;
 
 /// Timeout for the client's next message. A shard drops an upload that is idle for two minutes.
 const IDLE_MAX: Duration = Duration::from_secs(60);

@@ -6,11 +6,11 @@ use cairn_api::v1::streams_server::Streams;
 use cairn_api::{Read, v1};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Framed, authorized_read, deadline, read, respond, respond_with_stream, save_snapshot, subscribe};
-use crate::access::Caller;
-use crate::forwarding::Routing;
-use crate::memory::requests_of;
-use crate::shards::Core;
+use super::{Framed, authorized_read, caller, deadline, respond, respond_with_stream, save_snapshot};
+use crate::core::Core;
+use crate::limits::memory::requests_of;
+use crate::read::{range, subscribe};
+use crate::write::forwarding::Routing;
 
 #[derive(Clone)]
 pub(crate) struct StreamsService {
@@ -25,13 +25,13 @@ impl Streams for StreamsService {
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let read = authorized_read(&self.core, request, |read: &Read| &read.persistence_id);
-        let outcome = async { read::open(&self.core, read?, deadline).await };
+        let outcome = async { range::open(&self.core, read?, deadline).await };
         respond_with_stream(&self.core, "Streams/Read", outcome.await)
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let visible = Caller::of(&self.core, &request).authorize_prefix(&request.get_ref().persistence_id_prefix);
+        let visible = caller(&self.core, &request).authorize_prefix(&request.get_ref().persistence_id_prefix);
         let outcome = async { subscribe::open(&self.core, request.into_inner(), visible?, deadline).await };
         respond_with_stream(&self.core, "Streams/Subscribe", outcome.await)
     }
@@ -41,7 +41,7 @@ impl Streams for StreamsService {
         request: Request<Streaming<v1::SaveSnapshotRequest>>,
     ) -> Result<Response<v1::SaveResponse>, Status> {
         let (requests, routing) = (requests_of(&request), Routing::of(request.metadata()));
-        let caller = Caller::of(&self.core, &request);
+        let caller = caller(&self.core, &request);
         let outcome = async { save_snapshot::save(&self.core, requests, &caller, routing?).await };
         respond(&self.core, "Streams/SaveSnapshot", outcome.await)
     }

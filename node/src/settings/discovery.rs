@@ -6,8 +6,7 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::validate::is_unspecified;
-use super::{ListenSettings, Problem, Settings, is_loopback};
-use crate::network::Addresses;
+use super::{Addresses, ListenSettings, Problem, Settings, is_loopback};
 
 const NAME_BYTES_MAX: usize = 128;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cairn_raft::LogThrottle;
 use cairn_storage::log::LogObserver;
 
-use crate::telemetry::metrics::Metrics;
+use super::metrics::Metrics;
 
 /// Consecutive slow syncs before a warning.
 const SLOW_IN_A_ROW_MIN: u32 = 3;

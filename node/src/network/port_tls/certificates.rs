@@ -11,9 +11,9 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::sync::watch;
 
 use super::Port;
-use crate::clock::{Clock, SystemClock};
 use crate::error::StartError;
-use crate::reload::{self, File, Reloader, Source};
+use crate::runtime::clock::{Clock, SystemClock};
+use crate::runtime::reload::{self, File, Reloader, Source};
 use crate::settings::{Problem, Settings, TlsMode};
 use crate::telemetry::metrics::Metrics;
 

@@ -1,0 +1,89 @@
+//! Purges: erasure of deleted data from this node's files, on an operator's request.
+//!
+//! A purge may take hours, so it runs in a [background task](worker) and the caller polls it by id. This module is the queue.
+//! It is kept in memory only: after a restart, the next poll starts the purge again.
+//!
+//! Invariant: a purge is reported as done only while no checkpoint has arrived since it began. The sender may not have been
+//! purged yet.
+
+mod worker;
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use cairn_api::v1::purge_response::State;
+use cairn_api::v1::{Failure, PurgeResponse};
+use tokio::sync::Notify;
+
+use super::Shard;
+use crate::error::rpc_error::RETRY_LATER;
+
+pub(crate) use worker::Worker;
+
+/// The maximum number of purges that are queued or remembered.
+const PURGES_MAX: usize = 16;
+
+/// This node's purges, oldest first. They run one at a time.
+#[derive(Default)]
+pub(crate) struct Purges {
+    known: Mutex<VecDeque<Purge>>,
+    queued: Notify,
+}
+
+struct Purge {
+    id: u64,
+    progress: PurgeResponse,
+    /// Each shard's [install count](cairn_storage::ShardStore::installs) when its purge began.
+    installs: Vec<u64>,
+}
+
+impl Purge {
+    fn is_running(&self) -> bool {
+        self.progress.state() == State::Running
+    }
+
+    fn is_outdated(&self, shards: &[Shard]) -> bool {
+        let now = shards.iter().map(|shard| shard.store().installs());
+        self.progress.state() == State::Done && !now.eq(self.installs.iter().copied().map(Some))
+    }
+}
+
+impl Purges {
+    /// Returns the progress of a purge, which is queued first if it is new or outdated.
+    pub(crate) fn poll(&self, id: u64, shards: &[Shard]) -> Result<PurgeResponse, Failure> {
+        let mut known = self.lock();
+        known.retain(|purge| purge.id != id || !purge.is_outdated(shards));
+        if let Some(purge) = known.iter().find(|purge| purge.id == id) {
+            return Ok(purge.progress.clone());
+        }
+        if known.len() >= PURGES_MAX {
+            let ended = known.iter().position(|purge| !purge.is_running());
+            known.remove(ended.ok_or_else(|| Failure::overloaded("purges", RETRY_LATER))?);
+        }
+        let progress = PurgeResponse { state: State::Running.into(), detail: "queued".to_owned(), ..PurgeResponse::default() };
+        known.push_back(Purge { id, progress: progress.clone(), installs: Vec::new() });
+        self.queued.notify_one();
+        Ok(progress)
+    }
+
+    /// Waits for the next purge to run, and returns its id.
+    async fn next(&self) -> u64 {
+        loop {
+            if let Some(purge) = self.lock().iter().find(|purge| purge.is_running()) {
+                return purge.id;
+            }
+            self.queued.notified().await;
+        }
+    }
+
+    /// Changes the purge that is running.
+    fn update(&self, change: impl FnOnce(&mut Purge)) {
+        if let Some(purge) = self.lock().iter_mut().find(|purge| purge.is_running()) {
+            change(purge);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Purge>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

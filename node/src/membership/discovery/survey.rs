@@ -1,0 +1,320 @@
+//! What a candidate does about its peers' answers. This is a pure function.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_machine::NodeId;
+use cairn_raft::NodeInfo;
+use uuid::Uuid;
+
+use super::candidate::QUORUM_REMEDY;
+use super::client::{Answer, Standing};
+use crate::core::components::DiscoveryRules;
+use crate::data_dir::cluster_id::is_named;
+use crate::settings::is_loopback;
+
+const OTHER_CLUSTER_REMEDY: &str = "if their cluster replaces this node's, as after a restore, stop this node, empty its data \
+    directory and remove any cluster.id; otherwise start the other nodes, or correct --peers";
+
+/// For an initial member without data, whose cluster exists.
+pub(super) const REPLACE_REMEDY: &str = "if this node's disk is not mounted, mount it and restart. If its data is lost, start it \
+    with --join, a new node.id and no cluster.founders, and run `cairn cluster replace OLD_ID PEER_ADDRESS`";
+
+/// The answers of one round by address, or why there was none. It covers the listed peers, and members that have called.
+pub(super) type Answers = BTreeMap<String, Result<Answer, String>>;
+
+/// The candidate.
+pub(super) struct Survey<'a> {
+    pub cluster_name: &'a str,
+    pub listed: &'a [String],
+    /// The node ids of `listed` in a founder list. Empty with `discovery.peers`.
+    pub node_ids: &'a [NodeId],
+    pub shards: u16,
+    pub birth_id: Uuid,
+    /// Whether it may become an initial member.
+    pub is_empty: bool,
+    /// The id or the `cluster.id` of the only cluster that it may join.
+    pub cluster_id: Option<Uuid>,
+    pub rules: &'a dyn DiscoveryRules,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Choose a cluster id for these initial members.
+    Bootstrap(Vec<NodeInfo>),
+    /// The first peer has done so, and this node is among the members.
+    Adopt { cluster_id: Uuid, shards: u16, founders: Vec<NodeInfo> },
+    /// Ask these members for a node id.
+    Join { cluster_id: Uuid, shards: u16, members: Vec<String> },
+    /// Why nothing can be done, with the remedy.
+    Wait(String),
+}
+
+impl Survey<'_> {
+    pub(super) fn decide(&self, answers: &Answers) -> Step {
+        let mut clusters = BTreeMap::<_, Vec<_>>::new();
+        for (address, answer) in answers {
+            let Ok(Answer { cluster_name, shards, standing: Standing::Member { cluster_id, founders }, .. }) = answer else {
+                continue;
+            };
+            let has_other_name = !self.has_founder_list() && cluster_name != self.cluster_name;
+            if has_other_name || self.cluster_id.is_some_and(|only| !is_named(*cluster_id, only)) {
+                continue;
+            }
+            if self.is_empty && founders.iter().any(|node| node.birth_id == self.birth_id) {
+                return Step::Adopt { cluster_id: *cluster_id, shards: *shards, founders: founders.clone() };
+            }
+            clusters.entry((*cluster_id, *shards)).or_default().push(address.clone());
+        }
+        if clusters.len() > 1 {
+            let each = clusters.iter().map(|((id, _), members)| format!("{} in cluster {id}", members.join(", ")));
+            return Step::Wait(format!(
+                "the peers belong to different clusters ({}): stop the nodes of the obsolete one, and empty their data directories",
+                each.collect::<Vec<_>>().join("; ")
+            ));
+        }
+        match clusters.pop_first() {
+            Some(((cluster_id, _), members)) if self.has_founder_list() => {
+                Step::Wait(format!("{} already belongs to cluster {cluster_id}: {REPLACE_REMEDY}", members[0]))
+            }
+            Some(((cluster_id, shards), members)) => Step::Join { cluster_id, shards, members },
+            None if self.is_empty => self.founders(answers).map_or_else(Step::Wait, Step::Bootstrap),
+            None => {
+                let others =
+                    answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(|it| it.node.birth_id == self.birth_id));
+                let each: String = others.map(|(address, answer)| format!("; {address} {}", self.describe(answer))).collect();
+                let cluster = self.cluster_id.map_or_else(|| "its cluster".to_owned(), |id| format!("cluster {id}"));
+                let is_namesake =
+                    |it: &Answer| it.cluster_name == self.cluster_name && matches!(it.standing, Standing::Member { .. });
+                let remedy = if answers.values().flatten().any(is_namesake) { OTHER_CLUSTER_REMEDY } else { QUORUM_REMEDY };
+                Step::Wait(format!("no member of {cluster} responds{each}: {remedy}"))
+            }
+        }
+    }
+
+    /// The initial members, if this node is to bootstrap the cluster now.
+    fn founders(&self, answers: &Answers) -> Result<Vec<NodeInfo>, String> {
+        let silent: Vec<_> = self.listed.iter().filter(|address| answers[*address].is_err()).cloned().collect();
+        let required = self.rules.founders(self.listed, &silent);
+        let unlisted = answers.keys().filter(|address| !self.listed.contains(address));
+        let (mut founders, mut obstacles) = (Vec::new(), Vec::new());
+        for (address, id) in required.iter().chain(unlisted).zip(1..) {
+            let configured = self.listed.iter().zip(self.node_ids).find(|(listed, _)| *listed == address).map(|(_, id)| *id);
+            match &answers[address] {
+                Ok(answer) if required.contains(address) && self.agrees_with(answer) => match configured {
+                    Some(id) if id != answer.node.node_id => {
+                        obstacles.push(format!("{address} has the node.id {}, but is listed as node {id}", answer.node.node_id));
+                    }
+                    _ => founders.push(NodeInfo { node_id: configured.unwrap_or(NodeId(id)), ..answer.node.clone() }),
+                },
+                other => obstacles.push(format!("{address} {}", self.describe(other))),
+            }
+        }
+        if !obstacles.is_empty() {
+            return Err(format!(
+                "a new cluster forms once every listed peer runs with an empty data directory and the same settings: {}",
+                obstacles.join("; ")
+            ));
+        }
+        let (mut instances, mut client_addresses) = (BTreeSet::new(), BTreeSet::new());
+        for (address, node) in required.iter().zip(&founders) {
+            if !instances.insert(node.birth_id) {
+                return Err(format!("{address} leads to the same node as another listed peer: list each node once"));
+            }
+            if !client_addresses.insert(&node.client_address) {
+                return Err(format!("two peers advertise {}: give each its own advertised address", node.client_address));
+            }
+        }
+        // The first peer reaches itself on loopback, so calling the advertised addresses does not find this.
+        let (local, remote): (Vec<_>, Vec<_>) = founders.iter().map(|node| &node.peer_address).partition(|it| is_loopback(it));
+        if let (Some(local), Some(remote)) = (local.first(), remote.first()) {
+            return Err(format!("a listed peer advertises {local}, which {remote} cannot reach: check its advertised address"));
+        }
+        match (required.first(), founders.first()) {
+            (_, Some(first)) if first.birth_id == self.birth_id => Ok(founders),
+            (Some(first), _) => Err(format!("{first} is about to bootstrap the cluster; if this lasts, see its log")),
+            (None, _) => Err("no peer responds".to_owned()),
+        }
+    }
+
+    fn has_founder_list(&self) -> bool {
+        !self.node_ids.is_empty()
+    }
+
+    fn agrees_with(&self, answer: &Answer) -> bool {
+        let is_empty = matches!(&answer.standing, Standing::Empty { peers } if peers == self.listed);
+        is_empty && answer.cluster_name == self.cluster_name && answer.shards == self.shards
+    }
+
+    fn describe(&self, answer: &Result<Answer, String>) -> String {
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(reason) => return format!("does not respond ({reason})"),
+        };
+        // Without peers, a member has no name, and a candidate has its node id already.
+        let has_peers = match answer.standing {
+            Standing::Member { .. } => !answer.cluster_name.is_empty(),
+            Standing::Empty { .. } | Standing::Joining => answer.node.node_id == NodeId(0),
+        };
+        match &answer.standing {
+            Standing::Member { cluster_id, .. } if self.has_founder_list() => format!("belongs to cluster {cluster_id}"),
+            _ if !self.has_founder_list() && !has_peers => "was not started with --peers".to_owned(),
+            _ if self.has_founder_list() && has_peers => "was started with --peers".to_owned(),
+            _ if self.has_founder_list() && answer.cluster_name != self.cluster_name => {
+                format!("has the cluster.id {}", answer.cluster_name)
+            }
+            _ if answer.cluster_name != self.cluster_name => format!("has the cluster name {:?}", answer.cluster_name),
+            Standing::Member { cluster_id, .. } => format!("belongs to cluster {cluster_id}"),
+            Standing::Joining => "has the files of a former member, or is set to only join".to_owned(),
+            Standing::Empty { peers } if peers != self.listed => format!("lists the peers {}", peers.join(",")),
+            Standing::Empty { .. } if answer.shards != self.shards => format!("is set to {} shards", answer.shards),
+            Standing::Empty { .. } => "is empty".to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::components::CairnDiscovery;
+
+    const CLUSTER: Uuid = Uuid::from_u128(77);
+
+    fn listed() -> Vec<String> {
+        (1..=3).map(|n| format!("n{n}:2")).collect()
+    }
+
+    fn node(n: u64) -> NodeInfo {
+        let (peer_address, client_address) = (format!("n{n}:2"), format!("n{n}:1"));
+        NodeInfo { node_id: NodeId(n), birth_id: Uuid::from_u128(n.into()), peer_address, client_address }
+    }
+
+    fn empty(n: u64) -> Answer {
+        let node = NodeInfo { node_id: NodeId(0), ..node(n) };
+        Answer { cluster_name: "orders".to_owned(), node, shards: 2, standing: Standing::Empty { peers: listed() } }
+    }
+
+    fn member(n: u64, cluster_id: Uuid, founders: &[u64]) -> Answer {
+        Answer { standing: Standing::Member { cluster_id, founders: founders.iter().copied().map(node).collect() }, ..empty(n) }
+    }
+
+    /// The step of node `own` if all listed peers are empty, except for `others`.
+    fn step(own: u64, is_empty: bool, others: Vec<(u64, Result<Answer, String>)>) -> Step {
+        let all = (1..=3).map(|n| (n, Ok(empty(n)))).chain(others);
+        let (listed, birth_id) = (&listed(), node(own).birth_id);
+        let survey = Survey {
+            cluster_name: "orders",
+            listed,
+            node_ids: &[],
+            shards: 2,
+            birth_id,
+            is_empty,
+            cluster_id: None,
+            rules: &CairnDiscovery,
+        };
+        survey.decide(&all.map(|(n, answer)| (format!("n{n}:2"), answer)).collect())
+    }
+
+    #[test]
+    fn only_the_first_empty_peer_bootstraps() {
+        assert_eq!(step(1, true, vec![]), Step::Bootstrap((1..=3).map(node).collect()));
+        for (own, is_empty) in [(2, true), (4, true), (1, false)] {
+            assert!(matches!(step(own, is_empty, vec![]), Step::Wait(_)), "{own}");
+        }
+    }
+
+    #[test]
+    fn each_obstacle_to_a_bootstrap_is_named() {
+        let staging = || "staging".to_owned();
+        for (peer, answer, reason) in [
+            (3, Err("refused".to_owned()), "n3:2 does not respond (refused)"),
+            (3, Ok(Answer { cluster_name: staging(), ..empty(3) }), "n3:2 has the cluster name \"staging\""),
+            (3, Ok(Answer { cluster_name: staging(), ..member(3, CLUSTER, &[]) }), "n3:2 has the cluster name"),
+            (3, Ok(Answer { shards: 4, ..empty(3) }), "n3:2 is set to 4 shards"),
+            (3, Ok(Answer { standing: Standing::Joining, ..empty(3) }), "n3:2 has the files of a former member"),
+            (3, Ok(Answer { standing: Standing::Empty { peers: vec!["x:1".into()] }, ..empty(3) }), "lists the peers x:1"),
+            (3, Ok(empty(2)), "list each node once"),
+            (3, Ok(Answer { node: NodeInfo { birth_id: Uuid::max(), ..node(2) }, ..empty(3) }), "two peers advertise n2:1"),
+            (4, Err("timed out".to_owned()), "n4:2 does not respond"),
+        ] {
+            let step = step(1, true, vec![(peer, answer)]);
+            assert!(matches!(&step, Step::Wait(why) if why.contains(reason)), "{reason}: {step:?}");
+        }
+    }
+
+    #[test]
+    fn initial_member_adopts_the_list_from_any_other_and_everyone_else_joins() {
+        let answers = || vec![(1, Err("refused".to_owned())), (2, Ok(member(2, CLUSTER, &[1, 2, 3])))];
+        assert_eq!(
+            step(3, true, answers()),
+            Step::Adopt { cluster_id: CLUSTER, shards: 2, founders: (1..=3).map(node).collect() }
+        );
+        let join = Step::Join { cluster_id: CLUSTER, shards: 2, members: vec!["n2:2".to_owned()] };
+        assert_eq!(step(4, true, answers()), join);
+        assert_eq!(step(3, false, answers()), join);
+    }
+
+    #[test]
+    fn first_peer_does_not_bootstrap_on_loopback_unless_all_are() {
+        let local = |n| (n, Ok(Answer { node: NodeInfo { peer_address: format!("localhost:{n}"), ..node(n) }, ..empty(n) }));
+        let mixed = step(1, true, vec![local(1)]);
+        assert!(matches!(&mixed, Step::Wait(why) if why.contains("localhost:1, which n2:2 cannot reach")), "{mixed:?}");
+        assert!(matches!(step(1, true, (1..=3).map(local).collect()), Step::Bootstrap(_)));
+    }
+
+    #[test]
+    fn damaged_node_of_a_replaced_cluster_is_told_to_empty_its_directory() {
+        let (listed, birth_id, cluster_id) = (&listed(), node(3).birth_id, Some(CLUSTER));
+        let survey = Survey {
+            cluster_name: "orders",
+            listed,
+            node_ids: &[],
+            shards: 2,
+            birth_id,
+            is_empty: false,
+            cluster_id,
+            rules: &CairnDiscovery,
+        };
+        for (answer, remedy) in [(member(1, Uuid::max(), &[]), OTHER_CLUSTER_REMEDY), (empty(1), QUORUM_REMEDY)] {
+            let step = survey.decide(&[("n1:2".to_owned(), Ok(answer))].into());
+            assert!(matches!(&step, Step::Wait(why) if why.ends_with(remedy)), "{step:?}");
+        }
+    }
+
+    #[test]
+    fn founder_keeps_its_node_id_and_never_joins() {
+        let (listed, node_ids) = (&listed(), &[1, 5, 9].map(NodeId));
+        let founder = |n: u64, node_id| Answer { node: NodeInfo { node_id: NodeId(node_id), ..node(n) }, ..empty(n) };
+        let (birth_id, cluster_id) = (node(1).birth_id, Some(CLUSTER));
+        let survey = Survey {
+            cluster_name: "orders",
+            listed,
+            node_ids,
+            shards: 2,
+            birth_id,
+            is_empty: true,
+            cluster_id,
+            rules: &CairnDiscovery,
+        };
+        let step = |third| survey.decide(&listed.iter().cloned().zip([founder(1, 1), founder(2, 5), third].map(Ok)).collect());
+        assert_eq!(step(founder(3, 9)), Step::Bootstrap([(1, 1), (2, 5), (3, 9)].map(|(n, id)| founder(n, id).node).into()));
+        let drawn = crate::data_dir::cluster_id::derive(Uuid::max(), CLUSTER);
+        let nameless = |cluster_id, founders| Answer { cluster_name: String::new(), ..member(3, cluster_id, founders) };
+        assert!(matches!(step(nameless(drawn, &[1, 2, 3])), Step::Adopt { cluster_id, .. } if cluster_id == drawn));
+        for (third, reason) in [
+            (founder(3, 3), "has the node.id 3, but is listed as node 9"),
+            (Answer { cluster_name: "other".to_owned(), ..founder(3, 9) }, "has the cluster.id other"),
+            (empty(3), "has the node.id 0"),
+            (nameless(drawn, &[2, 3]), REPLACE_REMEDY),
+            (nameless(Uuid::max(), &[1, 2, 3]), "n3:2 belongs to cluster"),
+        ] {
+            let step = step(third);
+            assert!(matches!(&step, Step::Wait(why) if why.contains(reason)), "{reason}: {step:?}");
+        }
+    }
+
+    #[test]
+    fn candidate_does_not_choose_between_two_clusters() {
+        let step = step(1, true, vec![(2, Ok(member(2, CLUSTER, &[]))), (3, Ok(member(3, Uuid::max(), &[])))]);
+        assert!(matches!(&step, Step::Wait(why) if why.contains("different clusters")), "{step:?}");
+    }
+}

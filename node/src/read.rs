@@ -1,0 +1,11 @@
+//! The read path: turns a parsed request into pages of a shard's state store. Any replica serves it.
+
+pub(crate) mod follow;
+pub(crate) mod inline_read;
+pub(crate) mod journals;
+pub(crate) mod range;
+pub(crate) mod recover;
+pub(crate) mod replay;
+pub(crate) mod snapshots;
+pub(crate) mod stream;
+pub(crate) mod subscribe;

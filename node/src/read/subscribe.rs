@@ -1,0 +1,202 @@
+//! `Streams.Subscribe`: streams the events of several shards, then tails them. [`SubscribeCursor`] decides their order.
+//!
+//! The invariants of [`follow`](super::follow) hold for each shard, with two differences:
+//! - Events of one shard say nothing about the others, so contact with each leader is confirmed even while events are sent.
+//! - Status OK means that a `current` stream is complete. At shutdown the stream therefore fails.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use cairn_api::v1::{self, Failure};
+use cairn_api::{Subscribe, SubscribeCursor};
+use cairn_machine::Position;
+use cairn_storage::StoreError;
+use cairn_storage::store::PositionsRead;
+use futures::FutureExt;
+use futures::future::{select_all, try_join_all};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::follow::{
+    Due, EMPTY_POLL_PAUSE, POLL_PAUSE, SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX, confirm_leader_contact, next_progress,
+};
+use super::stream::{End, Outlet, ResponseStream, Sink, produce};
+use crate::access::Visible;
+use crate::core::{Core, Shard};
+use crate::error::rpc_error;
+
+/// Opens a subscription. On return, the replicas of its shards are up to date.
+pub(crate) async fn open(
+    core: &Arc<Core>,
+    request: v1::SubscribeRequest,
+    visible: Visible,
+    deadline: Instant,
+) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
+    let mut subscribe = Subscribe::try_from(request)?;
+    let indexes = subscribe.shards(core.settings.cluster.shards);
+    let permit = core.follow_permit(&core.shards[indexes.start])?;
+    try_join_all(core.shards[indexes.clone()].iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
+    if let Some(offset) = subscribe.offset.as_mut().filter(|offset| offset.cluster_id() != core.identity.cluster_id)
+        && let Some(forks) = forks_from(core, offset.cluster_id(), deadline).await?
+    {
+        *offset = offset.inherit(core.identity.cluster_id, &forks)?;
+    }
+    let newest = core.shards.iter().map(Shard::newest_position).collect();
+    let cursor = SubscribeCursor::new(&subscribe, core.identity.cluster_id, newest)?;
+    let shared = Arc::clone(core);
+    Ok(produce(core, permit, |mut sink| async move {
+        let (core, shards, progress_due) = (&*shared, &shared.shards[indexes], Notify::new());
+        // A `current` stream needs no further commits.
+        let tailed = if subscribe.current { &[] } else { shards };
+        let mut subscriber =
+            Subscriber { core, shards, subscribe, visible, cursor, sink: &mut sink, has_reported_caught_up: false };
+        tokio::select! {
+            biased;
+            () = core.stopping.cancelled() => Err(rpc_error::stopping().into()),
+            Err(failure) = schedule_progress(core, tailed, &progress_due) => Err(failure.into()),
+            outcome = subscriber.run(&progress_due) => outcome,
+        }
+    }))
+}
+
+/// The last position of each shard that this cluster shares with `ancestor`. `None` if it was not restored from that cluster.
+async fn forks_from(core: &Core, ancestor: Uuid, deadline: Instant) -> Result<Option<Vec<Position>>, Failure> {
+    let mut forks = Vec::with_capacity(core.shards.len());
+    for shard in &core.shards {
+        // A joining node learns the ancestors from the shard's first checkpoint.
+        if shard.store().applied().is_none() {
+            core.barrier_of_member(shard, deadline).await?;
+        }
+        let ancestors = cairn_raft::restore::ancestors(shard.store()).map_err(|error| rpc_error::from_store_error(&error))?;
+        let Some(found) = ancestors.iter().find(|found| found.cluster_id == ancestor) else { return Ok(None) };
+        forks.push(found.fork);
+    }
+    Ok(Some(forks))
+}
+
+/// Signals `due` once per progress interval, as long as all of `shards` receive commits on this node.
+async fn schedule_progress(core: &Core, shards: &[Shard], due: &Notify) -> Result<Infallible, Failure> {
+    loop {
+        let at = next_progress(core.started, Instant::now());
+        tokio::time::sleep_until(at).await;
+        try_join_all(shards.iter().map(|shard| confirm_leader_contact(shard, Due::At(at)))).await?;
+        due.notify_one();
+    }
+}
+
+struct Subscriber<'a> {
+    core: &'a Core,
+    /// The shards that are read.
+    shards: &'a [Shard],
+    subscribe: Subscribe,
+    /// Includes the request's prefix.
+    visible: Visible,
+    cursor: SubscribeCursor,
+    sink: &'a mut Sink<v1::SubscribeResponse>,
+    has_reported_caught_up: bool,
+}
+
+/// What one turn of each shard found.
+#[derive(Default)]
+struct Round {
+    has_events: bool,
+    /// Whether a shard has more stored events than its turn covered.
+    is_behind: bool,
+}
+
+impl Subscriber<'_> {
+    async fn run(&mut self, progress_due: &Notify) -> Result<(), End> {
+        loop {
+            let mut round = Round::default();
+            for _ in self.shards {
+                self.turn(&mut round).await?;
+                if self.cursor.is_caught_up() && !self.has_reported_caught_up {
+                    self.send(self.cursor.progress()).await?;
+                }
+                if self.subscribe.current && self.has_reported_caught_up {
+                    return Ok(());
+                }
+                if progress_due.notified().now_or_never().is_some() {
+                    self.send(self.cursor.progress()).await?;
+                }
+            }
+            if round.is_behind {
+                continue;
+            }
+            tokio::time::sleep(if round.has_events { POLL_PAUSE } else { EMPTY_POLL_PAUSE }).await;
+            let positions = self.cursor.offset().positions();
+            let moves = self.shards.iter().map(|shard| moved(shard, positions[usize::from(shard.id.0)]).boxed());
+            let any_moved = select_all(moves);
+            tokio::select! {
+                biased;
+                (moved, ..) = any_moved => moved?,
+                () = progress_due.notified() => self.send(self.cursor.progress()).await?,
+            }
+        }
+    }
+
+    /// Sends a page of the shard whose turn it is, and further pages until an atomic write is finished.
+    async fn turn(&mut self, round: &mut Round) -> Result<(), End> {
+        let shard = self.core.shard(self.cursor.shard())?;
+        let is_at_end = self.subscribe.current || self.cursor.position() >= shard.newest_position();
+        if is_at_end && self.cursor.position() >= self.cursor.opened_at() {
+            self.cursor.pass();
+            return Ok(());
+        }
+        loop {
+            let message = self.page(shard, round).await?;
+            let write_continues = message.write_continues;
+            if !message.events.is_empty() {
+                round.has_events = true;
+                self.send(message).await?;
+            }
+            if !write_continues {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads the page after the cursor, and advances the cursor.
+    async fn page(&mut self, shard: &Shard, round: &mut Round) -> Result<v1::SubscribeResponse, End> {
+        let budget = &self.core.limits.read_budgets.follows;
+        budget.wait().await;
+        let (position, opened_at) = (self.cursor.position(), self.cursor.opened_at());
+        let _memory = self.sink.reserve_shard_page(shard.newest_position().0.saturating_sub(position.0)).await?;
+        let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
+        // The store does not count what a message adds to each event. That gets the same limit again.
+        let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
+        let Subscribe { current, tag, slices, .. } = &self.subscribe;
+        let read = PositionsRead {
+            from: Position(position.0 + 1),
+            to: if *current { opened_at } else { PositionsRead::ALL.to },
+            events_max: (bytes_max / added_bytes).clamp(1, SHARD_PAGE_EVENTS_MAX),
+            bytes_max,
+            include_deleted: false,
+            slices: *slices,
+        };
+        let page = shard.store().read_matching(tag.as_deref(), self.visible.common_prefix(), read).await;
+        let page = self.visible.filter(page.map_err(|error| self.visible.failure(&error))?);
+        let reached = Position(page.next.0 - 1);
+        if page.is_at_end && reached < opened_at {
+            return Err(rpc_error::from_store_error(&StoreError::Replaced).into());
+        }
+        round.is_behind |= !page.is_at_end;
+        let events = page.events.into_iter().map(|found| (found.persistence_id, found.event)).collect();
+        let message = self.cursor.advance(events, reached, page.is_cut);
+        // Charges for filtered events too, because they may have been scanned.
+        budget.count(&message, (reached.0 - position.0).min(SHARD_PAGE_EVENTS_MAX as u64) as usize);
+        Ok(message)
+    }
+
+    async fn send(&mut self, message: v1::SubscribeResponse) -> Result<(), End> {
+        self.has_reported_caught_up = message.caught_up;
+        self.core.metrics.replayed_events.inc_by(message.events.len() as u64);
+        self.sink.send(message).await
+    }
+}
+
+/// Waits until a shard has an event after `position`.
+async fn moved(shard: &Shard, position: Position) -> Result<(), Failure> {
+    shard.store().newest_position().wait_for(|newest| *newest > position).await.map(drop).map_err(|_| rpc_error::stopping())
+}

@@ -1,0 +1,56 @@
+//! The outcome of a command in the types of the public API, whether this node or a forwarded-to leader proposed it.
+
+use cairn_api::reply::{answer, write_response};
+use cairn_api::v1::{self, Failure};
+use cairn_machine::Reply;
+
+pub use crate::network::proto::command_response::Outcome;
+
+impl From<Reply> for Outcome {
+    fn from(reply: Reply) -> Self {
+        let outcome = match reply {
+            Reply::Write(reply) => write_response(reply).map(Self::Write),
+            Reply::Claim(reply) => answer(reply).map(Self::Claim),
+            Reply::DeleteTo(reply) => answer(reply).map(Self::DeleteTo),
+            Reply::SnapshotChunk(reply) => answer(reply).map(Self::Upload),
+            Reply::WithdrawUpload => Ok(Self::Withdraw(v1::WithdrawResponse {})),
+            Reply::SaveSnapshot(reply) => answer(reply).map(Self::Save),
+            Reply::DeleteSnapshots(reply) => answer(reply).map(Self::DeleteSnapshots),
+        };
+        outcome.unwrap_or_else(Self::Failure)
+    }
+}
+
+impl Outcome {
+    /// The failure for an outcome that is not the expected response. Any other response is a bug, and the command may have been
+    /// applied.
+    pub(crate) fn into_failure(self) -> Failure {
+        match self {
+            Self::Failure(failure) => failure,
+            outcome => {
+                tracing::error!(?outcome, "the reply type does not match the command");
+                Failure::unknown("the node produced a reply of the wrong type")
+            }
+        }
+    }
+}
+
+macro_rules! responses {
+    ($($variant:ident: $response:ident),*) => {$(
+        impl TryFrom<Outcome> for v1::$response {
+            type Error = Failure;
+
+            fn try_from(outcome: Outcome) -> Result<Self, Failure> {
+                match outcome {
+                    Outcome::$variant(response) => Ok(response),
+                    other => Err(other.into_failure()),
+                }
+            }
+        }
+    )*};
+}
+
+responses! {
+    Write: WriteResponse, Claim: ClaimResponse, DeleteTo: DeleteToResponse, Upload: UploadResponse, Withdraw: WithdrawResponse,
+    Save: SaveResponse, DeleteSnapshots: DeleteSnapshotsResponse
+}
