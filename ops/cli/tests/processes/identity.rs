@@ -11,10 +11,6 @@ use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
 
 const EXIT_INPUT: i32 = 3;
 
-fn data_dir(cluster: &Cluster, node: usize) -> PathBuf {
-    cluster.dir.join(format!("node-{node}"))
-}
-
 /// Rewrites the member list of `cairn dev` for `--peers`.
 fn use_peers(cluster: &Cluster, name: &str) {
     let nodes = cluster.layout()["nodes"].as_array().expect("a list").clone();
@@ -24,7 +20,7 @@ fn use_peers(cluster: &Cluster, name: &str) {
         let text = format!(
             "data_dir = {:?}\nlisten = {{ client = {client}, peer = {peer}, http = {http} }}\n\
              discovery = {{ cluster_name = {name:?}, peers = {peers} }}\n",
-            data_dir(cluster, id)
+            cluster.data_dir(id)
         );
         std::fs::write(cluster.settings_file(id), text).expect("is writable");
     }
@@ -55,10 +51,10 @@ fn swap(one: &Path, other: &Path) {
 
 /// Starts a node, which must exit without changing a file. Returns its error.
 fn refusal(cluster: &mut Cluster, node: usize) -> String {
-    let before = files(&data_dir(cluster, node));
+    let before = files(&cluster.data_dir(node));
     cluster.start_node(node);
     assert_eq!(wait_for("the node exits", || cluster.ended(node)), Some(EXIT_INPUT));
-    assert!(files(&data_dir(cluster, node)) == before, "its files were changed");
+    assert!(files(&cluster.data_dir(node)) == before, "its files were changed");
     cluster.log(node).lines().last().expect("it says why").to_owned()
 }
 
@@ -78,8 +74,8 @@ fn check_swapped_disks(has_peers: bool) {
     ours.kill_node(1);
     ours.kill_node(2);
     for volume in ["log", "tables"] {
-        for (owner, node, id) in [(data_dir(&theirs, 1), 1, &their_id), (data_dir(&ours, 2), 2, &our_id)] {
-            let (here, there) = (data_dir(&ours, 1).join(volume), owner.join(volume));
+        for (owner, node, id) in [(theirs.data_dir(1), 1, &their_id), (ours.data_dir(2), 2, &our_id)] {
+            let (here, there) = (ours.data_dir(1).join(volume), owner.join(volume));
             swap(&here, &there);
             let error = refusal(&mut ours, 1);
             assert!(error.contains(&format!("{volume} belongs to node {node} of cluster {id}")), "{error}");
@@ -89,7 +85,7 @@ fn check_swapped_disks(has_peers: bool) {
     // With a quorum that would admit a replacement.
     ours.start_node(2);
     for volume in ["log", ""] {
-        let [here, there] = [&ours, &theirs].map(|cluster| data_dir(cluster, 1).join(volume).components().collect::<PathBuf>());
+        let [here, there] = [&ours, &theirs].map(|cluster| cluster.data_dir(1).join(volume).components().collect::<PathBuf>());
         swap(&here, &there);
         let error = refusal(&mut ours, 1);
         assert!(error.contains(&their_id) || error.contains("\"theirs\""), "{error}");
@@ -129,7 +125,7 @@ fn wiped_initial_members_bootstrap_a_cluster_that_old_clients_and_offsets_reject
     let offset = cairn_api::Offset::new(first_id.as_str().expect("an id").parse().expect("a UUID"), vec![Default::default(); 2]);
     cluster.kill_all();
 
-    let volumes: Vec<_> = (1..=3).map(|node| (data_dir(&cluster, node), cluster.dir.join(format!("volume-{node}")))).collect();
+    let volumes: Vec<_> = (1..=3).map(|node| (cluster.data_dir(node), cluster.dir.join(format!("volume-{node}")))).collect();
     for (mount_point, volume) in &volumes {
         std::fs::create_dir(volume).expect("is created");
         swap(mount_point, volume);
@@ -161,7 +157,7 @@ fn restored_node_acknowledges_no_write_until_a_majority_of_its_peers_votes() {
     let archive = cluster.dir.join("archive").display().to_string();
     cluster.run(&["backup", "create", "--to", &archive]).ok();
     cluster.kill_all();
-    (1..=3).for_each(|node| std::fs::remove_dir_all(data_dir(&cluster, node)).expect("is removed"));
+    (1..=3).for_each(|node| std::fs::remove_dir_all(cluster.data_dir(node)).expect("is removed"));
     run(&["restore", "--from", &archive, "--config", &cluster.settings_file(1).display().to_string()]).ok();
 
     cluster.start_node(1);

@@ -4,12 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::backup::text;
 use crate::support::{Cluster, Process, RunResult, cairn, run, wait_for, without_settings};
 use crate::{ClusterDir, create_cluster, serialize_tests};
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("the path is text")
-}
 
 /// The contents of every file under `dir`.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {

@@ -22,10 +22,6 @@ fn started(root: &ClusterDir) -> Cluster {
     cluster
 }
 
-fn data_dir(cluster: &Cluster, node: usize) -> PathBuf {
-    cluster.dir.join(format!("node-{node}"))
-}
-
 /// The files below `path` that contain `text`.
 fn files_with(path: &Path, text: &str) -> BTreeSet<PathBuf> {
     if let Ok(entries) = std::fs::read_dir(path) {
@@ -61,13 +57,13 @@ fn store(cluster: &Cluster) {
     // A purge also flushes, and must keep everything that is not deleted.
     cluster.run(&["cluster", "purge"]).ok();
     for (node, (_, kind, size)) in (1..=3).flat_map(|node| journals().map(move |journal| (node, journal))) {
-        let files = files_with(&data_dir(cluster, node).join("tables"), &marker(kind, size));
+        let files = files_with(&cluster.data_dir(node).join("tables"), &marker(kind, size));
         let is_blob = |file: &PathBuf| file.parent().is_some_and(|dir| dir.ends_with("blobs"));
         assert!(files.iter().any(|file| is_blob(file) == (size > 512)), "node {node} has {kind} {size} in {files:?}");
     }
     cluster.run_with_input(&["journal", "append", "recent", "--atomic"], format!("{MARKER}\nkept 2\n").as_bytes()).ok();
     for node in 1..=3 {
-        wait_for("the WAL has a marker", || files_with(&data_dir(cluster, node).join("log"), MARKER).pop_first());
+        wait_for("the WAL has a marker", || files_with(&cluster.data_dir(node).join("log"), MARKER).pop_first());
     }
 }
 
@@ -100,7 +96,7 @@ fn survivors(cluster: &Cluster) -> Vec<String> {
 #[track_caller]
 fn assert_erased(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>) {
     for node in nodes {
-        assert_eq!(files_with(&data_dir(cluster, node), MARKER), BTreeSet::new());
+        assert_eq!(files_with(&cluster.data_dir(node), MARKER), BTreeSet::new());
     }
 }
 
@@ -142,7 +138,7 @@ fn purge_completes_with_a_running_or_stalled_backup_which_stays_restorable() {
     send(&agent.0, Signal::STOP);
     cluster.run(&["journal", "append", "held", "--atomic", MARKER, "kept"]).ok();
     cluster.run(&["journal", "delete-to", "held", "1", "--permanent"]).ok();
-    wait_for("the WAL has a marker", || files_with(&data_dir(&cluster, 1), MARKER).pop_first());
+    wait_for("the WAL has a marker", || files_with(&cluster.data_dir(1), MARKER).pop_first());
     cluster.run(&["cluster", "purge"]).ok();
     assert_erased(&cluster, 1..=3);
     send(&agent.0, Signal::CONT);
@@ -186,10 +182,10 @@ fn unreachable_node_and_quarantined_directory_are_named_and_a_lagging_node_is_pu
     assert!(partial.code == 5 && partial.out.contains("node 3: not purged: unreachable"), "{partial:?}");
     assert!(partial.err.contains("incomplete on node 3:"), "{partial:?}");
     assert_erased(&cluster, [1, 2]);
-    assert!(!files_with(&data_dir(&cluster, 3), MARKER).is_empty());
+    assert!(!files_with(&cluster.data_dir(3), MARKER).is_empty());
 
     // Node 3 has not seen the deletions, and needs checkpoints.
-    let quarantined = data_dir(&cluster, 2).join("tables.damaged-1");
+    let quarantined = cluster.data_dir(2).join("tables.damaged-1");
     std::fs::create_dir(&quarantined).expect("the directory is writable");
     cluster.start_node(3);
     let named = cluster.run(&["-o", "json", "cluster", "purge"]);
@@ -214,7 +210,7 @@ fn paused_follower_does_not_keep_deleted_data_in_the_log_of_the_others() {
     cluster.signal(3, Signal::STOP);
     cluster.run_with_input(&["journal", "append", "a"], format!("{MARKER}\nkept\n").as_bytes()).ok();
     cluster.run(&["journal", "delete-to", "a", "1", "--permanent"]).ok();
-    assert!(!files_with(&data_dir(&cluster, 1), MARKER).is_empty());
+    assert!(!files_with(&cluster.data_dir(1), MARKER).is_empty());
     let partial = cluster.run(&["--deadline", "3s", "cluster", "purge"]);
     assert!(partial.code == 5 && partial.err.contains("incomplete on node 3:"), "{partial:?}");
     assert_erased(&cluster, [1, 2]);

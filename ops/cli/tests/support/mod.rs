@@ -161,6 +161,11 @@ impl Cluster {
         self.dir.join(format!("node-{node}.toml"))
     }
 
+    /// Path of a node's data directory.
+    pub fn data_dir(&self, node: usize) -> PathBuf {
+        self.dir.join(format!("node-{node}"))
+    }
+
     /// Path of a node's log file.
     pub fn log_file(&self, node: usize) -> PathBuf {
         self.dir.join(format!("node-{node}.log"))
