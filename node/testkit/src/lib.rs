@@ -40,7 +40,7 @@ pub const SECRET: &str = "known to the nodes of this test";
 #[derive(Clone)]
 pub enum Disk {
     /// In memory.
-    Memory { fs: MemoryFs, tables: MemoryDisk },
+    Memory { fs: MemoryFs, store: MemoryDisk },
     /// In a directory that the test owns.
     Files { dir: PathBuf },
 }
@@ -122,7 +122,7 @@ pub fn joining_settings(id: u64, shards: u16) -> Settings {
 
 impl Disk {
     pub fn memory() -> Self {
-        Self::Memory { fs: MemoryFs::new(), tables: MemoryDisk::new() }
+        Self::Memory { fs: MemoryFs::new(), store: MemoryDisk::new() }
     }
 
     pub fn components(&self, network: Arc<dyn Network>, id: u64, free_space: &Arc<AtomicU64>) -> Components {
@@ -133,8 +133,8 @@ impl Disk {
         // Only the storage components depend on the disk.
         let components = Components { network, seed, ..Components::memory().expect("randomness") };
         match self {
-            Self::Memory { fs, tables } => {
-                let (fs, engine) = (Arc::new(fs.clone()), Arc::new(tables.clone()));
+            Self::Memory { fs, store } => {
+                let (fs, engine) = (Arc::new(fs.clone()), Arc::new(store.clone()));
                 Components { fs: fs.clone(), log_fs: fs, engine, ..components }
             }
             Self::Files { dir } => Components {

@@ -29,7 +29,7 @@ async fn with_diverged_node() -> (Cluster, u64) {
     cluster.stop(diverged).await;
     copies.iter().for_each(|(id, _)| cluster.kill(*id));
     for (id, fs) in copies {
-        cluster.member(id).disk = Disk::Memory { fs, tables: MemoryDisk::new() };
+        cluster.member(id).disk = Disk::Memory { fs, store: MemoryDisk::new() };
         cluster.start(id).await;
     }
     cluster.write("a", 2, b"new").await;

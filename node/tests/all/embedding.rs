@@ -213,13 +213,13 @@ async fn assert_complete(cluster: &Cluster, id: u64) {
 }
 
 /// Truncates a keyspace's manifest pointer.
-fn truncate_manifest_pointer(tables: &Path) {
-    std::fs::File::create(tables.join("keyspaces/0/current")).expect("is cut");
+fn truncate_manifest_pointer(store: &Path) {
+    std::fs::File::create(store.join("keyspaces/0/current")).expect("is cut");
 }
 
 /// Truncates every SST to half its size.
-fn truncate_ssts(tables: &Path) {
-    let folders = std::fs::read_dir(tables.join("keyspaces")).expect("a folder").map(|entry| entry.expect("an entry").path());
+fn truncate_ssts(store: &Path) {
+    let folders = std::fs::read_dir(store.join("keyspaces")).expect("a folder").map(|entry| entry.expect("an entry").path());
     let runs = folders.flat_map(|folder| std::fs::read_dir(folder.join("tables")).into_iter().flatten());
     let runs: Vec<_> = runs.map(|entry| entry.expect("an entry").path()).collect();
     assert!(!runs.is_empty(), "there are SSTs");
@@ -237,7 +237,7 @@ async fn lost_or_corrupt_store_is_fetched_from_a_peer() {
     let victim = cluster.follower(0).await;
     type Loss = fn(&Path);
     let losses: [(Loss, usize); 3] =
-        [(|tables| std::fs::remove_dir_all(tables).expect("are lost"), 0), (truncate_manifest_pointer, 1), (truncate_ssts, 2)];
+        [(|store| std::fs::remove_dir_all(store).expect("are lost"), 0), (truncate_manifest_pointer, 1), (truncate_ssts, 2)];
     for (lose, quarantined) in losses {
         cluster.kill(victim);
         lose(&dir(victim).join("tables"));
@@ -265,9 +265,9 @@ async fn scrub_counts_unread_corruption_and_the_running_node_repairs_it() {
     let folder = tempfile::tempdir().expect("a folder");
     let dir = |id: u64| folder.path().join(format!("node-{id}"));
     let (mut cluster, victim) = with_a_follower_killed(dir).await;
-    let tables = std::fs::read_dir(dir(victim).join("tables/keyspaces")).expect("a folder");
-    let values = tables.flat_map(|table| std::fs::read_dir(table.expect("an entry").path().join("blobs")).into_iter().flatten());
-    for file in values.map(|file| file.expect("an entry").path()) {
+    let keyspaces = std::fs::read_dir(dir(victim).join("tables/keyspaces")).expect("a folder");
+    let blobs = keyspaces.flat_map(|dir| std::fs::read_dir(dir.expect("an entry").path().join("blobs")).into_iter().flatten());
+    for file in blobs.map(|file| file.expect("an entry").path()) {
         let file = std::fs::File::options().write(true).open(file).expect("opens");
         file.write_all_at(b"damage", 100).expect("is written");
     }
@@ -300,8 +300,8 @@ async fn lost_store_is_fetched_onto_a_nearly_full_disk() {
 }
 
 /// Flips a bit in the middle of every blob file.
-fn flip_in_the_middle(tables: &Path) {
-    let folders = std::fs::read_dir(tables.join("keyspaces")).expect("a folder").map(|entry| entry.expect("an entry").path());
+fn flip_in_the_middle(store: &Path) {
+    let folders = std::fs::read_dir(store.join("keyspaces")).expect("a folder").map(|entry| entry.expect("an entry").path());
     let files = folders.flat_map(|folder| std::fs::read_dir(folder.join("blobs")).into_iter().flatten());
     let files: Vec<_> = files.map(|entry| entry.expect("an entry").path()).collect();
     assert!(!files.is_empty(), "there are files");
@@ -358,7 +358,7 @@ async fn single_node_with_a_corrupt_store_reports_the_loss_and_keeps_the_files()
     let dir = folder.path().join("node-1");
     let mut cluster = with_purged_logs(1, |_| dir.clone()).await;
     cluster.kill(1);
-    let runs = |tables: &str| std::fs::read_dir(dir.join(tables).join("keyspaces/1/tables")).expect("a folder").count();
+    let runs = |store: &str| std::fs::read_dir(dir.join(store).join("keyspaces/1/tables")).expect("a folder").count();
     let before = runs("tables");
     truncate_manifest_pointer(&dir.join("tables"));
     // Repeated starts neither treat the shard as empty nor quarantine anything more.

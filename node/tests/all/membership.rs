@@ -196,7 +196,7 @@ async fn lost_node_is_replaced_at_the_same_addresses() {
 /// Starts a joining node that cannot catch up until its syncs are released.
 pub async fn start_with_held_syncs(cluster: &mut Cluster, id: u64) -> MemoryFs {
     let fs = MemoryFs::new();
-    cluster.add(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), tables: MemoryDisk::new() });
+    cluster.add(joining_settings(id, 2), Disk::Memory { fs: fs.clone(), store: MemoryDisk::new() });
     start_probed(cluster, id).await;
     fs.hold_syncs(true);
     fs

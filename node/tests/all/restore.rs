@@ -308,12 +308,12 @@ async fn restore_that_loses_power_at_any_sync_never_starts_with_part_of_the_data
     let settings = backup.restore(&Disk::memory()).await.expect("restores").settings;
     let mut refusals = 0;
     for syncs in 0.. {
-        let (fs, tables) = (MemoryFs::new(), MemoryDisk::new());
+        let (fs, store) = (MemoryFs::new(), MemoryDisk::new());
         fs.fail_sync_after(syncs);
-        let is_finished = backup.restore(&Disk::Memory { fs: fs.clone(), tables: tables.clone() }).await.is_ok();
+        let is_finished = backup.restore(&Disk::Memory { fs: fs.clone(), store: store.clone() }).await.is_ok();
         let fs = fs.duplicate();
         fs.crash(|| false);
-        let (was_written_to, disk) = (tables.ingestions() > 0, Disk::Memory { fs, tables });
+        let (was_written_to, disk) = (store.ingestions() > 0, Disk::Memory { fs, store });
         match Node::start(settings.clone(), components(&disk)).await {
             Ok(node) if is_finished => {
                 assert_eq!(client_of(&node).await.journals("").collect_all().await.expect("lists").len(), 4);

@@ -138,8 +138,8 @@ async fn failed_start_leaves_no_raft_core_or_wal_writer_running() {
 }
 
 /// Components of a cluster node whose second shard never finishes opening.
-fn with_a_shard_that_never_opens(cluster: &Cluster, fs: MemoryFs, tables: MemoryDisk) -> Components {
-    let (failing, fs) = (FailingShard::new(tables), Arc::new(fs));
+fn with_a_shard_that_never_opens(cluster: &Cluster, fs: MemoryFs, store: MemoryDisk) -> Components {
+    let (failing, fs) = (FailingShard::new(store), Arc::new(fs));
     Components {
         network: Arc::new(cluster.network.clone()),
         fs: fs.clone(),
@@ -154,10 +154,10 @@ fn with_a_shard_that_never_opens(cluster: &Cluster, fs: MemoryFs, tables: Memory
 async fn disk_that_fills_during_startup_counts_as_full_in_open_shards() {
     let mut cluster = Cluster::bootstrap_stable(3, 2).await;
     let opening = cluster.follower(0).await;
-    let Disk::Memory { fs, tables } = cluster.members[&opening].disk.clone() else { unreachable!("the disk is in memory") };
+    let Disk::Memory { fs, store } = cluster.members[&opening].disk.clone() else { unreachable!("the disk is in memory") };
     cluster.kill(opening);
     let fs = fs.duplicate();
-    let components = with_a_shard_that_never_opens(&cluster, fs.clone(), tables);
+    let components = with_a_shard_that_never_opens(&cluster, fs.clone(), store);
     let watching = async {
         // A journal of the shard that opens.
         cluster.write("a", 1, b"x").await;
@@ -185,7 +185,7 @@ async fn rollback_detected_during_startup_fails_the_start_and_quarantines() {
     cluster.write(JOURNAL, 1, b"one").await;
     let old = cluster.follower(0).await;
     eventually("it has the event", async || (cluster.payloads(old, JOURNAL).await.len() == 1).then_some(())).await;
-    let Disk::Memory { fs, tables } = cluster.members[&old].disk.clone() else { unreachable!("the disk is in memory") };
+    let Disk::Memory { fs, store } = cluster.members[&old].disk.clone() else { unreachable!("the disk is in memory") };
     let copy = fs.duplicate();
     for number in 2..=10 {
         cluster.write(JOURNAL, number, b"more").await;
@@ -193,7 +193,7 @@ async fn rollback_detected_during_startup_fails_the_start_and_quarantines() {
     cluster.wait_until_replicated(old, 0).await;
     cluster.kill(old);
 
-    let (settings, components) = (cluster.members[&old].settings.clone(), with_a_shard_that_never_opens(&cluster, copy, tables));
+    let (settings, components) = (cluster.members[&old].settings.clone(), with_a_shard_that_never_opens(&cluster, copy, store));
     let refused = tokio::time::timeout(WAIT_MAX, Node::start(settings.clone(), components.clone())).await.expect("it ends");
     assert!(matches!(&refused, Err(error @ StartError::Failed(_)) if error.is_damage()), "{:?}", refused.err());
     let refused = Node::start(settings, components).await;
@@ -307,11 +307,11 @@ async fn shutdown_continues_after_its_future_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_compaction_stops_an_idle_node() {
-    let tables = MemoryDisk::new();
-    let components = Components { engine: Arc::new(tables.clone()), ..Components::memory().expect("randomness") };
+    let store = MemoryDisk::new();
+    let components = Components { engine: Arc::new(store.clone()), ..Components::memory().expect("randomness") };
     let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
-    tables.fail_a_merge();
+    store.fail_a_merge();
     let failed = tokio::time::timeout(Duration::from_secs(10), node.failed()).await.expect("it ends soon");
     assert!(failed.to_string().contains("background compaction"), "{failed}");
 }
@@ -319,13 +319,13 @@ async fn failed_compaction_stops_an_idle_node() {
 #[tokio::test]
 async fn flush_failure_during_shutdown_is_reported() {
     for fails in [false, true] {
-        let tables = MemoryDisk::new();
-        let components = Components { engine: Arc::new(tables.clone()), ..Components::memory().expect("randomness") };
+        let store = MemoryDisk::new();
+        let components = Components { engine: Arc::new(store.clone()), ..Components::memory().expect("randomness") };
         let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
         node.ready().await;
         client_of(&node).await.journal("account-1").expect("a name").claim().await.expect("is claimed");
         if fails {
-            tables.crash_after(0);
+            store.crash_after(0);
         }
         node.shutdown().await;
         let failed = node.failed().now_or_never().map(|failed| failed.to_string());

@@ -176,7 +176,7 @@ impl Machines {
 
     /// Exchanges the state stores of machine `n` in two clusters.
     pub fn swap_stores(&mut self, other: &mut Self, n: u64) {
-        let (Disk::Memory { tables: ours, .. }, Disk::Memory { tables: theirs, .. }) =
+        let (Disk::Memory { store: ours, .. }, Disk::Memory { store: theirs, .. }) =
             (&mut self.machine(n).disk, &mut other.machine(n).disk)
         else {
             panic!("the disks are not in memory")
