@@ -144,18 +144,18 @@ impl Core {
 
     /// Confirms that the known leader has a quorum, without catching up.
     pub(crate) async fn confirm_leader(&self, shard: &Shard, deadline: Instant) -> Result<(), Failure> {
-        let ask =
+        let contact =
             |deadline| async move { shard.group.lag(time_until(deadline)).await.map(drop).map_err(rpc_error::from_read_error) };
-        self.as_member(shard, deadline, ask).await
+        self.as_member(shard, deadline, contact).await
     }
 
     /// Contacts a shard's leader for a client that could have picked any node. Fails early, so that the client tries another, if
     /// this node was removed, waits to join, has lost its leader, or is stuck behind it.
-    async fn as_member<Asked: Future<Output = Result<(), Failure>>>(
+    async fn as_member<Contact: Future<Output = Result<(), Failure>>>(
         &self,
         shard: &Shard,
         deadline: Instant,
-        ask: impl FnOnce(Instant) -> Asked,
+        contact: impl FnOnce(Instant) -> Contact,
     ) -> Result<(), Failure> {
         shard.check_is_replica()?;
         let deadline = if self.has_lost_leader(shard) { deadline.min(Instant::now() + LEADERLESS_WAIT_MAX) } else { deadline };
@@ -169,7 +169,7 @@ impl Core {
         };
         let why = tokio::select! {
             biased;
-            seen = ask(deadline) => return seen,
+            seen = contact(deadline) => return seen,
             () = found_removed => "was removed from",
             () = self.detect_no_progress(shard) => "is behind and making no progress in",
         };

@@ -2,7 +2,8 @@
 //!
 //! Start reading at [`Node::start`], which builds a node from [`Settings`] (plain data) and [`Components`] (injected
 //! dependencies). Production, embedded, test and simulated nodes differ only in their components. `service` implements the public
-//! API, and `dispatch` hands its commands to a shard's `proposer`, which batches them, or to `forwarding` if another node leads.
+//! API. `core::dispatch` hands its commands to `write`, and `read` serves its reads. Each module imports only from those below it,
+//! in the order that `ARCHITECTURE.md` gives.
 //!
 //! Invariants
 //! - A fatal error is reported through [`Node::failed`]. A failed node is never repaired in place.
@@ -27,27 +28,37 @@ mod settings;
 mod telemetry;
 mod write;
 
-pub use access::{CONSOLE_KEY_FILE, token_hash};
-pub use backup::restore;
-pub use cairn_raft::{GroupMembers, GroupStatus, NodeInfo, Replication, Role, TimeControl, Voted};
-pub use cairn_storage::EntryId;
-pub use cairn_storage::store::{AppliedEntry, AppliedObserver, Applying, CairnStateMachine, StateMachine};
-pub use console::payload;
-pub use data_dir::engine::{EngineFactory, FjallFactory};
-pub use error::{DigestError, Failed, IdentityError, StartError};
-pub use limits::admission::InFlight;
-pub use network::{DualStackNetwork, DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
-pub use node::{EmbeddedError, Node, ShardDigest};
-pub use runtime::clock::{Clock, SystemClock};
+pub use error::{Failed, IdentityError, StartError};
+pub use network::{DuplexNetwork, Io, Listener, Network, ReadWrite, TcpNetwork};
+pub use node::{EmbeddedError, Node};
 pub use settings::{
     AddressSettings, Addresses, AdvertiseSettings, AuthSettings, BackupSettings, ClusterSettings, ConsoleSettings,
     DiscoverySettings, DiskSettings, FounderSettings, LimitSettings, ListenSettings, LogFormat, MemorySettings, NodeSettings,
-    Problem, RaftSettings, Secret, Settings, StorageSettings, TelemetrySettings, TlsMode, TlsSettings,
+    Problem, RaftSettings, Secret, Settings, StorageSettings, StoreMemory, TelemetrySettings, TlsMode, TlsSettings,
 };
-pub use telemetry::process::{OwnProcess, Process, Usage};
-pub use write::forwarding::{Relay, Respond, WrapRelay};
-pub use write::outcome::Outcome;
 
-pub use crate::core::components::{
-    BackupReplica, CairnDiscovery, Components, DiscoveryRules, LogOpening, LogRunner, OnRuntime, OnThread, WrapBackupReplica,
-};
+pub use crate::core::components::Components;
+
+/// For the `cairn` binary, the simulation and the tests. It changes without notice.
+#[doc(hidden)]
+pub mod internals {
+    pub use cairn_raft::{GroupMembers, GroupStatus, NodeInfo, Replication, Role, TimeControl, Voted};
+    pub use cairn_storage::EntryId;
+    pub use cairn_storage::store::{AppliedEntry, AppliedObserver, Applying, CairnStateMachine, StateMachine};
+
+    pub use crate::access::{CONSOLE_KEY_FILE, token_hash};
+    pub use crate::backup::restore;
+    pub use crate::console::payload;
+    pub use crate::core::components::{
+        BackupReplica, CairnDiscovery, DiscoveryRules, LogOpening, LogRunner, OnRuntime, OnThread, WrapBackupReplica,
+    };
+    pub use crate::data_dir::engine::{EngineFactory, FjallFactory};
+    pub use crate::error::DigestError;
+    pub use crate::limits::admission::InFlight;
+    pub use crate::network::DualStackNetwork;
+    pub use crate::node::ShardDigest;
+    pub use crate::runtime::clock::{Clock, SystemClock};
+    pub use crate::telemetry::process::{OwnProcess, Process, Usage};
+    pub use crate::write::forwarding::{Relay, Respond, WrapRelay};
+    pub use crate::write::outcome::Outcome;
+}

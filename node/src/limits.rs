@@ -30,7 +30,7 @@ pub(crate) struct Limits {
     pub read_budgets: ReadBudgets,
     pub replays: PermitPool,
     /// For inline reads. A separate pool, because they cannot be evicted.
-    pub short_reads: PermitPool,
+    pub inline_reads: PermitPool,
     /// For highest-sequence-number reads that wait for a sequence number.
     pub waiting_reads: PermitPool,
     /// For reads that wait for a sequence number before they take a replay permit.
@@ -48,7 +48,7 @@ impl Limits {
             pipelined: Arc::default(),
             read_budgets: ReadBudgets::new(),
             replays: PermitPool::new(limits.replays_max),
-            short_reads: PermitPool::new(limits.replays_max),
+            inline_reads: PermitPool::new(limits.replays_max),
             waiting_reads: PermitPool::new(limits.in_flight_commands_max),
             waiting_replays: PermitPool::new(limits.replays_max),
             follows: PermitPool::new(limits.follows_max),
@@ -62,7 +62,7 @@ impl Limits {
             commands: self.admission.commands(),
             command_bytes: self.admission.bytes(),
             replays: limits.replays_max - self.replays.free(),
-            short_reads: limits.replays_max - self.short_reads.free(),
+            inline_reads: limits.replays_max - self.inline_reads.free(),
             follows: limits.follows_max - self.follows.free(),
         }
     }

@@ -199,12 +199,14 @@ impl Node {
     }
 
     /// This node's view of each shard, in id order.
+    #[doc(hidden)]
     #[must_use]
     pub fn status(&self) -> Vec<GroupStatus> {
         self.core().map(|core| core.statuses()).unwrap_or_default()
     }
 
     /// The client work currently in progress on this node.
+    #[doc(hidden)]
     #[must_use]
     pub fn in_flight(&self) -> InFlight {
         self.core().map(|core| core.limits.in_flight(&core.settings.limits)).unwrap_or_default()
@@ -218,6 +220,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`DigestError`].
+    #[doc(hidden)]
     pub async fn shard_digest(&self, shard: ShardId) -> Result<ShardDigest, DigestError> {
         let found = self.core().and_then(|core| core.shards.get(usize::from(shard.0))).ok_or(DigestError::NoSuchShard(shard))?;
         let (applied, hash) = found.store().digest().await?;
@@ -308,7 +311,6 @@ fn start_boxed(mut settings: Settings, components: Components) -> BoxFuture<'sta
         return Box::pin(std::future::ready(Err(StartError::Settings { problems })));
     }
     settings.apply_advertise_host();
-    settings.size_store_memory(None, |_| false);
     let (same, network, waiting) = (components.clone(), Arc::clone(&components.network), Arc::<Waiting>::default());
     let (has_peers, shutdown_deadline) = (settings.discovery.is_enabled(), Duration::from_millis(settings.shutdown_deadline_ms));
     let start_member: discovery::StartMember<Member> =

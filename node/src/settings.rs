@@ -9,24 +9,17 @@ use std::time::Duration;
 
 use cairn_machine::ShardId;
 use cairn_raft::GroupSettings;
-use cairn_storage::FjallSettings;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-mod addresses;
-mod auth;
-mod console;
 mod discovery;
 mod memory;
 mod secret;
 mod tls;
 mod validate;
 
-pub use addresses::AddressSettings;
-pub use auth::AuthSettings;
-pub use console::ConsoleSettings;
 pub use discovery::DiscoverySettings;
-pub use memory::MemorySettings;
+pub use memory::{MemorySettings, StoreMemory};
 pub(crate) use secret::SECRET_CHARACTERS_MIN;
 pub use secret::Secret;
 pub use tls::{TlsMode, TlsSettings};
@@ -80,6 +73,7 @@ pub struct Settings {
 /// The cluster that a node belongs to. It must be the same on every initial member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ClusterSettings {
     /// The cluster's name: a UUID that you choose once. Nodes with another are rejected. The id that clients see is drawn at
     /// bootstrap, and is accepted here too. Default: all zeros, which is invalid.
@@ -114,6 +108,7 @@ pub struct FounderSettings {
 /// This node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct NodeSettings {
     /// The node id: at least 1, and never reused for another node. Default: 1.
     pub id: u64,
@@ -122,6 +117,7 @@ pub struct NodeSettings {
 /// The addresses that a node listens on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ListenSettings {
     /// The `host:port` for clients (gRPC). Default: 127.0.0.1:7101.
     pub client: String,
@@ -135,6 +131,7 @@ pub struct ListenSettings {
 /// `cairn cluster set-address`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct AdvertiseSettings {
     /// The `host:port` for clients. Default: the node's entry in `cluster.founders`, otherwise `listen.client`.
     pub client: Option<String>,
@@ -145,6 +142,7 @@ pub struct AdvertiseSettings {
 /// Resource limits for clients. Requests beyond a limit are rejected early, with a retry delay.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct LimitSettings {
     /// Commands in flight on the node. The same limit applies separately to highest-sequence-number reads that wait for a
     /// sequence number. Default: 65536.
@@ -184,6 +182,7 @@ pub struct LimitSettings {
 /// Raft timing and log retention. Intervals and timeouts are at most one hour.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct RaftSettings {
     /// Interval between leader heartbeats, in milliseconds. Default: 140.
     pub heartbeat_interval_ms: u64,
@@ -215,6 +214,7 @@ pub struct RaftSettings {
 /// The WAL and the state store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct StorageSettings {
     /// Size of a WAL segment, in bytes. At least 8 MiB, so that the largest entry fits. Default: 16 MiB.
     pub segment_bytes: u32,
@@ -222,15 +222,15 @@ pub struct StorageSettings {
     pub log_cache_bytes_max: usize,
     /// Memtable size at which a shard flushes at the latest, in bytes. Up to three times as much is in memory during a flush.
     /// Default: a share of `memory.store_bytes`, or else 8 MiB.
-    pub memtable_bytes: usize,
+    pub memtable_bytes: Option<usize>,
     /// Block cache of the state store, in bytes. Default: a share of `memory.store_bytes`, or else 16 MiB.
-    pub table_cache_bytes: u64,
+    pub table_cache_bytes: Option<u64>,
     /// Compress small rows, such as single events, in state stores created from now on. Uses less disk and more CPU. Default:
     /// false.
     pub compressed: bool,
     /// Journal heads (per-journal metadata) cached per shard. Each takes 300 bytes, or 2 KiB after many writers and snapshots.
     /// Default: what fits in a share of `memory.store_bytes`, or else 65536.
-    pub heads_cached_max: usize,
+    pub heads_cached_max: Option<usize>,
     /// Permanently deleting this many events at one time, over all shards, triggers a major compaction even if they are as little
     /// as 1/64 of the files that it rewrites. Default: 100000.
     pub mass_deletion_events_min: u64,
@@ -244,6 +244,7 @@ pub struct StorageSettings {
 /// Free-space thresholds for read-only mode.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct DiskSettings {
     /// The node rejects writes below this many free bytes. The rest is reserved for deletions and checkpoints. Default: 512 MiB.
     pub read_only_below_bytes: u64,
@@ -273,6 +274,7 @@ pub struct BackupSettings {
 /// Logging.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct TelemetrySettings {
     /// The log format. Default: text.
     pub format: LogFormat,
@@ -383,23 +385,15 @@ impl Default for RaftSettings {
     }
 }
 
-impl StorageSettings {
-    /// The corresponding settings of the fjall engine.
-    #[must_use]
-    pub fn of_fjall(&self) -> FjallSettings {
-        FjallSettings { cache_bytes: self.table_cache_bytes, is_compressed: self.compressed, ..FjallSettings::default() }
-    }
-}
-
 impl Default for StorageSettings {
     fn default() -> Self {
         Self {
             segment_bytes: 16 * 1024 * 1024,
             log_cache_bytes_max: 8 * 1024 * 1024,
-            memtable_bytes: 8 * 1024 * 1024,
-            table_cache_bytes: 16 * 1024 * 1024,
+            memtable_bytes: None,
+            table_cache_bytes: None,
             compressed: false,
-            heads_cached_max: 65_536,
+            heads_cached_max: None,
             mass_deletion_events_min: 100_000,
             scrub_bytes_per_second: 4 * 1024 * 1024,
             scrub_interval_ms: 24 * 60 * 60 * 1_000,
@@ -470,4 +464,51 @@ pub struct Addresses {
     pub peer: String,
     /// The HTTP port for probes and metrics, if enabled.
     pub http: Option<String>,
+}
+
+/// Where to find members that have moved.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AddressSettings {
+    /// The members' current peer addresses, as a list or separated by commas. A member that has left its recorded address is
+    /// dialed at the one where it responds. Needed only after a majority has moved, until `cairn cluster set-address` has
+    /// recorded the new addresses. Default: empty.
+    #[serde(deserialize_with = "discovery::list_or_comma_separated")]
+    pub overrides: Vec<String>,
+}
+
+/// Access control for clients, and the file that holds the cluster secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AuthSettings {
+    /// The file that lists the principals and their grants. It is reloaded when it changes, and requires a cluster secret.
+    /// Default: none, which lets anyone who can reach the client port do everything.
+    pub file: Option<PathBuf>,
+    /// A file of cluster secrets, one per line, in place of `cluster.secret`. The first is used and all are accepted. It is
+    /// reloaded when it changes. Default: none.
+    pub cluster_secret_file: Option<PathBuf>,
+    /// Accept tokens on connections without TLS, as behind a proxy that terminates it. Default: false.
+    pub allow_plaintext_tokens: bool,
+    /// Lets a node serve clients beyond loopback without `file` or client certificates. Default: false.
+    pub allow_anonymous: bool,
+}
+
+/// The read-only web console on the HTTP port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ConsoleSettings {
+    /// Serve the console. The probes and `/metrics` do not depend on it. Default: true.
+    pub enabled: bool,
+    /// Show journals to callers without credentials: all of them without `auth.file`, and otherwise those that `[anonymous]` may
+    /// read. Default: false, which requires a token with `auth.file`, and the node's console key without it.
+    pub show_journals: bool,
+}
+
+impl Default for ConsoleSettings {
+    fn default() -> Self {
+        Self { enabled: true, show_journals: false }
+    }
 }

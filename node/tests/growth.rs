@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairn_api::v1::{self, Reason};
-use cairn_node::{OwnProcess, Process};
+use cairn_node::internals::{OwnProcess, Process};
 use cairn_testkit::raw_http2::{
     GRPC, PORTS, Port, WRITE, call, connect, frame, header_block, http2, is_disconnected, message, post, preface, well_framed,
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
-use cairn_node::{OwnProcess, Process};
+use cairn_node::internals::{OwnProcess, Process};
 use cairn_testkit::{Cluster, WAIT_MAX, reason};
 
 const FOLLOWS: usize = 2_000;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use cairn_machine::Timestamp;
-use cairn_node::Clock;
+use cairn_node::internals::Clock;
 
 use crate::entropy;
 

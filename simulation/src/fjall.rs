@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use cairn_node::{EngineFactory, StorageSettings};
+use cairn_node::internals::EngineFactory;
 use cairn_storage::engine::{Compaction, Manner, Order, Row, RunRow, Scan, TableView};
 use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, Table};
 use delegate::delegate;
@@ -69,8 +69,8 @@ impl FjallFiles {
 }
 
 impl EngineFactory for FjallFiles {
-    fn open(&self, _: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        let settings = FjallSettings { compacted_at_once_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX, ..settings.of_fjall() };
+    fn open(&self, _: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
+        let settings = FjallSettings { compacted_at_once_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX, ..settings };
         // The host's real free space must not affect the run.
         let real = FjallEngine::open(self.dir.path(), settings)?.with_free_bytes(|_| Ok(u64::MAX));
         Ok(Arc::new(MeasuredEngine { real, sizes: self.sizes.clone() }))
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn modeled_size_survives_reopening_and_shrinks_on_compaction() {
         let files = FjallFiles::new().expect("a folder");
-        let open = || files.open(Path::new(""), &StorageSettings::default()).expect("opens").open("rows").expect("opens");
+        let open = || files.open(Path::new(""), FjallSettings::default()).expect("opens").open("rows").expect("opens");
         let key = |number: u8| Bytes::from(vec![number; 10]);
         let table = open();
         let rows = (1..=3).map(|number| (key(number), Some(Bytes::from(vec![7; 90]))));

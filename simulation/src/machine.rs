@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_node::{CairnDiscovery, CairnStateMachine, Components, EngineFactory, Node, OnRuntime, Settings};
+use cairn_node::internals::{CairnDiscovery, CairnStateMachine, EngineFactory, OnRuntime};
+use cairn_node::{Components, Node, Settings};
 use cairn_storage::MemoryDisk;
 use futures::FutureExt;
 use tokio::sync::oneshot;
@@ -278,7 +279,7 @@ impl EngineFactory for Backend {
     fn open(
         &self,
         dir: &Path,
-        settings: &cairn_node::StorageSettings,
+        settings: cairn_storage::FjallSettings,
     ) -> Result<Arc<dyn cairn_storage::Engine>, cairn_storage::EngineError> {
         match self {
             Self::Memory(state_store) => state_store.open(dir, settings),
@@ -290,9 +291,9 @@ impl EngineFactory for Backend {
 /// Reports zero resource usage.
 pub(crate) struct NoProcess;
 
-impl cairn_node::Process for NoProcess {
-    fn usage(&self) -> cairn_node::Usage {
-        cairn_node::Usage::default()
+impl cairn_node::internals::Process for NoProcess {
+    fn usage(&self) -> cairn_node::internals::Usage {
+        cairn_node::internals::Usage::default()
     }
 }
 

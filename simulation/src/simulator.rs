@@ -24,7 +24,8 @@ use std::time::Duration;
 
 use cairn_machine::ShardId;
 use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
-use cairn_node::{GroupStatus, InFlight, Role, Settings};
+use cairn_node::Settings;
+use cairn_node::internals::{GroupStatus, InFlight, Role};
 use futures::future::OptionFuture;
 use tokio::sync::oneshot;
 use turmoil::Sim;

@@ -122,13 +122,13 @@ impl Restore {
         let opening = Log::open(Arc::clone(&components.log_fs), log_dir(&dir), log_settings);
         let (log, writer, _) = components.log_runner.open(Box::pin(opening)).map_err(&unusable)?.await?;
         components.log_runner.run(writer).map_err(unusable)?;
-        // Version 0.1 does not know the marker, but refuses a used WAL without an identity.
+        // A used WAL without an identity is refused, even if the marker is deleted.
         cairn_raft::restore::save_vote(&log.shard(ShardId(0)), 0, NodeId(settings.node.id)).await?;
 
         let engine = components.open_engine(&settings, &dir).await?;
         let store_settings = StoreSettings {
-            memtable_bytes_max: settings.storage.memtable_bytes,
-            cached_heads_max: settings.storage.heads_cached_max,
+            memtable_bytes_max: settings.store_memory().memtable_bytes,
+            cached_heads_max: settings.store_memory().heads_max,
             hash_seed: random.next_u64(),
             state_machine: Arc::clone(&components.state_machine),
             ..StoreSettings::default()

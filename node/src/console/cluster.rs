@@ -57,7 +57,7 @@ struct Member {
 enum State {
     Responding(Box<StatusResponse>),
     /// Its peer port responds without a status, or has only just failed.
-    Silent(String),
+    NoStatus(String),
     Unreachable {
         seconds: u64,
         error: String,
@@ -68,7 +68,7 @@ impl Member {
     fn status(&self) -> Option<&StatusResponse> {
         match &self.state {
             State::Responding(status) => Some(status),
-            State::Silent(_) | State::Unreachable { .. } => None,
+            State::NoStatus(_) | State::Unreachable { .. } => None,
         }
     }
 }
@@ -121,7 +121,7 @@ impl Survey {
             let reached = shard.voters.iter().filter(|voter| !status.cannot_reach(**voter)).count();
             let works = match self.member(shard.leader).map(|leader| &leader.state) {
                 // As during an upgrade from a version that gives no status to peers.
-                Some(State::Silent(_)) => {
+                Some(State::NoStatus(_)) => {
                     !status.not_ready.contains(&NotReady::NoLeader(ShardId(shard.shard as u16)).to_string())
                 }
                 _ => leads(status, shard) && 2 * reached > shard.voters.len(),
@@ -155,7 +155,7 @@ async fn ask(core: &Core, own: &StatusResponse, node: v1::Node) -> Member {
     };
     match asking.await {
         Ok((status, timings)) => Member { node, state: State::Responding(Box::new(status)), timings },
-        Err(failure) => Member { node, state: State::Silent(failure.message), timings: None },
+        Err(failure) => Member { node, state: State::NoStatus(failure.message), timings: None },
     }
 }
 
@@ -179,7 +179,7 @@ impl NodeDescriptor {
             State::Unreachable { seconds, .. } => {
                 (Level::Critical, "Unreachable", format!("No response for {}", format::duration(*seconds)))
             }
-            State::Silent(_) => (Level::Warning, "No status", "Did not report its status".to_owned()),
+            State::NoStatus(_) => (Level::Warning, "No status", "Did not report its status".to_owned()),
             State::Responding(status) => {
                 let role = match led.len() {
                     0 if survey.own.nodes.iter().all(|node| node.node_id != id) => "Not a member".to_owned(),

@@ -33,39 +33,54 @@ pub use discovery_rules::{CairnDiscovery, DiscoveryRules};
 /// can run concurrently.
 pub(crate) const BLOCKING_THREADS: usize = 3;
 
-/// The injected dependencies of a node.
+/// The injected dependencies of a node. Start from a constructor, as in `Components { network, ..Components::memory()? }`: there
+/// are more fields, for Cairn's own tests and simulation.
 #[derive(Clone)]
 pub struct Components {
     /// The network transport.
     pub network: Arc<dyn Network>,
     /// The wall clock.
+    #[doc(hidden)]
     pub clock: Arc<dyn Clock>,
     /// Seed for all randomness in the node, including election timeouts.
+    #[doc(hidden)]
     pub seed: [u8; 32],
     /// File system for the identity file, for creating the WAL and reading entries back, and for free-space checks.
+    #[doc(hidden)]
     pub fs: Arc<dyn Fs>,
     /// File system for opening and writing the WAL. It holds the same files as `fs`, but its calls may block, because they run
     /// only on the [`LogRunner`].
+    #[doc(hidden)]
     pub log_fs: Arc<dyn Fs>,
     /// Opens the storage engine of the state store.
+    #[doc(hidden)]
     pub engine: Arc<dyn EngineFactory>,
     /// Runs blocking calls.
+    #[doc(hidden)]
     pub blocking: Arc<dyn Blocking>,
     /// Runs the WAL writer.
+    #[doc(hidden)]
     pub log_runner: Arc<dyn LogRunner>,
     /// Reports the process's resource usage for the cluster status.
+    #[doc(hidden)]
     pub process: Arc<dyn Process>,
     /// Controls Raft's clock rate and pauses. `None` uses the runtime's clock.
+    #[doc(hidden)]
     pub time_control: Option<Arc<dyn TimeControl>>,
     /// The state machine. Nodes with different state machines diverge.
+    #[doc(hidden)]
     pub state_machine: Arc<dyn StateMachine>,
     /// Notified of every applied entry.
+    #[doc(hidden)]
     pub applied: Option<Arc<dyn AppliedObserver>>,
     /// Wraps each shard's relay to its leader.
+    #[doc(hidden)]
     pub wrap_relay: WrapRelay,
     /// Wraps each shard's replica as backups see it.
+    #[doc(hidden)]
     pub wrap_backup: WrapBackupReplica,
     /// The decisions of bootstrap and self-repair.
+    #[doc(hidden)]
     pub discovery: Arc<dyn DiscoveryRules>,
 }
 
@@ -157,9 +172,9 @@ impl Components {
 
     /// Opens the engine of the data directory `dir`.
     pub(crate) async fn open_engine(&self, settings: &Settings, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
-        let (factory, dir, settings) = (Arc::clone(&self.engine), store_dir(dir), settings.storage.clone());
+        let (factory, dir, settings) = (Arc::clone(&self.engine), store_dir(dir), settings.of_engine());
         // The engine's compaction thread inherits the priority of the thread that opens it.
-        self.blocking.run_in_background(move || factory.open(&dir, &settings)).await
+        self.blocking.run_in_background(move || factory.open(&dir, settings)).await
     }
 
     /// The data directory. Real paths are made absolute, because an embedding program may change its working directory.

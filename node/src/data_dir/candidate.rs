@@ -50,14 +50,14 @@ pub(crate) async fn write(fs: &dyn Fs, dir: &Path, candidate: &Candidate) -> io:
 
 /// Ends the candidacy of a directory that has an identity. `asks_to_join` is false for an initial member, and for a
 /// node that an operator adds.
-pub(crate) async fn end(fs: &dyn Fs, dir: &Path, asks_to_join: bool) -> io::Result<()> {
+pub(crate) async fn end(fs: &dyn Fs, dir: &Path, requests_join: bool) -> io::Result<()> {
     let path = dir.join(FILE);
     if !fs.exists(&path).await? {
         return Ok(());
     }
     // A killed process may have left the identity unsynced.
     fs.sync_dir(dir).await?;
-    if asks_to_join {
+    if requests_join {
         fs.rename(&path, &dir.join(JOINING_FILE)).await?
     } else {
         fs.remove(&path).await?

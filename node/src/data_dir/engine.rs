@@ -9,10 +9,9 @@ use cairn_storage::blocking::Blocking;
 use cairn_storage::fjall_engine::places_aside;
 use cairn_storage::fs::Fs;
 use cairn_storage::store::{AppliedObserver, StateMachine};
-use cairn_storage::{Engine, EngineError, FjallEngine, MemoryDisk, MemoryEngine};
+use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine};
 
 use super::old_files;
-use crate::settings::StorageSettings;
 
 /// A locked state store is polled for up to 60 s.
 const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -24,14 +23,14 @@ pub trait EngineFactory: Send + Sync + 'static {
     ///
     /// # Errors
     /// If the engine cannot be opened. The node then fails to start.
-    fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError>;
+    fn open(&self, dir: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError>;
 
     /// Makes the next [`Self::open`] return an empty engine, for a node that replaces itself. The old data should be kept under
     /// names that end with `suffix`; by default it is dropped. May block, and is called again after a crash.
     ///
     /// # Errors
     /// If the data cannot be moved. The node then fails to start.
-    fn set_aside(&self, dir: &Path, settings: &StorageSettings, _suffix: &str) -> io::Result<()> {
+    fn set_aside(&self, dir: &Path, settings: FjallSettings, _suffix: &str) -> io::Result<()> {
         let drop_tables = |engine: Arc<dyn Engine>| engine.tables()?.iter().try_for_each(|name| engine.drop_table(name));
         self.open(dir, settings).and_then(drop_tables).map_err(io::Error::other)
     }
@@ -50,9 +49,9 @@ pub trait EngineFactory: Send + Sync + 'static {
 pub struct FjallFactory;
 
 impl EngineFactory for FjallFactory {
-    fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+    fn open(&self, dir: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         wait_for_predecessor(dir);
-        let (engine, renewed) = FjallEngine::open_or_renew(dir, settings.of_fjall())?;
+        let (engine, renewed) = FjallEngine::open_or_renew(dir, settings)?;
         if let Some(renewed) = renewed {
             let (damage, aside) = (renewed.damage, renewed.aside.display());
             tracing::error!(%damage, %aside, "state store cannot be opened and was quarantined; restoring it from the WAL or a peer");
@@ -63,7 +62,7 @@ impl EngineFactory for FjallFactory {
         Ok(Arc::new(engine))
     }
 
-    fn set_aside(&self, dir: &Path, _: &StorageSettings, suffix: &str) -> io::Result<()> {
+    fn set_aside(&self, dir: &Path, _: FjallSettings, suffix: &str) -> io::Result<()> {
         wait_for_predecessor(dir);
         old_files::set_store_aside(dir, suffix)
     }
@@ -86,7 +85,7 @@ pub(crate) fn wait_for_predecessor(dir: &Path) {
 }
 
 impl EngineFactory for MemoryDisk {
-    fn open(&self, _: &Path, _: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+    fn open(&self, _: &Path, _: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         Ok(Arc::new(MemoryEngine::open(self.clone())))
     }
 }

@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_machine::NodeId;
+use cairn_storage::FjallSettings;
 use cairn_storage::blocking::{Blocking, BlockingExt};
 use cairn_storage::fs::Fs;
 use cairn_storage::log::{LAST_NAME, PREPARING_ENDING};
 
 use super::engine::EngineFactory;
 use super::{LOST_AND_FOUND, founders, identity, log_dir, owner, quarantine, store_dir};
-use crate::settings::StorageSettings;
 
 const INFIX: &str = ".replaced-by-";
 
@@ -49,9 +49,9 @@ fn is_old(name: &str, is_own: IsOwn) -> bool {
 
 /// The files and directories that were set aside.
 pub(crate) async fn list(fs: &dyn Fs, dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let places: [(_, IsOwn); 3] = [(dir.to_owned(), is_of_node), (log_dir(dir), is_of_log), (store_dir(dir), is_of_store)];
+    let directories: [(_, IsOwn); 3] = [(dir.to_owned(), is_of_node), (log_dir(dir), is_of_log), (store_dir(dir), is_of_store)];
     let mut paths = Vec::new();
-    for (dir, is_own) in places {
+    for (dir, is_own) in directories {
         paths.extend(names(fs, &dir).await?.iter().filter(|name| is_old(name, is_own)).map(|name| dir.join(name)));
     }
     Ok(paths)
@@ -102,7 +102,7 @@ pub(crate) async fn set_aside(
     fs: &dyn Fs,
     blocking: &dyn Blocking,
     engine: Arc<dyn EngineFactory>,
-    settings: &StorageSettings,
+    settings: FjallSettings,
     dir: &Path,
     successor: NodeId,
 ) -> io::Result<()> {
@@ -114,8 +114,8 @@ pub(crate) async fn set_aside(
         let own: Vec<_> = log.iter().map(String::as_str).filter(|name| is_of_log(name) && !owner::is_file(name)).collect();
         rename_all(fs, &log_dir(dir), &own, &suffix).await?;
     }
-    let (store, settings, ending) = (store_dir(dir), settings.clone(), suffix.clone());
-    blocking.run_in_background(move || engine.set_aside(&store, &settings, &ending)).await?;
+    let (store, ending) = (store_dir(dir), suffix.clone());
+    blocking.run_in_background(move || engine.set_aside(&store, settings, &ending)).await?;
     rename_all(fs, dir, &[quarantine::FILE, founders::FILE], &suffix).await
 }
 

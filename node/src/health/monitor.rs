@@ -155,10 +155,10 @@ async fn probe(shard: Shard, health: Arc<[ShardHealth]>, index: usize, lag_max: 
 async fn detect_removal(own: NodeId, shard: Shard, health: Arc<[ShardHealth]>, index: usize) {
     loop {
         tokio::time::sleep(REMOVAL_INTERVAL).await;
-        let is_silent = health[index].probed().missing.is_none();
+        let is_unreachable = health[index].probed().missing.is_none();
         // The node was removed after an interrupted addition that never reached this shard.
         let never_joins = !shard.group.has_known(own) && health.iter().any(ShardHealth::is_removed);
-        if never_joins || shard.group.was_removed() || is_silent && shard.group.ask_whether_removed().await {
+        if never_joins || shard.group.was_removed() || is_unreachable && shard.group.ask_whether_removed().await {
             break;
         }
     }

@@ -130,8 +130,8 @@ impl Peer {
     fn record_response(&mut self, theirs: Timestamp, own: Timestamp, round_trip: Duration) {
         (self.heard_at, self.has_responded, self.failures) = (Instant::now(), true, 0);
         if round_trip <= ROUND_TRIP_MAX {
-            let way_back = i64::try_from(round_trip.as_micros() / 2).expect("the round trip is short");
-            self.clock_offset_micros = Some(theirs.0.saturating_sub(own.0).saturating_add(way_back));
+            let return_micros = i64::try_from(round_trip.as_micros() / 2).expect("the round trip is short");
+            self.clock_offset_micros = Some(theirs.0.saturating_sub(own.0).saturating_add(return_micros));
         }
     }
 

@@ -15,7 +15,7 @@ pub struct InFlight {
     /// Streamed replays, recoveries, snapshot loads and listings.
     pub replays: usize,
     /// Inline reads: replays and recoveries served on a pipeline, counted until their response is consumed.
-    pub short_reads: usize,
+    pub inline_reads: usize,
     /// Open subscriptions.
     pub follows: usize,
 }

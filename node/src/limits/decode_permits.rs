@@ -34,52 +34,52 @@ const PREFIX_BYTES: usize = 5;
 
 /// A layer for a gRPC server. All of its requests share one queue.
 pub(crate) fn layer() -> MapRequestLayer<impl Fn(http::Request<Body>) -> http::Request<Body> + Clone> {
-    let turns = Arc::new(Mutex::new(()));
-    MapRequestLayer::new(move |request: http::Request<Body>| request.map(|body| Body::new(InTurn::new(body, &turns))))
+    let lock = Arc::new(Mutex::new(()));
+    MapRequestLayer::new(move |request: http::Request<Body>| request.map(|body| Body::new(Serialized::new(body, &lock))))
 }
 
 /// A request body whose large messages wait for their turn.
-struct InTurn {
+struct Serialized {
     body: Body,
-    turns: Arc<Mutex<()>>,
+    lock: Arc<Mutex<()>>,
     framing: Framing,
     /// Resolves to the withheld frame.
     waiting: Option<BoxFuture<'static, Frame<Bytes>>>,
     /// When the end of a large message was handed over. The reader returns once it has decoded it.
-    handed_over: Option<Instant>,
+    delivered: Option<Instant>,
     was_quick: bool,
 }
 
-impl InTurn {
-    fn new(body: Body, turns: &Arc<Mutex<()>>) -> Self {
-        Self { body, turns: Arc::clone(turns), framing: Framing::default(), waiting: None, handed_over: None, was_quick: false }
+impl Serialized {
+    fn new(body: Body, lock: &Arc<Mutex<()>>) -> Self {
+        Self { body, lock: Arc::clone(lock), framing: Framing::default(), waiting: None, delivered: None, was_quick: false }
     }
 }
 
-impl http_body::Body for InTurn {
+impl http_body::Body for Serialized {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(handed_over) = self.handed_over.take() {
-            self.was_quick = handed_over.elapsed() < SLOW;
+        if let Some(delivered) = self.delivered.take() {
+            self.was_quick = delivered.elapsed() < SLOW;
         }
         loop {
             if let Some(waiting) = &mut self.waiting {
                 let frame = ready!(waiting.poll_unpin(cx));
-                (self.waiting, self.handed_over) = (None, Some(Instant::now()));
+                (self.waiting, self.delivered) = (None, Some(Instant::now()));
                 return Poll::Ready(Some(Ok(frame)));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) if frame.data_ref().is_some_and(|data| self.framing.ends_large_message(data)) => {
-                    let (begin, turn) = oneshot::channel();
+                    let (begin, permit) = oneshot::channel();
                     if self.was_quick {
                         drop(begin);
                     } else {
                         // A task of its own, because a reader that pauses must not keep the turn from others.
-                        tokio::spawn(take_turn(Arc::clone(&self.turns), begin));
+                        tokio::spawn(hold_lock(Arc::clone(&self.lock), begin));
                     }
-                    self.waiting = Some(turn.map(|_| frame).boxed());
+                    self.waiting = Some(permit.map(|_| frame).boxed());
                 }
                 other => return Poll::Ready(other),
             }
@@ -91,8 +91,8 @@ impl http_body::Body for InTurn {
     }
 }
 
-async fn take_turn(turns: Arc<Mutex<()>>, begin: oneshot::Sender<()>) {
-    let _turn = turns.lock().await;
+async fn hold_lock(lock: Arc<Mutex<()>>, begin: oneshot::Sender<()>) {
+    let _guard = lock.lock().await;
     let started = Instant::now();
     if begin.send(()).is_ok() {
         // Tokio resumes a task that yields after it has run the reader and polled for I/O.
@@ -146,8 +146,8 @@ mod tests {
         [&[0][..], &u32::try_from(bytes).expect("fits").to_be_bytes(), &vec![0xff; bytes]].concat()
     }
 
-    fn body(bytes: usize, turns: &Arc<Mutex<()>>) -> InTurn {
-        InTurn::new(Body::new(Full::new(Bytes::from(message(bytes)))), turns)
+    fn body(bytes: usize, lock: &Arc<Mutex<()>>) -> Serialized {
+        Serialized::new(Body::new(Full::new(Bytes::from(message(bytes)))), lock)
     }
 
     #[test]
@@ -164,9 +164,9 @@ mod tests {
     #[tokio::test]
     async fn other_tasks_run_between_the_messages_of_a_burst() {
         const BURST: usize = 100;
-        let (turns, decoded) = (Arc::default(), Arc::new(AtomicUsize::new(0)));
+        let (lock, decoded) = (Arc::default(), Arc::new(AtomicUsize::new(0)));
         for _ in 0..BURST {
-            let (body, decoded) = (body(LARGE_BYTES, &turns), Arc::clone(&decoded));
+            let (body, decoded) = (body(LARGE_BYTES, &lock), Arc::clone(&decoded));
             tokio::spawn(async move {
                 assert_eq!(body.collect().await.expect("is read").to_bytes(), message(LARGE_BYTES));
                 decoded.fetch_add(1, Ordering::Relaxed);
@@ -174,7 +174,7 @@ mod tests {
         }
         let mut seen = 0;
         while seen < BURST {
-            assert!(body(LARGE_BYTES - 1, &turns).collect().now_or_never().is_some(), "a short message never waits");
+            assert!(body(LARGE_BYTES - 1, &lock).collect().now_or_never().is_some(), "a short message never waits");
             tokio::task::yield_now().await;
             let before = std::mem::replace(&mut seen, decoded.load(Ordering::Relaxed));
             assert!(seen - before <= 2, "{} messages in a row", seen - before);
@@ -182,9 +182,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stream_needs_a_turn_at_first_and_after_a_slow_message() {
+    async fn stream_needs_a_permit_at_first_and_after_a_slow_message() {
         let frames = futures::stream::repeat_with(|| Ok::<_, Status>(Frame::data(Bytes::from(message(LARGE_BYTES)))));
-        let mut stream = InTurn::new(Body::new(StreamBody::new(frames)), &Arc::default());
+        let mut stream = Serialized::new(Body::new(StreamBody::new(frames)), &Arc::default());
         for (took, waits) in [(SLOW, true), (SLOW / 2, false), (SLOW / 2, false), (SLOW, true)] {
             tokio::time::advance(took).await;
             assert_eq!(stream.frame().now_or_never().is_none(), waits, "after {took:?}");
@@ -196,10 +196,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn paused_reader_does_not_block_others() {
-        let turns = Arc::default();
-        let mut paused = body(LARGE_BYTES, &turns);
+        let lock = Arc::default();
+        let mut paused = body(LARGE_BYTES, &lock);
         assert!(paused.frame().now_or_never().is_none());
-        let other = tokio::time::timeout(Duration::from_secs(1), body(LARGE_BYTES, &turns).collect());
+        let other = tokio::time::timeout(Duration::from_secs(1), body(LARGE_BYTES, &lock).collect());
         other.await.expect("gets its turn").expect("is read");
     }
 }

@@ -55,7 +55,7 @@ impl Descriptors {
         let lowest =
             |is_enough: &dyn Fn(Option<ConnectionLimits>) -> bool| lowest_limit(|limit| is_enough(divide(settings, limit)));
         let Some(limits) = divide(settings, limit) else {
-            // A small data set needs far less than the reserve, and release 0.1.0 ran under such a limit.
+            // A small data set needs far less than the reserve, so the node still starts.
             tracing::warn!(
                 "the open file limit of {limit} is too low for storage, and the node may stop: raise it to at least {} \
                  (`ulimit -n`, or LimitNOFILE under systemd)",
@@ -93,7 +93,7 @@ fn wanted(settings: &Settings) -> ConnectionLimits {
 
 /// The descriptors that are not available for accepted connections.
 fn reserved(settings: &Settings, limit: usize) -> usize {
-    let engine = settings.storage.of_fjall().descriptors_max(limit);
+    let engine = settings.of_engine().descriptors_max(limit);
     let storage = cairn_storage::log::DESCRIPTORS_MAX + engine + PER_SHARD * usize::from(settings.cluster.shards);
     let outgoing = PER_PEER * settings.cluster.founders.len().max(settings.discovery.peers.len()).max(PEERS_MIN);
     OF_PROCESS + outgoing + PORTS * CLOSING_MAX + if settings.data_dir.is_some() { storage } else { 0 }

@@ -26,7 +26,7 @@ pub(crate) use local::LocalDisk;
 
 /// A follower counts as unreachable after this multiple of [`Group::silent_max`]. Responses wait for the disk, and a nearly full
 /// disk is slow. A timeout that is too short rejects writes; one that is too long only uses some of the reserve.
-const SILENCE_FACTOR: u32 = 4;
+const UNREACHABLE_FACTOR: u32 = 4;
 /// How long a shard without free space waits for a new leader, or for unresponsive voters that have space. A restarting node is
 /// back by then. Afterwards writes fail immediately instead of being retried until their deadline.
 const READ_ONLY_GRACE: Duration = Duration::from_secs(10);
@@ -204,7 +204,7 @@ fn voters_with_space(
     nearly_full: &BTreeSet<NodeId>,
     never_responded: Duration,
 ) -> BTreeMap<NodeId, Option<u64>> {
-    let (status, silent_max) = (group.status(), group.silent_max() * SILENCE_FACTOR);
+    let (status, silent_max) = (group.status(), group.silent_max() * UNREACHABLE_FACTOR);
     let others = status.replication.iter().filter(|(id, follower)| {
         **id != own
             && status.members.is_voter(**id)

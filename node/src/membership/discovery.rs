@@ -37,7 +37,7 @@ use crate::data_dir::owner::{self, Marks};
 use crate::data_dir::{self, cluster_name, founders, old_files, quarantine};
 use crate::error::{IdentityError, StartError};
 use crate::settings::{Addresses, Problem, Settings};
-use candidate::{Candidacy, Damage, Origin};
+use candidate::{Candidacy, Corruption, Origin};
 
 /// Starts a node whose identity the settings and the locked directory agree on.
 pub(crate) type StartMember<T> =
@@ -136,7 +136,7 @@ fn settings_of(settings: &Settings, record: &Record) -> Settings {
             settings.cluster.id = record.identity.cluster_id;
         }
         settings.node.id = record.identity.node_id.0;
-        settings.set_shards(record.shards);
+        settings.cluster.shards = record.shards;
     }
     settings
 }
@@ -155,7 +155,7 @@ fn check_shards(settings: &Settings, shards: u16) -> Result<(), StartError> {
 /// The problems that valid settings have with the cluster's shard count in place of their own.
 fn problems_with_shards(settings: &Settings, shards: u16) -> Vec<Problem> {
     let mut actual = settings.clone();
-    actual.set_shards(shards);
+    actual.cluster.shards = shards;
     let mut problems = actual.validate();
     // A program that embeds the node may have chosen to skip this check.
     if settings.data_dir.is_some() && settings.validate_reserve().is_empty() {
@@ -187,7 +187,7 @@ async fn repairable(
     if !is_own {
         tracing::warn!("`log` or `tables` does not name its owner: check that the right disks are mounted before you empty them");
     }
-    if is_own && settings.discovery.is_enabled() { Ok(Origin::Damaged(Damage { former, reason })) } else { Err(error) }
+    if is_own && settings.discovery.is_enabled() { Ok(Origin::Corrupt(Corruption { former, reason })) } else { Err(error) }
 }
 
 /// See [`Marks::prove_ownership`].

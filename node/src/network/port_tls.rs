@@ -48,7 +48,7 @@ pub(crate) struct PortTls {
     mode: TlsMode,
     certificates: watch::Receiver<Arc<Certificates>>,
     /// When the latest handshake was due. Connections queue for the lock.
-    last_turn: Mutex<Instant>,
+    last_handshake: Mutex<Instant>,
     /// Ends unfinished handshakes, which would delay shutdown.
     stop: CancellationToken,
     handshake_log: LogThrottle,
@@ -63,7 +63,15 @@ impl PortTls {
         stop: CancellationToken,
     ) -> Arc<Self> {
         let (handshake_log, plain_text_log) = Default::default();
-        Arc::new(Self { port, mode, certificates, last_turn: Mutex::new(Instant::now()), stop, handshake_log, plain_text_log })
+        Arc::new(Self {
+            port,
+            mode,
+            certificates,
+            last_handshake: Mutex::new(Instant::now()),
+            stop,
+            handshake_log,
+            plain_text_log,
+        })
     }
 
     /// Wraps an accepted connection. Its handshake fills in `security`.
@@ -95,7 +103,7 @@ impl PortTls {
     async fn handshake(&self, io: BufReader<Io>, security: ConnectionSecurity) -> io::Result<Io> {
         let hello =
             LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io).await.inspect_err(|error| self.log(error))?;
-        self.take_turn().await;
+        self.throttle().await;
         let config = self.certificates.borrow().config(self.port);
         match hello.into_stream(config).into_fallible().await {
             Ok(stream) => {
@@ -113,12 +121,12 @@ impl PortTls {
         }
     }
 
-    async fn take_turn(&self) {
-        let mut last_turn = self.last_turn.lock().await;
-        let earliest = Instant::now().checked_sub(HANDSHAKE_INTERVAL * HANDSHAKE_BURST).unwrap_or(*last_turn);
-        *last_turn = earliest.max(*last_turn) + HANDSHAKE_INTERVAL;
-        if *last_turn > Instant::now() {
-            tokio::time::sleep_until(*last_turn).await;
+    async fn throttle(&self) {
+        let mut last_handshake = self.last_handshake.lock().await;
+        let earliest = Instant::now().checked_sub(HANDSHAKE_INTERVAL * HANDSHAKE_BURST).unwrap_or(*last_handshake);
+        *last_handshake = earliest.max(*last_handshake) + HANDSHAKE_INTERVAL;
+        if *last_handshake > Instant::now() {
+            tokio::time::sleep_until(*last_handshake).await;
         }
     }
 

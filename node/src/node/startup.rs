@@ -33,6 +33,7 @@ use crate::membership::discovery::service::MemberService;
 use crate::network::{Acceptor, keep_serving};
 use crate::runtime::clock::ClusterClock;
 use crate::runtime::resources::Resources;
+use crate::service::forwarding;
 use crate::settings::{Addresses, Settings};
 use crate::telemetry::fsync::SyncMeter;
 use crate::telemetry::metrics::Metrics;
@@ -225,8 +226,8 @@ async fn open_shard(
     let shard = group_settings.shard;
     let defaults = StoreSettings::default();
     let store_settings = StoreSettings {
-        memtable_bytes_max: settings.storage.memtable_bytes,
-        cached_heads_max: settings.storage.heads_cached_max,
+        memtable_bytes_max: settings.store_memory().memtable_bytes,
+        cached_heads_max: settings.store_memory().heads_max,
         chunk_cache_bytes_max: defaults.chunk_cache_bytes_max.min(CHUNK_CACHES_BYTES / usize::from(settings.cluster.shards)),
         mass_deletion_events_min: settings.storage.mass_deletion_events_min / u64::from(settings.cluster.shards),
         // A checkpoint may use half of the reserve. The rest is for concurrent activity.
@@ -247,14 +248,14 @@ async fn open_shard(
     if let Some(other) = cairn_raft::restore::stored_instance(&store, own.node_id).filter(|found| *found != own.birth_id) {
         return Err(owner::foreign_store(opening.dir, other, own));
     }
-    if let Some(bytes) = settings.memory.head_cache_bytes {
+    if let Some(bytes) = settings.store_memory().head_cache_bytes {
         store.limit_head_cache(bytes);
     }
     opening.recovery.begin(&store, &log);
     opening.clock.note_log(&log).await;
     let (peers, time_control) = (Arc::clone(&opening.peers), components.time_control.clone());
-    let group_parts = GroupComponents { log, store, peers, time_control, seed: seeds.raft };
-    Ok(Group::start(group_settings, group_parts).await?)
+    let group_components = GroupComponents { log, store, peers, time_control, seed: seeds.raft };
+    Ok(Group::start(group_settings, group_components).await?)
 }
 
 /// Total size of the caches for reads by position, divided among the shards.
@@ -314,7 +315,7 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
 fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], opening: &Opening<'_>) {
     let (core, resources) = (opening.core, opening.resources);
     let service = PeerService::new(Arc::clone(groups), Some(opening.clock.clone()));
-    let forwarding = crate::service::forwarding::routes(service.clone(), Arc::clone(core));
+    let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
     let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
     let (name, connector) = (&opening.settings.discovery.cluster_name, Arc::clone(opening.connector));
     let routes = MemberService::new(name, groups.card(), founders, connector, Arc::clone(core)).add_to(routes);

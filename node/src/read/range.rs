@@ -18,7 +18,7 @@ use crate::core::Core;
 use crate::error::rpc_error;
 
 /// While counting, an empty message is sent this often, so that the reader does not consider the node unresponsive.
-const SILENCE_MAX: Duration = Duration::from_millis(500);
+const IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// Opens a read. On return, the replica has the requested freshness.
 pub(crate) async fn open(core: &Arc<Core>, read: Read, deadline: Instant) -> Result<ResponseStream<v1::ReadResponse>, Failure> {
@@ -79,7 +79,7 @@ impl Reader<'_> {
                 return Ok(rest.min);
             }
             start = self.page(&mut rest).await?.last().map_or(start, |oldest| oldest.event.sequence_number);
-            if self.sent_at.unwrap_or(started).elapsed() >= SILENCE_MAX {
+            if self.sent_at.unwrap_or(started).elapsed() >= IDLE_MAX {
                 self.send(Vec::new()).await?;
             }
         }

@@ -110,7 +110,7 @@ impl Subscriber<'_> {
         loop {
             let mut round = Round::default();
             for _ in self.shards {
-                self.turn(&mut round).await?;
+                self.send_next_shard(&mut round).await?;
                 if self.cursor.is_caught_up() && !self.has_reported_caught_up {
                     self.send(self.cursor.progress()).await?;
                 }
@@ -137,7 +137,7 @@ impl Subscriber<'_> {
     }
 
     /// Sends a page of the shard whose turn it is, and further pages until an atomic write is finished.
-    async fn turn(&mut self, round: &mut Round) -> Result<(), End> {
+    async fn send_next_shard(&mut self, round: &mut Round) -> Result<(), End> {
         let shard = self.core.shard(self.cursor.shard())?;
         let is_at_end = self.subscribe.current || self.cursor.position() >= shard.newest_position();
         if is_at_end && self.cursor.position() >= self.cursor.opened_at() {

@@ -138,7 +138,7 @@ struct Sorted {
     commands: BTreeMap<ShardId, VecDeque<Item>>,
     reads: BTreeMap<(ShardId, Awaits), Vec<(u64, ReadHighest)>>,
     waiting_reads: Vec<WaitingRead>,
-    short_reads: BTreeMap<(ShardId, Awaits), InlineReads>,
+    inline_reads: BTreeMap<(ShardId, Awaits), InlineReads>,
     rejected: Ready,
 }
 
@@ -146,7 +146,7 @@ impl Sorted {
     /// The most outcomes that the responses can hold in total.
     fn outcomes(&self) -> usize {
         let of_commands: usize = self.commands.values().flatten().map(|item| item.ticket.outcomes).sum();
-        let of_reads: usize = self.reads.values().map(Vec::len).chain(self.short_reads.values().map(Vec::len)).sum();
+        let of_reads: usize = self.reads.values().map(Vec::len).chain(self.inline_reads.values().map(Vec::len)).sum();
         of_commands + of_reads + self.rejected.len()
     }
 }
@@ -232,14 +232,14 @@ impl Inbound {
     }
 
     fn sort_inline(&self, request_id: u64, read: InlineRead, sorted: &mut Sorted) {
-        self.core.metrics.short_reads.inc();
-        let Some(permit) = self.core.limits.short_reads.take() else {
-            self.core.metrics.short_reads_declined.inc();
+        self.core.metrics.inline_reads.inc();
+        let Some(permit) = self.core.limits.inline_reads.take() else {
+            self.core.metrics.inline_reads_declined.inc();
             let declined = ResponseKind::Short(v1::ShortAnswer::default());
             return sorted.rejected.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), declined));
         };
         let shard = self.core.shard_of(read.persistence_id()).id;
-        sorted.short_reads.entry((shard, read.awaits())).or_default().push((request_id, read, permit));
+        sorted.inline_reads.entry((shard, read.awaits())).or_default().push((request_id, read, permit));
     }
 
     fn dispatch(&self, sorted: Sorted) {
@@ -256,7 +256,7 @@ impl Inbound {
         for ((shard, awaits), reads) in sorted.reads {
             self.read(shard, awaits, reads);
         }
-        for ((shard, _), reads) in sorted.short_reads {
+        for ((shard, _), reads) in sorted.inline_reads {
             let mut reads = reads.into_iter();
             while reads.len() > 0 {
                 self.read_inline(shard, reads.by_ref().take(INLINE_READ_GROUP_MAX).collect());
@@ -274,7 +274,7 @@ impl Inbound {
                 let held = Some((permit, account.charge(read.as_ref().map_or(0, v1::ShortAnswer::bytes))));
                 let kind = read.map_or_else(ResponseKind::Failure, ResponseKind::Short);
                 if matches!(&kind, ResponseKind::Short(short) if short.is_declined()) {
-                    core.metrics.short_reads_declined.inc();
+                    core.metrics.inline_reads_declined.inc();
                 }
                 ReadyResponse { ticket: Ticket::of_one_outcome(request_id), kind, _held: held }
             });

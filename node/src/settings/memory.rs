@@ -1,8 +1,9 @@
 //! Memory budgets, and the division of the state store's budget among memtables, cached heads and the block cache.
 
+use cairn_storage::FjallSettings;
 use serde::{Deserialize, Serialize};
 
-use super::{Settings, StorageSettings};
+use super::Settings;
 
 const MIB: usize = 1024 * 1024;
 /// The smallest `memory.store_bytes`.
@@ -17,6 +18,10 @@ const MEMTABLES_PER_SHARD: usize = 3;
 const MEMTABLE_BYTES: std::ops::RangeInclusive<usize> = MIB..=64 * MIB;
 /// The memory of a small cached head.
 const HEAD_BYTES: usize = 300;
+/// The sizes without a budget.
+const MEMTABLE_BYTES_DEFAULT: usize = 8 * MIB;
+const BLOCK_CACHE_BYTES_DEFAULT: u64 = 16 * MIB as u64;
+const HEADS_DEFAULT: usize = 65_536;
 
 /// Memory budgets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,84 +32,67 @@ pub struct MemorySettings {
     /// quarter for commands in flight, and half for responses. Requests beyond it are rejected with a retry delay, and readers
     /// wait their turn. At least 64 MiB. Default: 256 MiB.
     pub buffer_bytes_max: usize,
-    /// Total size of the memtables, cached heads and block cache, in bytes. See [`Settings::size_store_memory`]. At least 16 MiB.
+    /// Total size of the memtables, cached heads and block cache, in bytes. See [`Settings::store_memory`]. At least 16 MiB.
     /// Default: none, which uses the sizes in `storage`. `cairn node` derives one from the machine's memory.
     pub store_bytes: Option<usize>,
+    /// The memory that the process may use, in bytes. It is not read from a file. Without `store_bytes`, the budget becomes an
+    /// eighth of it and at most 1 GiB, provided that this is more than the default sizes take. Default: none.
     #[serde(skip)]
-    sizing: Option<Sizing>,
-    /// The head cache's share of `store_bytes`, per shard.
-    #[serde(skip)]
-    pub(crate) head_cache_bytes: Option<usize>,
+    pub available_bytes: Option<u64>,
 }
 
 impl Default for MemorySettings {
     fn default() -> Self {
-        Self { buffer_bytes_max: 256 * MIB, store_bytes: None, sizing: None, head_cache_bytes: None }
+        Self { buffer_bytes_max: 256 * MIB, store_bytes: None, available_bytes: None }
     }
 }
 
-/// What is derived. It is kept because a node may learn its shard count only from its data directory or its peers.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct Sizing {
-    /// The memory that the budget follows, unless the budget is set.
-    available_bytes: Option<u64>,
-    memtables: bool,
-    block_cache: bool,
-    heads: bool,
+/// The sizes that a node's state store uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreMemory {
+    /// The total that the other sizes are derived from, if there is one.
+    pub budget_bytes: Option<usize>,
+    /// The size of each memtable.
+    pub memtable_bytes: usize,
+    /// The size of the block cache.
+    pub block_cache_bytes: u64,
+    /// The number of cached heads per shard.
+    pub heads_max: usize,
+    /// Their share of the budget, per shard.
+    pub head_cache_bytes: Option<usize>,
 }
 
 impl Settings {
-    /// Derives `storage.memtable_bytes`, `storage.table_cache_bytes` and `storage.heads_cached_max` from `memory.store_bytes`.
-    /// Memtables get up to half, the block cache an eighth, and heads the rest. A key keeps its value if that is not the default,
-    /// or if `is_set` accepts the key.
-    ///
-    /// If there is no budget, it becomes an eighth of `available_bytes` and at most 1 GiB, provided that this is more than the
-    /// defaults take.
-    ///
-    /// Only the first call has an effect. A node makes one when it starts, without `available_bytes`.
-    pub fn size_store_memory(&mut self, available_bytes: Option<u64>, is_set: impl Fn(&str) -> bool) {
-        if self.memory.sizing.is_some() {
-            return;
-        }
-        let (storage, defaults) = (&self.storage, StorageSettings::default());
-        self.memory.sizing = Some(Sizing {
-            available_bytes: available_bytes.filter(|_| self.memory.store_bytes.is_none()),
-            memtables: storage.memtable_bytes == defaults.memtable_bytes && !is_set("storage.memtable_bytes"),
-            block_cache: storage.table_cache_bytes == defaults.table_cache_bytes && !is_set("storage.table_cache_bytes"),
-            heads: storage.heads_cached_max == defaults.heads_cached_max && !is_set("storage.heads_cached_max"),
-        });
-        self.set_shards(self.cluster.shards);
-    }
-
-    /// Sets the shard count and the sizes that depend on it.
-    pub(crate) fn set_shards(&mut self, shards: u16) {
-        self.cluster.shards = shards;
-        let Some(sizing) = self.memory.sizing else { return };
-        let (shards, defaults) = (usize::from(shards.max(1)), StorageSettings::default());
+    /// The sizes in `storage`. Those that are not set are shares of `memory.store_bytes`: memtables get up to half, the block
+    /// cache an eighth, and heads the rest.
+    #[must_use]
+    pub fn store_memory(&self) -> StoreMemory {
+        let (storage, shards) = (&self.storage, usize::from(self.cluster.shards.max(1)));
         let memtables = MEMTABLES_PER_SHARD * shards;
-        if let Some(available) = sizing.available_bytes {
-            let bytes = usize::try_from(available / 8).unwrap_or(usize::MAX).min(*AUTOMATIC_BYTES.end());
-            let is_enough = AUTOMATIC_BYTES.contains(&bytes) && bytes / 2 / memtables >= defaults.memtable_bytes;
-            self.memory.store_bytes = is_enough.then_some(bytes);
-        }
-        let (budget, storage) = (self.memory.store_bytes, &mut self.storage);
-        if sizing.memtables {
+        let budget = self.memory.store_bytes.or_else(|| {
+            let bytes = usize::try_from(self.memory.available_bytes? / 8).unwrap_or(usize::MAX).min(*AUTOMATIC_BYTES.end());
+            (AUTOMATIC_BYTES.contains(&bytes) && bytes / 2 / memtables >= MEMTABLE_BYTES_DEFAULT).then_some(bytes)
+        });
+        let memtable_bytes = storage.memtable_bytes.unwrap_or_else(|| {
             // They are still flushed when the disk is nearly full, and must leave part of its reserve for deletions.
             let reserve = usize::try_from(self.disk.read_only_below_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
-            let within_reserve = (reserve / 4 * 3 / memtables).max(defaults.memtable_bytes);
-            let share = budget.map_or(defaults.memtable_bytes, |budget| (budget / 2 / memtables).min(within_reserve));
-            storage.memtable_bytes = share.clamp(*MEMTABLE_BYTES.start(), *MEMTABLE_BYTES.end());
-        }
-        if sizing.block_cache {
-            storage.table_cache_bytes = budget.map_or(defaults.table_cache_bytes, |budget| budget as u64 / 8);
-        }
-        if sizing.heads {
-            let block_cache = usize::try_from(storage.table_cache_bytes).unwrap_or(usize::MAX);
-            let taken = storage.memtable_bytes.saturating_mul(memtables).saturating_add(block_cache);
-            let share = budget.map(|budget| budget.saturating_sub(taken).max(budget / 8) / shards);
-            storage.heads_cached_max = share.map_or(defaults.heads_cached_max, |bytes| (bytes / HEAD_BYTES).max(1));
-            self.memory.head_cache_bytes = share;
-        }
+            let within_reserve = (reserve / 4 * 3 / memtables).max(MEMTABLE_BYTES_DEFAULT);
+            let share = budget.map_or(MEMTABLE_BYTES_DEFAULT, |budget| (budget / 2 / memtables).min(within_reserve));
+            share.clamp(*MEMTABLE_BYTES.start(), *MEMTABLE_BYTES.end())
+        });
+        let block_cache_bytes =
+            storage.table_cache_bytes.or(budget.map(|budget| budget as u64 / 8)).unwrap_or(BLOCK_CACHE_BYTES_DEFAULT);
+        let taken = memtable_bytes.saturating_mul(memtables).saturating_add(block_cache_bytes.try_into().unwrap_or(usize::MAX));
+        let head_budget = budget.filter(|_| storage.heads_cached_max.is_none());
+        let head_cache_bytes = head_budget.map(|budget| budget.saturating_sub(taken).max(budget / 8) / shards);
+        let heads_max =
+            storage.heads_cached_max.or(head_cache_bytes.map(|bytes| (bytes / HEAD_BYTES).max(1))).unwrap_or(HEADS_DEFAULT);
+        StoreMemory { budget_bytes: budget, memtable_bytes, block_cache_bytes, heads_max, head_cache_bytes }
+    }
+
+    pub(crate) fn of_engine(&self) -> FjallSettings {
+        let cache_bytes = self.store_memory().block_cache_bytes;
+        FjallSettings { cache_bytes, is_compressed: self.storage.compressed, ..FjallSettings::default() }
     }
 }
 
@@ -122,19 +110,20 @@ mod tests {
 
     /// The memtable, the block cache and a shard's heads, in MiB.
     fn sizes(settings: &Settings) -> (usize, u64, Option<usize>) {
-        let heads = settings.memory.head_cache_bytes.map(|bytes| bytes / MIB);
-        (settings.storage.memtable_bytes / MIB, settings.storage.table_cache_bytes / MIB as u64, heads)
+        let memory = settings.store_memory();
+        (memory.memtable_bytes / MIB, memory.block_cache_bytes / MIB as u64, memory.head_cache_bytes.map(|bytes| bytes / MIB))
     }
 
     #[test]
     fn shares_add_up_to_the_budget_and_fit_the_disk_reserve() {
         for (budget, shards) in [16, 128, 1024, 16 * 1024].into_iter().flat_map(|mib| [1, 2, 16, 64].map(|n| (mib * MIB, n))) {
             let mut settings = with_budget(budget, shards);
-            settings.size_store_memory(Some(GIB), |_| false);
+            settings.memory.available_bytes = Some(GIB);
             assert_eq!(settings.validate_reserve(), [], "{budget} bytes, {shards} shards");
-            let per_shard = 3 * settings.storage.memtable_bytes + settings.memory.head_cache_bytes.unwrap();
-            let total = per_shard * usize::from(shards) + settings.storage.table_cache_bytes as usize;
-            let is_at_minimum = settings.storage.memtable_bytes == MIB;
+            let memory = settings.store_memory();
+            let per_shard = 3 * memory.memtable_bytes + memory.head_cache_bytes.unwrap();
+            let total = per_shard * usize::from(shards) + memory.block_cache_bytes as usize;
+            let is_at_minimum = memory.memtable_bytes == MIB;
             assert!(is_at_minimum || (budget - 64..=budget).contains(&total), "{total} of {budget} bytes, {shards} shards");
         }
     }
@@ -142,29 +131,24 @@ mod tests {
     #[test]
     fn a_key_that_is_set_keeps_its_value_even_if_that_is_the_default() {
         let mut settings = with_budget(1024 * MIB, 2);
-        settings.storage.heads_cached_max = 7;
-        settings.size_store_memory(None, |key| key == "storage.memtable_bytes");
-        // As a starting node does.
-        settings.size_store_memory(None, |_| false);
-        assert_eq!((sizes(&settings), settings.storage.heads_cached_max), ((8, 128, None), 7));
+        (settings.storage.memtable_bytes, settings.storage.heads_cached_max) = (Some(8 * MIB), Some(7));
+        assert_eq!((sizes(&settings), settings.store_memory().heads_max), ((8, 128, None), 7));
     }
 
     #[test]
-    fn without_a_budget_nothing_changes() {
-        let mut settings = Settings::default();
-        settings.size_store_memory(None, |_| false);
-        assert_eq!((settings.storage, settings.memory.head_cache_bytes), (StorageSettings::default(), None));
+    fn without_a_budget_the_default_sizes_apply() {
+        assert_eq!((sizes(&Settings::default()), Settings::default().store_memory().heads_max), ((8, 16, None), 65_536));
     }
 
     #[test]
     fn automatic_budget_follows_the_machine_and_never_shrinks_a_memtable() {
         let automatic = |available, shards| {
             let mut settings = Settings::default();
-            settings.size_store_memory(Some(available), |_| false);
-            settings.set_shards(shards);
+            (settings.memory.available_bytes, settings.cluster.shards) = (Some(available), shards);
             assert_eq!(settings.validate_reserve(), []);
-            assert_eq!(settings.memory.store_bytes.is_none(), settings.storage == StorageSettings::default());
-            settings.memory.store_bytes.map(|_| sizes(&settings))
+            let memory = settings.store_memory();
+            assert_eq!(memory.budget_bytes.is_none(), memory == Settings::default().store_memory());
+            memory.budget_bytes.map(|_| sizes(&settings))
         };
         assert_eq!(automatic(GIB / 2, 2), None);
         assert_eq!(automatic(GIB, 2), Some((10, 16, Some(24))));

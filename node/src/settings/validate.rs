@@ -63,7 +63,7 @@ impl Settings {
             threshold.0,
             format_args!("must be 0, or at least {RESERVE_BYTES_MIN}, not {reserve}"),
         );
-        let (segment, memtable) = (u64::from(self.storage.segment_bytes), self.storage.memtable_bytes as u64);
+        let (segment, memtable) = (u64::from(self.storage.segment_bytes), self.store_memory().memtable_bytes as u64);
         problems.require_relation(reserve >= 2 * segment, threshold, "at least twice", ("storage.segment_bytes", segment));
         let shards = self.cluster.shards;
         let holds_all = reserve >= memtable.saturating_mul(shards.into());
@@ -245,7 +245,7 @@ impl Settings {
             ("limits.follows_max", limits.follows_max),
             ("limits.connections_max", limits.connections_max),
             ("limits.proposals_in_flight_max", limits.proposals_in_flight_max),
-            ("storage.heads_cached_max", self.storage.heads_cached_max),
+            ("storage.heads_cached_max", self.store_memory().heads_max),
         ] {
             problems.require(value >= 1, key, "must be at least 1");
             problems.require(value <= Semaphore::MAX_PERMITS, key, format_args!("must be at most {}", Semaphore::MAX_PERMITS));
@@ -317,7 +317,7 @@ impl Settings {
             "storage.segment_bytes",
             format_args!("must be a multiple of {SEGMENT_ALIGNMENT} and at most {SEGMENT_BYTES_MAX}, not {segment_bytes}"),
         );
-        problems.at_least("storage.memtable_bytes", self.storage.memtable_bytes as u64, 64 * 1024);
+        problems.at_least("storage.memtable_bytes", self.store_memory().memtable_bytes as u64, 64 * 1024);
         problems.require_relation(
             self.disk.writable_above_bytes >= self.disk.read_only_below_bytes,
             ("disk.writable_above_bytes", self.disk.writable_above_bytes),
@@ -455,7 +455,7 @@ mod tests {
         assert_eq!(besides(|s| (s.disk.read_only_below_bytes, s.storage.segment_bytes) = (0, 1024 * MIB)), []);
         assert_eq!(besides(|s| s.disk.read_only_below_bytes = u64::from(64 * MIB)), [None]);
         assert_eq!(besides(|s| s.storage.segment_bytes = 512 * MIB), [Some("storage.segment_bytes")]);
-        let many = |s: &mut Settings| (s.cluster.shards, s.storage.memtable_bytes) = (16, 64 * MIB as usize);
+        let many = |s: &mut Settings| (s.cluster.shards, s.storage.memtable_bytes) = (16, Some(64 * MIB as usize));
         assert_eq!(besides(many), [Some("storage.memtable_bytes")]);
     }
 

@@ -35,8 +35,8 @@ pub(crate) struct Metrics {
     pub unauthenticated: IntCounter,
     pub denied: IntCounter,
     pub replayed_events: IntCounter,
-    pub short_reads: IntCounter,
-    pub short_reads_declined: IntCounter,
+    pub inline_reads: IntCounter,
+    pub inline_reads_declined: IntCounter,
     pub in_flight_commands: Gauge,
     pub in_flight_bytes: Gauge,
     pub request_buffer_bytes: IntGauge,
@@ -107,11 +107,11 @@ impl Metrics {
                 .counter("cairn_auth_unauthenticated_total", "Calls refused for missing or unknown credentials."),
             denied: node.counter("cairn_auth_denied_total", "Calls and pipelined requests denied for lack of a grant."),
             replayed_events: node.counter("cairn_replayed_events_total", "Events sent to readers."),
-            short_reads: node.counter(
+            inline_reads: node.counter(
                 "cairn_short_reads_total",
                 "Inline reads: replays and recoveries requested on a pipeline. They do not count as RPCs.",
             ),
-            short_reads_declined: node.counter(
+            inline_reads_declined: node.counter(
                 "cairn_short_reads_declined_total",
                 "Inline reads that fell back to an RPC because they were too large, had no permit, or timed out.",
             ),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_node::{EngineFactory, StorageSettings};
+use cairn_node::internals::EngineFactory;
 use cairn_storage::fs::{DirLock, DiskSpace, File, Fs, OpenMode};
 use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings};
 
@@ -41,15 +41,15 @@ pub struct SizedFjall {
 }
 
 impl EngineFactory for SizedFjall {
-    fn set_aside(&self, dir: &Path, settings: &StorageSettings, suffix: &str) -> std::io::Result<()> {
-        cairn_node::FjallFactory.set_aside(dir, settings, suffix)
+    fn set_aside(&self, dir: &Path, settings: FjallSettings, suffix: &str) -> std::io::Result<()> {
+        cairn_node::internals::FjallFactory.set_aside(dir, settings, suffix)
     }
 
     fn remove_set_aside(&self, dir: &Path) -> std::io::Result<()> {
-        cairn_node::FjallFactory.remove_set_aside(dir)
+        cairn_node::internals::FjallFactory.remove_set_aside(dir)
     }
 
-    fn open(&self, dir: &Path, _: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+    fn open(&self, dir: &Path, _: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let (engine, _) = FjallEngine::open_or_renew(dir, FjallSettings::default())?;
         let free_space = self.free_space.clone();
         Ok(Arc::new(engine.with_free_bytes(move |_| Ok(free_space.left()))))

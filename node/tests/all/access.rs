@@ -11,7 +11,8 @@ use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_api::v1::{self, Failure};
-use cairn_node::{Settings, token_hash};
+use cairn_node::Settings;
+use cairn_node::internals::token_hash;
 use cairn_testkit::{Cluster, WAIT_MAX, event, eventually, http, slow_elections, stored, write_request};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};

@@ -6,7 +6,8 @@ use std::time::Duration;
 use cairn_api::v1;
 use cairn_api::v1::addresses_client::AddressesClient;
 use cairn_machine::NodeId;
-use cairn_node::{AdvertiseSettings, Components, FounderSettings, GroupStatus, Network, Node, TcpNetwork};
+use cairn_node::internals::GroupStatus;
+use cairn_node::{AdvertiseSettings, Components, FounderSettings, Network, Node, TcpNetwork};
 use cairn_testkit::{
     Cluster, Disk, WAIT_MAX, client_address, client_of, eventually, joining_settings, member_settings, payloads, peer_address,
 };

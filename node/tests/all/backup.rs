@@ -10,7 +10,8 @@ use cairn_api::v1::{self, LogEntry, Reason, ShardPoint};
 use cairn_client::internals::{Backup, Base};
 use cairn_client::{Cairn, Error, JournalWriter, ShardId};
 use cairn_machine::{Batch, PersistenceId, Slice};
-use cairn_node::{EntryId, Network, Settings};
+use cairn_node::internals::EntryId;
+use cairn_node::{Network, Settings};
 use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::{MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use cairn_testkit::{Cluster, client_address, eventually, get, http, reason, timed, write_request};
@@ -24,7 +25,7 @@ const MIB: usize = 1024 * 1024;
 /// A cluster that flushes and purges as early as it can.
 async fn purging_cluster(nodes: u64, change: impl Fn(&mut Settings)) -> Cluster {
     let change = |settings: &mut Settings| {
-        settings.storage.memtable_bytes = 64 * 1024;
+        settings.storage.memtable_bytes = Some(64 * 1024);
         settings.raft.log_keep_entries = 1;
         settings.disk.check_interval_ms = 50;
         change(settings);

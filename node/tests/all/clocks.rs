@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_client::{Cairn, NewSnapshot};
 use cairn_machine::{NodeId, Timestamp};
-use cairn_node::Clock;
+use cairn_node::internals::Clock;
 use cairn_testkit::{Cluster, client_address, eventually};
 use tokio::time::{Instant, sleep};
 

@@ -6,7 +6,7 @@ mod machines;
 
 use std::time::Duration;
 
-use cairn_node::restore::{Restore, Salvage};
+use cairn_node::internals::{restore::Restore, restore::Salvage};
 use cairn_node::{Components, Settings};
 use cairn_testkit::{Disk, SECRET, member_settings};
 

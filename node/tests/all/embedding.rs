@@ -168,7 +168,7 @@ const EVENTS: i64 = 700;
 /// Registers a node with a small memtable and short log retention.
 fn add_with_small_buffers(cluster: &mut Cluster, mut settings: Settings, dir: PathBuf) {
     settings.raft.log_keep_entries = 10;
-    settings.storage.memtable_bytes = 64 * 1024;
+    settings.storage.memtable_bytes = Some(64 * 1024);
     cluster.add(settings, Disk::Files { dir });
 }
 

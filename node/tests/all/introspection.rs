@@ -5,10 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_machine::{Command, Decision, ShardId, Timestamp};
-use cairn_node::{
-    AppliedEntry, AppliedObserver, Applying, CairnStateMachine, Components, DigestError, DuplexNetwork, Node, Role, Settings,
-    StateMachine,
-};
+use cairn_node::internals::{AppliedEntry, AppliedObserver, Applying, CairnStateMachine, DigestError, Role, StateMachine};
+use cairn_node::{Components, DuplexNetwork, Node, Settings};
 use cairn_storage::StoreError;
 use cairn_testkit::{Cluster, channel, eventually, member_settings, timed, write_request};
 

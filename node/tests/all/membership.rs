@@ -8,7 +8,7 @@ use cairn_api::v1::{self, Reason};
 use cairn_client::{Cairn, Freshness};
 use cairn_machine::{Command, Decision, Timestamp};
 use cairn_node::Network;
-use cairn_node::{Applying, CairnStateMachine, StateMachine};
+use cairn_node::internals::{Applying, CairnStateMachine, StateMachine};
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::{MemoryDisk, StoreError};
 use cairn_testkit::{

@@ -126,7 +126,7 @@ async fn restarted_node_is_not_ready_until_it_has_caught_up_on_even_a_few_entrie
     let mut cluster = cluster_of_three_with(|settings| {
         slow_elections(settings);
         settings.raft.log_keep_entries = 0;
-        settings.storage.memtable_bytes = 64 * 1024;
+        settings.storage.memtable_bytes = Some(64 * 1024);
     })
     .await;
     let (leader, away) = (cluster.leader(0).await, cluster.follower(0).await);
@@ -372,8 +372,9 @@ async fn deleting_events_on_a_nearly_full_disk_makes_it_writable_again() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut cluster = Cluster::empty();
     let mut settings = member_settings(1, 1, 1);
-    settings.storage.memtable_bytes = 2 << 20;
-    settings.disk = DiskSettings { read_only_below_bytes: 100 * MIB, writable_above_bytes: 106 * MIB, check_interval_ms: 20 };
+    settings.storage.memtable_bytes = Some(2 << 20);
+    (settings.disk.read_only_below_bytes, settings.disk.writable_above_bytes) = (100 * MIB, 106 * MIB);
+    settings.disk.check_interval_ms = 20;
     cluster.add(settings, Disk::Files { dir: folder.path().to_owned() });
     set_free_space(&cluster, 1, 130 * MIB);
     cluster.start(1).await;

@@ -111,7 +111,8 @@ async fn with_a_starting_node() -> Cluster {
     // Lets the engine and the first shard's store open.
     cluster.member(1).customize(|components| components.blocking = Arc::new(StallsOnce { jobs_before: 2.into() }));
     let settings = &mut cluster.member(1).settings;
-    (settings.raft.log_keep_bytes, settings.storage.segment_bytes, settings.storage.memtable_bytes) = (1 << 20, 8 << 20, 1 << 20);
+    (settings.raft.log_keep_bytes, settings.storage.segment_bytes, settings.storage.memtable_bytes) =
+        (1 << 20, 8 << 20, Some(1 << 20));
     cluster.begin_start(1);
     sleep(Duration::from_secs(2)).await;
     cluster

@@ -9,7 +9,7 @@ use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::{self, PurgeRequest, PurgeResponse, Reason};
 use cairn_client::NewEvent;
 use cairn_machine::{ShardId, Timestamp};
-use cairn_node::{Clock, GroupStatus};
+use cairn_node::internals::{Clock, GroupStatus};
 use cairn_testkit::{Cluster, client_of, eventually, eventually_within, reason};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};

@@ -6,9 +6,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
-use cairn_node::{
-    Components, DuplexNetwork, EmbeddedError, EngineFactory, LogOpening, LogRunner, Node, StartError, StorageSettings,
-};
+use cairn_node::internals::{EngineFactory, LogOpening, LogRunner};
+use cairn_node::{Components, DuplexNetwork, EmbeddedError, Node, StartError};
+use cairn_storage::FjallSettings;
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::LogWriter;
@@ -64,7 +64,7 @@ impl FailingShard {
 }
 
 impl EngineFactory for FailingShard {
-    fn open(&self, _: &std::path::Path, _: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+    fn open(&self, _: &std::path::Path, _: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         Ok(Arc::new(FailingShardEngine { engine: MemoryEngine::open(self.disk.clone()), refused: Arc::clone(&self.refused) }))
     }
 }
@@ -396,10 +396,10 @@ fn directory_is_released_when_the_runtime_is_dropped() {
 async fn proposer_panic_is_fatal_to_the_node() {
     #[derive(Default)]
     struct Panics(std::sync::OnceLock<()>);
-    impl cairn_node::Clock for Panics {
+    impl cairn_node::internals::Clock for Panics {
         fn now(&self) -> cairn_machine::Timestamp {
             assert!(self.0.get().is_none(), "on purpose");
-            cairn_node::SystemClock.now()
+            cairn_node::internals::SystemClock.now()
         }
     }
     let clock = Arc::<Panics>::default();

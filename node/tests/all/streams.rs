@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_api::v1::{self, Reason, pipeline_request};
 use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, WriterEpoch};
-use cairn_node::{Applying, CairnStateMachine, Components, Node, Settings, StateMachine};
+use cairn_node::internals::{Applying, CairnStateMachine, StateMachine};
+use cairn_node::{Components, Node, Settings};
 use cairn_storage::StoreError;
 use cairn_testkit::{
     Cluster, at_least, client_of, eventually, reason, replay_request, single_node, stored, strong, write_request,
@@ -512,7 +513,7 @@ async fn journals_are_listed_by_prefix_across_shards_in_pages() {
 
 #[tokio::test]
 async fn long_replay_is_complete_during_flushes_and_writes() {
-    let cluster = Cluster::with_settings(1, 1, |settings| settings.storage.memtable_bytes = 64 * 1024).await;
+    let cluster = Cluster::with_settings(1, 1, |settings| settings.storage.memtable_bytes = Some(64 * 1024)).await;
     // More than the flow-control windows hold, so the replay waits for its reader.
     const EVENTS: i64 = 700;
     let bytes = |number: i64| number.to_be_bytes().repeat(2 * 1024);

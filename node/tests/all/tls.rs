@@ -202,7 +202,7 @@ async fn anonymous_grants_do_not_bypass_mutual_tls() {
     files.issue(&files.ca, "nameless", &[], VALID);
     files.write(
         "auth.toml",
-        &format!("[anonymous]\nwrite = ['']\n[principals.app]\ntokens = ['{}']", cairn_node::token_hash("app")),
+        &format!("[anonymous]\nwrite = ['']\n[principals.app]\ntokens = ['{}']", cairn_node::internals::token_hash("app")),
     );
     for mode in [TlsMode::Required, TlsMode::Optional] {
         let cluster = start(1, |settings| {

@@ -3,7 +3,7 @@
 use std::io;
 
 use cairn_client::Error;
-use cairn_node::restore::RestoreError;
+use cairn_node::internals::restore::RestoreError;
 use cairn_node::{Failed, StartError};
 
 use crate::exit::{Exit, ExitError};

@@ -224,7 +224,7 @@ impl LocalNode {
 
     /// The address of the node's web console, with its key if it has one.
     pub fn console_address(&self) -> String {
-        let key = std::fs::read_to_string(self.files.data_dir.join(cairn_node::CONSOLE_KEY_FILE));
+        let key = std::fs::read_to_string(self.files.data_dir.join(cairn_node::internals::CONSOLE_KEY_FILE));
         format!("http://{}/{}", self.http_address, key.map(|key| format!("?key={}", key.trim())).unwrap_or_default())
     }
 

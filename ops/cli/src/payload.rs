@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cairn_node::payload::{Decoded, decode, gunzip, indent};
+use cairn_node::internals::{payload::Decoded, payload::decode, payload::gunzip, payload::indent};
 use serde::Serialize;
 use serde_json::value::RawValue;
 

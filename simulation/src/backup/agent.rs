@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_backup::{Agent, AgentSettings, Error};
-use cairn_node::Clock;
+use cairn_node::internals::Clock;
 use tokio::time::{sleep, timeout};
 
 use super::store::{self, FaultyStore};

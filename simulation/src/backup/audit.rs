@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_backup::{Archive, Content, Error, RestorePoint};
 use cairn_client::{Cairn, Criteria, Refusal, Snapshot, SnapshotInfo, StoredEvent, WriteOutcome};
 use cairn_machine::{PersistenceId, SequenceNumber};
-use cairn_node::restore::{Restore, Source};
+use cairn_node::internals::{restore::Restore, restore::Source};
 use cairn_node::{Components, Node, Settings};
 use futures::TryStreamExt;
 

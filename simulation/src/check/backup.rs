@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cairn_client::v1::LogEntry;
 use cairn_machine::{PersistenceId, ShardId, Slice};
-use cairn_node::EntryId;
+use cairn_node::internals::EntryId;
 
 use crate::check::Finding;
 use crate::check::invariants::InvariantChecker;

@@ -49,7 +49,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_machine::ShardId;
-use cairn_node::{AppliedEntry, AppliedObserver, EntryId, GroupStatus, InFlight, LimitSettings};
+use cairn_node::LimitSettings;
+use cairn_node::internals::{AppliedEntry, AppliedObserver, EntryId, GroupStatus, InFlight};
 
 use crate::check::Finding;
 use crate::check::pipelines::LoggedWrites;
@@ -408,7 +409,7 @@ fn ballot_of_entry(id: &EntryId) -> Ballot {
 }
 
 fn is_leader(node: u64, status: &GroupStatus) -> bool {
-    status.role == cairn_node::Role::Leader && status.vote.is_elected && status.vote.node_id.0 == node
+    status.role == cairn_node::internals::Role::Leader && status.vote.is_elected && status.vote.node_id.0 == node
 }
 
 struct Observer {

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use cairn_api::readiness::NotReady;
 use cairn_machine::ShardId;
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 use tokio::sync::oneshot;
 
 use crate::check::final_reads;

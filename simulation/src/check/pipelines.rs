@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use cairn_machine::{Command, Reply, WriteOutcome};
-use cairn_node::AppliedEntry;
+use cairn_node::internals::AppliedEntry;
 
 use crate::check::Finding;
 use crate::history::{Call, Operation};

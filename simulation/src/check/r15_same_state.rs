@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::ShardId;
-use cairn_node::ShardDigest;
+use cairn_node::internals::ShardDigest;
 use cairn_storage::blocking::InlineBlocking;
 use cairn_storage::store::Generation;
 use cairn_storage::{Engine, MemoryDisk, MemoryEngine, ShardStore, StoreError, StoreSettings};
@@ -85,7 +85,8 @@ mod tests {
 
     use bytes::Bytes;
     use cairn_machine::{Head, PersistenceId, SequenceNumber};
-    use cairn_node::{EntryId, StorageSettings};
+    use cairn_node::internals::EntryId;
+    use cairn_storage::FjallSettings;
     use cairn_storage::keys::{head, meta};
 
     use super::*;
@@ -101,7 +102,7 @@ mod tests {
         let applied = Some(EntryId { term: 1, leader: 1, index: 9 });
         let meta: (Bytes, Option<Bytes>) = (meta::key(), Some(meta::encode(&meta::Meta { applied, ..Default::default() })));
         let open = |node, table| {
-            let engine = checker.engine(node, Arc::new(disk.clone())).open(Path::new(""), &StorageSettings::default());
+            let engine = checker.engine(node, Arc::new(disk.clone())).open(Path::new(""), FjallSettings::default());
             engine.and_then(|engine| engine.open(table)).expect("opens")
         };
         let origin = open(1, "shard-0-generation-1");

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use cairn_machine::Timestamp;
-use cairn_node::AppliedEntry;
+use cairn_node::internals::AppliedEntry;
 
 use crate::check::Finding;
 use crate::{entropy, history};

@@ -10,7 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_node::{EngineFactory, StorageSettings};
+use cairn_node::internals::EngineFactory;
+use cairn_storage::FjallSettings;
 use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
 use cairn_storage::{Engine, EngineError, Table};
 use delegate::delegate;
@@ -24,7 +25,7 @@ pub(crate) struct OnDisk<Factory> {
 }
 
 impl<Factory: EngineFactory> EngineFactory for OnDisk<Factory> {
-    fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+    fn open(&self, dir: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         Ok(Arc::new(EngineOnDisk { real: self.state_store.open(dir, settings)?, disk: self.disk.clone() }))
     }
 }
@@ -126,7 +127,7 @@ mod tests {
     fn flushes_consume_free_space_and_fail_when_it_runs_out() {
         let disk = SimulatedDisk::new(SimRng::new(1), DiskSpeed::INSTANT, InvariantChecker::default().tap(1));
         let state_store = OnDisk { state_store: MemoryDisk::new(), disk: disk.clone() };
-        let engine = state_store.open(Path::new(""), &StorageSettings::default()).expect("opens");
+        let engine = state_store.open(Path::new(""), FjallSettings::default()).expect("opens");
         let table = engine.open("rows").expect("opens");
         let ingest = |key: u8| table.ingest(&mut std::iter::once((Bytes::from(vec![key]), Some(Bytes::from_static(b"value")))));
         disk.set_free_space(Some(10));

@@ -9,7 +9,7 @@ use cairn_backup::{FrameStream, Source};
 use cairn_client::Error;
 use cairn_client::v1::{EntriesResponse, MarkResponse, ShardPoint};
 use cairn_machine::{Command, Decision, Timestamp};
-use cairn_node::{Applying, BackupReplica, StateMachine};
+use cairn_node::internals::{Applying, BackupReplica, StateMachine};
 use cairn_raft::{Group, ReadError};
 use cairn_storage::StoreError;
 use uuid::Uuid;

@@ -1,6 +1,6 @@
 //! Injected bugs in bootstrap and self-repair.
 
-use cairn_node::DiscoveryRules;
+use cairn_node::internals::DiscoveryRules;
 use cairn_raft::Identity;
 use uuid::Uuid;
 

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use cairn_node::{EngineFactory, StorageSettings};
+use cairn_node::internals::EngineFactory;
+use cairn_storage::FjallSettings;
 use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
 use cairn_storage::keys::Family;
 use cairn_storage::{Engine, EngineError, Table};
@@ -55,7 +56,7 @@ struct BrokenFactory {
 }
 
 impl EngineFactory for BrokenFactory {
-    fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+    fn open(&self, dir: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let real = self.real.open(dir, settings)?;
         let existing = real.tables()?;
         for (name, rows) in std::mem::take(&mut *self.undo_log.lock()) {

@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use cairn_api::{Freshness, v1};
 use cairn_machine::{PersistenceId, ShardId, Slice};
-use cairn_node::{AppliedEntry, AppliedObserver, Components, Io, Listener, Network};
+use cairn_node::internals::{AppliedEntry, AppliedObserver};
+use cairn_node::{Components, Io, Listener, Network};
 use prost::Message;
 
 use super::Bug;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::Command;
-use cairn_node::{Outcome, Relay, Respond};
+use cairn_node::internals::{Outcome, Relay, Respond};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 

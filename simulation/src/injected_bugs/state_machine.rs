@@ -10,7 +10,7 @@ use cairn_machine::{
     Command, Decision, DeleteSnapshot, DeleteTo, Head, JournalId, PersistenceId, SaveId, SaveSnapshot, SequenceNumber,
     ShardState, SnapshotRecord, StoredWrite, Timestamp, View, WriterId,
 };
-use cairn_node::Clock;
+use cairn_node::internals::Clock;
 use cairn_storage::StoreError;
 use cairn_storage::store::{Applying, StateMachine};
 

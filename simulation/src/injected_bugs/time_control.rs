@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_node::TimeControl;
+use cairn_node::internals::TimeControl;
 use tokio::time::Instant;
 
 use super::Bug;

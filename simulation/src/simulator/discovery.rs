@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use cairn_node::{GroupStatus, Node};
+use cairn_node::Node;
+use cairn_node::internals::GroupStatus;
 use cairn_raft::NodeInfo;
 use tokio::sync::watch;
 

@@ -37,8 +37,8 @@ fn common(plan: &Plan, id: u64) -> Settings {
     settings.listen.peer = peer_address(id);
     settings.listen.http = String::new();
     settings.storage.segment_bytes = SEGMENT_BYTES;
-    settings.storage.memtable_bytes = plan.memtable_bytes;
-    settings.storage.heads_cached_max = plan.heads_cached.unwrap_or(settings.storage.heads_cached_max);
+    settings.storage.memtable_bytes = Some(plan.memtable_bytes);
+    settings.storage.heads_cached_max = plan.heads_cached;
     // Replicas may differ in this setting.
     settings.storage.compressed = id.is_multiple_of(2);
     // Low enough that some deletions count as mass deletions and others do not.

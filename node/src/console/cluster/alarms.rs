@@ -104,7 +104,7 @@ fn of_member(survey: &Survey, shards: &[ShardState<'_>], member: &Member) -> Vec
     let id = member.node.node_id;
     let status = match &member.state {
         State::Responding(status) => status,
-        State::Silent(cause) => {
+        State::NoStatus(cause) => {
             return vec![Alarm::warning(&format!("node {id} does not report its status"), format::sentence(cause))];
         }
         State::Unreachable { .. } => {

@@ -8,7 +8,7 @@ use crate::data_dir::cluster_id;
 /// The decisions on which the safety of discovery rests.
 pub trait DiscoveryRules: Send + Sync + 'static {
     /// The peers that must all be empty for a bootstrap. They become the initial members.
-    fn founders(&self, listed: &[String], _silent: &[String]) -> Vec<String> {
+    fn founders(&self, listed: &[String], _unreachable: &[String]) -> Vec<String> {
         listed.to_vec()
     }
 

@@ -122,7 +122,7 @@ impl Worker {
     {
         let (mut attempts, mut busy_since) = (0, None);
         loop {
-            let (reason, gives_up) = match step().await.map_err(text)? {
+            let (reason, is_final) = match step().await.map_err(text)? {
                 Compaction::Done => return Ok(()),
                 Compaction::NotItsTurn => {
                     let reason = "a checkpoint transfer, a backup, a long read or a compaction is using the files";
@@ -133,7 +133,7 @@ impl Worker {
                     (reason, attempts >= ATTEMPTS_MAX)
                 }
             };
-            if gives_up {
+            if is_final {
                 return Err(reason);
             }
             self.describe(format!("rewriting shard {}, delayed: {reason}", shard.id));

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_connection_leaves_room_for_the_largest_message_of_another() {
+    async fn one_connection_leaves_space_for_the_largest_message_of_another() {
         let [(greedy, _), (other, _)] = connections();
         let _requests: Vec<_> = std::iter::from_fn(|| greedy.reserve_request(SMALL_REQUEST_BYTES).ok()).collect();
         let _responses: Vec<_> = std::iter::from_fn(|| greedy.reserve_response(MIB).now_or_never()).collect();

@@ -186,14 +186,14 @@ mod tests {
     use super::*;
     use crate::limits::disk_space::tests::healthy;
 
-    fn with_probes(hellos: impl IntoIterator<Item = Hello>) -> Steps {
-        let probed = hellos.into_iter().map(|hello| (hello.node.node_id, hello)).collect();
+    fn with_probes(probes: impl IntoIterator<Item = Hello>) -> Steps {
+        let probed = probes.into_iter().map(|hello| (hello.node.node_id, hello)).collect();
         Steps { probed: Some(probed), ..Steps::begin(CancellationToken::new()) }
     }
 
     #[test]
     fn voter_with_a_failed_transfer_ranks_before_one_that_moved() {
-        let [silent, not_serving, moved, lost, burdened, well] = [1, 2, 3, 4, 5, 6].map(NodeId);
+        let [unreachable, not_serving, moved, lost, burdened, well] = [1, 2, 3, 4, 5, 6].map(NodeId);
         let mut steps = with_probes([
             Hello { serves: false, ..healthy(not_serving) },
             Hello { has_moved: true, ..healthy(moved) },
@@ -202,9 +202,9 @@ mod tests {
             healthy(well),
         ]);
         steps.record_failed_transfer(lost);
-        let mut voters = [silent, not_serving, moved, lost, burdened, well];
+        let mut voters = [unreachable, not_serving, moved, lost, burdened, well];
         steps.rank(ShardId(0), &mut voters);
-        assert_eq!(voters, [well, burdened, lost, moved, not_serving, silent]);
+        assert_eq!(voters, [well, burdened, lost, moved, not_serving, unreachable]);
     }
 
     #[test]

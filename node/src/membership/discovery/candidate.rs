@@ -24,9 +24,9 @@ use uuid::Uuid;
 
 use super::Waiting;
 use super::candidate_service::CandidateService;
-use super::client::{Peer, Standing, describe};
+use super::client::{Peer, Phase, describe};
 use super::joining::ANNOUNCE_INTERVAL;
-use super::survey::{Answers, REPLACE_REMEDY, Step, Survey};
+use super::survey::{PeerStates, REPLACE_REMEDY, Step, Survey};
 use super::wire::{MESSAGE_BYTES_MAX, put_node};
 use crate::core::components::{Components, DiscoveryRules};
 use crate::core::{CoreSlot, WaitReason};
@@ -68,13 +68,13 @@ pub(super) enum Mode {
 /// What the directory holds.
 pub(super) enum Origin {
     Empty,
-    Damaged(Damage),
+    Corrupt(Corruption),
     /// An identity and empty logs, from a bootstrap that stored the identity before the initial members had agreed.
     Unfinished(Record),
 }
 
 /// Why a directory's identity cannot be used.
-pub(super) struct Damage {
+pub(super) struct Corruption {
     /// `None` if the identity file itself is lost.
     pub former: Option<Identity>,
     pub reason: String,
@@ -155,7 +155,7 @@ impl Candidacy<'_> {
             .serve_with_incoming_shutdown(peer.into_stream(), resources.stop.clone().cancelled_owned());
         resources.track(keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
 
-        if let Origin::Damaged(Damage { reason, .. }) = &self.origin {
+        if let Origin::Corrupt(Corruption { reason, .. }) = &self.origin {
             tracing::error!(reason, "this node's data is unusable; it replaces itself once every shard has a quorum without it");
         }
         let waiting = self.waiting;
@@ -168,7 +168,7 @@ impl Candidacy<'_> {
             match (self.poll(&poller).await, &self.origin) {
                 (Ok(outcome), _) => break outcome,
                 (Err(None), _) => {}
-                (Err(Some(why)), Origin::Damaged(damage)) => {
+                (Err(Some(why)), Origin::Corrupt(damage)) => {
                     reason.set(format!("{}; its files are kept, because {why}", damage.reason))
                 }
                 (Err(Some(why)), _) => {
@@ -213,14 +213,14 @@ impl Candidacy<'_> {
     async fn candidate(&mut self) -> Result<Candidate, StartError> {
         let past = match &self.origin {
             Origin::Empty => Past::Empty,
-            Origin::Damaged(damage) => Past::Member { cluster_id: damage.former.map(|former| former.cluster_id) },
+            Origin::Corrupt(damage) => Past::Member { cluster_id: damage.former.map(|former| former.cluster_id) },
             // Another initial member may have recorded this instance id.
             Origin::Unfinished(record) => return Ok(Candidate { birth_id: record.identity.birth_id, past: Past::Empty }),
         };
         let (fs, unusable) = (&*self.components.fs, StartError::of_dir(self.dir));
         let stored = candidate::read(fs, self.dir).await.map_err(&unusable)?;
         let stored = stored.filter(|stored| stored.past != Past::Empty || past == Past::Empty);
-        let candidate = stored.unwrap_or_else(|| Candidate { past, birth_id: self.draw_uuid() });
+        let candidate = stored.unwrap_or_else(|| Candidate { past, birth_id: self.random_uuid() });
         // Also if it is stored: a killed process may have left it unsynced.
         candidate::write(fs, self.dir, &candidate).await.map_err(unusable)?;
         Ok(candidate)
@@ -234,14 +234,14 @@ impl Candidacy<'_> {
             return Ok(self.await_operator(poller, called_by)?);
         }
         let has_listened = poller.started.elapsed() >= LISTEN_MIN || poller.mode == Mode::Founders && !self.may_be_known();
-        let answers = match poller.is_sole_founder() {
-            true => Answers::new(),
+        let peer_states = match poller.is_sole_founder() {
+            true => PeerStates::new(),
             false => poller.ask(poller.listed.iter().cloned().chain(callers).collect()).await,
         };
         if let Origin::Unfinished(record) = &self.origin {
             let own = record.identity.cluster_id;
-            let is_member = |standing: &Standing| matches!(standing, Standing::Member { cluster_id, .. } if *cluster_id == own);
-            if called_by == Some(own) || answers.values().flatten().any(|answer| is_member(&answer.standing)) {
+            let is_member = |phase: &Phase| matches!(phase, Phase::Member { cluster_id, .. } if *cluster_id == own);
+            if called_by == Some(own) || peer_states.values().flatten().any(|peer_state| is_member(&peer_state.phase)) {
                 return Ok(Outcome { record: record.clone(), founders: Vec::new() });
             }
         }
@@ -258,7 +258,7 @@ impl Candidacy<'_> {
             rules: self.rules,
         };
         // A cluster of one need not be reachable.
-        let step = if poller.is_sole_founder() { Step::Bootstrap(vec![poller.own.clone()]) } else { survey.decide(&answers) };
+        let step = if poller.is_sole_founder() { Step::Bootstrap(vec![poller.own.clone()]) } else { survey.decide(&peer_states) };
         let (cluster_id, shards, founders) = match (step, called_by) {
             (Step::Wait(reason), _) => return Err(Some(reason)),
             (Step::Join { cluster_id, shards, members }, _) => {
@@ -274,7 +274,7 @@ impl Candidacy<'_> {
                 if !poller.is_sole_founder() {
                     poller.check_advertised(&founders).await?;
                 }
-                let random = self.draw_uuid();
+                let random = self.random_uuid();
                 (self.rules.cluster_id(random, name), self.settings.cluster.shards, founders)
             }
         };
@@ -335,7 +335,7 @@ impl Candidacy<'_> {
 
     /// Writes the identity last. Until then a restart resumes as the same candidate, and gets the same node id.
     async fn write(&mut self, Outcome { record, founders }: Outcome, past: Past) -> Result<(), StartError> {
-        let (wal_id, identity @ Identity { cluster_id, node_id, .. }) = (self.draw_uuid(), record.identity);
+        let (wal_id, identity @ Identity { cluster_id, node_id, .. }) = (self.random_uuid(), record.identity);
         let (fs, dir, unusable) = (&*self.components.fs, self.dir, StartError::of_dir(self.dir));
         match &self.origin {
             // The marks tell the next start that the others have finished the bootstrap.
@@ -343,14 +343,14 @@ impl Candidacy<'_> {
                 return Marks::read(fs, dir).await?.complete(identity, wal_id).await.map_err(unusable);
             }
             Origin::Unfinished(_) => {}
-            Origin::Empty | Origin::Damaged(_) => {
+            Origin::Empty | Origin::Corrupt(_) => {
                 // Again, because a disk may have been mounted during the wait.
                 if !super::is_own(fs, dir, self.rules, self.former()).await? {
                     return Err(unusable(std::io::Error::other("another disk was mounted while the node waited: restart it")));
                 }
                 if past != Past::Empty {
                     let Components { blocking, engine, .. } = self.components;
-                    old_files::set_aside(fs, &**blocking, Arc::clone(engine), &self.settings.storage, dir, node_id)
+                    old_files::set_aside(fs, &**blocking, Arc::clone(engine), self.settings.of_engine(), dir, node_id)
                         .await
                         .map_err(&unusable)?;
                 }
@@ -372,10 +372,10 @@ impl Candidacy<'_> {
 
     /// The identity whose files are damaged.
     fn former(&self) -> Option<Identity> {
-        if let Origin::Damaged(damage) = &self.origin { damage.former } else { None }
+        if let Origin::Corrupt(damage) = &self.origin { damage.former } else { None }
     }
 
-    fn draw_uuid(&mut self) -> Uuid {
+    fn random_uuid(&mut self) -> Uuid {
         uuid::Builder::from_random_bytes(self.random.random()).into_uuid()
     }
 }
@@ -385,20 +385,20 @@ impl Poller {
         self.node_ids.len() == 1
     }
 
-    async fn ask(&self, addresses: BTreeSet<String>) -> Answers {
-        let answers = addresses.into_iter().map(|address| async move {
-            let answer = Peer::at(&self.connector, &address).discover(self.request.clone()).await;
-            (address, answer.map_err(|status| describe(&status)))
+    async fn ask(&self, addresses: BTreeSet<String>) -> PeerStates {
+        let peer_states = addresses.into_iter().map(|address| async move {
+            let peer_state = Peer::at(&self.connector, &address).discover(self.request.clone()).await;
+            (address, peer_state.map_err(|status| describe(&status)))
         });
-        join_all(answers.collect::<Vec<_>>()).await.into_iter().collect()
+        join_all(peer_states.collect::<Vec<_>>()).await.into_iter().collect()
     }
 
     /// Checks that each initial member responds at the address that the membership will record.
     async fn check_advertised(&self, founders: &[NodeInfo]) -> Result<(), String> {
-        let answers = self.ask(founders.iter().map(|node| node.peer_address.clone()).collect()).await;
+        let peer_states = self.ask(founders.iter().map(|node| node.peer_address.clone()).collect()).await;
         for node in founders {
-            let found = match &answers[&node.peer_address] {
-                Ok(answer) if answer.node.birth_id == node.birth_id => continue,
+            let found = match &peer_states[&node.peer_address] {
+                Ok(peer_state) if peer_state.node.birth_id == node.birth_id => continue,
                 Ok(_) => "another node responds",
                 Err(reason) => reason,
             };

@@ -24,7 +24,7 @@ const CALLERS_MAX: usize = 256;
 struct Shared {
     response: DiscoverResponse,
     /// The runs of other candidates that have asked.
-    askers: BTreeSet<u64>,
+    callers: BTreeSet<u64>,
     /// The members that have called, and when.
     members: BTreeMap<String, Instant>,
     /// Counts new callers of all kinds. A round of answers is void if it changed meanwhile.
@@ -43,7 +43,7 @@ pub(super) struct CandidateService {
 
 impl CandidateService {
     pub(super) fn new(response: DiscoverResponse, mode: Mode, name: Uuid) -> Self {
-        let shared = Shared { response, askers: BTreeSet::new(), members: BTreeMap::new(), news: 0, called_by: None };
+        let shared = Shared { response, callers: BTreeSet::new(), members: BTreeMap::new(), news: 0, called_by: None };
         Self { shared: Arc::new(Mutex::new(shared)), mode, name }
     }
 
@@ -111,10 +111,10 @@ impl Discovery for CandidateService {
         let DiscoverRequest { cluster_name, process_id, member_address } = request.into_inner();
         let mut shared = self.lock();
         if cluster_name == shared.response.cluster_name {
-            if shared.askers.len() >= CALLERS_MAX {
-                shared.askers.clear();
+            if shared.callers.len() >= CALLERS_MAX {
+                shared.callers.clear();
             }
-            let mut is_new = process_id != 0 && shared.askers.insert(process_id);
+            let mut is_new = process_id != 0 && shared.callers.insert(process_id);
             if cairn_api::is_address(&member_address) && shared.members.len() < CALLERS_MAX {
                 is_new |= shared.members.insert(member_address, Instant::now()).is_none();
             }

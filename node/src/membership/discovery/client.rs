@@ -21,15 +21,15 @@ const PROMOTE_MAX: Duration = Duration::from_secs(660);
 
 /// What a peer says about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct PeerState {
     pub cluster_name: String,
     pub node: NodeInfo,
     pub shards: u16,
-    pub standing: Standing,
+    pub phase: Phase,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum Phase {
     /// It has never been a member, and would bootstrap a cluster with these peers.
     Empty {
         peers: Vec<String>,
@@ -51,8 +51,8 @@ impl Peer {
         Self(channel.map(|channel| DiscoveryClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)))
     }
 
-    pub(super) async fn discover(&self, request: DiscoverRequest) -> Result<Answer, Status> {
-        take_answer(within(DISCOVER_MAX, self.0.clone()?.discover(request)).await?)
+    pub(super) async fn discover(&self, request: DiscoverRequest) -> Result<PeerState, Status> {
+        take_peer_state(within(DISCOVER_MAX, self.0.clone()?.discover(request)).await?)
     }
 
     /// Asks for a node id.
@@ -83,16 +83,16 @@ async fn within<T>(time: Duration, call: impl Future<Output = Result<Response<T>
     response.map(Response::into_inner)
 }
 
-fn take_answer(response: DiscoverResponse) -> Result<Answer, Status> {
-    let standing = match response.state() {
-        State::Empty => Standing::Empty { peers: response.peers },
-        State::Joining => Standing::Joining,
-        State::Member => Standing::Member {
+fn take_peer_state(response: DiscoverResponse) -> Result<PeerState, Status> {
+    let phase = match response.state() {
+        State::Empty => Phase::Empty { peers: response.peers },
+        State::Joining => Phase::Joining,
+        State::Member => Phase::Member {
             cluster_id: take_uuid(&response.cluster_id)?,
             founders: response.founders.into_iter().map(|node| take_node(Some(node))).collect::<Result<_, _>>()?,
         },
     };
     let shards = u16::try_from(response.shards).ok().filter(|shards| shards.is_power_of_two() && *shards <= SHARDS_MAX);
     let shards = shards.ok_or_else(|| Status::invalid_argument(format!("it reports {} shards", response.shards)))?;
-    Ok(Answer { cluster_name: response.cluster_name, node: take_node(response.node)?, shards, standing })
+    Ok(PeerState { cluster_name: response.cluster_name, node: take_node(response.node)?, shards, phase })
 }

@@ -7,7 +7,7 @@ use cairn_raft::NodeInfo;
 use uuid::Uuid;
 
 use super::candidate::QUORUM_REMEDY;
-use super::client::{Answer, Standing};
+use super::client::{PeerState, Phase};
 use crate::core::components::DiscoveryRules;
 use crate::data_dir::cluster_id::is_named;
 use crate::settings::is_loopback;
@@ -20,7 +20,7 @@ pub(super) const REPLACE_REMEDY: &str = "if this node's disk is not mounted, mou
     with --join, a new node.id and no cluster.founders, and run `cairn cluster replace OLD_ID PEER_ADDRESS`";
 
 /// The answers of one round by address, or why there was none. It covers the listed peers, and members that have called.
-pub(super) type Answers = BTreeMap<String, Result<Answer, String>>;
+pub(super) type PeerStates = BTreeMap<String, Result<PeerState, String>>;
 
 /// The candidate.
 pub(super) struct Survey<'a> {
@@ -50,10 +50,10 @@ pub(super) enum Step {
 }
 
 impl Survey<'_> {
-    pub(super) fn decide(&self, answers: &Answers) -> Step {
+    pub(super) fn decide(&self, peer_states: &PeerStates) -> Step {
         let mut clusters = BTreeMap::<_, Vec<_>>::new();
-        for (address, answer) in answers {
-            let Ok(Answer { cluster_name, shards, standing: Standing::Member { cluster_id, founders }, .. }) = answer else {
+        for (address, peer_state) in peer_states {
+            let Ok(PeerState { cluster_name, shards, phase: Phase::Member { cluster_id, founders }, .. }) = peer_state else {
                 continue;
             };
             let has_other_name = !self.has_founder_list() && cluster_name != self.cluster_name;
@@ -77,34 +77,37 @@ impl Survey<'_> {
                 Step::Wait(format!("{} already belongs to cluster {cluster_id}: {REPLACE_REMEDY}", members[0]))
             }
             Some(((cluster_id, shards), members)) => Step::Join { cluster_id, shards, members },
-            None if self.is_empty => self.founders(answers).map_or_else(Step::Wait, Step::Bootstrap),
+            None if self.is_empty => self.founders(peer_states).map_or_else(Step::Wait, Step::Bootstrap),
             None => {
-                let others =
-                    answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(|it| it.node.birth_id == self.birth_id));
-                let each: String = others.map(|(address, answer)| format!("; {address} {}", self.describe(answer))).collect();
+                let others = peer_states
+                    .iter()
+                    .filter(|(_, peer_state)| !peer_state.as_ref().is_ok_and(|it| it.node.birth_id == self.birth_id));
+                let each: String =
+                    others.map(|(address, peer_state)| format!("; {address} {}", self.describe(peer_state))).collect();
                 let cluster = self.cluster_id.map_or_else(|| "its cluster".to_owned(), |id| format!("cluster {id}"));
                 let is_namesake =
-                    |it: &Answer| it.cluster_name == self.cluster_name && matches!(it.standing, Standing::Member { .. });
-                let remedy = if answers.values().flatten().any(is_namesake) { OTHER_CLUSTER_REMEDY } else { QUORUM_REMEDY };
+                    |it: &PeerState| it.cluster_name == self.cluster_name && matches!(it.phase, Phase::Member { .. });
+                let remedy = if peer_states.values().flatten().any(is_namesake) { OTHER_CLUSTER_REMEDY } else { QUORUM_REMEDY };
                 Step::Wait(format!("no member of {cluster} responds{each}: {remedy}"))
             }
         }
     }
 
     /// The initial members, if this node is to bootstrap the cluster now.
-    fn founders(&self, answers: &Answers) -> Result<Vec<NodeInfo>, String> {
-        let silent: Vec<_> = self.listed.iter().filter(|address| answers[*address].is_err()).cloned().collect();
-        let required = self.rules.founders(self.listed, &silent);
-        let unlisted = answers.keys().filter(|address| !self.listed.contains(address));
+    fn founders(&self, peer_states: &PeerStates) -> Result<Vec<NodeInfo>, String> {
+        let unreachable: Vec<_> = self.listed.iter().filter(|address| peer_states[*address].is_err()).cloned().collect();
+        let required = self.rules.founders(self.listed, &unreachable);
+        let unlisted = peer_states.keys().filter(|address| !self.listed.contains(address));
         let (mut founders, mut obstacles) = (Vec::new(), Vec::new());
         for (address, id) in required.iter().chain(unlisted).zip(1..) {
             let configured = self.listed.iter().zip(self.node_ids).find(|(listed, _)| *listed == address).map(|(_, id)| *id);
-            match &answers[address] {
-                Ok(answer) if required.contains(address) && self.agrees_with(answer) => match configured {
-                    Some(id) if id != answer.node.node_id => {
-                        obstacles.push(format!("{address} has the node.id {}, but is listed as node {id}", answer.node.node_id));
+            match &peer_states[address] {
+                Ok(peer_state) if required.contains(address) && self.agrees_with(peer_state) => match configured {
+                    Some(id) if id != peer_state.node.node_id => {
+                        obstacles
+                            .push(format!("{address} has the node.id {}, but is listed as node {id}", peer_state.node.node_id));
                     }
-                    _ => founders.push(NodeInfo { node_id: configured.unwrap_or(NodeId(id)), ..answer.node.clone() }),
+                    _ => founders.push(NodeInfo { node_id: configured.unwrap_or(NodeId(id)), ..peer_state.node.clone() }),
                 },
                 other => obstacles.push(format!("{address} {}", self.describe(other))),
             }
@@ -140,34 +143,34 @@ impl Survey<'_> {
         !self.node_ids.is_empty()
     }
 
-    fn agrees_with(&self, answer: &Answer) -> bool {
-        let is_empty = matches!(&answer.standing, Standing::Empty { peers } if peers == self.listed);
-        is_empty && answer.cluster_name == self.cluster_name && answer.shards == self.shards
+    fn agrees_with(&self, peer_state: &PeerState) -> bool {
+        let is_empty = matches!(&peer_state.phase, Phase::Empty { peers } if peers == self.listed);
+        is_empty && peer_state.cluster_name == self.cluster_name && peer_state.shards == self.shards
     }
 
-    fn describe(&self, answer: &Result<Answer, String>) -> String {
-        let answer = match answer {
-            Ok(answer) => answer,
+    fn describe(&self, peer_state: &Result<PeerState, String>) -> String {
+        let peer_state = match peer_state {
+            Ok(peer_state) => peer_state,
             Err(reason) => return format!("does not respond ({reason})"),
         };
         // Without peers, a member has no name, and a candidate has its node id already.
-        let has_peers = match answer.standing {
-            Standing::Member { .. } => !answer.cluster_name.is_empty(),
-            Standing::Empty { .. } | Standing::Joining => answer.node.node_id == NodeId(0),
+        let has_peers = match peer_state.phase {
+            Phase::Member { .. } => !peer_state.cluster_name.is_empty(),
+            Phase::Empty { .. } | Phase::Joining => peer_state.node.node_id == NodeId(0),
         };
-        match &answer.standing {
-            Standing::Member { cluster_id, .. } if self.has_founder_list() => format!("belongs to cluster {cluster_id}"),
+        match &peer_state.phase {
+            Phase::Member { cluster_id, .. } if self.has_founder_list() => format!("belongs to cluster {cluster_id}"),
             _ if !self.has_founder_list() && !has_peers => "was not started with --peers".to_owned(),
             _ if self.has_founder_list() && has_peers => "was started with --peers".to_owned(),
-            _ if self.has_founder_list() && answer.cluster_name != self.cluster_name => {
-                format!("has the cluster.id {}", answer.cluster_name)
+            _ if self.has_founder_list() && peer_state.cluster_name != self.cluster_name => {
+                format!("has the cluster.id {}", peer_state.cluster_name)
             }
-            _ if answer.cluster_name != self.cluster_name => format!("has the cluster name {:?}", answer.cluster_name),
-            Standing::Member { cluster_id, .. } => format!("belongs to cluster {cluster_id}"),
-            Standing::Joining => "has the files of a former member, or is set to only join".to_owned(),
-            Standing::Empty { peers } if peers != self.listed => format!("lists the peers {}", peers.join(",")),
-            Standing::Empty { .. } if answer.shards != self.shards => format!("is set to {} shards", answer.shards),
-            Standing::Empty { .. } => "is empty".to_owned(),
+            _ if peer_state.cluster_name != self.cluster_name => format!("has the cluster name {:?}", peer_state.cluster_name),
+            Phase::Member { cluster_id, .. } => format!("belongs to cluster {cluster_id}"),
+            Phase::Joining => "has the files of a former member, or is set to only join".to_owned(),
+            Phase::Empty { peers } if peers != self.listed => format!("lists the peers {}", peers.join(",")),
+            Phase::Empty { .. } if peer_state.shards != self.shards => format!("is set to {} shards", peer_state.shards),
+            Phase::Empty { .. } => "is empty".to_owned(),
         }
     }
 }
@@ -188,17 +191,17 @@ mod tests {
         NodeInfo { node_id: NodeId(n), birth_id: Uuid::from_u128(n.into()), peer_address, client_address }
     }
 
-    fn empty(n: u64) -> Answer {
+    fn empty(n: u64) -> PeerState {
         let node = NodeInfo { node_id: NodeId(0), ..node(n) };
-        Answer { cluster_name: "orders".to_owned(), node, shards: 2, standing: Standing::Empty { peers: listed() } }
+        PeerState { cluster_name: "orders".to_owned(), node, shards: 2, phase: Phase::Empty { peers: listed() } }
     }
 
-    fn member(n: u64, cluster_id: Uuid, founders: &[u64]) -> Answer {
-        Answer { standing: Standing::Member { cluster_id, founders: founders.iter().copied().map(node).collect() }, ..empty(n) }
+    fn member(n: u64, cluster_id: Uuid, founders: &[u64]) -> PeerState {
+        PeerState { phase: Phase::Member { cluster_id, founders: founders.iter().copied().map(node).collect() }, ..empty(n) }
     }
 
     /// The step of node `own` if all listed peers are empty, except for `others`.
-    fn step(own: u64, is_empty: bool, others: Vec<(u64, Result<Answer, String>)>) -> Step {
+    fn step(own: u64, is_empty: bool, others: Vec<(u64, Result<PeerState, String>)>) -> Step {
         let all = (1..=3).map(|n| (n, Ok(empty(n)))).chain(others);
         let (listed, birth_id) = (&listed(), node(own).birth_id);
         let survey = Survey {
@@ -211,7 +214,7 @@ mod tests {
             cluster_id: None,
             rules: &CairnDiscovery,
         };
-        survey.decide(&all.map(|(n, answer)| (format!("n{n}:2"), answer)).collect())
+        survey.decide(&all.map(|(n, peer_state)| (format!("n{n}:2"), peer_state)).collect())
     }
 
     #[test]
@@ -225,44 +228,44 @@ mod tests {
     #[test]
     fn each_obstacle_to_a_bootstrap_is_named() {
         let staging = || "staging".to_owned();
-        for (peer, answer, reason) in [
+        for (peer, peer_state, reason) in [
             (3, Err("refused".to_owned()), "n3:2 does not respond (refused)"),
-            (3, Ok(Answer { cluster_name: staging(), ..empty(3) }), "n3:2 has the cluster name \"staging\""),
-            (3, Ok(Answer { cluster_name: staging(), ..member(3, CLUSTER, &[]) }), "n3:2 has the cluster name"),
-            (3, Ok(Answer { shards: 4, ..empty(3) }), "n3:2 is set to 4 shards"),
-            (3, Ok(Answer { standing: Standing::Joining, ..empty(3) }), "n3:2 has the files of a former member"),
-            (3, Ok(Answer { standing: Standing::Empty { peers: vec!["x:1".into()] }, ..empty(3) }), "lists the peers x:1"),
+            (3, Ok(PeerState { cluster_name: staging(), ..empty(3) }), "n3:2 has the cluster name \"staging\""),
+            (3, Ok(PeerState { cluster_name: staging(), ..member(3, CLUSTER, &[]) }), "n3:2 has the cluster name"),
+            (3, Ok(PeerState { shards: 4, ..empty(3) }), "n3:2 is set to 4 shards"),
+            (3, Ok(PeerState { phase: Phase::Joining, ..empty(3) }), "n3:2 has the files of a former member"),
+            (3, Ok(PeerState { phase: Phase::Empty { peers: vec!["x:1".into()] }, ..empty(3) }), "lists the peers x:1"),
             (3, Ok(empty(2)), "list each node once"),
-            (3, Ok(Answer { node: NodeInfo { birth_id: Uuid::max(), ..node(2) }, ..empty(3) }), "two peers advertise n2:1"),
+            (3, Ok(PeerState { node: NodeInfo { birth_id: Uuid::max(), ..node(2) }, ..empty(3) }), "two peers advertise n2:1"),
             (4, Err("timed out".to_owned()), "n4:2 does not respond"),
         ] {
-            let step = step(1, true, vec![(peer, answer)]);
+            let step = step(1, true, vec![(peer, peer_state)]);
             assert!(matches!(&step, Step::Wait(why) if why.contains(reason)), "{reason}: {step:?}");
         }
     }
 
     #[test]
     fn initial_member_adopts_the_list_from_any_other_and_everyone_else_joins() {
-        let answers = || vec![(1, Err("refused".to_owned())), (2, Ok(member(2, CLUSTER, &[1, 2, 3])))];
+        let peer_states = || vec![(1, Err("refused".to_owned())), (2, Ok(member(2, CLUSTER, &[1, 2, 3])))];
         assert_eq!(
-            step(3, true, answers()),
+            step(3, true, peer_states()),
             Step::Adopt { cluster_id: CLUSTER, shards: 2, founders: (1..=3).map(node).collect() }
         );
         let join = Step::Join { cluster_id: CLUSTER, shards: 2, members: vec!["n2:2".to_owned()] };
-        assert_eq!(step(4, true, answers()), join);
-        assert_eq!(step(3, false, answers()), join);
+        assert_eq!(step(4, true, peer_states()), join);
+        assert_eq!(step(3, false, peer_states()), join);
     }
 
     #[test]
     fn first_peer_does_not_bootstrap_on_loopback_unless_all_are() {
-        let local = |n| (n, Ok(Answer { node: NodeInfo { peer_address: format!("localhost:{n}"), ..node(n) }, ..empty(n) }));
+        let local = |n| (n, Ok(PeerState { node: NodeInfo { peer_address: format!("localhost:{n}"), ..node(n) }, ..empty(n) }));
         let mixed = step(1, true, vec![local(1)]);
         assert!(matches!(&mixed, Step::Wait(why) if why.contains("localhost:1, which n2:2 cannot reach")), "{mixed:?}");
         assert!(matches!(step(1, true, (1..=3).map(local).collect()), Step::Bootstrap(_)));
     }
 
     #[test]
-    fn damaged_node_of_a_replaced_cluster_is_told_to_empty_its_directory() {
+    fn corrupt_node_of_a_replaced_cluster_must_empty_its_directory() {
         let (listed, birth_id, cluster_id) = (&listed(), node(3).birth_id, Some(CLUSTER));
         let survey = Survey {
             cluster_name: "orders",
@@ -274,8 +277,8 @@ mod tests {
             cluster_id,
             rules: &CairnDiscovery,
         };
-        for (answer, remedy) in [(member(1, Uuid::max(), &[]), OTHER_CLUSTER_REMEDY), (empty(1), QUORUM_REMEDY)] {
-            let step = survey.decide(&[("n1:2".to_owned(), Ok(answer))].into());
+        for (peer_state, remedy) in [(member(1, Uuid::max(), &[]), OTHER_CLUSTER_REMEDY), (empty(1), QUORUM_REMEDY)] {
+            let step = survey.decide(&[("n1:2".to_owned(), Ok(peer_state))].into());
             assert!(matches!(&step, Step::Wait(why) if why.ends_with(remedy)), "{step:?}");
         }
     }
@@ -283,7 +286,7 @@ mod tests {
     #[test]
     fn founder_keeps_its_node_id_and_never_joins() {
         let (listed, node_ids) = (&listed(), &[1, 5, 9].map(NodeId));
-        let founder = |n: u64, node_id| Answer { node: NodeInfo { node_id: NodeId(node_id), ..node(n) }, ..empty(n) };
+        let founder = |n: u64, node_id| PeerState { node: NodeInfo { node_id: NodeId(node_id), ..node(n) }, ..empty(n) };
         let (birth_id, cluster_id) = (node(1).birth_id, Some(CLUSTER));
         let survey = Survey {
             cluster_name: "orders",
@@ -298,11 +301,11 @@ mod tests {
         let step = |third| survey.decide(&listed.iter().cloned().zip([founder(1, 1), founder(2, 5), third].map(Ok)).collect());
         assert_eq!(step(founder(3, 9)), Step::Bootstrap([(1, 1), (2, 5), (3, 9)].map(|(n, id)| founder(n, id).node).into()));
         let drawn = crate::data_dir::cluster_id::derive(Uuid::max(), CLUSTER);
-        let nameless = |cluster_id, founders| Answer { cluster_name: String::new(), ..member(3, cluster_id, founders) };
+        let nameless = |cluster_id, founders| PeerState { cluster_name: String::new(), ..member(3, cluster_id, founders) };
         assert!(matches!(step(nameless(drawn, &[1, 2, 3])), Step::Adopt { cluster_id, .. } if cluster_id == drawn));
         for (third, reason) in [
             (founder(3, 3), "has the node.id 3, but is listed as node 9"),
-            (Answer { cluster_name: "other".to_owned(), ..founder(3, 9) }, "has the cluster.id other"),
+            (PeerState { cluster_name: "other".to_owned(), ..founder(3, 9) }, "has the cluster.id other"),
             (empty(3), "has the node.id 0"),
             (nameless(drawn, &[2, 3]), REPLACE_REMEDY),
             (nameless(Uuid::max(), &[1, 2, 3]), "n3:2 belongs to cluster"),

@@ -37,7 +37,7 @@ impl Channels {
         })
     }
 
-    /// Another member's latency histograms, if it responds and has them.
+    /// Another member's latency histograms, if it responds.
     pub(crate) async fn timings_of(&self, node: &NodeInfo) -> Option<Timings> {
         self.call(node, StatusRequest {}, |mut client, request| async move { client.timings(request).await }).await.ok()
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_client::{Builder, Cairn, Error};
-use cairn_node::token_hash;
+use cairn_node::internals::token_hash;
 use cairn_testkit::{WAIT_MAX, client_address, eventually};
 
 use super::{Secured, policy};

@@ -184,7 +184,7 @@ async fn disk_reserve_is_checked_against_the_stored_shard_count() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut machines = stopped_with_four_shards(folder.path()).await;
     let settings = &mut machines.machine(1).settings;
-    (settings.cluster.shards, settings.storage.memtable_bytes) = (2, 64 << 20);
+    (settings.cluster.shards, settings.storage.memtable_bytes) = (2, Some(64 << 20));
     settings.disk.read_only_below_bytes = 192 << 20;
     assert_eq!([settings.validate(), settings.validate_reserve()].concat(), []);
     let error = refusal(&mut machines, 1).await;
@@ -198,8 +198,8 @@ async fn memory_budget_is_divided_among_the_stored_shard_count() {
     let settings = &mut machines.machine(1).settings;
     (settings.cluster.shards, settings.storage) = (1, cairn_node::StorageSettings::default());
     settings.disk.read_only_below_bytes = 192 << 20;
-    settings.size_store_memory(Some(8 << 30), |_| false);
-    assert_eq!(settings.storage.memtable_bytes, 48 << 20);
+    settings.memory.available_bytes = Some(8 << 30);
+    assert_eq!(settings.store_memory().memtable_bytes, 48 << 20);
     // Three would fit into the reserve, but not four.
     settings.disk.read_only_below_bytes = 160 << 20;
     assert_eq!([settings.validate(), settings.validate_reserve()].concat(), []);

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_machine::{NodeId, ShardId};
-use cairn_node::{NodeInfo, Settings};
+use cairn_node::Settings;
+use cairn_node::internals::NodeInfo;
 use cairn_raft::Identity;
 use cairn_storage::fs::Fs;
 use cairn_storage::log::{Log, LogSettings};

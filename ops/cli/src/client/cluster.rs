@@ -44,7 +44,7 @@ pub async fn connect_for_upload(options: &GlobalOptions) -> anyhow::Result<Cairn
 }
 
 async fn connect_with(builder: Builder, more_filter: &str, options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    logging::to_standard_error(&TelemetrySettings { filter: [WARNINGS, more_filter].concat(), ..TelemetrySettings::default() })?;
+    logging::to_standard_error(&logging::with_filter([WARNINGS, more_filter].concat()))?;
     let connecting = builder.endpoints(options.endpoints.iter().cloned()).deadline(options.deadline).connect();
     let mut connecting = std::pin::pin!(connecting);
     let connected = match tokio::time::timeout(CONNECT_NOTICE_DELAY, &mut connecting).await {

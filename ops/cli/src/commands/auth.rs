@@ -118,7 +118,7 @@ pub fn run(command: &AuthCommand, output: Format) -> anyhow::Result<()> {
     let token = format!("{TOKEN_PREFIX}{high:032x}{low:032x}");
     create(token_file, &token)?;
     eprint_line(format_args!("cairn: wrote the token to {}; add its entry to auth.file on every node", token_file.display()));
-    let entry = Entry { principal: name, tokens: [cairn_node::token_hash(&token)], grants };
+    let entry = Entry { principal: name, tokens: [cairn_node::internals::token_hash(&token)], grants };
     output.record_or_lines(&entry, &entry.toml_lines())
 }
 

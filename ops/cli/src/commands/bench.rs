@@ -10,7 +10,7 @@ use anyhow::Context;
 use bytesize::ByteSize;
 use cairn_bench::{ActorShare, Gauge, NodeUsage, Observer, Plan, Point, PointReport, Scope};
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX};
-use cairn_node::{OwnProcess, Process};
+use cairn_node::internals::{OwnProcess, Process};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cairn_api::{input, x509};
-use cairn_node::{Clock, SystemClock};
+use cairn_node::internals::{Clock, SystemClock};
 use clap::{Args, Subcommand, value_parser};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use cairn_node::{DualStackNetwork, ListenSettings, Settings};
+use cairn_node::internals::DualStackNetwork;
+use cairn_node::{ListenSettings, Settings};
 use clap::{Args, Subcommand};
 
 use crate::exit::ExitError;
@@ -72,13 +73,17 @@ fn key_value(text: &str) -> Result<(String, String), String> {
 }
 
 impl SettingsArguments {
-    /// Merges all layers, validates the result, and sizes the state store's memory.
+    /// Merges all layers, validates the result, and adds the available memory.
     ///
     /// # Errors
     /// Lists the problems, one per line.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
         let mut loaded = self.load_with(|_| {})?;
-        size_store_memory(&mut loaded, memory_limit::available_bytes());
+        let Settings { data_dir, storage, memory, .. } = &mut loaded.settings;
+        let has_unset_size =
+            storage.memtable_bytes.is_none() || storage.table_cache_bytes.is_none() || storage.heads_cached_max.is_none();
+        // A node without a data directory needs its memory for the data.
+        memory.available_bytes = memory_limit::available_bytes().filter(|_| data_dir.is_some() && has_unset_size);
         Ok(loaded)
     }
 
@@ -194,7 +199,7 @@ fn listen_on_all_interfaces(loaded: &mut Loaded<Settings>) {
     let is_ipv6 = discovery.advertise_host.as_ref().is_some_and(|host| host.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok());
     let any = if is_ipv6 { IpAddr::from(Ipv6Addr::UNSPECIFIED) } else { Ipv4Addr::UNSPECIFIED.into() };
     let is_default = ["listen.client", "listen.peer", "listen.http"].map(|key| loaded.is_default(key));
-    let ListenSettings { client, peer, http } = &mut loaded.settings.listen;
+    let ListenSettings { client, peer, http, .. } = &mut loaded.settings.listen;
     for (address, _) in [client, peer, http].into_iter().zip(is_default).filter(|(_, is_default)| *is_default) {
         let port = address.parse::<SocketAddr>().expect("the default is an IP address").port();
         *address = SocketAddr::new(any, port).to_string();
@@ -213,16 +218,15 @@ pub fn dual_stack(loaded: &Loaded<Settings>) -> Option<DualStackNetwork> {
     })
 }
 
-/// Derives `memory.store_bytes` from the available memory unless it is set, and from it the sizes that nothing has set.
-fn size_store_memory(loaded: &mut Loaded<Settings>, available_bytes: Option<u64>) {
+/// Fills in the sizes that the node would derive, to show them.
+fn show_store_memory(loaded: &mut Loaded<Settings>) {
     const BUDGET: &str = "memory.store_bytes";
-    const SIZES: [&str; 3] = ["storage.memtable_bytes", "storage.table_cache_bytes", "storage.heads_cached_max"];
-    let unset: Vec<_> = SIZES.into_iter().filter(|key| loaded.is_default(key)).collect();
-    // A node without a data directory needs its memory for the data.
-    let available_bytes = available_bytes.filter(|_| loaded.settings.data_dir.is_some() && !unset.is_empty());
-    loaded.settings.size_store_memory(available_bytes, |key| !unset.contains(&key));
-    if loaded.settings.memory.store_bytes.is_some() {
-        loaded.derived.extend(unset.into_iter().map(|key| (key, BUDGET)).chain([(BUDGET, "available memory")]));
+    let (sizes, Settings { storage, memory, .. }) = (loaded.settings.store_memory(), &mut loaded.settings);
+    (memory.store_bytes, storage.memtable_bytes) = (sizes.budget_bytes, Some(sizes.memtable_bytes));
+    (storage.table_cache_bytes, storage.heads_cached_max) = (Some(sizes.block_cache_bytes), Some(sizes.heads_max));
+    if sizes.budget_bytes.is_some() {
+        let keys = ["storage.memtable_bytes", "storage.table_cache_bytes", "storage.heads_cached_max"];
+        loaded.derived.extend(keys.map(|key| (key, BUDGET)).into_iter().chain([(BUDGET, "available memory")]));
     }
 }
 
@@ -270,7 +274,8 @@ impl Row for Effective {
 pub fn run(command: &ConfigCommand, output: Format) -> anyhow::Result<()> {
     match command {
         ConfigCommand::Check(arguments) => {
-            let loaded = arguments.load()?;
+            let mut loaded = arguments.load()?;
+            show_store_memory(&mut loaded);
             let in_files = loaded.settings.check_files();
             if !in_files.is_empty() {
                 let problems: Vec<_> = in_files.iter().map(|problem| loaded.problem(&problem.key, &problem.reason)).collect();
@@ -303,11 +308,23 @@ mod tests {
         let mut missing = Vec::new();
         let defaults = toml::Table::try_from(Settings::default()).expect("settings are plain data");
         missing_from(&table, &defaults, "", &mut missing);
-        // Setting these would override the memory budget.
-        assert_eq!(missing, ["storage.heads_cached_max", "storage.memtable_bytes", "storage.table_cache_bytes"]);
-        for key in missing {
-            let name = key.trim_start_matches("storage.");
-            assert!(DEFAULT_FILE.contains(&format!("\n# {name} = {}\n", defaults["storage"][name])), "{key}");
+        assert_eq!(missing, [""; 0]);
+        // These are only shown, because setting them would override the memory budget.
+        let sizes = settings.store_memory();
+        let shown = [
+            format!("memtable_bytes = {}", sizes.memtable_bytes),
+            format!("table_cache_bytes = {}", sizes.block_cache_bytes),
+            format!("heads_cached_max = {}", sizes.heads_max),
+        ];
+        for line in shown {
+            assert!(
+                DEFAULT_FILE.contains(&format!(
+                    "
+# {line}
+"
+                )),
+                "{line}"
+            );
         }
     }
 

@@ -4,7 +4,8 @@ use std::io::Read;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
-use cairn_node::{Components, DualStackNetwork, Node, Settings};
+use cairn_node::internals::DualStackNetwork;
+use cairn_node::{Components, Node, Settings};
 use clap::Args;
 use futures::FutureExt;
 
@@ -37,7 +38,7 @@ pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
     if let Some(dir) = &settings.data_dir {
-        tracing::info!(data_dir = %dir.display(), store_memory_bytes = settings.memory.store_bytes, "starting");
+        tracing::info!(data_dir = %dir.display(), store_memory_bytes = settings.store_memory().budget_bytes, "starting");
     }
     let ended = serve(settings, network, arguments.stop_with_parent).await;
     signals::exit_soon(ended.as_ref().map_or_else(error::exit_of, |()| Exit::Success));

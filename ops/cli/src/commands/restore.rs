@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use cairn_node::restore::{Restore, Restored, Source};
+use cairn_node::internals::{restore::Restore, restore::Restored, restore::Source};
 use cairn_node::{Components, Settings};
 use clap::{ArgGroup, Args};
 use uuid::Uuid;

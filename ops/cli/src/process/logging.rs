@@ -148,6 +148,13 @@ impl<W: io::Write> io::Write for Escaped<W> {
     }
 }
 
+/// The default logging settings, with another filter.
+pub fn with_filter(filter: String) -> TelemetrySettings {
+    let mut telemetry = TelemetrySettings::default();
+    telemetry.filter = filter;
+    telemetry
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,7 +162,7 @@ mod tests {
     /// The messages that pass a filter, before and during a shutdown.
     fn logged(directives: &str) -> Vec<String> {
         static STOPPING: AtomicBool = AtomicBool::new(false);
-        let telemetry = TelemetrySettings { filter: directives.to_owned(), ..TelemetrySettings::default() };
+        let telemetry = with_filter(directives.to_owned());
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let lines = tracing_subscriber::fmt().with_env_filter(filter(&telemetry).expect("the filter is valid"));
         let lines = lines.with_writer(file.reopen().expect("it exists")).finish();
@@ -192,7 +199,7 @@ mod tests {
 
     #[test]
     fn filter_ignores_spaces_around_directives_and_rejects_a_missing_comma() {
-        let read = |text: &str| filter(&TelemetrySettings { filter: text.to_owned(), ..TelemetrySettings::default() });
+        let read = |text: &str| filter(&with_filter(text.to_owned()));
         let [spaced, tight] =
             ["openraft=error, info ", "openraft=error,info"].map(|text| read(text).expect("the filter is valid").to_string());
         assert_eq!(spaced, tight);

@@ -1,7 +1,7 @@
 //! Times in flags. A flag that selects or deletes data refuses a number whose unit is unclear, and a time in the future: either
 //! would silently select everything.
 
-use cairn_node::{Clock, SystemClock};
+use cairn_node::internals::{Clock, SystemClock};
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::Offset;

@@ -22,7 +22,7 @@ fn token_goes_only_into_a_new_private_file() {
     let run = |line| run_in(dir.path(), &[("CAIRN_TOKEN_FILE", "unrelated")], line);
     let read = |name| fs::read_to_string(dir.path().join(name)).expect("the file exists").trim().to_owned();
     let made = run("auth token app --token-file app --write order| --read= --role admin,monitor");
-    let (token, hash) = (read("app"), cairn_node::token_hash(read("app")));
+    let (token, hash) = (read("app"), cairn_node::internals::token_hash(read("app")));
     assert!(token.len() == 70 && !format!("{made:?}").contains(&token), "{made:?}");
     let entry = format!(
         "\n[principals.app]\ntokens = [\"{hash}\"]\nread = [\"\"]\nwrite = [\"order|\"]\nroles = [\"admin\", \"monitor\"]\n"
@@ -31,7 +31,10 @@ fn token_goes_only_into_a_new_private_file() {
     assert_eq!(dir.path().join("app").metadata().expect("it exists").permissions().mode() & 0o777, 0o600);
 
     assert_fails(&run("auth token app --token-file app"), 3, "exists");
-    assert_eq!(run("-o json auth token app --token-file next").json()["tokens"][0], cairn_node::token_hash(read("next")));
+    assert_eq!(
+        run("-o json auth token app --token-file next").json()["tokens"][0],
+        cairn_node::internals::token_hash(read("next"))
+    );
     assert!(read("app") == token && read("next") != token);
     assert_fails(&run("auth token app"), 2, "--token-file");
     assert_fails(&run("auth token a.b --token-file other"), 2, "letters");

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use cairn_client::{Cairn, SubscriptionOffset};
-use cairn_node::{Clock, SystemClock};
+use cairn_node::internals::{Clock, SystemClock};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
-use cairn_node::{Clock, Components, Node, Settings, SystemClock};
+use cairn_node::internals::{Clock, SystemClock};
+use cairn_node::{Components, Node, Settings};
 
 use crate::backup::Archive;
 use crate::monitoring::SkewedClock;

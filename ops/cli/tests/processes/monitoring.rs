@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use cairn_machine::Timestamp;
-use cairn_node::{Clock, Components, Node, Settings, SystemClock};
+use cairn_node::internals::{Clock, SystemClock};
+use cairn_node::{Components, Node, Settings};
 use rustix::process::Signal;
 
 use crate::one_address::make_leader;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
 use cairn_machine::{Batch, ShardId};
-use cairn_node::EntryId;
+use cairn_node::internals::EntryId;
 use cairn_raft::proto::append_reply::Outcome;
 use cairn_raft::proto::{AppendReply, AppendRequest};
 use prost::Message;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
 use cairn_machine::{Reply, ShardId, WriteOutcome};
-use cairn_node::{AppliedEntry, EntryId};
+use cairn_node::internals::{AppliedEntry, EntryId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Ballot;

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_machine::ShardId;
-use cairn_node::{EngineFactory, EntryId, StorageSettings};
+use cairn_node::internals::{EngineFactory, EntryId};
+use cairn_storage::FjallSettings;
 use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
 use cairn_storage::keys::{Family, meta};
 use cairn_storage::store::Generation;
@@ -106,7 +107,7 @@ struct TappedFactory {
 }
 
 impl EngineFactory for TappedFactory {
-    fn open(&self, dir: &Path, settings: &StorageSettings) -> Result<Arc<dyn Engine>, EngineError> {
+    fn open(&self, dir: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         Ok(Arc::new(TappedEngine { machine: self.machine, real: self.real.open(dir, settings)?, checker: self.checker.clone() }))
     }
 }

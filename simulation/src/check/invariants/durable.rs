@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_node::EntryId;
+use cairn_node::internals::EntryId;
 use cairn_storage::log::inspect::{Content, Frame};
 
 use super::Ballot;

@@ -17,7 +17,7 @@ pub(super) fn check_status(seen: &StatusSample, message_commands_max: usize) -> 
         ("commands", in_flight.commands, commands_max),
         ("command bytes", in_flight.command_bytes, limits.in_flight_bytes_max),
         ("replays", in_flight.replays, limits.replays_max),
-        ("inline reads", in_flight.short_reads, limits.replays_max),
+        ("inline reads", in_flight.inline_reads, limits.replays_max),
         ("follows", in_flight.follows, limits.follows_max),
     ] {
         if count > limit {
@@ -31,14 +31,16 @@ pub(super) fn check_status(seen: &StatusSample, message_commands_max: usize) -> 
 
 #[cfg(test)]
 mod tests {
-    use cairn_node::{InFlight, LimitSettings};
+    use cairn_node::LimitSettings;
+    use cairn_node::internals::InFlight;
 
     use super::*;
 
     #[test]
     fn exceeding_a_limit_is_a_violation() {
         let holds = |in_flight| {
-            let limits = LimitSettings { in_flight_commands_max: 50, replays_max: 4, ..LimitSettings::default() };
+            let mut limits = LimitSettings::default();
+            (limits.in_flight_commands_max, limits.replays_max) = (50, 4);
             check_status(&StatusSample { node: 1, incarnation: 1, in_flight, limits, shards: Vec::new() }, 48).ok()
         };
         assert_eq!(holds(InFlight { commands: 49, replays: 3, ..InFlight::default() }), Some(false));

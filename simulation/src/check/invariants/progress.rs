@@ -1,7 +1,7 @@
 //! The baseline for monotonicity checks: the node's previous status in this incarnation or, after a start, its durable state.
 
 use cairn_machine::ShardId;
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 
 use super::durable::DurableShard;
 use super::{Ballot, Observed, ballot_of};

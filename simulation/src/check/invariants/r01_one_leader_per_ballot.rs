@@ -2,7 +2,7 @@
 //!
 //! Raft paper, section 5.2, "election safety". A vote is durable before it is sent (section 5.1, persistent state).
 
-use cairn_node::{GroupStatus, Role};
+use cairn_node::internals::{GroupStatus, Role};
 
 use super::{Checked, Observed, ballot_of, is_leader, violation};
 

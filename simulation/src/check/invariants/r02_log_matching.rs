@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use cairn_machine::ShardId;
-use cairn_node::EntryId;
+use cairn_node::internals::EntryId;
 use cairn_storage::log::inspect::{Content, Record};
 
 use super::{Checked, Observed, named, violation};

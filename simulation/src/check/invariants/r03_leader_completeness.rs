@@ -4,7 +4,7 @@
 //! the entry was created, so an intermediate leader need not have it. The tail of a new leader's log may not be durable yet. That
 //! case is checked once it is: no entry of this leader may replace an applied one.
 
-use cairn_node::{EntryId, GroupStatus};
+use cairn_node::internals::{EntryId, GroupStatus};
 use cairn_storage::log::inspect::{Content, Record};
 
 use super::{Checked, Observed, ballot_of, ballot_of_entry, is_leader, named, violation};

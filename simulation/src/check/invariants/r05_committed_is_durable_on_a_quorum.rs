@@ -3,7 +3,7 @@
 //! Raft paper, section 5.3. Clients get responses only for applied entries, so every acknowledged write is synced on a quorum.
 
 use cairn_machine::ShardId;
-use cairn_node::{EntryId, GroupStatus};
+use cairn_node::internals::{EntryId, GroupStatus};
 
 use super::{Checked, Observed, named, violation};
 

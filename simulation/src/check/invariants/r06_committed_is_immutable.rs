@@ -3,7 +3,7 @@
 //! Raft paper, section 5.3: a leader never removes committed entries, and a follower removes only those that conflict with the
 //! leader's log.
 
-use cairn_node::EntryId;
+use cairn_node::internals::EntryId;
 use cairn_storage::log::inspect::{Content, Record};
 
 use super::durable::first_gone;

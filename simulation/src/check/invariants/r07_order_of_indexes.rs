@@ -7,7 +7,7 @@
 //! checked only once the cluster is idle.
 
 use cairn_machine::ShardId;
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 use cairn_storage::log::inspect::Content;
 
 use super::{Checked, Observed, named, violation};

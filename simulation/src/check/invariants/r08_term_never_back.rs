@@ -2,7 +2,7 @@
 //!
 //! Raft paper, section 5.1: the current term "increases monotonically" and is persistent.
 
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 
 use super::progress::Progress;
 use super::{Checked, ballot_of, check_monotonic};

@@ -3,7 +3,7 @@
 //! Raft paper, sections 5.1 (persistent state) and 5.2 (one vote per term). Here that means that votes increase in ballot order.
 
 use cairn_machine::ShardId;
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 
 use super::progress::Progress;
 use super::{Ballot, Checked, Observed, ballot_of, check_monotonic};

@@ -4,7 +4,7 @@
 //! startup without a leader.
 
 use cairn_machine::ShardId;
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 
 use super::progress::Progress;
 use super::{Checked, Observed, check_monotonic};

@@ -2,7 +2,7 @@
 //!
 //! Raft paper, figure 2: the last applied index "increases monotonically".
 
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 
 use super::{Checked, check_monotonic};
 

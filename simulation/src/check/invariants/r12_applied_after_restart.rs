@@ -2,7 +2,7 @@
 //!
 //! Raft paper, section 7: a checkpoint replaces the entries that it covers, and purged entries cannot be reapplied.
 
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 
 use super::progress::Progress;
 use super::{Checked, Observed, check_monotonic};

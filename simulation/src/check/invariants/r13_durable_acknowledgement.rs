@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use cairn_machine::ShardId;
-use cairn_node::{EntryId, GroupStatus};
+use cairn_node::internals::{EntryId, GroupStatus};
 
 use super::durable::{DurableEntry, DurableShard};
 use super::progress::Progress;

@@ -3,7 +3,7 @@
 //! Raft paper, section 2: replicated state machines "compute identical copies of the same state". The hash is a chain over
 //! decisions, not over stored data, because each node garbage-collects deleted events on its own schedule.
 
-use cairn_node::GroupStatus;
+use cairn_node::internals::GroupStatus;
 
 use super::applied::Applied;
 use super::{Checked, Observed, named, violation};

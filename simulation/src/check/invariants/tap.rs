@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_machine::ShardId;
-use cairn_node::Voted;
+use cairn_node::internals::Voted;
 use cairn_storage::log::inspect::{self, Content, Frame};
 
 use crate::check::Finding;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_machine::{NodeId, ShardId};
-use cairn_node::{EntryId, GroupMembers, GroupStatus, InFlight, LimitSettings, Replication, Role, Voted};
+use cairn_node::LimitSettings;
+use cairn_node::internals::{EntryId, GroupMembers, GroupStatus, InFlight, Replication, Role, Voted};
 use cairn_raft::proto::append_reply::Outcome;
 use cairn_raft::proto::{self, AppendReply, AppendRequest, LogId};
 use cairn_storage::log::inspect::{Content, Frame, FrameKind, Record};

@@ -72,7 +72,7 @@ async fn small_write_overtakes_every_kind_of_costly_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn excess_is_rejected_at_once_with_the_later_commands_of_its_journal() {
+async fn excess_is_rejected_immediately_with_the_later_commands_of_its_journal() {
     let mut fixture = fixture(1);
     let (admitted, later) = (0..11, [small(10), small(11), small(13), medium(14)]);
     fixture.submit_items(admitted.chain(11..13).map(large).chain(later));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use bytesize::ByteSize;
 use cairn_backup::{Agent, AgentSettings, Status};
-use cairn_node::{Clock, SystemClock};
+use cairn_node::internals::{Clock, SystemClock};
 use clap::Args;
 use serde::Serialize;
 use tokio::net::TcpListener;

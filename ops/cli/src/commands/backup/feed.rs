@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 use cairn_backup::{Archive, Content, Piece, RestorePoint};
-use cairn_node::EntryId;
-use cairn_node::restore::{Restore, RestoreError};
+use cairn_node::internals::EntryId;
+use cairn_node::internals::{restore::Restore, restore::RestoreError};
 use futures::StreamExt;
 use tokio::sync::mpsc;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_backup::Status;
 use cairn_machine::Timestamp;
-use cairn_node::{Clock, SystemClock};
+use cairn_node::internals::{Clock, SystemClock};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, header};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use bytesize::ByteSize;
 use cairn_backup::{Archive, RestorePoint};
-use cairn_node::restore::{Restore, Source};
+use cairn_node::internals::{restore::Restore, restore::Source};
 use cairn_node::{Components, Settings};
 use clap::Args;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use cairn_node::restore::{Restore, Source};
+use cairn_node::internals::{restore::Restore, restore::Source};
 
 use crate::commands::backup::{self, Origin};
 use crate::commands::journal::time;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cairn_node::restore::Restored;
+use cairn_node::internals::restore::Restored;
 use serde::Serialize;
 use uuid::Uuid;
 

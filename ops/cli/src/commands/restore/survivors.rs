@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use bytesize::ByteSize;
-use cairn_node::restore::{Restore, Salvage, SalvageStep};
+use cairn_node::internals::{restore::Restore, restore::Salvage, restore::SalvageStep};
 
 use super::Target;
 use crate::exit::{Exit, ExitError};
