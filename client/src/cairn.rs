@@ -203,8 +203,8 @@ impl Cairn {
     ///
     /// Dropping a large save aborts its upload in the background, which is retried for up to 5 s. Call this before the process
     /// exits. Otherwise each abandoned upload occupies one of its shard's upload slots for two minutes.
-    pub async fn uploads_ended(&self) {
-        self.client.uploads_ended().await;
+    pub async fn wait_for_uploads(&self) {
+        self.client.wait_for_uploads().await;
     }
 }
 

@@ -170,7 +170,7 @@ impl Client {
             .clone())
     }
 
-    pub(crate) async fn uploads_ended(&self) {
+    pub(crate) async fn wait_for_uploads(&self) {
         let shards: Vec<_> = self.inner.save_limits.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
         for save_limits in shards {
             drop(save_limits.uploads.acquire_many(u32::try_from(UPLOADS_MAX).expect("the limit fits in u32")).await);

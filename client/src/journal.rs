@@ -23,7 +23,7 @@ use crate::transport::pipeline::RequestKind;
 ///
 /// Reads are linearizable unless [`Journal::with_freshness`] selects a weaker level.
 ///
-/// A handle from [`JournalWriter::journal`](crate::JournalWriter::journal) or [`Journal::in_the_name_of`] carries a
+/// A handle from [`JournalWriter::journal`](crate::JournalWriter::journal) or [`Journal::on_behalf_of`] carries a
 /// writer's identity, so its deletions and snapshot saves are fenced like that writer's writes. A handle from
 /// [`Cairn::journal`](crate::Cairn::journal) carries no identity.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub enum Deletion {
     Permanent,
 }
 
-/// The progress of a large snapshot upload or download. See [`Journal::with_transfers_told`].
+/// The progress of a large snapshot upload or download. See [`Journal::with_transfer_progress`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Transfer {
     /// Bytes transferred so far.
@@ -110,7 +110,7 @@ impl Journal {
 
     /// Reports the progress of large snapshot uploads and downloads to `transfers`, for example to show a progress bar.
     #[must_use]
-    pub fn with_transfers_told(mut self, transfers: watch::Sender<Transfer>) -> Self {
+    pub fn with_transfer_progress(mut self, transfers: watch::Sender<Transfer>) -> Self {
         self.transfers = Some(transfers);
         self
     }
@@ -167,7 +167,7 @@ impl Journal {
     /// Returns a handle that deletes and saves snapshots on behalf of `writer`, so that these commands are fenced like its
     /// writes.
     #[must_use]
-    pub fn in_the_name_of(&self, writer: &WriterId, epoch: Option<WriterEpoch>) -> Self {
+    pub fn on_behalf_of(&self, writer: &WriterId, epoch: Option<WriterEpoch>) -> Self {
         Self { writer: writer.clone(), epoch, ..self.clone() }
     }
 

@@ -82,10 +82,10 @@ pub use writer::{JournalWriter, Submitted};
 #[doc(hidden)]
 pub mod internals {
     pub use crate::backup::{Backup, Base};
-    pub use crate::stream::resumable::attended;
+    pub use crate::stream::resumable::run_in_task;
     pub use crate::timer::deadline_in;
     pub use crate::timer::lazy::LazyTimer;
-    pub use crate::timer::shared::answer_by;
+    pub use crate::timer::shared::response_by;
     pub use crate::transport::activity::ServerActivity;
     pub use crate::write::check_atomic_write;
 }

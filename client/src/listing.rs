@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::limits::LIST_PAGE_JOURNALS;
 use crate::routing::router::{Effect, Target};
-use crate::stream::resumable::attended;
+use crate::stream::resumable::run_in_task;
 use crate::transport::node_channels::rpc_attempt;
 
 /// Lists the journals whose persistence id starts with a prefix, in bytewise order. Returned by
@@ -119,7 +119,7 @@ impl Journals {
         };
         let attempt = rpc_attempt(request, |node, request| async move { node.journal().list(request).await });
         let (client, target) = (self.client.clone(), self.target.clone());
-        attended(async move { client.router().call(&target, Effect::Read, client.deadline(), attempt).await }).boxed().shared()
+        run_in_task(async move { client.router().call(&target, Effect::Read, client.deadline(), attempt).await }).boxed().shared()
     }
 
     async fn fetch(&mut self) -> Result<(), Error> {

@@ -77,7 +77,7 @@ impl Journal {
     ///
     /// If a chunked save fails or is dropped, the client aborts the upload. If the abort does not reach the server, the chunks
     /// occupy one of the shard's 64 upload slots for two minutes. To avoid this at process exit, wait for
-    /// [`Cairn::uploads_ended`](crate::Cairn::uploads_ended).
+    /// [`Cairn::wait_for_uploads`](crate::Cairn::wait_for_uploads).
     ///
     /// # Errors
     ///

@@ -161,7 +161,7 @@ impl Core {
         let deadline = if self.has_lost_leader(shard) { deadline.min(Instant::now() + LEADERLESS_WAIT_MAX) } else { deadline };
         let found_removed = async {
             loop {
-                tokio::time::sleep(shard.group.silent_max()).await;
+                tokio::time::sleep(shard.group.unreachable_after()).await;
                 if shard.is_removed().await {
                     break;
                 }

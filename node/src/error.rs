@@ -27,16 +27,16 @@ const REPLACE: &str = ". If the other nodes have a quorum, empty the data direct
     Start any other with --join, a new node.id and no cluster.founders, and run `cairn cluster replace OLD_ID PEER_ADDRESS`. \
     Without a quorum, keep the files and use `cairn restore`";
 
-fn remedy_if(is_damage: bool) -> &'static str {
-    if is_damage { REPLACE } else { "" }
+fn remedy_if(is_corruption: bool) -> &'static str {
+    if is_corruption { REPLACE } else { "" }
 }
 
 fn log_remedy(error: &LogError) -> String {
     match error {
-        LogError::Damaged { what, .. } if what == WAL_MISSING => format!(
+        LogError::Corrupt { what, .. } if what == WAL_MISSING => format!(
             ". If `log` has its own disk, check that it is mounted, and restart. Go on only if the WAL is lost for good{REPLACE}"
         ),
-        LogError::Damaged { .. } => REPLACE.to_owned(),
+        LogError::Corrupt { .. } => REPLACE.to_owned(),
         LogError::UnsupportedVersion { .. } => ": run the release that wrote it, or a later one".to_owned(),
         LogError::Io { .. } => "; check the disk, its free space and the permissions".to_owned(),
         _ => String::new(),
@@ -63,11 +63,11 @@ pub enum StartError {
         error: io::Error,
     },
     /// The identity file is corrupt, or the data directory belongs to another node.
-    #[error("{0}{remedy}", remedy = remedy_if(matches!(.0, IdentityError::Damaged { .. })))]
+    #[error("{0}{remedy}", remedy = remedy_if(matches!(.0, IdentityError::Corrupt { .. })))]
     Identity(#[from] IdentityError),
     /// The data directory is quarantined because it lost acknowledged entries. Wipe it and replace the node under a new id.
     #[error("the data directory is quarantined and must not be used again (see {}): {reason}{REPLACE}", path.display())]
-    Condemned {
+    Quarantined {
         /// Path of the quarantine marker.
         path: PathBuf,
         /// What was lost.
@@ -101,7 +101,7 @@ pub enum StartError {
     Engine(#[from] EngineError),
     /// A shard's state store cannot be opened.
     #[error("cannot open the state store: {0}")]
-    Tables(#[from] StoreError),
+    Store(#[from] StoreError),
     /// A shard cannot be opened.
     #[error(transparent)]
     Shard(#[from] cairn_raft::StartError),
@@ -140,18 +140,18 @@ impl StartError {
 
     /// Whether stored data is corrupt or lost.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         if let Self::Failed(failed) = self {
-            return failed.is_damage();
+            return failed.is_corruption();
         }
         matches!(
             self,
-            Self::Identity(IdentityError::Damaged { .. })
-                | Self::Condemned { .. }
-                | Self::Log(LogError::Damaged { .. })
-                | Self::Engine(EngineError::Damaged { .. })
-                | Self::Tables(StoreError::Damaged { .. })
-                | Self::Shard(cairn_raft::StartError::TablesLost { .. })
+            Self::Identity(IdentityError::Corrupt { .. })
+                | Self::Quarantined { .. }
+                | Self::Log(LogError::Corrupt { .. })
+                | Self::Engine(EngineError::Corrupt { .. })
+                | Self::Store(StoreError::Corrupt { .. })
+                | Self::Shard(cairn_raft::StartError::StoreLost { .. })
         )
     }
 }
@@ -164,7 +164,7 @@ pub enum DigestError {
     NoSuchShard(ShardId),
     /// The shard's state store cannot be read.
     #[error("cannot read the state store: {0}")]
-    Tables(#[from] StoreError),
+    Store(#[from] StoreError),
 }
 
 /// A fatal error of a running node. The process must exit.
@@ -196,10 +196,10 @@ pub enum Failed {
 impl Failed {
     /// Whether stored data is corrupt or lost.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
-            Self::Start(error) => error.is_damage(),
-            _ => matches!(self, Self::Log(LogError::Damaged { .. }) | Self::Shard(Fatal { is_lasting: true, .. })),
+            Self::Start(error) => error.is_corruption(),
+            _ => matches!(self, Self::Log(LogError::Corrupt { .. }) | Self::Shard(Fatal { is_permanent: true, .. })),
         }
     }
 

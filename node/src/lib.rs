@@ -44,7 +44,7 @@ pub use crate::core::components::Components;
 pub mod internals {
     pub use cairn_raft::{GroupMembers, GroupStatus, NodeInfo, Replication, Role, TimeControl, Voted};
     pub use cairn_storage::EntryId;
-    pub use cairn_storage::store::{AppliedEntry, AppliedObserver, Applying, CairnStateMachine, StateMachine};
+    pub use cairn_storage::store::{AppliedEntry, AppliedObserver, ApplyView, CairnStateMachine, StateMachine};
 
     pub use crate::access::{CONSOLE_KEY_FILE, token_hash};
     pub use crate::backup::restore;

@@ -269,7 +269,7 @@ impl Member {
             biased;
             () = async { self.drain(deadline).await; self.flush(deadline).await } => {}
             // The node may win an election meanwhile.
-            never = cairn_raft::make_way(&self.core.groups, heartbeat) => match never {},
+            never = cairn_raft::transfer_leadership_while_not_serving(&self.core.groups, heartbeat) => match never {},
         }
         self.resources.end(deadline).await;
         tracing::info!("stopped");
@@ -293,7 +293,7 @@ impl Member {
             match tokio::time::timeout_at(deadline, group.store().flush()).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {
-                    let fatal = Fatal { shard: group.shard(), reason: error.to_string(), is_lasting: false };
+                    let fatal = Fatal { shard: group.shard(), reason: error.to_string(), is_permanent: false };
                     Failed::Shard(fatal).report(&self.resources.failed);
                 }
                 // No data is lost, because it is in the WAL.
@@ -456,7 +456,7 @@ async fn start(
         random: Mutex::new(request_random),
         purges: crate::core::purge::Purges::default(),
         identity,
-        own: groups.card().node.clone(),
+        own: groups.descriptor().node.clone(),
         groups: Arc::clone(&groups),
         peers: Arc::clone(&peers),
         peer_tls,

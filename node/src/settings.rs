@@ -368,14 +368,14 @@ impl Default for LimitSettings {
 
 impl Default for RaftSettings {
     fn default() -> Self {
-        let GroupSettings { timing, trailing_max, log_keep_entries, log_keep_bytes, log_entries_max, .. } =
+        let GroupSettings { timing, coalescing_delay_max, log_keep_entries, log_keep_bytes, log_entries_max, .. } =
             GroupSettings::new(ShardId(0));
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Self {
             heartbeat_interval_ms: millis(timing.heartbeat),
             election_timeout_ms_min: millis(timing.election_min),
             election_timeout_ms_max: millis(timing.election_max),
-            trailing_ms_max: millis(trailing_max),
+            trailing_ms_max: millis(coalescing_delay_max),
             log_keep_entries,
             log_keep_bytes,
             log_entries_max,

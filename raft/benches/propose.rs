@@ -56,12 +56,12 @@ impl Shard {
         let (blocking, durable) = (Arc::new(InlineBlocking), Some(shard_log.durable()));
         let store =
             ShardStore::open(engine, SHARD, blocking, durable, StoreSettings::default()).await.expect("open the state store");
-        let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), birth_id: Uuid::from_u128(2) };
+        let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), instance_id: Uuid::from_u128(2) };
         let (time_control, seed) = (None, [7; 32]);
         let peers = Peers::new(identity, Arc::new(NoPeers), None);
         let components = GroupComponents { log: shard_log, store, peers, time_control, seed };
         let group = Group::start(GroupSettings::new(SHARD), components).await.expect("start the group");
-        let node = NodeInfo { node_id: identity.node_id, birth_id: identity.birth_id, ..NodeInfo::default() };
+        let node = NodeInfo { node_id: identity.node_id, instance_id: identity.instance_id, ..NodeInfo::default() };
         group.initialize(vec![node]).await.expect("bootstrap the group");
         group.watch().wait_for(|now| now.is_leader).await.expect("the group is running");
         Self { group, log, log_thread }

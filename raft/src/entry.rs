@@ -44,7 +44,7 @@ pub(crate) struct Record(Bytes);
 
 impl Record {
     pub fn new(batch: &Batch) -> Self {
-        Self(batch.encode_behind(&[VERSION, KIND_BATCH]))
+        Self(batch.encode_with_header(&[VERSION, KIND_BATCH]))
     }
 
     /// A placeholder for a record that is read from the log when it is applied. No input decodes to it.
@@ -236,7 +236,7 @@ fn put_members(bytes: &mut BytesMut, members: &Members) {
         bytes.put_u64_le(node.node_id.0);
         put_text(bytes, &node.peer_address);
         put_text(bytes, &node.client_address);
-        bytes.put_u128_le(node.birth_id.as_u128());
+        bytes.put_u128_le(node.instance_id.as_u128());
     }
 }
 
@@ -253,8 +253,8 @@ fn take_members(rest: &mut Bytes) -> Result<Members, RecordError> {
         let node_id = NodeId(take_u64(rest, "node id")?);
         let peer_address = take_text(rest)?;
         let client_address = take_text(rest)?;
-        let birth_id = take_uuid(rest, "instance id")?;
-        nodes.insert(id, NodeInfo { node_id, peer_address, client_address, birth_id });
+        let instance_id = take_uuid(rest, "instance id")?;
+        nodes.insert(id, NodeInfo { node_id, peer_address, client_address, instance_id });
     }
     if voters.is_empty() && nodes.is_empty() {
         return Ok(Members::default());

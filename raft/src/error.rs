@@ -44,7 +44,7 @@ pub enum ReadError {
     /// This replica is inconsistent: it lost acknowledged entries or is ahead of a leader. This lasts until the node stops; use
     /// another node.
     #[error("{reason}")]
-    Unsound {
+    Inconsistent {
         /// How the inconsistency was detected.
         reason: String,
     },
@@ -93,7 +93,7 @@ pub enum StartError {
         "shard {shard}: the state store is lost (applied {applied:?}, log purged up to {purged}) and no peer provided a \
          checkpoint: {reason}. Start the other nodes and try again; if none has the store, restore a backup"
     )]
-    TablesLost {
+    StoreLost {
         /// The shard.
         shard: ShardId,
         /// The state store's applied index.
@@ -122,7 +122,7 @@ pub enum StartError {
 }
 
 /// A shard's Raft core has stopped and cannot recover within the process. The node must exit, and should be restarted unless
-/// [`is_lasting`](Self::is_lasting) is set.
+/// [`is_permanent`](Self::is_permanent) is set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("shard {shard} stopped: {reason}")]
 pub struct Fatal {
@@ -131,5 +131,5 @@ pub struct Fatal {
     /// The cause.
     pub reason: String,
     /// Whether the failure is permanent: the data directory has lost acknowledged entries and must not be used again.
-    pub is_lasting: bool,
+    pub is_permanent: bool,
 }

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use cairn_machine::{Batch, NodeId, Reply, ShardId};
 use cairn_storage::ShardStore;
 use cairn_storage::log::ShardLog;
-use cairn_storage::read_progress::Reads;
+use cairn_storage::read_progress::ReadTracker;
 use futures::FutureExt;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -76,24 +76,24 @@ struct Inner {
     raft: RaftGroup,
     log: ShardLog,
     log_store: LogStore,
-    log_reads: Reads,
+    log_reads: ReadTracker,
     store: ShardStore,
     peers: Arc<Peers>,
     shared: Arc<Shared>,
     meter: Arc<LogMeter>,
-    /// The state store's size on disk, as of opening or the last [`Group::note_tables_bytes`].
+    /// The state store's size on disk, as of opening or the last [`Group::set_store_bytes`].
     store_bytes: AtomicU64,
     /// The WAL's disk is low on space.
     is_space_low: AtomicBool,
     /// The result of the last poll: see [`leadership::disk_stall`].
-    is_disk_hung: AtomicBool,
+    is_disk_stalled: AtomicBool,
     /// The index after the last entry that the core was asked to purge.
     purge_requested_next: AtomicU64,
     backup_hold: backup::BackupHold,
     repair_hold: repair::RepairHold,
     repair_leases: repair::lease::Leases,
     replication: Arc<ReplicationState>,
-    heartbeats_heard: AtomicU64,
+    heartbeats_received: AtomicU64,
     sync_stall: SyncStall,
     /// Limits the proposals in flight.
     proposal_permits: Arc<Semaphore>,
@@ -131,10 +131,10 @@ impl Group {
         &self.inner.store
     }
 
-    /// Registers commands that this leader is about to propose. [`Self::settling_barrier`] waits for them, on every node.
+    /// Registers commands that this leader is about to propose. [`Self::resolving_barrier`] waits for them, on every node.
     #[must_use]
-    pub fn take_in(&self) -> PendingProposal {
-        self.inner.pending_proposals.take_in(self.term())
+    pub fn register_proposal(&self) -> PendingProposal {
+        self.inner.pending_proposals.register_proposal(self.term())
     }
 
     /// This node's id.
@@ -157,7 +157,7 @@ impl Group {
         self.propose_in_term(self.term(), batch)
     }
 
-    /// Like [`Self::propose`], for commands that were [registered](Self::take_in) in `term`. Fails with
+    /// Like [`Self::propose`], for commands that were [registered](Self::register_proposal) in `term`. Fails with
     /// [`ProposeError::NotLeader`] in any other term.
     pub fn propose_in_term(
         &self,
@@ -296,13 +296,13 @@ impl Group {
 
     /// Reports the state store's size on disk. The log retains no more bytes of old entries than that. Until the first call, the
     /// size at opening is used. The group does not measure it itself, because that could block on a stalled disk.
-    pub fn note_tables_bytes(&self, bytes: u64) {
+    pub fn set_store_bytes(&self, bytes: u64) {
         self.inner.store_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Sets whether the WAL's disk is low on space. If so, no entries are retained for individual followers. A follower that lags
     /// beyond the ordinary retention then needs a (new) checkpoint.
-    pub fn set_room_short(&self, is_short: bool) {
+    pub fn set_low_on_space(&self, is_short: bool) {
         self.inner.is_space_low.store(is_short, Ordering::Relaxed);
     }
 
@@ -313,8 +313,8 @@ impl Group {
 
     /// Whether this shard is waiting for a stalled disk.
     #[must_use]
-    pub fn is_disk_hung(&self) -> bool {
-        self.inner.is_disk_hung.load(Ordering::Relaxed)
+    pub fn is_disk_stalled(&self) -> bool {
+        self.inner.is_disk_stalled.load(Ordering::Relaxed)
     }
 
     /// Whether the apply backlog is so large that callers would wait for it if this node were the leader.
@@ -381,19 +381,19 @@ impl Group {
     /// The followers whose state hash differed from this node's at the same index while it was the leader. Includes this node if
     /// it has applied entries that a leader lacks.
     #[must_use]
-    pub fn replicas_that_differ(&self) -> Vec<NodeId> {
+    pub fn divergent_replicas(&self) -> Vec<NodeId> {
         let own = self.divergence().check_not_ahead().is_err().then(|| self.node_id());
         self.divergence().found().into_iter().chain(own).collect()
     }
 
     /// The number of heartbeats received since startup. Being able to reach the leader does not prove the reverse direction.
     #[must_use]
-    pub fn heartbeats_heard(&self) -> u64 {
-        self.inner.heartbeats_heard.load(Ordering::Relaxed)
+    pub fn heartbeats_received(&self) -> u64 {
+        self.inner.heartbeats_received.load(Ordering::Relaxed)
     }
 
     pub(crate) fn count_heartbeat(&self) {
-        self.inner.heartbeats_heard.fetch_add(1, Ordering::Relaxed);
+        self.inner.heartbeats_received.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Waits while the WAL's fsync is [overdue](crate::replication::sync_stall).
@@ -430,14 +430,14 @@ impl Group {
 
     /// The instance id that the membership records for a node id.
     pub(crate) fn known_instance(&self, node_id: NodeId) -> Option<uuid::Uuid> {
-        self.inner.leadership.borrow().members.get(node_id).map(|node| node.birth_id)
+        self.inner.leadership.borrow().members.get(node_id).map(|node| node.instance_id)
     }
 
     /// The other voters that have responded to this leader within a lease.
     fn live_voters<'a>(&self, status: &'a GroupStatus) -> impl Iterator<Item = (&'a NodeInfo, &'a Replication)> + use<'a> {
         let lease = self.inner.settings.timing.election_max;
         let others = status.members.voters.iter().filter_map(|voter| Some((voter, status.replication.get(&voter.node_id)?)));
-        others.filter(move |(_, follower)| follower.silent.is_some_and(|elapsed| elapsed < lease))
+        others.filter(move |(_, follower)| follower.since_response.is_some_and(|elapsed| elapsed < lease))
     }
 }
 

@@ -15,7 +15,7 @@ pub struct NodeInfo {
     /// The address of the client port, as `host:port`.
     pub client_address: String,
     /// The instance id of its data directory. A wiped node has a new one and is rejected under its old node id.
-    pub birth_id: Uuid,
+    pub instance_id: Uuid,
 }
 
 impl NodeInfo {
@@ -39,13 +39,13 @@ pub struct Identity {
     /// The node's id in the cluster.
     pub node_id: NodeId,
     /// The instance id: a random id created with the data directory.
-    pub birth_id: Uuid,
+    pub instance_id: Uuid,
 }
 
 impl Identity {
     /// This identity as the caller or recipient of a peer RPC.
     pub(crate) fn party(&self) -> Party {
-        Party { node_id: self.node_id, birth_id: self.birth_id }
+        Party { node_id: self.node_id, instance_id: self.instance_id }
     }
 }
 
@@ -53,24 +53,24 @@ impl Identity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Party {
     pub node_id: NodeId,
-    pub birth_id: Uuid,
+    pub instance_id: Uuid,
 }
 
 impl Party {
     pub fn parse(text: &str) -> Option<Self> {
-        let (node_id, birth_id) = text.split_once('/')?;
-        Some(Self { node_id: NodeId(node_id.parse().ok()?), birth_id: birth_id.parse().ok()? })
+        let (node_id, instance_id) = text.split_once('/')?;
+        Some(Self { node_id: NodeId(node_id.parse().ok()?), instance_id: instance_id.parse().ok()? })
     }
 }
 
 impl From<&NodeInfo> for Party {
     fn from(node: &NodeInfo) -> Self {
-        Self { node_id: node.node_id, birth_id: node.birth_id }
+        Self { node_id: node.node_id, instance_id: node.instance_id }
     }
 }
 
 impl fmt::Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.node_id, self.birth_id)
+        write!(f, "{}/{}", self.node_id, self.instance_id)
     }
 }

@@ -34,7 +34,9 @@ mod tests;
 
 pub use cluster::address_overrides::find_moved_members;
 pub use cluster::bootstrap::{read_initial_members, write_initial_members};
-pub use cluster::leader_balancer::{BalanceSettings, balance_leaders, make_way, make_way_where_moved};
+pub use cluster::leader_balancer::{
+    BalanceSettings, balance_leaders, transfer_leadership_if_moved, transfer_leadership_while_not_serving,
+};
 pub use cluster::peer_service::PeerService;
 pub use cluster::registry::{Groups, NodeDescriptor};
 pub use cluster::segment_gc::release_log_pins;
@@ -48,7 +50,7 @@ pub use settings::{GroupSettings, Timing};
 pub use status::{GroupMembers, GroupStatus, Leadership, Replication, Role, Voted, is_majority};
 pub use transport::peers::clock::{ClockExchange, ClockReport};
 pub use transport::peers::ping::Pinger;
-pub use transport::peers::{Fitness, Hello, PeerCall, PeerConnector, Peers};
+pub use transport::peers::{Fitness, PeerCall, PeerConnector, Peers, ProbeResponse};
 
 // Public for tools that inspect peer traffic.
 #[doc(hidden)]

@@ -34,10 +34,10 @@ pub struct Ancestor {
 /// The ancestors of a shard, oldest first. Empty unless its cluster was restored.
 ///
 /// # Errors
-/// [`StoreError::Damaged`] if the membership cannot be decoded.
+/// [`StoreError::Corrupt`] if the membership cannot be decoded.
 pub fn ancestors(store: &ShardStore) -> Result<Vec<Ancestor>, StoreError> {
     let decoded = decode_members(store.membership().as_ref(), &store.seen_nodes());
-    let (_, record) = decoded.map_err(|error| StoreError::Damaged { what: format!("membership: {error}") })?;
+    let (_, record) = decoded.map_err(|error| StoreError::Corrupt { what: format!("membership: {error}") })?;
     Ok(record.ancestors)
 }
 
@@ -45,7 +45,7 @@ pub fn ancestors(store: &ShardStore) -> Result<Vec<Ancestor>, StoreError> {
 #[must_use]
 pub fn stored_instance(store: &ShardStore, node_id: NodeId) -> Option<Uuid> {
     let (_, record) = decode_members(store.membership().as_ref(), &store.seen_nodes()).ok()?;
-    record.members.get_node(&node_id.0).map(|node| node.birth_id)
+    record.members.get_node(&node_id.0).map(|node| node.instance_id)
 }
 
 /// Decodes a log record. Returns `None` for a blank entry, and for a membership, which a restore replaces.

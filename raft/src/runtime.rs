@@ -90,7 +90,7 @@ impl ShardRuntime {
 async fn pausable<T: Future>(clock: Arc<dyn TimeControl>, future: T) -> T::Output {
     let mut future = pin!(future);
     poll_fn(|context| {
-        ready!(clock.poll_works(context));
+        ready!(clock.poll_running(context));
         future.as_mut().poll(context)
     })
     .await
@@ -114,7 +114,7 @@ pub(crate) fn bind_stream<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item 
     match runtime.and_then(|runtime| Some((runtime.clock.clone()?, runtime))) {
         None => Either::Left(stream),
         Some((clock, runtime)) => Either::Right(futures::stream::poll_fn(move |context| {
-            ready!(clock.poll_works(context));
+            ready!(clock.poll_running(context));
             runtime.enter(|| stream.poll_next_unpin(context))
         })),
     }

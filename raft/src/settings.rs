@@ -40,7 +40,7 @@ pub struct GroupSettings {
     pub timing: Timing,
     /// Maximum coalescing delay for appends to a follower outside the fastest quorum. It applies while commits take less than a
     /// quarter of it. Heartbeats are delayed for half as long. Zero disables coalescing.
-    pub trailing_max: Duration,
+    pub coalescing_delay_max: Duration,
     /// The number of flushed entries retained for lagging followers, unless all members hold them.
     pub log_keep_entries: u64,
     /// Approximate limit on the bytes of flushed entries retained, regardless of `log_keep_entries`.
@@ -61,7 +61,7 @@ pub struct GroupSettings {
     /// Interval of the maintenance loop, which runs log compaction.
     pub maintenance_interval: Duration,
     /// Log compaction also runs whenever the log has grown by this many bytes.
-    pub upkeep_bytes: u64,
+    pub maintenance_bytes: u64,
     /// Addresses of the peers to fetch a checkpoint from if the state store is lost.
     pub recovery_peers: Vec<String>,
     /// How long to retry that fetch before a final round, after which startup fails. The first few transfers do not count, nor
@@ -77,7 +77,7 @@ impl GroupSettings {
             shard,
             shards: 1,
             timing: Timing::default(),
-            trailing_max: Duration::from_millis(8),
+            coalescing_delay_max: Duration::from_millis(8),
             log_keep_entries: 20_000,
             log_keep_bytes: 64 * 1024 * 1024,
             // About 40 seconds of checkpoint transfer.
@@ -87,7 +87,7 @@ impl GroupSettings {
             log_segments_max: 2_048,
             log_entries_max: 8_000_000,
             maintenance_interval: Duration::from_millis(1_000),
-            upkeep_bytes: 4 * 1024 * 1024,
+            maintenance_bytes: 4 * 1024 * 1024,
             recovery_peers: Vec::new(),
             recovery_deadline: Duration::from_secs(60),
         }

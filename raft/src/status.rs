@@ -89,7 +89,7 @@ pub struct Replication {
     /// The number of entries that it lacks.
     pub lag_entries: u64,
     /// Time since its last response; `None` if it has never responded to this leader.
-    pub silent: Option<Duration>,
+    pub since_response: Option<Duration>,
 }
 
 /// A node's vote. It is durable before any other node learns of it.
@@ -194,7 +194,7 @@ pub(crate) fn replication(metrics: &RaftMetrics<Types>) -> BTreeMap<NodeId, Repl
         .map(|(id, matched)| {
             let matched = matched.as_ref().map(|id| id.index);
             let has = matched.map_or(0, |index| index + 1);
-            (NodeId(*id), Replication { matched, lag_entries: next.saturating_sub(has), silent: since_response(id) })
+            (NodeId(*id), Replication { matched, lag_entries: next.saturating_sub(has), since_response: since_response(id) })
         })
         .collect()
 }

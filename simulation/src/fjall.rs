@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_node::internals::EngineFactory;
-use cairn_storage::engine::{Compaction, Manner, Order, Row, RunRow, Scan, TableView};
-use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, Table};
+use cairn_storage::engine::{CompactionOutcome, IoPriority, KeyspaceView, Order, Row, RunRow, Scan};
+use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, Keyspace};
 use delegate::delegate;
 use tempfile::TempDir;
 
@@ -70,7 +70,7 @@ impl FjallFiles {
 
 impl EngineFactory for FjallFiles {
     fn open(&self, _: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        let settings = FjallSettings { compacted_at_once_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX, ..settings };
+        let settings = FjallSettings { one_step_bytes_max: COMPACTED_AT_ONCE_BYTES_MAX, ..settings };
         // The host's real free space must not affect the run.
         let real = FjallEngine::open(self.dir.path(), settings)?.with_free_bytes(|_| Ok(u64::MAX));
         Ok(Arc::new(MeasuredEngine { real, sizes: self.sizes.clone() }))
@@ -83,27 +83,27 @@ struct MeasuredEngine {
 }
 
 impl Engine for MeasuredEngine {
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError> {
         let real = self.real.open(name)?;
         Ok(Arc::new(MeasuredTable { real, name: name.to_owned(), sizes: self.sizes.clone() }))
     }
 
-    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
+    fn drop_keyspace(&self, name: &str) -> Result<(), EngineError> {
         self.sizes.lock().remove(name);
-        self.real.drop_table(name)
+        self.real.drop_keyspace(name)
     }
 
     delegate! {
         to self.real {
-            fn tables(&self) -> Result<Vec<String>, EngineError>;
-            fn damages(&self) -> u64;
-            fn room_bytes(&self) -> Result<u64, EngineError>;
+            fn keyspaces(&self) -> Result<Vec<String>, EngineError>;
+            fn corruptions(&self) -> u64;
+            fn free_bytes(&self) -> Result<u64, EngineError>;
         }
     }
 }
 
 struct MeasuredTable {
-    real: Arc<dyn Table>,
+    real: Arc<dyn Keyspace>,
     name: String,
     sizes: Sizes,
 }
@@ -114,7 +114,7 @@ impl MeasuredTable {
     }
 }
 
-impl TableView for MeasuredTable {
+impl KeyspaceView for MeasuredTable {
     delegate! {
         to self.real {
             fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
@@ -124,10 +124,10 @@ impl TableView for MeasuredTable {
     }
 }
 
-impl Table for MeasuredTable {
-    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+impl Keyspace for MeasuredTable {
+    fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let mut size = self.size();
-        self.real.ingest_in(manner, &mut run.inspect(|(key, value)| size.take(key, value.as_ref())))?;
+        self.real.ingest_with(priority, &mut run.inspect(|(key, value)| size.take(key, value.as_ref())))?;
         self.sizes.lock().insert(self.name.clone(), size);
         Ok(())
     }
@@ -138,9 +138,9 @@ impl Table for MeasuredTable {
         Ok(self.real.scan_keys(Scan::ascending(&start, to, 1, usize::MAX))?.pop())
     }
 
-    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
         let compaction = self.real.compact(is_wanted)?;
-        if compaction == Compaction::Done {
+        if compaction == CompactionOutcome::Done {
             let everything = Scan { from: &[], to: &END, order: Order::Ascending, rows_max: usize::MAX, bytes_max: usize::MAX };
             let mut size = Size::default();
             self.real.scan(everything)?.iter().for_each(|(key, value)| size.take(key, Some(value)));
@@ -149,7 +149,7 @@ impl Table for MeasuredTable {
         Ok(compaction)
     }
 
-    fn is_merging_held_up(&self) -> bool {
+    fn is_compaction_blocked(&self) -> bool {
         false
     }
 
@@ -175,9 +175,9 @@ impl Table for MeasuredTable {
 
     delegate! {
         to self.real {
-            fn view(&self) -> Box<dyn TableView>;
+            fn view(&self) -> Box<dyn KeyspaceView>;
             fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
-            fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
+            fn gc_blobs(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError>;
             fn check(&self) -> Result<(), EngineError>;
         }
     }
@@ -200,7 +200,7 @@ mod tests {
         let table = open();
         let size = || (table.disk_bytes(), table.rows_removed_estimate().expect("is known"));
         assert_eq!(size(), (300, 1));
-        assert_eq!(table.compact(&|| true), Ok(Compaction::Done));
+        assert_eq!(table.compact(&|| true), Ok(CompactionOutcome::Done));
         assert_eq!(size(), (200, 0));
     }
 }

@@ -137,7 +137,7 @@ impl ReplaySink for RawWrites {
         unreachable!("no write is partial or deleted");
     }
 
-    fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
+    fn put_raw_write(&mut self, write: &StoredWrite) -> bool {
         self.bodies.extend_from_slice(&write.body);
         self.count += u64::from(write.count);
         true

@@ -23,7 +23,7 @@ pub use install::{CheckpointError, CheckpointInstall, CompleteCheckpoint};
 pub(crate) use install::{check_free_space, refused};
 
 use crate::blocking::BlockingExt;
-use crate::engine::{EngineError, Row, Scan, TableView};
+use crate::engine::{EngineError, KeyspaceView, Row, Scan};
 use crate::entry::EntryId;
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, chunk};
@@ -39,7 +39,7 @@ const FRAME_ROWS_MAX: usize = 16 * 1024;
 
 /// A shard's state at one entry, read frame by frame. It pins the engine's files, so drop it after reading.
 pub struct Checkpoint {
-    view: Arc<dyn TableView>,
+    view: Arc<dyn KeyspaceView>,
     disk_bytes: u64,
     meta: Meta,
     shard: ShardId,
@@ -68,7 +68,7 @@ impl Default for CheckpointCursor {
 }
 
 impl CheckpointCursor {
-    fn next_row(&mut self, view: &dyn TableView) -> Result<Option<Row>, StoreError> {
+    fn next_row(&mut self, view: &dyn KeyspaceView) -> Result<Option<Row>, StoreError> {
         if self.rows.is_empty() {
             self.rows = next_rows(view, &self.next_key)?.into();
             if let Some((last, _)) = self.rows.back() {
@@ -93,7 +93,7 @@ impl ShardStore {
         };
         let opened = inner.blocking.run(move || {
             let disk_bytes = keyspace.live_bytes();
-            let view: Arc<dyn TableView> = keyspace.view().into();
+            let view: Arc<dyn KeyspaceView> = keyspace.view().into();
             let meta = read_meta(&*view)?.unwrap_or_default();
             Ok::<_, StoreError>((view, disk_bytes, meta))
         });
@@ -135,15 +135,15 @@ impl Checkpoint {
 /// Scans up to one frame of rows starting at `from`. Empty at the end.
 ///
 /// Corruption does not fail the store. Otherwise one node's repair could stop its peers, over data that no client has requested.
-fn next_rows(view: &dyn TableView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
+fn next_rows(view: &dyn KeyspaceView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
     view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET)).map_err(|error| match error {
-        EngineError::Damaged { place, reason } => StoreError::corrupt(format!("{place}: {reason}")),
+        EngineError::Corrupt { location, reason } => StoreError::corrupt(format!("{location}: {reason}")),
         failure => failure.into(),
     })
 }
 
 fn next_frame(
-    view: &dyn TableView,
+    view: &dyn KeyspaceView,
     shard: ShardId,
     mut cursor: CheckpointCursor,
 ) -> Result<(Bytes, Option<CheckpointCursor>), StoreError> {

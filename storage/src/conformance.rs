@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::engine::{Compaction, Engine, EngineError, Manner, RunRow, Scan, Table, TableView};
+use crate::engine::{CompactionOutcome, Engine, EngineError, IoPriority, Keyspace, KeyspaceView, RunRow, Scan};
 
 /// A location where an engine can be opened repeatedly, with its durable state preserved.
 pub(crate) trait Reopen {
@@ -26,7 +26,7 @@ pub(crate) fn run<R: Reopen>(location: &dyn Fn() -> R) {
     data_survives_reopening(&location());
     keyspace_recreated_after_reopening_survives(&location());
     large_and_empty_values_round_trip(&location());
-    gentle_ingestion_is_durable(&location());
+    low_priority_ingestion_is_durable(&location());
     compaction_does_not_change_reads(&location());
 }
 
@@ -38,11 +38,11 @@ fn removal(key: &str) -> RunRow {
     (Bytes::copy_from_slice(key.as_bytes()), None)
 }
 
-fn ingest(keyspace: &dyn Table, rows: Vec<RunRow>) {
+fn ingest(keyspace: &dyn Keyspace, rows: Vec<RunRow>) {
     keyspace.ingest(&mut rows.into_iter()).expect("ingests");
 }
 
-fn keys(view: &dyn TableView, scan: Scan<'_>) -> Vec<String> {
+fn keys(view: &dyn KeyspaceView, scan: Scan<'_>) -> Vec<String> {
     let text = |key: Bytes| String::from_utf8(key.to_vec()).expect("ASCII");
     let rows: Vec<String> = view.scan(scan).expect("scans").into_iter().map(|(key, _)| text(key)).collect();
     if scan.bytes_max == usize::MAX {
@@ -52,7 +52,7 @@ fn keys(view: &dyn TableView, scan: Scan<'_>) -> Vec<String> {
     rows
 }
 
-fn get(view: &dyn TableView, key: &str) -> Option<String> {
+fn get(view: &dyn KeyspaceView, key: &str) -> Option<String> {
     let value = view.get(key.as_bytes()).expect("reads")?;
     Some(String::from_utf8(value.to_vec()).expect("ASCII"))
 }
@@ -118,10 +118,10 @@ fn unsorted_run_is_rejected_atomically(location: &impl Reopen) {
 }
 
 /// The run spans many write-back chunks, so that some have left the page cache when it ends.
-fn gentle_ingestion_is_durable(location: &impl Reopen) {
+fn low_priority_ingestion_is_durable(location: &impl Reopen) {
     let rows: Vec<(Bytes, Bytes)> = (0..200).map(|number| (vec![b'k', number].into(), vec![number; 10_000].into())).collect();
     let mut run = rows.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
-    location.open().open("t").expect("opens").ingest_in(Manner::Gentle, &mut run).expect("ingests");
+    location.open().open("t").expect("opens").ingest_with(IoPriority::Low, &mut run).expect("ingests");
     let engine = location.open();
     let found = engine.open("t").expect("opens").scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX));
     assert!(found.expect("scans") == rows);
@@ -133,7 +133,7 @@ fn views_do_not_see_later_runs(location: &impl Reopen) {
     ingest(&*keyspace, vec![row("a", "1"), row("b", "1")]);
     let view = keyspace.view();
     ingest(&*keyspace, vec![removal("a"), row("b", "2"), row("c", "2")]);
-    assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Done | Compaction::NotItsTurn)));
+    assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done | CompactionOutcome::Busy)));
     assert_eq!(get(&*view, "a").as_deref(), Some("1"));
     assert_eq!(get(&*view, "b").as_deref(), Some("1"));
     assert_eq!(keys(&*view, Scan::ascending(b"a", b"z", 9, usize::MAX)), ["a", "b"]);
@@ -146,11 +146,11 @@ fn keyspaces_are_isolated_and_can_be_dropped(location: &impl Reopen) {
     ingest(&*one, vec![row("a", "1")]);
     ingest(&*other, vec![row("a", "2")]);
     assert_eq!(get(&*one, "a").as_deref(), Some("1"));
-    assert_eq!(engine.tables().expect("lists"), ["shard-1", "shard-10"]);
-    engine.drop_table("shard-1").expect("drops");
-    engine.drop_table("never").expect("a missing keyspace is not an error");
+    assert_eq!(engine.keyspaces().expect("lists"), ["shard-1", "shard-10"]);
+    engine.drop_keyspace("shard-1").expect("drops");
+    engine.drop_keyspace("never").expect("a missing keyspace is not an error");
     assert_eq!(get(&*one, "a").as_deref(), Some("1"), "an open handle keeps working");
-    assert_eq!(engine.tables().expect("lists"), ["shard-10"]);
+    assert_eq!(engine.keyspaces().expect("lists"), ["shard-10"]);
     drop(one);
     let again = engine.open("shard-1").expect("opens");
     assert_eq!(get(&*again, "a"), None, "a recreated keyspace is empty");
@@ -160,7 +160,7 @@ fn keyspaces_are_isolated_and_can_be_dropped(location: &impl Reopen) {
 fn data_survives_reopening(location: &impl Reopen) {
     for round in 0..4u32 {
         let engine = location.open();
-        assert_eq!(engine.tables().expect("lists").len(), usize::from(round > 0));
+        assert_eq!(engine.keyspaces().expect("lists").len(), usize::from(round > 0));
         let keyspace = engine.open("t").expect("opens");
         for before in 0..round {
             assert_eq!(get(&*keyspace, &format!("k{before}")).as_deref(), Some("1"));
@@ -178,7 +178,7 @@ fn keyspace_recreated_after_reopening_survives(location: &impl Reopen) {
         for round in 0..40 {
             ingest(&*dropped, vec![row("a", &round.to_string())]);
         }
-        engine.drop_table("again").expect("drops");
+        engine.drop_keyspace("again").expect("drops");
     }
     {
         let engine = location.open();
@@ -187,7 +187,7 @@ fn keyspace_recreated_after_reopening_survives(location: &impl Reopen) {
         engine.open("later").expect("opens");
     }
     let engine = location.open();
-    assert_eq!(engine.tables().expect("lists"), ["again", "kept", "later"]);
+    assert_eq!(engine.keyspaces().expect("lists"), ["again", "kept", "later"]);
     assert_eq!(get(&*engine.open("again").expect("opens"), "a").as_deref(), Some("new"));
 }
 
@@ -222,9 +222,9 @@ fn compaction_does_not_change_reads(location: &impl Reopen) {
     }
     let all = || keyspace.scan(Scan::ascending(b"k", b"l", 999, usize::MAX)).expect("scans");
     let before = all();
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert_eq!(all(), before);
-    assert_eq!(keyspace.sweep(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.gc_blobs(&|| true), Ok(CompactionOutcome::Done));
     assert_eq!(all(), before);
     assert!(!before.is_empty());
 }

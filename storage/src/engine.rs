@@ -7,7 +7,7 @@
 //! - An ingestion is atomic, both for readers and across a crash, and is durable when it returns.
 //! - Ingestions into one keyspace become visible and durable in order.
 //! - Every error is fatal, because the state on disk is then unknown. There are two exceptions: a keyspace that runs out of disk
-//!   space during a checkpoint install is dropped, and a failed [`Table::value_bytes`] is ignored.
+//!   space during a checkpoint install is dropped, and a failed [`Keyspace::value_bytes`] is ignored.
 
 use std::sync::Arc;
 
@@ -23,18 +23,18 @@ pub type RunRow = (Bytes, Option<Bytes>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// The engine cannot be opened: its files are locked by another process, have another format version, or cannot be accessed.
-    #[error("cannot open the engine at {place}: {reason}")]
+    #[error("cannot open the engine at {location}: {reason}")]
     Unopenable {
         /// The engine's location.
-        place: String,
+        location: String,
         /// The underlying error.
         reason: String,
     },
-    /// The engine's files are corrupt. It cannot be opened, or the scan of a [view](Table::view) has failed, which is not fatal.
-    #[error("the engine at {place} is corrupt: {reason}")]
-    Damaged {
+    /// The engine's files are corrupt. It cannot be opened, or the scan of a [view](Keyspace::view) has failed, which is not fatal.
+    #[error("the engine at {location} is corrupt: {reason}")]
+    Corrupt {
         /// The engine's location.
-        place: String,
+        location: String,
         /// The underlying error.
         reason: String,
     },
@@ -113,7 +113,7 @@ impl<'a> Scan<'a> {
 }
 
 /// Read access to one keyspace.
-pub trait TableView: Send + Sync {
+pub trait KeyspaceView: Send + Sync {
     /// Returns the value of `key`.
     ///
     /// # Errors
@@ -126,7 +126,7 @@ pub trait TableView: Send + Sync {
     /// Any error is fatal to the node.
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError>;
 
-    /// Like [`TableView::scan`], but returns only keys. Values are not read and do not count toward the byte limit.
+    /// Like [`KeyspaceView::scan`], but returns only keys. Values are not read and do not count toward the byte limit.
     ///
     /// # Errors
     /// Any error is fatal to the node.
@@ -136,7 +136,7 @@ pub trait TableView: Send + Sync {
 /// The outcome of a compaction or blob GC that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Compaction {
+pub enum CompactionOutcome {
     /// All reclaimable space was reclaimed.
     Done,
     /// Blocked by a condition that may clear, such as low disk space. The rows are unchanged.
@@ -145,35 +145,35 @@ pub enum Compaction {
         reason: String,
     },
     /// Busy: another keyspace is being compacted, or a view pins the space to reclaim. The rows are unchanged.
-    NotItsTurn,
+    Busy,
 }
 
 /// The I/O priority of an ingestion. It does not affect what is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum IoPriority {
     /// As fast as possible, because other work waits for it.
-    Eager,
+    High,
     /// Slower, with less use of disk bandwidth and page cache. For bulk loading a keyspace that has no readers yet.
-    Gentle,
+    Low,
 }
 
-/// The steps of a [scrub](Table::scrub). Each reads at most 1 MiB, and yields the bytes read or a description of a corrupt file.
+/// The steps of a [scrub](Keyspace::scrub). Each reads at most 1 MiB, and yields the bytes read or a description of a corrupt file.
 pub type Scrub = Box<dyn Iterator<Item = Result<u64, String>> + Send>;
 
 /// A keyspace: one sorted map on disk.
-pub trait Table: TableView {
+pub trait Keyspace: KeyspaceView {
     /// Ingests a run whose keys are strictly ascending. It is atomic, and durable on return. An empty run is a no-op.
     ///
     /// # Errors
     /// [`EngineError::Unsorted`], in which case nothing was written. Any other error is fatal to the node.
-    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError>;
+    fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError>;
 
-    /// [`Table::ingest_in`] with [`Manner::Eager`].
+    /// [`Keyspace::ingest_with`] with [`IoPriority::High`].
     ///
     /// # Errors
-    /// See [`Table::ingest_in`].
+    /// See [`Keyspace::ingest_with`].
     fn ingest(&self, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.ingest_in(Manner::Eager, run)
+        self.ingest_with(IoPriority::High, run)
     }
 
     /// Returns the lowest key in `from..to`, counting deleted rows that are not yet reclaimed. Unlike a scan, it never has to
@@ -186,41 +186,41 @@ pub trait Table: TableView {
     /// Returns the length of the value of `key`, in bytes. An engine with key-value separation need not read the value.
     ///
     /// # Errors
-    /// Like [`TableView::get`], but an error is not fatal because nothing depends on the result.
+    /// Like [`KeyspaceView::get`], but an error is not fatal because nothing depends on the result.
     fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
 
     /// Returns a point-in-time view that does not see later ingestions. It pins files, so drop it after reading.
-    fn view(&self) -> Box<dyn TableView>;
+    fn view(&self) -> Box<dyn KeyspaceView>;
 
     /// Major compaction: reclaims the space of deleted and overwritten rows. It may take minutes, and is postponed if there is
-    /// not enough temporary disk space. It polls `is_wanted` like [`Table::sweep`].
+    /// not enough temporary disk space. It polls `is_wanted` like [`Keyspace::gc_blobs`].
     ///
     /// # Errors
     /// Any error is fatal to the node.
-    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError>;
 
     /// Blob GC: reclaims garbage that compactions left behind because it is a small fraction of its files. It writes up to 64
     /// bytes per reclaimed byte, in bounded steps and as far as disk space allows, so it may take minutes. It polls `is_wanted`
-    /// before each step, and returns [`Compaction::NotItsTurn`] if that is false.
+    /// before each step, and returns [`CompactionOutcome::Busy`] if that is false.
     ///
     /// # Errors
     /// Any error is fatal to the node.
-    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
+    fn gc_blobs(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError>;
 
     /// Rewrites or deletes every file that holds a row that was deleted or overwritten before this call, or a row of a dropped
-    /// keyspace. It returns [`Compaction::Done`] only if they are durably gone, so the default never does. It polls `is_wanted`
-    /// like [`Table::sweep`].
+    /// keyspace. It returns [`CompactionOutcome::Done`] only if they are durably gone, so the default never does. It polls `is_wanted`
+    /// like [`Keyspace::gc_blobs`].
     ///
     /// # Errors
     /// Any error is fatal to the node.
-    fn purge(&self, _is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        Ok(Compaction::Postponed { reason: "the storage engine does not support purging".to_owned() })
+    fn purge(&self, _is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
+        Ok(CompactionOutcome::Postponed { reason: "the storage engine does not support purging".to_owned() })
     }
 
-    /// The bytes that [`Table::compact`] rewrites regardless of deletions: keys and inline values. Cheap.
+    /// The bytes that [`Keyspace::compact`] rewrites regardless of deletions: keys and inline values. Cheap.
     fn compacted_bytes(&self) -> u64;
 
-    /// Estimates the deleted rows that [`Table::compact`] would reclaim, including those from before the keyspace was opened. It
+    /// Estimates the deleted rows that [`Keyspace::compact`] would reclaim, including those from before the keyspace was opened. It
     /// costs more than the size methods.
     ///
     /// # Errors
@@ -249,7 +249,7 @@ pub trait Table: TableView {
     fn runs(&self) -> usize;
 
     /// Whether background compaction may currently be blocked by a major compaction. Callers should not wait for it then.
-    fn is_merging_held_up(&self) -> bool;
+    fn is_compaction_blocked(&self) -> bool;
 }
 
 /// A node's storage engine: a set of named keyspaces.
@@ -258,22 +258,22 @@ pub trait Engine: Send + Sync {
     ///
     /// # Errors
     /// Any error is fatal to the node.
-    fn tables(&self) -> Result<Vec<String>, EngineError>;
+    fn keyspaces(&self) -> Result<Vec<String>, EngineError>;
 
     /// Opens a keyspace, creating it if it is missing. Names consist of ASCII letters, digits and dashes.
     ///
     /// # Errors
     /// Any error is fatal to the node.
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError>;
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError>;
 
     /// Drops a keyspace with all its rows. A missing keyspace is not an error. Open handles keep working.
     ///
     /// # Errors
     /// Any error is fatal to the node.
-    fn drop_table(&self, name: &str) -> Result<(), EngineError>;
+    fn drop_keyspace(&self, name: &str) -> Result<(), EngineError>;
 
     /// How many times corruption was found at open. The corrupt data was quarantined, and the engine started without it.
-    fn damages(&self) -> u64 {
+    fn corruptions(&self) -> u64 {
         0
     }
 
@@ -281,7 +281,7 @@ pub trait Engine: Send + Sync {
     ///
     /// # Errors
     /// Any error is fatal to the node.
-    fn room_bytes(&self) -> Result<u64, EngineError>;
+    fn free_bytes(&self) -> Result<u64, EngineError>;
 }
 
 /// Checks incrementally that a run is strictly ascending.

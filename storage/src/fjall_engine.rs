@@ -1,4 +1,4 @@
-//! The production LSM engine: one fjall database per node, and one keyspace per [`Table`].
+//! The production LSM engine: one fjall database per node, and one keyspace per [`Keyspace`].
 //!
 //! All writes are SST ingestions. The Raft log is the WAL, so fjall's own journal and memtables stay empty. Ordinary writes would
 //! also deadlock fjall when it runs a single worker thread.
@@ -19,7 +19,9 @@ use fjall::{
     Snapshot, UserKey, UserValue,
 };
 
-use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Scrub, Table, TableView};
+use crate::engine::{
+    Ascending, CompactionOutcome, Engine, EngineError, IoPriority, Keyspace, KeyspaceView, Order, Row, RunRow, Scan, Scrub,
+};
 use crate::fs::parent;
 use compaction::space_check::{FREE_BYTES_MIN, FreeSpace};
 use compaction::worker::CompactionWorker;
@@ -74,7 +76,7 @@ pub struct FjallSettings {
     pub blob_file_bytes: u64,
     /// A keyspace with more SST bytes than this gets its major compaction level by level, so that background compaction can
     /// continue.
-    pub compacted_at_once_bytes_max: u64,
+    pub one_step_bytes_max: u64,
     /// The maximum blob bytes that one pass of a major compaction or blob GC relocates. Each pass rewrites all SSTs, so the limit
     /// is raised to a multiple of their size if that is larger.
     pub pass_relocation_bytes_max: u64,
@@ -90,7 +92,7 @@ impl Default for FjallSettings {
             cache_bytes: 32 * 1024 * 1024,
             staleness: 0.25,
             blob_file_bytes: 64 * 1024 * 1024,
-            compacted_at_once_bytes_max: 256 * 1024 * 1024,
+            one_step_bytes_max: 256 * 1024 * 1024,
             pass_relocation_bytes_max: 512 * 1024 * 1024,
             is_compressed: false,
             open_files_max: 512,
@@ -102,9 +104,9 @@ impl Default for FjallSettings {
 #[derive(Clone, Debug)]
 pub struct Quarantined {
     /// The corruption that prevented opening it.
-    pub damage: EngineError,
+    pub corruption: EngineError,
     /// The quarantine directory that now holds it.
-    pub aside: PathBuf,
+    pub path: PathBuf,
 }
 
 /// An [`Engine`] backed by fjall. See the [module documentation](self).
@@ -164,19 +166,19 @@ impl FjallEngine {
     ///
     /// # Errors
     /// - [`EngineError::Unopenable`] if another process has it open, its format version is unsupported, or I/O fails.
-    /// - [`EngineError::Damaged`] if its files are corrupt.
+    /// - [`EngineError::Corrupt`] if its files are corrupt.
     pub fn open(dir: &Path, settings: FjallSettings) -> Result<Self, EngineError> {
-        let place = || dir.display().to_string();
+        let location = || dir.display().to_string();
         if dir.is_symlink() && dir.try_exists().is_ok_and(|exists| !exists) {
             let reason = "the path is a dangling symlink: is its disk mounted?".to_owned();
-            return Err(EngineError::Unopenable { place: place(), reason });
+            return Err(EngineError::Unopenable { location: location(), reason });
         }
         let verify_marker = VerifyMarker::of(dir);
         integrity::open_checks::find_corruption(dir, verify_marker.is_set()).map_err(|error| match error {
             OpenCheckError::Corrupt { file, what } => {
-                EngineError::Damaged { place: place(), reason: format!("{}: {what}", file.display()) }
+                EngineError::Corrupt { location: location(), reason: format!("{}: {what}", file.display()) }
             }
-            OpenCheckError::Io(error) => EngineError::Unopenable { place: place(), reason: error.to_string() },
+            OpenCheckError::Io(error) => EngineError::Unopenable { location: location(), reason: error.to_string() },
         })?;
         crate::fs::create_private_dir(dir).map_err(|error| open_error(dir, &error.into()))?;
         crate::fs::make_private(dir);
@@ -208,7 +210,7 @@ impl FjallEngine {
             first_failure,
         });
         let compactor =
-            Arc::new(compactor.map_err(|error| EngineError::Unopenable { place: place(), reason: error.to_string() })?);
+            Arc::new(compactor.map_err(|error| EngineError::Unopenable { location: location(), reason: error.to_string() })?);
         Ok(Self { database, settings, shared, compactor, has_quarantined: false })
     }
 
@@ -230,18 +232,18 @@ impl FjallEngine {
     ///
     /// # Errors
     /// - [`EngineError::Unopenable`] if another process has it open, its format version is unsupported, or I/O fails.
-    /// - [`EngineError::Damaged`] if it is corrupt and cannot be quarantined: `QUARANTINED_MAX` quarantined databases already exist,
+    /// - [`EngineError::Corrupt`] if it is corrupt and cannot be quarantined: `QUARANTINED_MAX` quarantined databases already exist,
     ///   or `dir` is a symlink or a mount point.
-    pub fn open_or_renew(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Quarantined>), EngineError> {
-        let (place, reason) = match Self::open(dir, settings.clone()) {
-            Err(EngineError::Damaged { place, reason }) => (place, reason),
+    pub fn open_or_quarantine(dir: &Path, settings: FjallSettings) -> Result<(Self, Option<Quarantined>), EngineError> {
+        let (location, reason) = match Self::open(dir, settings.clone()) {
+            Err(EngineError::Corrupt { location, reason }) => (location, reason),
             opened => return opened.map(|engine| (engine, None)),
         };
-        let damage = |reason| EngineError::Damaged { place: place.clone(), reason };
-        let aside = quarantine(dir).map_err(|error| damage(format!("{reason}; quarantining it failed: {error}")))?;
+        let corruption = |reason| EngineError::Corrupt { location: location.clone(), reason };
+        let path = quarantine(dir).map_err(|error| corruption(format!("{reason}; quarantining it failed: {error}")))?;
         // Opening the new database syncs the common parent directory, which also makes the rename durable.
         let quarantined = Self { has_quarantined: true, ..Self::open(dir, settings)? };
-        Ok((quarantined, Some(Quarantined { damage: damage(reason), aside })))
+        Ok((quarantined, Some(Quarantined { corruption: corruption(reason), path })))
     }
 
     fn open_keyspace(&self, name: &str) -> Result<FjallKeyspace, EngineError> {
@@ -283,7 +285,7 @@ impl FjallEngine {
 }
 
 /// The paths that quarantined databases may occupy. They are siblings of `dir`.
-pub fn places_aside(dir: &Path) -> impl Iterator<Item = PathBuf> {
+pub fn quarantine_paths(dir: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=QUARANTINED_MAX).map(|number| dir.with_extension(format!("damaged-{number}")))
 }
 
@@ -295,18 +297,18 @@ fn quarantine(dir: &Path) -> std::io::Result<PathBuf> {
     if dir.is_symlink() {
         return Err(needs_manual_move());
     }
-    let aside = free_quarantine_path(dir)?;
-    std::fs::rename(dir, &aside)
+    let path = free_quarantine_path(dir)?;
+    std::fs::rename(dir, &path)
         .map_err(|error| if error.kind() == std::io::ErrorKind::ResourceBusy { needs_manual_move() } else { error })?;
-    Ok(aside)
+    Ok(path)
 }
 
 /// The first unused quarantine path.
 fn free_quarantine_path(dir: &Path) -> std::io::Result<PathBuf> {
-    for aside in places_aside(dir) {
-        match std::fs::symlink_metadata(&aside) {
+    for path in quarantine_paths(dir) {
+        match std::fs::symlink_metadata(&path) {
             Ok(_) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(aside),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(path),
             Err(error) => return Err(error),
         }
     }
@@ -315,11 +317,11 @@ fn free_quarantine_path(dir: &Path) -> std::io::Result<PathBuf> {
 }
 
 fn open_error(dir: &Path, error: &fjall::Error) -> EngineError {
-    let (place, reason) = (dir.display().to_string(), error.to_string());
+    let (location, reason) = (dir.display().to_string(), error.to_string());
     if is_corruption(error, indicates_corruption) {
-        EngineError::Damaged { place, reason }
+        EngineError::Corrupt { location, reason }
     } else {
-        EngineError::Unopenable { place, reason }
+        EngineError::Unopenable { location, reason }
     }
 }
 
@@ -349,17 +351,17 @@ fn indicates_corruption(error: &std::io::Error) -> bool {
 }
 
 impl Engine for FjallEngine {
-    fn tables(&self) -> Result<Vec<String>, EngineError> {
+    fn keyspaces(&self) -> Result<Vec<String>, EngineError> {
         let mut names: Vec<String> = self.database.list_keyspace_names().iter().map(|name| (**name).to_owned()).collect();
         names.sort_unstable();
         Ok(names)
     }
 
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError> {
         Ok(Arc::new(self.open_keyspace(name)?))
     }
 
-    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
+    fn drop_keyspace(&self, name: &str) -> Result<(), EngineError> {
         if !self.database.keyspace_exists(name) {
             return Ok(());
         }
@@ -372,11 +374,11 @@ impl Engine for FjallEngine {
         Ok(())
     }
 
-    fn damages(&self) -> u64 {
+    fn corruptions(&self) -> u64 {
         self.has_quarantined.into()
     }
 
-    fn room_bytes(&self) -> Result<u64, EngineError> {
+    fn free_bytes(&self) -> Result<u64, EngineError> {
         Ok(self.shared.space.free_bytes(&self.shared.keyspaces_dir))
     }
 }
@@ -415,7 +417,7 @@ impl Drop for FjallKeyspace {
     }
 }
 
-impl TableView for FjallKeyspace {
+impl KeyspaceView for FjallKeyspace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.raw.get(key).map_err(self.shared.failed("get"))?.map(detached))
     }
@@ -429,8 +431,8 @@ impl TableView for FjallKeyspace {
     }
 }
 
-impl Table for FjallKeyspace {
-    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+impl Keyspace for FjallKeyspace {
+    fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         self.check_with_fjall()?;
         let mut run = run.peekable();
         if run.peek().is_none() {
@@ -439,7 +441,7 @@ impl Table for FjallKeyspace {
         compaction::run_limit::enforce(self)?;
         let mut ingestion = self.raw.start_ingestion().map_err(self.shared.failed("start ingestion"))?;
         let mut ascending = Ascending::default();
-        let mut write_back = WriteBack::new(self.blobs_dir(), manner);
+        let mut write_back = WriteBack::new(self.blobs_dir(), priority);
         for (key, value) in run {
             ascending.check(&key)?;
             match value {
@@ -467,20 +469,20 @@ impl Table for FjallKeyspace {
         Ok(self.raw.size_of(key).map_err(self.shared.failed("get value size"))?.map(u64::from))
     }
 
-    fn view(&self) -> Box<dyn TableView> {
+    fn view(&self) -> Box<dyn KeyspaceView> {
         let (raw, shared) = (self.raw.clone(), Arc::clone(&self.shared));
         Box::new(FjallView { _view_count: Arc::clone(&shared.view_count), raw, snapshot: self.database.snapshot(), shared })
     }
 
-    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
         compaction::major::compact(self, is_wanted)
     }
 
-    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    fn gc_blobs(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
         blob_gc::collector::run(self, is_wanted)
     }
 
-    fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
         purge::purge(self, is_wanted)
     }
 
@@ -514,7 +516,7 @@ impl Table for FjallKeyspace {
         self.raw.tree.l0_run_count()
     }
 
-    fn is_merging_held_up(&self) -> bool {
+    fn is_compaction_blocked(&self) -> bool {
         // The single compaction worker blocks on a keyspace that is in a one-step major compaction, which delays all other
         // keyspaces too. In a level-by-level major compaction, L0 waits for the first steps.
         matches!(self.shared.compacting.try_lock(), Err(TryLockError::WouldBlock))
@@ -539,7 +541,7 @@ impl Drop for FjallView {
     }
 }
 
-impl TableView for FjallView {
+impl KeyspaceView for FjallView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.snapshot.get(&self.raw, key).map_err(self.shared.failed("get"))?.map(detached))
     }
@@ -548,7 +550,7 @@ impl TableView for FjallView {
         collect_rows(range(scan, |from, to| self.snapshot.range(&self.raw, from..to)), scan).map_err(|error| {
             // Sets no verify marker: the store is repaired online, and a quarantine would take it out of service.
             match is_corruption(&error, indicates_corruption) {
-                true => EngineError::Damaged { place: self.raw.path().display().to_string(), reason: error.to_string() },
+                true => EngineError::Corrupt { location: self.raw.path().display().to_string(), reason: error.to_string() },
                 false => self.shared.failed("scan")(error),
             }
         })

@@ -66,7 +66,7 @@ pub trait File: Send + Sync + std::fmt::Debug {
 #[async_trait]
 pub trait Fs: Send + Sync + std::fmt::Debug + 'static {
     /// Whether files persist after the process exits. `None` if that does not apply, as on a simulated disk.
-    fn outlives_the_process(&self) -> Option<bool> {
+    fn is_persistent(&self) -> Option<bool> {
         None
     }
     /// Creates a directory and its missing ancestors. [`make_dir`] also makes them durable.

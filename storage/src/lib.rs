@@ -22,7 +22,7 @@ pub mod read_progress;
 pub mod store;
 
 pub use checkpoint::{Checkpoint, CheckpointCursor, CheckpointError, CheckpointInstall, CompleteCheckpoint};
-pub use engine::{Engine, EngineError, Table};
+pub use engine::{Engine, EngineError, Keyspace};
 pub use entry::EntryId;
 pub use fjall_engine::{FjallEngine, FjallSettings};
 pub use memory_engine::{MemoryDisk, MemoryEngine};

@@ -51,7 +51,7 @@ use cairn_machine::ShardId;
 pub use entry::{LogEntry, Pin, ShardLogState};
 pub use error::LogError;
 pub use high_water_mark::LAST_NAME;
-pub use preallocator::PREPARING_ENDING;
+pub use preallocator::PREPARING_SUFFIX;
 pub use recovery::{RecoveryReport, TornTail};
 pub use segment_files::DESCRIPTORS_MAX;
 pub use settings::{LogObserver, LogSettings, SEGMENT_ALIGNMENT, SEGMENT_BYTES_MAX};
@@ -77,7 +77,7 @@ impl Log {
     /// record that the WAL exists.
     ///
     /// # Errors
-    /// [`LogError::Unusable`] if `dir` holds a WAL that was written to; [`LogError::Damaged`]; [`LogError::Io`].
+    /// [`LogError::Unusable`] if `dir` holds a WAL that was written to; [`LogError::Corrupt`]; [`LogError::Io`].
     pub async fn create(fs: &dyn Fs, dir: &Path) -> Result<(), LogError> {
         recovery::create(fs, dir).await
     }
@@ -86,7 +86,7 @@ impl Log {
     /// truncates a torn tail, and rewrites the last batch and `LAST`. Nothing else is written until the writer runs.
     ///
     /// # Errors
-    /// [`LogError::Unusable`] for invalid settings, [`LogError::Damaged`] and [`LogError::UnsupportedVersion`] leave the files
+    /// [`LogError::Unusable`] for invalid settings, [`LogError::Corrupt`] and [`LogError::UnsupportedVersion`] leave the files
     /// unchanged. [`LogError::Io`] if a disk operation fails.
     pub async fn open(
         fs: Arc<dyn Fs>,

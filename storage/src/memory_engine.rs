@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use crate::engine::{Ascending, Compaction, Engine, EngineError, Manner, Order, Row, RunRow, Scan, Table, TableView};
+use crate::engine::{
+    Ascending, CompactionOutcome, Engine, EngineError, IoPriority, Keyspace, KeyspaceView, Order, Row, RunRow, Scan,
+};
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
@@ -28,11 +30,11 @@ struct Disk {
     compactions: AtomicU64,
     blob_gc_runs: AtomicU64,
     /// Injected outcomes for the next major compactions.
-    compaction_outcomes: Mutex<Vec<Compaction>>,
-    blob_gc_outcomes: Mutex<Vec<Compaction>>,
+    compaction_outcomes: Mutex<Vec<CompactionOutcome>>,
+    blob_gc_outcomes: Mutex<Vec<CompactionOutcome>>,
     /// The run count that each keyspace reports, if above 1.
     runs: AtomicUsize,
-    is_merging_held_up: AtomicBool,
+    is_compaction_blocked: AtomicBool,
     has_compaction_failed: AtomicBool,
     /// How many more space checks report free space. `None` is unlimited.
     space_checks_left: Mutex<Option<u64>>,
@@ -63,13 +65,13 @@ impl MemoryDisk {
 
     /// Makes the next `count` major compactions return `outcome`.
     #[cfg(test)]
-    pub(crate) fn inject_compaction_outcomes(&self, count: usize, outcome: &Compaction) {
+    pub(crate) fn inject_compaction_outcomes(&self, count: usize, outcome: &CompactionOutcome) {
         *lock(&self.0.compaction_outcomes) = vec![outcome.clone(); count];
     }
 
     /// Makes the next `count` blob GC runs return `outcome`.
     #[cfg(test)]
-    pub(crate) fn inject_blob_gc_outcomes(&self, count: usize, outcome: &Compaction) {
+    pub(crate) fn inject_blob_gc_outcomes(&self, count: usize, outcome: &CompactionOutcome) {
         *lock(&self.0.blob_gc_outcomes) = vec![outcome.clone(); count];
     }
 
@@ -82,11 +84,11 @@ impl MemoryDisk {
     /// Sets whether background compaction is reported as blocked, as it is during a major compaction.
     #[cfg(test)]
     pub(crate) fn block_compaction(&self, is_blocked: bool) {
-        self.0.is_merging_held_up.store(is_blocked, Ordering::SeqCst);
+        self.0.is_compaction_blocked.store(is_blocked, Ordering::SeqCst);
     }
 
     /// Makes every keyspace report a failed background compaction and reject ingestions.
-    pub fn fail_a_merge(&self) {
+    pub fn fail_compaction(&self) {
         self.0.has_compaction_failed.store(true, Ordering::SeqCst);
     }
 
@@ -130,24 +132,24 @@ impl MemoryEngine {
 }
 
 impl Engine for MemoryEngine {
-    fn tables(&self) -> Result<Vec<String>, EngineError> {
+    fn keyspaces(&self) -> Result<Vec<String>, EngineError> {
         Ok(lock(&self.disk.0.keyspaces).keys().cloned().collect())
     }
 
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError> {
         let mut keyspaces = lock(&self.disk.0.keyspaces);
         let keyspace = keyspaces
             .entry(name.to_owned())
             .or_insert_with(|| Arc::new(MemoryKeyspace { disk: Arc::downgrade(&self.disk.0), rows: Mutex::default() }));
-        Ok(Arc::clone(keyspace) as Arc<dyn Table>)
+        Ok(Arc::clone(keyspace) as Arc<dyn Keyspace>)
     }
 
-    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
+    fn drop_keyspace(&self, name: &str) -> Result<(), EngineError> {
         lock(&self.disk.0.keyspaces).remove(name);
         Ok(())
     }
 
-    fn room_bytes(&self) -> Result<u64, EngineError> {
+    fn free_bytes(&self) -> Result<u64, EngineError> {
         match &mut *lock(&self.disk.0.space_checks_left) {
             Some(0) => return Ok(0),
             Some(checks) => *checks -= 1,
@@ -183,7 +185,7 @@ impl MemoryKeyspace {
     }
 }
 
-impl TableView for MemoryKeyspace {
+impl KeyspaceView for MemoryKeyspace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.read().get(key).cloned())
     }
@@ -197,8 +199,8 @@ impl TableView for MemoryKeyspace {
     }
 }
 
-impl Table for MemoryKeyspace {
-    fn ingest_in(&self, _: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+impl Keyspace for MemoryKeyspace {
+    fn ingest_with(&self, _: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         self.check()?;
         let mut ascending = Ascending::default();
         let run: Vec<RunRow> = run.map(|row| ascending.check(&row.0).map(|()| row)).collect::<Result<_, _>>()?;
@@ -228,23 +230,23 @@ impl Table for MemoryKeyspace {
         Ok(self.read().get(key).map(|value| value.len() as u64))
     }
 
-    fn view(&self) -> Box<dyn TableView> {
+    fn view(&self) -> Box<dyn KeyspaceView> {
         Box::new(MemoryView(self.rows()))
     }
 
-    fn compact(&self, _is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
+    fn compact(&self, _is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
+        let Some(disk) = self.disk.upgrade() else { return Ok(CompactionOutcome::Done) };
         disk.compactions.fetch_add(1, Ordering::SeqCst);
-        Ok(lock(&disk.compaction_outcomes).pop().unwrap_or(Compaction::Done))
+        Ok(lock(&disk.compaction_outcomes).pop().unwrap_or(CompactionOutcome::Done))
     }
 
-    fn sweep(&self, _: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        let Some(disk) = self.disk.upgrade() else { return Ok(Compaction::Done) };
+    fn gc_blobs(&self, _: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
+        let Some(disk) = self.disk.upgrade() else { return Ok(CompactionOutcome::Done) };
         disk.blob_gc_runs.fetch_add(1, Ordering::SeqCst);
-        Ok(lock(&disk.blob_gc_outcomes).pop().unwrap_or(Compaction::Done))
+        Ok(lock(&disk.blob_gc_outcomes).pop().unwrap_or(CompactionOutcome::Done))
     }
 
-    fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    fn purge(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
         self.compact(is_wanted)
     }
 
@@ -277,14 +279,14 @@ impl Table for MemoryKeyspace {
         self.disk.upgrade().map_or(1, |disk| disk.runs.load(Ordering::SeqCst).max(1))
     }
 
-    fn is_merging_held_up(&self) -> bool {
-        self.disk.upgrade().is_some_and(|disk| disk.is_merging_held_up.load(Ordering::SeqCst))
+    fn is_compaction_blocked(&self) -> bool {
+        self.disk.upgrade().is_some_and(|disk| disk.is_compaction_blocked.load(Ordering::SeqCst))
     }
 }
 
 struct MemoryView(Arc<Rows>);
 
-impl TableView for MemoryView {
+impl KeyspaceView for MemoryView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.0.get(key).cloned())
     }

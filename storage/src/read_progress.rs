@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Progress counters for one kind of read. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Reads(Arc<Counts>);
+pub struct ReadTracker(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -15,18 +15,18 @@ struct Counts {
 
 /// A sample of the counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadsProgress {
+pub struct ReadProgress {
     /// Whether any read is in progress.
-    pub is_under_way: bool,
+    pub is_in_progress: bool,
     /// The number of reads and read steps that have ended, successfully or not.
     pub ended: u64,
 }
 
 /// A guard for a read in progress. Dropping it ends the read.
 #[derive(Debug)]
-pub struct ReadGuard(Reads);
+pub struct ReadGuard(ReadTracker);
 
-impl Reads {
+impl ReadTracker {
     /// Records the start of a read.
     #[must_use]
     pub fn begin(&self) -> ReadGuard {
@@ -42,9 +42,9 @@ impl Reads {
 
     /// Samples the counters.
     #[must_use]
-    pub fn progress(&self) -> ReadsProgress {
+    pub fn progress(&self) -> ReadProgress {
         let ended = self.0.ended.load(Ordering::Acquire);
-        ReadsProgress { is_under_way: self.0.started.load(Ordering::Acquire) > ended, ended }
+        ReadProgress { is_in_progress: self.0.started.load(Ordering::Acquire) > ended, ended }
     }
 }
 

@@ -37,11 +37,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::blocking::{Blocking, BlockingExt};
-use crate::engine::{Engine, Table};
+use crate::engine::{Engine, Keyspace};
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
 use crate::memtable::Seeded;
-use crate::read_progress::Reads;
+use crate::read_progress::ReadTracker;
 use apply::{Loaded, Plan, plan};
 use corruption::CorruptionMark;
 use gc::mass_deletion::MassDeletion;
@@ -51,7 +51,7 @@ use read::queue::ReadQueue;
 use state::State;
 use subscribers::Subscribers;
 
-pub use apply::Applying;
+pub use apply::ApplyView;
 pub use apply::observer::{AppliedEntry, AppliedObserver};
 pub use corruption::Corruption;
 pub use error::StoreError;
@@ -106,7 +106,7 @@ pub struct StoreStatistics {
     /// Journals whose deleted events are still on disk.
     pub journals_to_reclaim: usize,
     /// Corruption errors since the store was opened.
-    pub damages: u64,
+    pub corruptions: u64,
     /// Engine lookups that apply failed to prefetch. Any value above 0 indicates a bug.
     pub unplanned_reads: u64,
 }
@@ -132,7 +132,7 @@ pub(crate) struct Inner {
     reads: ReadQueue,
     readers: purge::Readers,
     /// Progress of engine lookups by apply.
-    lookups: Reads,
+    lookups: ReadTracker,
     /// Whether the [`InstallLock`] is held.
     is_installing: watch::Sender<bool>,
     /// How many times that lock was released.
@@ -147,7 +147,7 @@ pub(crate) struct Inner {
     reclaim: Mutex<gc::events::Queue>,
     mass_deletion: Mutex<MassDeletion>,
     corruption: CorruptionMark,
-    damages: AtomicU64,
+    corruptions: AtomicU64,
     flushes: AtomicU64,
     unplanned_reads: AtomicU64,
     is_compacting: AtomicBool,
@@ -156,7 +156,7 @@ pub(crate) struct Inner {
     /// How many times the pending major compaction was postponed.
     compactions_postponed: AtomicU32,
     /// The disk is nearly full.
-    is_room_short: AtomicBool,
+    is_low_on_space: AtomicBool,
 }
 
 impl Drop for Inner {
@@ -173,7 +173,7 @@ impl ShardStore {
     /// entry counts as durable.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] if the engine fails, or [`StoreError::Damaged`] if a row cannot be decoded.
+    /// [`StoreError::Broken`] if the engine fails, or [`StoreError::Corrupt`] if a row cannot be decoded.
     pub async fn open(
         engine: Arc<dyn Engine>,
         shard: ShardId,
@@ -184,7 +184,7 @@ impl ShardStore {
         let opening = Arc::clone(&engine);
         let opened = blocking.run(move || generations::open_current(&*opening, shard)).await?;
         let store = Self { inner: Arc::new(Inner::new(engine, shard, blocking, durable, settings, opened)) };
-        store.set_room_short(store.inner.settings.is_room_short);
+        store.set_low_on_space(store.inner.settings.is_low_on_space);
         flush::start(&store.inner);
         Ok(store)
     }
@@ -262,15 +262,15 @@ impl ShardStore {
         (state.meta.applied, state.shard().chain)
     }
 
-    /// Whether the applied state would accept the first chunk of a snapshot upload at `moment`. See [`ShardState::takes_upload`].
+    /// Whether the applied state would accept the first chunk of a snapshot upload at `moment`. See [`ShardState::accepts_upload`].
     #[must_use]
-    pub fn takes_upload(&self, save_id: SaveId, moment: Timestamp) -> bool {
-        self.inner.state().shard().takes_upload(save_id, moment)
+    pub fn accepts_upload(&self, save_id: SaveId, moment: Timestamp) -> bool {
+        self.inner.state().shard().accepts_upload(save_id, moment)
     }
 
     /// Sets whether the disk is nearly full. While it is, all deleted data is reclaimed regardless of the cost.
-    pub fn set_room_short(&self, is_short: bool) {
-        if self.inner.is_room_short.swap(is_short, Ordering::AcqRel) == is_short {
+    pub fn set_low_on_space(&self, is_short: bool) {
+        if self.inner.is_low_on_space.swap(is_short, Ordering::AcqRel) == is_short {
             return;
         }
         if is_short {
@@ -287,7 +287,7 @@ impl ShardStore {
 
     /// Polls the results of background compaction. Call it periodically, because the engine sends no notifications. A failed
     /// compaction [fails the store](Self::failed), and stale data that a compaction found is scheduled for GC.
-    pub async fn look_after_merges(&self) {
+    pub async fn poll_compactions(&self) {
         let keyspace = self.inner.keyspace();
         match self.inner.blocking.run(move || keyspace.check().map(|()| gc::scheduler::has_many_stale_blobs(&*keyspace))).await {
             Ok(has_many_stale_blobs) => {
@@ -315,7 +315,7 @@ impl ShardStore {
             runs,
             flushes: self.inner.flushes.load(Ordering::Relaxed),
             journals_to_reclaim,
-            damages: self.inner.damages.load(Ordering::Relaxed),
+            corruptions: self.inner.corruptions.load(Ordering::Relaxed),
             unplanned_reads: self.inner.unplanned_reads.load(Ordering::Relaxed),
         }
     }
@@ -361,8 +361,8 @@ impl Inner {
             shard,
             opened_bytes: opened.disk_bytes.into(),
             engine,
-            lookups: Reads::default(),
-            reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_turns)),
+            lookups: ReadTracker::default(),
+            reads: ReadQueue::start(Arc::clone(&blocking), Arc::clone(&settings.position_permits)),
             blocking,
             state: RwLock::new(state),
             apply_lock: Arc::new(Semaphore::new(1)),
@@ -379,13 +379,13 @@ impl Inner {
             reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, position_gc)),
             mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
             corruption: CorruptionMark::new(opened.corruption),
-            damages: AtomicU64::new(0),
+            corruptions: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
             unplanned_reads: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
             is_blob_gc_pending: AtomicBool::new(false),
             compactions_postponed: AtomicU32::new(0),
-            is_room_short: AtomicBool::new(false),
+            is_low_on_space: AtomicBool::new(false),
             settings,
         }
     }
@@ -398,7 +398,7 @@ impl Inner {
         self.state.write().expect("the lock is not poisoned")
     }
 
-    pub(crate) fn keyspace(&self) -> Arc<dyn Table> {
+    pub(crate) fn keyspace(&self) -> Arc<dyn Keyspace> {
         Arc::clone(&self.state().keyspace)
     }
 
@@ -440,7 +440,7 @@ impl Inner {
     }
 
     /// Replaces the whole state with that of another generation. Blocks. The caller holds the apply and flush locks.
-    pub(crate) fn replace(&self, keyspace: Arc<dyn Table>, generation: u64, meta: Meta) -> Result<(), StoreError> {
+    pub(crate) fn replace(&self, keyspace: Arc<dyn Keyspace>, generation: u64, meta: Meta) -> Result<(), StoreError> {
         let removals = generations::read_removals(&*keyspace)?;
         self.opened_bytes.store(keyspace.disk_bytes(), Ordering::Relaxed);
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
@@ -538,7 +538,7 @@ impl Inner {
         let mut changed = Vec::new();
         if let Some(batch) = batch {
             state.active.count(batch);
-            let mut applying = Applying::new(state, loaded, plan, self.subscribers.has_subscriptions());
+            let mut applying = ApplyView::new(state, loaded, plan, self.subscribers.has_subscriptions());
             let (state_machine, is_observed) = (&*self.settings.state_machine, self.settings.applied.is_some());
             replies = applying.apply(batch, |view, command| {
                 let decision = state_machine.decide(view, command, batch.moment)?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::PersistenceId;
-use cairn_client::internals::{answer_by, deadline_in};
+use cairn_client::internals::{deadline_in, response_by};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -142,7 +142,7 @@ impl<C> ActorRef<C> {
         if let Err(sending) = sent {
             sending.await?;
         }
-        answer_by(deadline, reply).await.ok_or(AskError::TimedOut)?.map_err(|_| AskError::NoAnswer)
+        response_by(deadline, reply).await.ok_or(AskError::TimedOut)?.map_err(|_| AskError::NoAnswer)
     }
 
     async fn tell_until(&self, deadline: Instant, command: C) -> Result<(), AskError> {

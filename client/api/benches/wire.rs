@@ -152,8 +152,8 @@ fn replaying_whole_writes(criterion: &mut Criterion) {
         };
         let writes: Vec<StoredWrite> = (1..=EVENTS).step_by(count as usize).map(stored).collect();
         let to_wire = || {
-            let mut events = v1::EncodedEvents::expecting_whole_writes(EVENTS as usize);
-            assert!(writes.iter().all(|write| events.put_whole_write(write)), "every raw write is accepted");
+            let mut events = v1::EncodedEvents::expecting_raw_writes(EVENTS as usize);
+            assert!(writes.iter().all(|write| events.put_raw_write(write)), "every raw write is accepted");
             v1::ReplayResponse { events, ..Default::default() }
         };
         let wire = Bytes::from(to_wire().encode_to_vec());

@@ -44,7 +44,7 @@ pub use offset::Offset;
 pub use read::{Count, Read};
 pub use snapshot::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList};
 pub use subscribe::{Subscribe, SubscribeCursor};
-pub use wire::inline_response::{SHORT_ANSWER_BYTES_MAX, TooLong};
+pub use wire::inline_response::{INLINE_RESPONSE_BYTES_MAX, TooLong};
 
 /// The generated wire types and services of package `cairn.v1`.
 #[allow(missing_docs, clippy::all, unused_qualifications, rustdoc::all)]

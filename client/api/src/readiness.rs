@@ -31,7 +31,7 @@ pub enum NotReady {
     /// The node's state store of this shard is corrupt. The node keeps serving, and repairs it from a peer.
     Corrupt(ShardId),
     /// Disk stall: syncs, applies or reads are making no progress.
-    DiskHangs,
+    DiskStalled,
     /// The node rejects writes because its disk is nearly full, or the disks of too many replicas of a shard that it leads are.
     ReadOnly,
     /// The cluster was restored, and rejects writes until a majority of the listed peers are voters.
@@ -70,7 +70,7 @@ impl fmt::Display for NotReady {
             Self::Lagging(shard, entries) => write!(f, "lagging (shard {shard}, {entries} entries)"),
             Self::Isolated => f.write_str("isolated"),
             Self::Corrupt(shard) => write!(f, "corrupt (state store of shard {shard})"),
-            Self::DiskHangs => f.write_str("disk_hangs"),
+            Self::DiskStalled => f.write_str("disk_hangs"),
             Self::ReadOnly => f.write_str("read_only (a disk is nearly full)"),
             Self::TooFewVoters { voters, needed } => {
                 let remedy = "start the other peers, or take removed ones out of --peers";

@@ -64,7 +64,7 @@ impl TryFrom<v1::WriteResponse> for WriteReply {
 ///
 /// # Errors
 /// If the command was rejected.
-pub fn answer<Reply, Wire: From<Reply>>(reply: Result<Reply, Refusal>) -> Result<Wire, Failure> {
+pub fn response_of<Reply, Wire: From<Reply>>(reply: Result<Reply, Refusal>) -> Result<Wire, Failure> {
     Ok(reply?.into())
 }
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use cairn_machine::limits::{MANIFEST_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX};
 use cairn_machine::{
-    Criteria, DeleteSnapshot, DeleteSnapshots, Invalid, Payload, PersistenceId, SaveId, SaveNumber, SaveSnapshot, SequenceNumber,
-    SnapshotChunk, SnapshotData, SnapshotRecord, WithdrawUpload, WriterId, check_size,
+    AbortUpload, Criteria, DeleteSnapshot, DeleteSnapshots, Invalid, Payload, PersistenceId, SaveId, SaveNumber, SaveSnapshot,
+    SequenceNumber, SnapshotChunk, SnapshotData, SnapshotRecord, WriterId, check_size,
 };
 use prost::Message;
 use uuid::Uuid;
@@ -57,7 +57,7 @@ impl From<SnapshotChunk> for v1::UploadRequest {
     }
 }
 
-impl TryFrom<v1::WithdrawRequest> for WithdrawUpload {
+impl TryFrom<v1::WithdrawRequest> for AbortUpload {
     type Error = Invalid;
 
     fn try_from(wire: v1::WithdrawRequest) -> Result<Self, Invalid> {
@@ -65,8 +65,8 @@ impl TryFrom<v1::WithdrawRequest> for WithdrawUpload {
     }
 }
 
-impl From<WithdrawUpload> for v1::WithdrawRequest {
-    fn from(withdraw: WithdrawUpload) -> Self {
+impl From<AbortUpload> for v1::WithdrawRequest {
+    fn from(withdraw: AbortUpload) -> Self {
         Self { persistence_id: withdraw.persistence_id.as_str().to_owned(), save_id: save_id_bytes(withdraw.save_id) }
     }
 }

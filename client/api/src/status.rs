@@ -6,7 +6,7 @@ impl StatusResponse {
     /// The sum of the committed indexes of all shards, for comparing how recent two responses are. It only grows, and grows with
     /// every membership change. A removed or partitioned node still reports its stale membership, but with a lower sum.
     #[must_use]
-    pub fn committed_in_all(&self) -> u64 {
+    pub fn committed_index_sum(&self) -> u64 {
         self.shard_states.iter().map(|shard| shard.committed_index).fold(0, u64::saturating_add)
     }
 

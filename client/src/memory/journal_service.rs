@@ -289,7 +289,7 @@ impl JournalService {
     fn execute_delete_to(&self, request: v1::DeleteToRequest) -> Result<v1::DeleteToResponse, RequestError> {
         let delete = DeleteTo::try_from(request).map_err(Failure::from)?;
         match self.cluster.execute(self.node, Command::DeleteTo(delete))? {
-            Reply::DeleteTo(reply) => Ok(reply::answer(reply)?),
+            Reply::DeleteTo(reply) => Ok(reply::response_of(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
     }
@@ -300,7 +300,7 @@ impl JournalService {
 
     fn claimed(&self, claim: Claim) -> Result<v1::ClaimResponse, RequestError> {
         match self.cluster.execute(self.node, Command::Claim(claim))? {
-            Reply::Claim(reply) => Ok(reply::answer(reply)?),
+            Reply::Claim(reply) => Ok(reply::response_of(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_api::v1::snapshots_server::Snapshots;
 use cairn_api::v1::{self, Failure, load_response};
 use cairn_api::{ListSnapshots, LoadSnapshot, SnapshotInfo, SnapshotList, reply};
-use cairn_machine::{Command, DeleteSnapshot, DeleteSnapshots, Reply, SaveSnapshot, SnapshotChunk, WithdrawUpload};
+use cairn_machine::{AbortUpload, Command, DeleteSnapshot, DeleteSnapshots, Reply, SaveSnapshot, SnapshotChunk};
 use futures::Stream;
 use tonic::{Request, Response, Status};
 
@@ -25,15 +25,15 @@ impl Snapshots for SnapshotService {
     async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadResponse>, Status> {
         let chunk = SnapshotChunk::try_from(request.into_inner()).map_err(Failure::from)?;
         let uploaded = self.cluster.execute(self.node, Command::SnapshotChunk(chunk)).and_then(|reply| match reply {
-            Reply::SnapshotChunk(reply) => Ok(reply::answer(reply)?),
+            Reply::SnapshotChunk(reply) => Ok(reply::response_of(reply)?),
             _ => unreachable!("the reply type matches the command"),
         });
         unary_response(uploaded).await
     }
 
     async fn withdraw(&self, request: Request<v1::WithdrawRequest>) -> Result<Response<v1::WithdrawResponse>, Status> {
-        let withdraw = WithdrawUpload::try_from(request.into_inner()).map_err(Failure::from)?;
-        unary_response(self.cluster.execute(self.node, Command::WithdrawUpload(withdraw)).map(|_| v1::WithdrawResponse {})).await
+        let withdraw = AbortUpload::try_from(request.into_inner()).map_err(Failure::from)?;
+        unary_response(self.cluster.execute(self.node, Command::AbortUpload(withdraw)).map(|_| v1::WithdrawResponse {})).await
     }
 
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {
@@ -89,7 +89,7 @@ impl SnapshotService {
     pub(super) fn execute_save(&self, request: v1::SaveRequest) -> Result<v1::SaveResponse, RequestError> {
         let save = SaveSnapshot::try_from(request).map_err(Failure::from)?;
         match self.cluster.execute(self.node, Command::SaveSnapshot(Box::new(save)))? {
-            Reply::SaveSnapshot(reply) => Ok(reply::answer(reply)?),
+            Reply::SaveSnapshot(reply) => Ok(reply::response_of(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
     }
@@ -103,7 +103,7 @@ impl SnapshotService {
 
     fn delete_snapshots(&self, command: Command) -> Result<v1::DeleteSnapshotsResponse, RequestError> {
         match self.cluster.execute(self.node, command)? {
-            Reply::DeleteSnapshots(reply) => Ok(reply::answer(reply)?),
+            Reply::DeleteSnapshots(reply) => Ok(reply::response_of(reply)?),
             _ => unreachable!("the reply type matches the command"),
         }
     }

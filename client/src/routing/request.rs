@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::routing::router::{Effect, Router, Target, leader_check_at};
-use crate::timer::shared::answer_by;
+use crate::timer::shared::response_by;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::{AttemptResult, Body, RequestKind};
 use crate::write::premature_conflict;
@@ -46,7 +46,7 @@ impl Request {
             self.body.prefetch();
             submitted.poll_unpin(context)
         });
-        let failed = match answer_by(leader_check_at(self.deadline), &mut reply).await {
+        let failed = match response_by(leader_check_at(self.deadline), &mut reply).await {
             Some(Ok(kind)) => return self.accept(kind, *may_be_applied),
             Some(Err(failed)) => Some(failed),
             None => None,

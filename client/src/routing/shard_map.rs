@@ -19,7 +19,7 @@ pub(crate) struct ShardMap {
     endpoints: Vec<String>,
     /// Client addresses, by node id.
     members: BTreeMap<u64, String>,
-    /// Commit progress of the node that reported `members`. See [`StatusResponse::committed_in_all`].
+    /// Commit progress of the node that reported `members`. See [`StatusResponse::committed_index_sum`].
     members_at: u64,
     /// The cluster of the first member that responded.
     cluster: ClusterIdentity,
@@ -197,7 +197,7 @@ impl ShardMap {
         self.leaders.resize(usize::from(shards), None);
         let members = status.nodes.iter().filter(|node| !node.client_address.is_empty());
         let members: BTreeMap<u64, String> = members.map(|node| (node.node_id, node.client_address.clone())).collect();
-        let committed = status.committed_in_all();
+        let committed = status.committed_index_sum();
         if !members.is_empty() && committed >= self.members_at {
             self.members_at = committed;
             self.members.clone_from(&members);

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use cairn_api::v1;
-use cairn_machine::{SaveId, WithdrawUpload};
+use cairn_machine::{AbortUpload, SaveId};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
@@ -25,7 +25,7 @@ pub(super) struct UploadAbort(Option<BoxFuture<'static, ()>>);
 impl UploadAbort {
     pub(super) fn new(journal: &Journal, save_id: SaveId, permit: OwnedSemaphorePermit) -> Self {
         let (router, target) = (Arc::clone(journal.client().router()), journal.target());
-        let request = v1::WithdrawRequest::from(WithdrawUpload { persistence_id: journal.persistence_id().clone(), save_id });
+        let request = v1::WithdrawRequest::from(AbortUpload { persistence_id: journal.persistence_id().clone(), save_id });
         let attempt = rpc_attempt(request, |node, request| async move { node.snapshots().withdraw(request).await });
         Self(Some(Box::pin(async move {
             // If this fails, the shard expires the upload later.

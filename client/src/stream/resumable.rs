@@ -82,7 +82,7 @@ impl<C: Cursor> Running<C> {
             Some(Err(failed)) => Some(failed),
             None => None,
         };
-        attended(self.reopen_until_message(failed)).await
+        run_in_task(self.reopen_until_message(failed)).await
     }
 
     /// Reopens the stream, backing off after each failure, until a message arrives or the deadline expires.
@@ -142,7 +142,7 @@ impl<C: Cursor> Running<C> {
 /// # Errors
 ///
 /// The errors of `read`, or [`Error::Unavailable`] if the task's runtime shuts down.
-pub async fn attended<T: Send + 'static>(read: impl Future<Output = Result<T, Error>> + Send + 'static) -> Result<T, Error> {
+pub async fn run_in_task<T: Send + 'static>(read: impl Future<Output = Result<T, Error>> + Send + 'static) -> Result<T, Error> {
     let ended = AbortOnDropHandle::new(tokio::spawn(read)).await;
     ended.unwrap_or_else(|ended| Err(Error::Unavailable { message: ended.to_string() }))
 }

@@ -42,7 +42,7 @@ thread_local! {
 /// # Panics
 ///
 /// Panics if it has to wait outside a Tokio runtime with timers enabled.
-pub fn answer_by<F: Future + Unpin>(deadline: Instant, mut response: F) -> impl Future<Output = Option<F::Output>> {
+pub fn response_by<F: Future + Unpin>(deadline: Instant, mut response: F) -> impl Future<Output = Option<F::Output>> {
     let mut timer = WaitTimer::default();
     poll_fn(move |context| match response.poll_unpin(context) {
         Poll::Ready(response) => Poll::Ready(Some(response)),

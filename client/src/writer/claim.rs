@@ -64,12 +64,12 @@ impl Journal {
     #[must_use]
     pub fn writer(&self, writer: WriterId, epoch: Option<WriterEpoch>, highest: SequenceNumber) -> JournalWriter {
         let certainty = if writer.is_empty() { Certainty::Unfenced } else { Certainty::Assumed };
-        JournalWriter::new(self.in_the_name_of(&writer, epoch), highest, SequenceNumber(0), certainty)
+        JournalWriter::new(self.on_behalf_of(&writer, epoch), highest, SequenceNumber(0), certainty)
     }
 
     /// Creates the writer for a granted claim. It numbers its events above `covered`, the sequence number of a snapshot.
     pub(crate) fn claimed_writer(&self, writer: &WriterId, claimed: &ClaimReply, covered: SequenceNumber) -> JournalWriter {
-        JournalWriter::new(self.in_the_name_of(writer, Some(claimed.epoch)), claimed.highest, covered, Certainty::Certain)
+        JournalWriter::new(self.on_behalf_of(writer, Some(claimed.epoch)), claimed.highest, covered, Certainty::Certain)
     }
 
     /// Claims the journal as `writer`, but only if `former` still owns it. If `former` has no epoch, the journal may also be one

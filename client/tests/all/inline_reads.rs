@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cairn_api::{MESSAGE_BYTES_MAX, SHORT_ANSWER_BYTES_MAX};
+use cairn_api::{INLINE_RESPONSE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use cairn_client::memory::{Fault, MemoryCairn};
 use cairn_client::v1::{Failure, Reason};
 use cairn_client::{Error, Journal, WriterEpoch};
@@ -31,7 +31,7 @@ fn refused(reason: Reason) -> Fault {
 async fn recovery_claims_once_for_any_inline_read_outcome() {
     // The last fault rejects the inline read, so the recovery falls back to a stream.
     for first in [Fault::None, Fault::LoseRequest, Fault::LoseAnswer, refused(Reason::Invalid)] {
-        for bytes in [1, SHORT_ANSWER_BYTES_MAX] {
+        for bytes in [1, INLINE_RESPONSE_BYTES_MAX] {
             let cluster = MemoryCairn::new();
             let journal = journal_of(&cluster, bytes).await;
             inject(&cluster, first.clone(), Fault::None);
@@ -46,7 +46,7 @@ async fn recovery_claims_once_for_any_inline_read_outcome() {
 #[tokio::test(start_paused = true)]
 async fn recovery_declined_after_its_claim_is_never_reported_as_unapplied() {
     let cluster = MemoryCairn::new();
-    let journal = journal_of(&cluster, SHORT_ANSWER_BYTES_MAX).await;
+    let journal = journal_of(&cluster, INLINE_RESPONSE_BYTES_MAX).await;
     inject(&cluster, Fault::None, refused(Reason::Overloaded));
     let outcome = journal.recover().start().await.map(drop);
     assert!(matches!(outcome, Err(Error::Unknown { .. })), "{outcome:?}");
@@ -57,7 +57,7 @@ async fn recovery_declined_after_its_claim_is_never_reported_as_unapplied() {
 
 #[tokio::test(start_paused = true)]
 async fn inline_responses_exceeding_one_message_arrive_without_a_retry() {
-    let bytes = SHORT_ANSWER_BYTES_MAX - 1_000;
+    let bytes = INLINE_RESPONSE_BYTES_MAX - 1_000;
     let journal = journal_of(&MemoryCairn::new(), bytes).await;
     let started = tokio::time::Instant::now();
     let replays = (0..=MESSAGE_BYTES_MAX / bytes).map(|_| journal.replay(..).start().collect_all());
@@ -67,7 +67,7 @@ async fn inline_responses_exceeding_one_message_arrive_without_a_retry() {
 
 #[tokio::test(start_paused = true)]
 async fn replay_unpolled_past_its_deadline_while_opening_succeeds() {
-    let journal = journal_of(&MemoryCairn::new(), SHORT_ANSWER_BYTES_MAX).await;
+    let journal = journal_of(&MemoryCairn::new(), INLINE_RESPONSE_BYTES_MAX).await;
     let mut replay = journal.replay(..).start();
     assert!(replay.next().now_or_never().is_none());
     tokio::time::sleep(Duration::from_secs(60)).await;

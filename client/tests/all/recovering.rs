@@ -153,6 +153,6 @@ async fn recovery_reports_snapshot_download_progress() {
     let payload = Payload { bytes: vec![7; BYTES as usize].into(), ..Payload::default() };
     journal.save_snapshot(NewSnapshot { payload, ..NewSnapshot::default() }).await.unwrap();
     let (progress_tx, progress_rx) = tokio::sync::watch::channel(Transfer::default());
-    assert!(journal.with_transfers_told(progress_tx).recover().start().await.unwrap().snapshot.is_some());
+    assert!(journal.with_transfer_progress(progress_tx).recover().start().await.unwrap().snapshot.is_some());
     assert_eq!(*progress_rx.borrow(), Transfer { bytes: BYTES, bytes_total: BYTES });
 }

@@ -28,7 +28,7 @@ fn record_aborts(cluster: &MemoryCairn, choose: fn(&Command) -> Fault) -> Arc<At
     let is_aborted = Arc::new(AtomicBool::new(false));
     let noted = is_aborted.clone();
     cluster.inject(move |command| {
-        noted.fetch_or(matches!(command, Command::WithdrawUpload(_)), Ordering::Relaxed);
+        noted.fetch_or(matches!(command, Command::AbortUpload(_)), Ordering::Relaxed);
         choose(command)
     });
     is_aborted
@@ -478,7 +478,7 @@ async fn save_with_the_id_of_an_old_snapshot_is_not_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_ended_waits_for_the_abort_of_a_dropped_save() {
+async fn wait_for_uploads_includes_the_abort_of_a_dropped_save() {
     let cluster = MemoryCairn::new();
     let is_aborted = record_aborts(&cluster, |command| match command {
         Command::SaveSnapshot(_) => Fault::Silence,
@@ -488,7 +488,7 @@ async fn uploads_ended_waits_for_the_abort_of_a_dropped_save() {
     let journal = cairn.journal("account").unwrap();
     tokio::time::timeout(Duration::from_millis(100), journal.save_snapshot(snapshot(1, vec![1; 600_000]))).await.unwrap_err();
     assert!(!is_aborted.load(Ordering::Relaxed));
-    cairn.uploads_ended().await;
+    cairn.wait_for_uploads().await;
     assert!(is_aborted.load(Ordering::Relaxed));
 }
 

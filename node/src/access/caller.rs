@@ -197,7 +197,7 @@ impl Visible {
     /// Maps an error of a read across journals. A description of damage may name any of them.
     pub(crate) fn failure(&self, error: &StoreError) -> Failure {
         match error {
-            StoreError::Damaged { .. } if self.is_restricted => {
+            StoreError::Corrupt { .. } if self.is_restricted => {
                 Failure::new(Reason::Damaged, "stored data is corrupt; the node's log has the details")
             }
             error => rpc_error::from_store_error(error),

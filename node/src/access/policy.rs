@@ -41,7 +41,7 @@ impl Access {
     pub(crate) fn of_command(command: &Command) -> Self {
         match command {
             Command::Write(_) | Command::Claim(_) => Self::Write,
-            Command::SnapshotChunk(_) | Command::WithdrawUpload(_) | Command::SaveSnapshot(_) => Self::Write,
+            Command::SnapshotChunk(_) | Command::AbortUpload(_) | Command::SaveSnapshot(_) => Self::Write,
             Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => Self::Delete,
         }
     }

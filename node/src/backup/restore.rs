@@ -88,7 +88,7 @@ pub struct Restore {
     settings: Settings,
     components: Components,
     dir: PathBuf,
-    birth_id: Uuid,
+    instance_id: Uuid,
     wal_id: Uuid,
     shards: Vec<ShardRestore>,
     log: Log,
@@ -104,7 +104,7 @@ impl Restore {
     pub async fn begin(settings: &Settings, components: &Components, source: Source) -> Result<Self, RestoreError> {
         let mut random = StdRng::from_seed(components.seed);
         let mut uuid = || uuid::Builder::from_random_bytes(random.random()).into_uuid();
-        let (birth_id, cluster_id, wal_id) = (uuid(), uuid(), uuid());
+        let (instance_id, cluster_id, wal_id) = (uuid(), uuid(), uuid());
         let settings = node_settings(settings, components, Source { cluster_id, ..source })?;
         let dir = components.data_dir(&settings);
         let lock = target::claim(&*components.fs, &dir).await?;
@@ -143,7 +143,7 @@ impl Restore {
             }
             shards.push(ShardRestore::new(store));
         }
-        Ok(Self { source, settings, components: components.clone(), dir, birth_id, wal_id, shards, log, _lock: lock })
+        Ok(Self { source, settings, components: components.clone(), dir, instance_id, wal_id, shards, log, _lock: lock })
     }
 
     /// Starts a shard's checkpoint, which replaces what the shard holds. `bytes` is its estimated size, or 0 if that is unknown.
@@ -211,7 +211,7 @@ impl Restore {
             node_id: NodeId(self.settings.node.id),
             peer_address: self.settings.peer_address().to_owned(),
             client_address: self.settings.client_address().to_owned(),
-            birth_id: self.birth_id,
+            instance_id: self.instance_id,
         };
         let writer = WriterId::new(format!("restore-{}", self.settings.cluster.id)).expect("a UUID is short");
         let (mut shards, mut fenced) = (Vec::new(), 0);
@@ -227,7 +227,7 @@ impl Restore {
         self.log.shutdown().await?;
         wait_until_store_is_closed(&self.components, &self.dir).await;
         let fs = &*self.components.fs;
-        let identity = Identity { cluster_id: self.settings.cluster.id, node_id: node.node_id, birth_id: self.birth_id };
+        let identity = Identity { cluster_id: self.settings.cluster.id, node_id: node.node_id, instance_id: self.instance_id };
         owner::write(fs, &self.dir, identity, self.wal_id).await.map_err(RestoreError::of_dir(&self.dir))?;
         cluster_name::write(fs, &self.dir, &self.settings.discovery).await.map_err(RestoreError::of_dir(&self.dir))?;
         identity::write(fs, &self.dir, &identity::Record { identity, shards: self.source.shards }).await?;
@@ -272,7 +272,7 @@ fn node_settings(given: &Settings, components: &Components, restored: Source) ->
 
 /// Waits for the background work of dropped state stores, which holds the engine's files until its current step ends.
 async fn wait_until_store_is_closed(components: &Components, dir: &Path) {
-    if components.log_fs.outlives_the_process() == Some(true) {
+    if components.log_fs.is_persistent() == Some(true) {
         let dir = store_dir(dir);
         components.blocking.run(move || wait_for_predecessor(&dir)).await;
     }

@@ -102,7 +102,7 @@ fn too_slow() -> Failure {
 /// The applied state of this node's replica.
 pub(crate) fn applied_point(shard: &Shard) -> Result<ShardPoint, Failure> {
     shard.check_is_replica()?;
-    shard.group.check_sound_for_reads().map_err(rpc_error::from_read_error)?;
+    shard.group.check_consistent_for_reads().map_err(rpc_error::from_read_error)?;
     let (applied, state_hash) = shard.store().state_hash();
     let empty = || Failure::new(Reason::Behind, format!("the replica of shard {} has applied nothing yet", shard.id));
     Ok(point(shard.id, applied.ok_or_else(empty)?.index, state_hash))

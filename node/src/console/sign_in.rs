@@ -81,7 +81,7 @@ impl Sessions {
 
 /// Differs between nodes, which may share a host name.
 fn cookie_name(core: &Core) -> String {
-    format!("cairn-{:08x}", crc32fast::hash(core.identity.birth_id.as_bytes()))
+    format!("cairn-{:08x}", crc32fast::hash(core.identity.instance_id.as_bytes()))
 }
 
 fn session_id<'a>(core: &Core, headers: &'a HeaderMap) -> Option<&'a str> {

@@ -160,7 +160,7 @@ impl Components {
 
     /// Reports a mismatch between `data_dir` and where these components keep data.
     pub(crate) fn problem_with(&self, settings: &Settings) -> Option<Problem> {
-        let reason = match (&settings.data_dir, self.log_fs.outlives_the_process()?) {
+        let reason = match (&settings.data_dir, self.log_fs.is_persistent()?) {
             (Some(_), false) => {
                 "is set, but the components keep all data in memory, where it is lost on exit: use `Components::files`"
             }
@@ -179,7 +179,7 @@ impl Components {
 
     /// The data directory. Real paths are made absolute, because an embedding program may change its working directory.
     pub(crate) fn data_dir(&self, settings: &Settings) -> PathBuf {
-        match (&settings.data_dir, self.log_fs.outlives_the_process()) {
+        match (&settings.data_dir, self.log_fs.is_persistent()) {
             // Without a working directory, the first use of the path reports the error.
             (Some(dir), Some(true)) => std::path::absolute(dir).unwrap_or_else(|_| dir.clone()),
             (Some(dir), _) => dir.clone(),

@@ -63,7 +63,7 @@ impl Gate<'_> {
             Command::Write(write) => !write.atomic_writes.is_empty(),
             Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
             Command::Claim(_)
-            | Command::WithdrawUpload(_)
+            | Command::AbortUpload(_)
             | Command::DeleteTo(_)
             | Command::DeleteSnapshot(_)
             | Command::DeleteSnapshots(_) => false,
@@ -74,7 +74,7 @@ impl Gate<'_> {
         // The state machine would reject it too, but only after each attempt had written the whole chunk to the log.
         if let Command::SnapshotChunk(chunk) = command
             && chunk.index == 0
-            && !self.shard.store().takes_upload(chunk.save_id, self.core.clock.now())
+            && !self.shard.store().accepts_upload(chunk.save_id, self.core.clock.now())
         {
             return Err(Refusal::TooMany { what: TooMany::Uploads }.into());
         }
@@ -212,6 +212,6 @@ impl Core {
 
     /// Like [`Self::admit`], for commands that this node proposes.
     fn admit_proposal(&self, shard: &Shard, commands: usize, bytes: usize) -> Result<CommandPermits, Failure> {
-        Ok(CommandPermits { admitted: self.admit(shard, commands, bytes)?, pending_proposal: shard.group.take_in() })
+        Ok(CommandPermits { admitted: self.admit(shard, commands, bytes)?, pending_proposal: shard.group.register_proposal() })
     }
 }

@@ -79,7 +79,7 @@ impl Shard {
             Awaits::Nothing => self.check_is_replica(),
             Awaits::Quorum => self.barrier(deadline).await,
             Awaits::Commit => {
-                self.group.settling_barrier(time_until(deadline)).await.map(|_| ()).map_err(rpc_error::from_read_error)
+                self.group.resolving_barrier(time_until(deadline)).await.map(|_| ()).map_err(rpc_error::from_read_error)
             }
         }
     }
@@ -119,7 +119,7 @@ impl Shard {
     /// A journal's head, if it has reached sequence number `number` here. Fails on an inconsistent replica, whose numbers may
     /// belong to another history.
     pub(crate) async fn head_at_least(&self, persistence_id: &PersistenceId, number: u64) -> Result<Option<Head>, Failure> {
-        self.group.check_sound_for_reads().map_err(rpc_error::from_read_error)?;
+        self.group.check_consistent_for_reads().map_err(rpc_error::from_read_error)?;
         Ok(Some(self.head(persistence_id).await?).filter(|head| head.highest.0 >= number))
     }
 

@@ -62,7 +62,7 @@ pub(crate) fn nodes(statuses: &[GroupStatus]) -> Vec<v1::Node> {
             node_id: node.node_id.0,
             peer_address: node.peer_address.clone(),
             client_address: node.client_address.clone(),
-            birth_id: node.birth_id.to_string(),
+            birth_id: node.instance_id.to_string(),
             voter: statuses.iter().all(|status| status.members.is_voter(node.node_id)),
         });
     }
@@ -72,7 +72,7 @@ pub(crate) fn nodes(statuses: &[GroupStatus]) -> Vec<v1::Node> {
 fn shard_state(shard: &Shard, status: GroupStatus) -> v1::Shard {
     let ids = |nodes: &[cairn_raft::NodeInfo]| nodes.iter().map(|node| node.node_id.0).collect();
     let (state_hash_index, state_hash) = status.state_hash.unwrap_or_default();
-    let differing = shard.group.replicas_that_differ().into_iter().filter(|node| status.members.get(*node).is_some());
+    let differing = shard.group.divergent_replicas().into_iter().filter(|node| status.members.get(*node).is_some());
     // A membership that cannot be decoded stops the shard.
     let ancestors = cairn_raft::restore::ancestors(shard.store()).unwrap_or_default();
     v1::Shard {

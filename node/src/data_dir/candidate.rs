@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: usize = 4096;
 /// A node that has no identity yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
-    pub birth_id: Uuid,
+    pub instance_id: Uuid,
     pub past: Past,
 }
 
@@ -85,19 +85,19 @@ fn encode(candidate: &Candidate) -> String {
         Past::Member { cluster_id: None } => "unknown".to_owned(),
         Past::Member { cluster_id: Some(id) } => id.to_string(),
     };
-    checksummed_file::seal(&format!("{HEADING}\nbirth {}\npast {past}\n", candidate.birth_id))
+    checksummed_file::seal(&format!("{HEADING}\nbirth {}\npast {past}\n", candidate.instance_id))
 }
 
 fn decode(bytes: &[u8]) -> Option<Candidate> {
     let mut lines = checksummed_file::open(bytes).ok()?.lines();
     lines.next().filter(|heading| *heading == HEADING)?;
-    let birth_id = lines.next()?.strip_prefix("birth ")?.parse().ok()?;
+    let instance_id = lines.next()?.strip_prefix("birth ")?.parse().ok()?;
     let past = match lines.next()?.strip_prefix("past ")? {
         "empty" => Past::Empty,
         "unknown" => Past::Member { cluster_id: None },
         id => Past::Member { cluster_id: Some(id.parse().ok()?) },
     };
-    Some(Candidate { birth_id, past })
+    Some(Candidate { instance_id, past })
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
             (member(None), "unknown"),
             (member(Some(Uuid::from_u128(7))), "00000000-0000-0000-0000-000000000007"),
         ] {
-            let candidate = Candidate { birth_id: Uuid::from_u128(3), past };
+            let candidate = Candidate { instance_id: Uuid::from_u128(3), past };
             let file =
                 checksummed_file::seal(&format!("cairn-candidate 1\nbirth 00000000-0000-0000-0000-000000000003\npast {text}\n"));
             assert_eq!(encode(&candidate), file);

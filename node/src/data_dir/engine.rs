@@ -5,10 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_storage::blocking::Blocking;
-use cairn_storage::fjall_engine::places_aside;
+use cairn_storage::fjall_engine::quarantine_paths;
 use cairn_storage::fs::Fs;
-use cairn_storage::store::{AppliedObserver, StateMachine};
 use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine};
 
 use super::old_files;
@@ -31,7 +29,7 @@ pub trait EngineFactory: Send + Sync + 'static {
     /// # Errors
     /// If the data cannot be moved. The node then fails to start.
     fn set_aside(&self, dir: &Path, settings: FjallSettings, _suffix: &str) -> io::Result<()> {
-        let drop_tables = |engine: Arc<dyn Engine>| engine.tables()?.iter().try_for_each(|name| engine.drop_table(name));
+        let drop_tables = |engine: Arc<dyn Engine>| engine.keyspaces()?.iter().try_for_each(|name| engine.drop_keyspace(name));
         self.open(dir, settings).and_then(drop_tables).map_err(io::Error::other)
     }
 
@@ -51,12 +49,12 @@ pub struct FjallFactory;
 impl EngineFactory for FjallFactory {
     fn open(&self, dir: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         wait_for_predecessor(dir);
-        let (engine, renewed) = FjallEngine::open_or_renew(dir, settings)?;
+        let (engine, renewed) = FjallEngine::open_or_quarantine(dir, settings)?;
         if let Some(renewed) = renewed {
-            let (damage, aside) = (renewed.damage, renewed.aside.display());
+            let (damage, aside) = (renewed.corruption, renewed.path.display());
             tracing::error!(%damage, %aside, "state store cannot be opened and was quarantined; restoring it from the WAL or a peer");
         }
-        for aside in places_aside(dir).filter(|aside| aside.exists()) {
+        for aside in quarantine_paths(dir).filter(|aside| aside.exists()) {
             tracing::warn!(aside = %aside.display(), "a quarantined state store is using disk space; it can be deleted once this node is ready");
         }
         Ok(Arc::new(engine))

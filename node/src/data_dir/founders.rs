@@ -29,7 +29,7 @@ pub(crate) async fn read(fs: &dyn Fs, dir: &Path, own: Identity) -> io::Result<V
         tracing::warn!(path = %path.display(), "ignoring the corrupt list of initial members; the file can be deleted");
         return Ok(Vec::new());
     };
-    let is_listed = founders.iter().any(|node| (node.node_id, node.birth_id) == (own.node_id, own.birth_id));
+    let is_listed = founders.iter().any(|node| (node.node_id, node.instance_id) == (own.node_id, own.instance_id));
     Ok(if is_listed && cluster_id == own.cluster_id { founders } else { Vec::new() })
 }
 
@@ -39,7 +39,7 @@ pub(crate) async fn write(fs: &dyn Fs, dir: &Path, cluster_id: Uuid, founders: &
 
 fn encode(cluster_id: Uuid, founders: &[NodeInfo]) -> String {
     let line =
-        |node: &NodeInfo| format!("node {} {} {} {}\n", node.node_id, node.birth_id, node.peer_address, node.client_address);
+        |node: &NodeInfo| format!("node {} {} {} {}\n", node.node_id, node.instance_id, node.peer_address, node.client_address);
     checksummed_file::seal(&format!("{HEADING}\ncluster {cluster_id}\n{}", founders.iter().map(line).collect::<String>()))
 }
 
@@ -48,9 +48,9 @@ fn decode(bytes: &[u8]) -> Option<(Uuid, Vec<NodeInfo>)> {
     lines.next().filter(|heading| *heading == HEADING)?;
     let cluster_id = lines.next()?.strip_prefix("cluster ")?.parse().ok()?;
     let node = |line: &str| {
-        let ["node", id, birth_id, peer, client] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-        let (node_id, birth_id) = (NodeId(id.parse().ok()?), birth_id.parse().ok()?);
-        Some(NodeInfo { node_id, birth_id, peer_address: peer.to_owned(), client_address: client.to_owned() })
+        let ["node", id, instance_id, peer, client] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let (node_id, instance_id) = (NodeId(id.parse().ok()?), instance_id.parse().ok()?);
+        Some(NodeInfo { node_id, instance_id, peer_address: peer.to_owned(), client_address: client.to_owned() })
     };
     Some((cluster_id, lines.map(node).collect::<Option<_>>()?))
 }
@@ -63,9 +63,9 @@ mod tests {
 
     #[tokio::test]
     async fn version_one_format_is_stable_and_counts_only_for_a_listed_directory() {
-        let own = Identity { cluster_id: Uuid::from_u128(7), node_id: NodeId(1), birth_id: Uuid::from_u128(3) };
+        let own = Identity { cluster_id: Uuid::from_u128(7), node_id: NodeId(1), instance_id: Uuid::from_u128(3) };
         let (peer_address, client_address) = ("a:7201".to_owned(), "a:7101".to_owned());
-        let founders = [NodeInfo { node_id: own.node_id, birth_id: own.birth_id, peer_address, client_address }];
+        let founders = [NodeInfo { node_id: own.node_id, instance_id: own.instance_id, peer_address, client_address }];
         let body = "cairn-founders 1\ncluster 00000000-0000-0000-0000-000000000007\n\
             node 1 00000000-0000-0000-0000-000000000003 a:7201 a:7101\n";
         assert_eq!(encode(own.cluster_id, &founders), checksummed_file::seal(body));
@@ -73,7 +73,7 @@ mod tests {
         let (fs, dir) = (MemoryFs::new(), Path::new("data"));
         write(&fs, dir, own.cluster_id, &founders).await.expect("is written");
         assert_eq!(read(&fs, dir, own).await.expect("is read"), founders);
-        for other in [Identity { birth_id: Uuid::from_u128(4), ..own }, Identity { cluster_id: Uuid::from_u128(8), ..own }] {
+        for other in [Identity { instance_id: Uuid::from_u128(4), ..own }, Identity { cluster_id: Uuid::from_u128(8), ..own }] {
             assert_eq!(read(&fs, dir, other).await.expect("is read"), []);
         }
     }

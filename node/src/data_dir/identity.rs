@@ -1,7 +1,7 @@
 //! The identity file: binds a data directory to one node of one cluster. It is written at the first start and checked at every
 //! later one.
 //!
-//! The instance id (`birth_id`) is recorded in the Raft membership. A wiped directory gets a new one, so it is rejected under its
+//! The instance id is recorded in the Raft membership. A wiped directory gets a new one, so it is rejected under its
 //! old node id.
 //!
 //! Invariants
@@ -33,7 +33,7 @@ pub(crate) struct Record {
 
 /// The error for a used directory that has no identity file.
 pub(crate) fn lost(dir: &Path) -> IdentityError {
-    IdentityError::Damaged {
+    IdentityError::Corrupt {
         path: dir.join(FILE).display().to_string(),
         reason: "it is missing, but the directory has been used",
     }
@@ -89,13 +89,13 @@ pub(crate) fn check(record: &Record, settings: &Settings) -> Result<(), Identity
 }
 
 fn encode(record: &Record) -> String {
-    let Identity { cluster_id, node_id, birth_id } = record.identity;
-    let body = format!("{HEADING}\ncluster {cluster_id}\nnode {node_id}\nbirth {birth_id}\nshards {}\n", record.shards);
+    let Identity { cluster_id, node_id, instance_id } = record.identity;
+    let body = format!("{HEADING}\ncluster {cluster_id}\nnode {node_id}\nbirth {instance_id}\nshards {}\n", record.shards);
     checksummed_file::seal(&body)
 }
 
 fn decode(bytes: &[u8], path: &Path) -> Result<Record, IdentityError> {
-    let damaged = |reason| IdentityError::Damaged { path: path.display().to_string(), reason };
+    let damaged = |reason| IdentityError::Corrupt { path: path.display().to_string(), reason };
     let mut lines = checksummed_file::open(bytes).map_err(damaged)?.lines();
     let heading = lines.next().unwrap_or_default();
     if heading != HEADING {
@@ -105,7 +105,7 @@ fn decode(bytes: &[u8], path: &Path) -> Result<Record, IdentityError> {
     let identity = Identity {
         cluster_id: value("cluster").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no cluster id"))?,
         node_id: value("node").and_then(|text| text.parse().ok()).map(NodeId).ok_or_else(|| damaged("no node id"))?,
-        birth_id: value("birth").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no instance id"))?,
+        instance_id: value("birth").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no instance id"))?,
     };
     let shards = value("shards").and_then(|text| text.parse().ok()).ok_or_else(|| damaged("no shard count"))?;
     Ok(Record { identity, shards })
@@ -137,8 +137,8 @@ mod tests {
         fs
     }
 
-    async fn create(fs: &dyn Fs, dir: &Path, settings: &Settings, birth_id: Uuid) -> Result<Identity, IdentityError> {
-        let identity = Identity { cluster_id: settings.cluster.id, node_id: NodeId(settings.node.id), birth_id };
+    async fn create(fs: &dyn Fs, dir: &Path, settings: &Settings, instance_id: Uuid) -> Result<Identity, IdentityError> {
+        let identity = Identity { cluster_id: settings.cluster.id, node_id: NodeId(settings.node.id), instance_id };
         write(fs, dir, &Record { identity, shards: settings.cluster.shards }).await.map(|()| identity)
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let first = create(&fs, Path::new("data"), &settings(), Uuid::from_u128(1)).await.expect("is written");
         let second = read(&fs, Path::new("data"), &settings()).await.expect("is read");
         assert_eq!(Some(first), second);
-        assert_eq!(first.birth_id, Uuid::from_u128(1));
+        assert_eq!(first.instance_id, Uuid::from_u128(1));
     }
 
     #[tokio::test]
@@ -177,7 +177,7 @@ mod tests {
     #[tokio::test]
     async fn version_one_format_is_stable_and_detects_bit_flips_and_truncation() {
         let record = Record {
-            identity: Identity { cluster_id: Uuid::from_u128(7), node_id: NodeId(1), birth_id: Uuid::from_u128(3) },
+            identity: Identity { cluster_id: Uuid::from_u128(7), node_id: NodeId(1), instance_id: Uuid::from_u128(3) },
             shards: 4,
         };
         assert_eq!(encode(&record), VERSION_ONE);
@@ -200,6 +200,6 @@ mod tests {
         let file = fs.open(Path::new("data/identity"), OpenMode::ReadWrite).await.expect("opens");
         file.set_len(20).await.expect("is cut");
         let error = read(&fs, Path::new("data"), &settings()).await.expect_err("is refused");
-        assert!(matches!(error, IdentityError::Damaged { .. }), "{error}");
+        assert!(matches!(error, IdentityError::Corrupt { .. }), "{error}");
     }
 }

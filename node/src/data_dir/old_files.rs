@@ -14,7 +14,7 @@ use cairn_machine::NodeId;
 use cairn_storage::FjallSettings;
 use cairn_storage::blocking::{Blocking, BlockingExt};
 use cairn_storage::fs::Fs;
-use cairn_storage::log::{LAST_NAME, PREPARING_ENDING};
+use cairn_storage::log::{LAST_NAME, PREPARING_SUFFIX};
 
 use super::engine::EngineFactory;
 use super::{LOST_AND_FOUND, founders, identity, log_dir, owner, quarantine, store_dir};
@@ -33,7 +33,7 @@ fn is_of_log(name: &str) -> bool {
 }
 
 fn is_segment(name: &str) -> bool {
-    let number = name.strip_suffix(".segment").or_else(|| name.strip_suffix(PREPARING_ENDING));
+    let number = name.strip_suffix(".segment").or_else(|| name.strip_suffix(PREPARING_SUFFIX));
     number.is_some_and(|number| number.len() == 10 && number.parse::<u32>().is_ok())
 }
 

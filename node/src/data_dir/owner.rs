@@ -30,7 +30,7 @@ const FILE_BYTES_MAX: usize = 4096;
 /// The contents of a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Owner {
-    birth_id: Uuid,
+    instance_id: Uuid,
     /// Random. A candidate keeps its instance id across a crash, and may then create a second WAL on another disk.
     wal_id: Uuid,
     /// The cluster id and the node id, for messages. These lines are optional, and readers ignore further ones.
@@ -70,7 +70,7 @@ impl<'a> Marks<'a> {
 
     /// Rejects a WAL or state store that is not that of `own`, and a missing WAL.
     pub(crate) async fn check(&self, own: Identity) -> Result<(), StartError> {
-        self.check_not_foreign(&[own.birth_id], Some(own))?;
+        self.check_not_foreign(&[own.instance_id], Some(own))?;
         check_wal_present(self.fs, self.dir).await?;
         let [_, log, copy] = paths(self.dir);
         match (self.log, self.copy) {
@@ -88,9 +88,9 @@ impl<'a> Marks<'a> {
     /// it. `former` is the directory's identity, if it can be read. Fails if a mark names another instance.
     pub(crate) async fn prove_ownership(&self, former: Option<Identity>) -> Result<bool, StartError> {
         let unusable = StartError::of_dir(self.dir);
-        let former_instance = former.map(|former| former.birth_id).or(self.copy.owner().map(|owner| owner.birth_id));
+        let former_instance = former.map(|former| former.instance_id).or(self.copy.owner().map(|owner| owner.instance_id));
         // An interrupted attempt may have written some marks of the next identity.
-        let next_instance = candidate::read(self.fs, self.dir).await.map_err(&unusable)?.map(|candidate| candidate.birth_id);
+        let next_instance = candidate::read(self.fs, self.dir).await.map_err(&unusable)?.map(|candidate| candidate.instance_id);
         self.check_not_foreign(&Vec::from_iter(former_instance.into_iter().chain(next_instance)), former)?;
         let (has_segments, has_store) = old_files::in_use(self.fs, self.dir).await.map_err(unusable)?;
         Ok((!has_segments || self.log.owner().is_some()) && (!has_store || self.store.owner().is_some()))
@@ -99,7 +99,7 @@ impl<'a> Marks<'a> {
     /// Rejects marks that name none of the `instances`.
     pub(crate) fn check_not_foreign(&self, instances: &[Uuid], own: Option<Identity>) -> Result<(), StartError> {
         for (path, mark) in [(log_dir(self.dir), self.log), (store_dir(self.dir), self.store)] {
-            if let Some(owner) = mark.owner().filter(|owner| !instances.contains(&owner.birth_id)) {
+            if let Some(owner) = mark.owner().filter(|owner| !instances.contains(&owner.instance_id)) {
                 return Err(foreign(path, Some(owner), own));
             }
         }
@@ -134,7 +134,7 @@ pub(crate) async fn check_wal_present(fs: &dyn Fs, dir: &Path) -> Result<(), Sta
 
 /// The error for a state store whose membership has the instance id `found` for the node id of `own`.
 pub(crate) fn foreign_store(dir: &Path, found: Uuid, own: Identity) -> StartError {
-    foreign(store_dir(dir), Some(Owner { birth_id: found, wal_id: Uuid::nil(), node: None }), Some(own))
+    foreign(store_dir(dir), Some(Owner { instance_id: found, wal_id: Uuid::nil(), node: None }), Some(own))
 }
 
 /// Whether this is a mark, or what an interrupted write of one left.
@@ -144,7 +144,7 @@ pub(super) fn is_file(name: &str) -> bool {
 
 impl Owner {
     fn new(identity: Identity, wal_id: Uuid) -> Self {
-        Self { birth_id: identity.birth_id, wal_id, node: Some((identity.cluster_id, identity.node_id)) }
+        Self { instance_id: identity.instance_id, wal_id, node: Some((identity.cluster_id, identity.node_id)) }
     }
 }
 
@@ -178,7 +178,7 @@ async fn read(fs: &dyn Fs, path: &Path) -> io::Result<Mark> {
 fn foreign(path: PathBuf, owner: Option<Owner>, own: Option<Identity>) -> StartError {
     let owner = match owner {
         Some(Owner { node: Some((cluster_id, node_id)), .. }) => format!("node {node_id} of cluster {cluster_id}"),
-        Some(Owner { birth_id, .. }) => format!("the node whose identity file has the line \"birth {birth_id}\""),
+        Some(Owner { instance_id, .. }) => format!("the node whose identity file has the line \"birth {instance_id}\""),
         None => "another node".to_owned(),
     };
     let own = own.map_or_else(
@@ -189,21 +189,21 @@ fn foreign(path: PathBuf, owner: Option<Owner>, own: Option<Identity>) -> StartE
 }
 
 fn damaged(file: PathBuf, what: &str) -> StartError {
-    LogError::Damaged { file, offset: 0, expected_batch: None, found_batch: None, what: what.to_owned() }.into()
+    LogError::Corrupt { file, offset: 0, expected_batch: None, found_batch: None, what: what.to_owned() }.into()
 }
 
-fn encode(Owner { birth_id, wal_id, node }: Owner) -> String {
+fn encode(Owner { instance_id, wal_id, node }: Owner) -> String {
     let node = node.map(|(cluster_id, node_id)| format!("cluster {cluster_id}\nnode {node_id}\n")).unwrap_or_default();
-    checksummed_file::seal(&format!("{HEADING}\nbirth {birth_id}\nwal {wal_id}\n{node}"))
+    checksummed_file::seal(&format!("{HEADING}\nbirth {instance_id}\nwal {wal_id}\n{node}"))
 }
 
 fn decode(body: &str) -> Option<Owner> {
     let mut lines = body.lines();
     lines.next().filter(|heading| *heading == HEADING)?;
     let mut value = |name: &str| lines.next()?.strip_prefix(name);
-    let (birth_id, wal_id) = (value("birth ")?.parse().ok()?, value("wal ")?.parse().ok()?);
+    let (instance_id, wal_id) = (value("birth ")?.parse().ok()?, value("wal ")?.parse().ok()?);
     let mut node = || Some((value("cluster ")?.parse().ok()?, NodeId(value("node ")?.parse().ok()?)));
-    Some(Owner { birth_id, wal_id, node: node() })
+    Some(Owner { instance_id, wal_id, node: node() })
 }
 
 #[cfg(test)]
@@ -218,7 +218,7 @@ mod tests {
         wal 00000000-0000-0000-0000-000000000005\n\
         checksum 782327c7\n";
     const NODE_LINES: &str = "cluster 00000000-0000-0000-0000-000000000007\nnode 2\n";
-    const OWN: Identity = Identity { cluster_id: Uuid::from_u128(7), node_id: NodeId(2), birth_id: Uuid::from_u128(3) };
+    const OWN: Identity = Identity { cluster_id: Uuid::from_u128(7), node_id: NodeId(2), instance_id: Uuid::from_u128(3) };
     const WAL: Uuid = Uuid::from_u128(5);
     const DIR: &str = "data";
 
@@ -264,7 +264,7 @@ mod tests {
         for marks in [[own, own, own], [None, own, own], [Some(&corrupt), own, own], [own, own, None], [None; 3]] {
             checked(marks).await.expect("is accepted");
         }
-        let other = encode(Owner::new(Identity { birth_id: Uuid::max(), node_id: NodeId(9), ..OWN }, WAL));
+        let other = encode(Owner::new(Identity { instance_id: Uuid::max(), node_id: NodeId(9), ..OWN }, WAL));
         for (marks, owner) in [
             ([own, None, own], "another node"),
             ([own, Some(&other), own], "node 9 of cluster"),
@@ -272,14 +272,14 @@ mod tests {
             ([Some(&other), own, own], "node 9 of cluster"),
         ] {
             let error = checked(marks).await.expect_err("is refused");
-            assert!(!error.is_damage() && error.to_string().contains(owner), "{error}");
+            assert!(!error.is_corruption() && error.to_string().contains(owner), "{error}");
         }
         let other_wal = encode(Owner::new(OWN, Uuid::max()));
         for marks in [[own, Some(&other_wal), own], [own, Some(&corrupt), own], [own, own, Some(&corrupt)]] {
-            assert!(checked(marks).await.expect_err("is refused").is_damage(), "{marks:?}");
+            assert!(checked(marks).await.expect_err("is refused").is_corruption(), "{marks:?}");
         }
         let newer = checksummed_file::seal("cairn-wal-owner 2\n");
-        assert!(!checked([Some(&newer); 3]).await.expect_err("is refused").is_damage());
+        assert!(!checked([Some(&newer); 3]).await.expect_err("is refused").is_corruption());
     }
 
     #[tokio::test]

@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: usize = 64 * 1024;
 /// Rejects a quarantined directory.
 ///
 /// # Errors
-/// [`StartError::Condemned`], or [`StartError::Directory`] if the marker cannot be read.
+/// [`StartError::Quarantined`], or [`StartError::Directory`] if the marker cannot be read.
 pub(crate) async fn check(fs: &dyn Fs, dir: &Path) -> Result<(), StartError> {
     let path = dir.join(FILE);
     let failed = |error| StartError::Directory { dir: dir.to_owned(), error };
@@ -34,7 +34,7 @@ pub(crate) async fn check(fs: &dyn Fs, dir: &Path) -> Result<(), StartError> {
     }
     let bytes = read_file(fs, &path, FILE_BYTES_MAX).await.map_err(failed)?;
     let reason = checksummed_file::open(&bytes).ok().and_then(|body| body.strip_prefix(HEADING)).unwrap_or(CORRUPT_REASON);
-    Err(StartError::Condemned { path, reason: reason.trim().to_owned() })
+    Err(StartError::Quarantined { path, reason: reason.trim().to_owned() })
 }
 
 /// Writes the marker once. The shards of a restored copy all detect the loss concurrently: one writes and the others wait on

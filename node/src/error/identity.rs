@@ -10,7 +10,7 @@ pub enum IdentityError {
     Io(#[from] io::Error),
     /// The file is corrupt, or missing from a directory that has been used.
     #[error("identity file {path} is corrupt: {reason}")]
-    Damaged {
+    Corrupt {
         /// Path of the file.
         path: String,
         /// What is wrong with it.

@@ -41,7 +41,7 @@ pub(crate) fn from_read_error(error: ReadError) -> Failure {
         ReadError::NoLeader { leader } => not_leader(leader),
         ReadError::Deadline => Failure::new(Reason::Behind, "the replica did not catch up within the deadline"),
         ReadError::Stopped => stopping(),
-        ReadError::Unsound { reason } => Failure::new(Reason::Unavailable, reason),
+        ReadError::Inconsistent { reason } => Failure::new(Reason::Unavailable, reason),
         ReadError::Overloaded => Failure::overloaded("reads", RETRY_SOON),
     }
 }
@@ -50,7 +50,7 @@ pub(crate) fn from_read_error(error: ReadError) -> Failure {
 pub(crate) fn from_store_error(error: &StoreError) -> Failure {
     match error {
         StoreError::Broken { .. } => Failure::new(Reason::Unavailable, "the node is about to stop: its state store failed"),
-        StoreError::Damaged { what } => Failure::new(Reason::Damaged, what.clone()),
+        StoreError::Corrupt { what } => Failure::new(Reason::Damaged, what.clone()),
         // No event has number 0, so the missing data was a snapshot.
         StoreError::Gone { removed_to: SequenceNumber(0) } => {
             Failure::new(Reason::Gone, "the snapshot was deleted or replaced while it was read")

@@ -31,11 +31,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// How long a node stays ready while its disk is stalled. A slow flush can stall all nodes for seconds, and must not take them
 /// out of service.
 const DISK_STALL_GRACE: Duration = Duration::from_secs(10);
-/// A node is `unreached` after this long without a heartbeat, plus `Group::silent_max`.
+/// A node is `unreached` after this long without a heartbeat, plus `Group::unreachable_after`.
 const UNREACHED_MIN: Duration = Duration::from_secs(4);
-/// A replica is `lagging` if it lacks any entry committed this long ago, plus `Group::silent_max`.
+/// A replica is `lagging` if it lacks any entry committed this long ago, plus `Group::unreachable_after`.
 const BEHIND_MIN: Duration = Duration::from_secs(10);
-/// A node is `isolated` after this long out of step in every shard, plus `Group::silent_max`. Elections end sooner.
+/// A node is `isolated` after this long out of step in every shard, plus `Group::unreachable_after`. Elections end sooner.
 const ISOLATED_MIN: Duration = Duration::from_secs(2);
 /// Interval between removal checks while no leader responds.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(5);
@@ -126,10 +126,10 @@ impl Monitor {
 /// Periodically probes a shard's leader.
 async fn probe(shard: Shard, health: Arc<[ShardHealth]>, index: usize, lag_max: u64, probe_changed: Arc<Notify>) {
     let (group, health) = (&shard.group, &health[index]);
-    let (mut heartbeats, mut reached_at, mut lag_tracker) = (0, None, LagTracker::within(BEHIND_MIN + group.silent_max()));
+    let (mut heartbeats, mut reached_at, mut lag_tracker) = (0, None, LagTracker::within(BEHIND_MIN + group.unreachable_after()));
     loop {
         let requested_at = Instant::now();
-        let missing = group.lag(PROBE_TIMEOUT.max(group.silent_max())).await.ok();
+        let missing = group.lag(PROBE_TIMEOUT.max(group.unreachable_after())).await.ok();
         let GroupStatus { committed, applied, .. } = group.status();
         // Compares the log, not the applied state: a slow flush can delay all nodes together.
         let is_caught_up = lag_tracker.poll(
@@ -138,10 +138,10 @@ async fn probe(shard: Shard, health: Arc<[ShardHealth]>, index: usize, lag_max: 
         );
         // A leader's log has every committed entry, even before its own first entry counts as committed.
         let is_caught_up = is_caught_up || group.is_leader();
-        if std::mem::replace(&mut heartbeats, group.heartbeats_heard()) != heartbeats || group.is_leader() {
+        if std::mem::replace(&mut heartbeats, group.heartbeats_received()) != heartbeats || group.is_leader() {
             reached_at = Some(Instant::now());
         }
-        let is_reached = reached_at.is_some_and(|at| at.elapsed() < UNREACHED_MIN + group.silent_max());
+        let is_reached = reached_at.is_some_and(|at| at.elapsed() < UNREACHED_MIN + group.unreachable_after());
         let probed = ProbeResult { missing, is_reached, is_caught_up };
         if health.probed.send_replace(probed) != probed {
             probe_changed.notify_one();
@@ -157,7 +157,7 @@ async fn detect_removal(own: NodeId, shard: Shard, health: Arc<[ShardHealth]>, i
         tokio::time::sleep(REMOVAL_INTERVAL).await;
         let is_unreachable = health[index].probed().missing.is_none();
         // The node was removed after an interrupted addition that never reached this shard.
-        let never_joins = !shard.group.has_known(own) && health.iter().any(ShardHealth::is_removed);
+        let never_joins = !shard.group.is_or_was_member(own) && health.iter().any(ShardHealth::is_removed);
         if never_joins || shard.group.was_removed() || is_unreachable && shard.group.ask_whether_removed().await {
             break;
         }
@@ -229,7 +229,7 @@ impl Monitor {
         reasons.extend(self.core.shards.iter().find_map(|shard| self.core.too_few_voters(shard)));
         // One shard does not count: it may lack a leader on all nodes, which must keep serving the others.
         let is_isolated = seen.iter().zip(&self.core.shards).all(|(seen, shard)| {
-            seen.out_of_step_since.is_some_and(|since| since.elapsed() >= ISOLATED_MIN + shard.group.silent_max())
+            seen.out_of_step_since.is_some_and(|since| since.elapsed() >= ISOLATED_MIN + shard.group.unreachable_after())
         });
         // Only beside the reasons of the shards. A node that waits or was removed has no leader to be in step with.
         if is_isolated
@@ -240,7 +240,7 @@ impl Monitor {
         reasons.extend(self.core.shards.iter().filter(|shard| shard.group.is_corrupt()).map(|shard| NotReady::Corrupt(shard.id)));
         reasons.extend(wrong_address(&statuses, &self.core.own));
         if seen.iter().any(|seen| seen.stalled_since.is_some_and(|since| since.elapsed() >= DISK_STALL_GRACE)) {
-            reasons.push(NotReady::DiskHangs);
+            reasons.push(NotReady::DiskStalled);
         }
         if self.core.disk.borrow().refuses_writes() {
             reasons.push(NotReady::ReadOnly);
@@ -281,7 +281,7 @@ impl Monitor {
         let reason = |((status, health), shard): ((&GroupStatus, &ShardHealth), &Shard)| {
             if health.is_removed() {
                 Some(NotReady::Leaving(shard.id))
-            } else if shard.group.replicas_that_differ().contains(&self.core.identity.node_id) {
+            } else if shard.group.divergent_replicas().contains(&self.core.identity.node_id) {
                 Some(NotReady::ReplicasDiffer(shard.id))
             } else {
                 health.probed().not_ready(status, lag_max)
@@ -304,7 +304,7 @@ impl Monitor {
         if let Some(before) = seen.position.replace(newest).filter(|_| leads) {
             metrics.append_events.inc_by(newest.0.saturating_sub(before.0));
         }
-        seen.stalled_since = shard.group.is_disk_hung().then(|| seen.stalled_since.unwrap_or_else(Instant::now));
+        seen.stalled_since = shard.group.is_disk_stalled().then(|| seen.stalled_since.unwrap_or_else(Instant::now));
         seen.out_of_step_since = (!probed.is_in_step()).then(|| seen.out_of_step_since.unwrap_or_else(Instant::now));
         metrics.is_corrupt.set(shard.group.is_corrupt().into());
         let leader = status.leader.as_ref().map(|leader| (leader.node_id, status.term));
@@ -326,11 +326,11 @@ impl Monitor {
         for (shard, health) in self.core.shards.iter().zip(self.health.iter()) {
             // Without a quorum the state store could not be repaired, and its readable part may be the only copy.
             if health.probed().missing.is_some() {
-                shard.store().look_after_merges().await;
+                shard.store().poll_compactions().await;
             }
             let statistics = shard.store().statistics().await;
-            shard.group.note_tables_bytes(statistics.disk_bytes);
-            damages += statistics.damages + shard.group.replicas_that_differ().len() as u64;
+            shard.group.set_store_bytes(statistics.disk_bytes);
+            damages += statistics.corruptions + shard.group.divergent_replicas().len() as u64;
             journals_to_reclaim += statistics.journals_to_reclaim;
         }
         self.core.metrics.journals_to_reclaim.set(journals_to_reclaim as f64);

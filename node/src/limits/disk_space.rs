@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Fitness, Group, Groups, Hello, MembersError, NodeInfo, Peers, TransferBackoff, is_majority};
+use cairn_raft::{Fitness, Group, Groups, MembersError, NodeInfo, Peers, ProbeResponse, TransferBackoff, is_majority};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub(crate) use local::LocalDisk;
 
-/// A follower counts as unreachable after this multiple of [`Group::silent_max`]. Responses wait for the disk, and a nearly full
+/// A follower counts as unreachable after this multiple of [`Group::unreachable_after`]. Responses wait for the disk, and a nearly full
 /// disk is slow. A timeout that is too short rejects writes; one that is too long only uses some of the reserve.
 const UNREACHABLE_FACTOR: u32 = 4;
 /// How long a shard without free space waits for a new leader, or for unresponsive voters that have space. A restarting node is
@@ -88,7 +88,7 @@ impl DiskState {
 
 /// Whether a peer counts as nearly full, given its probe response and the peers that were full `before`. A peer that is not
 /// serving yet keeps its previous state, because an older version may not have checked its disk yet.
-pub(crate) fn counts_as_full(hello: &Hello, before: &BTreeSet<NodeId>) -> bool {
+pub(crate) fn counts_as_full(hello: &ProbeResponse, before: &BTreeSet<NodeId>) -> bool {
     hello.disk_nearly_full || !hello.serves && before.contains(&hello.node.node_id)
 }
 
@@ -125,7 +125,7 @@ impl DiskWatch {
             let mut failures = TransferBackoff::default();
             while let Some(successors) = { full.borrow_and_update().clone() } {
                 for successor in self.transfer_leadership(&successors, &failures).await {
-                    failures.note(successor, self.disk.interval(), Instant::now());
+                    failures.record_failure(successor, self.disk.interval(), Instant::now());
                 }
                 // Waits for the next poll instead of a timer, so as not to pick a node that has stopped since the last one.
                 full.changed().await.expect("the poll loop outlives this loop");
@@ -170,7 +170,7 @@ impl DiskWatch {
             let with_space = voters_with_space(&group, self.own, &known.others_nearly_full, Duration::MAX);
             let writes_wait = is_majority(with_space.len(), group.status().members.voters.len());
             let successor = group.successor_for_full_disk(&with_space, successors)?;
-            let is_due = writes_wait || !failures.is_left_alone(successor, Instant::now());
+            let is_due = writes_wait || !failures.is_backed_off(successor, Instant::now());
             (is_due && transfer_fails(&group, successor).await).then_some(successor)
         });
         futures::future::join_all(transferred).await.into_iter().flatten().collect()
@@ -204,12 +204,12 @@ fn voters_with_space(
     nearly_full: &BTreeSet<NodeId>,
     never_responded: Duration,
 ) -> BTreeMap<NodeId, Option<u64>> {
-    let (status, silent_max) = (group.status(), group.silent_max() * UNREACHABLE_FACTOR);
+    let (status, unreachable_after) = (group.status(), group.unreachable_after() * UNREACHABLE_FACTOR);
     let others = status.replication.iter().filter(|(id, follower)| {
         **id != own
             && status.members.is_voter(**id)
             && !nearly_full.contains(id)
-            && follower.silent.unwrap_or(never_responded) < silent_max
+            && follower.since_response.unwrap_or(never_responded) < unreachable_after
     });
     others.map(|(id, follower)| (*id, follower.matched)).collect()
 }
@@ -226,7 +226,7 @@ fn has_quorum_with_space(group: &Group, own: NodeId, nearly_full: &BTreeSet<Node
 struct Members {
     nearly_full: BTreeSet<NodeId>,
     /// Responses to the last probe.
-    probed: BTreeMap<NodeId, Hello>,
+    probed: BTreeMap<NodeId, ProbeResponse>,
     /// When this node was first seen to lead each shard.
     led_since: BTreeMap<ShardId, Instant>,
 }
@@ -253,7 +253,7 @@ impl Members {
         let voters = groups.iter().flat_map(|group| group.watch().borrow().members.voters.clone());
         let members: Vec<NodeInfo> = voters.filter(|node| node.node_id != own).collect();
         self.nearly_full.retain(|id| members.iter().any(|node| node.node_id == *id));
-        self.probed = peers.greet(members).await;
+        self.probed = peers.probe_all(members).await;
         for (id, hello) in &self.probed {
             if counts_as_full(hello, &self.nearly_full) {
                 self.nearly_full.insert(*id);
@@ -270,16 +270,16 @@ pub(crate) mod tests {
     use super::*;
 
     /// The probe response of a healthy node.
-    pub(crate) fn healthy(node_id: NodeId) -> Hello {
-        let birth_id = uuid::Uuid::nil();
-        Hello {
-            cluster_id: birth_id,
-            node: NodeInfo { node_id, peer_address: String::new(), client_address: String::new(), birth_id },
-            born: true,
+    pub(crate) fn healthy(node_id: NodeId) -> ProbeResponse {
+        let instance_id = uuid::Uuid::nil();
+        ProbeResponse {
+            cluster_id: instance_id,
+            node: NodeInfo { node_id, peer_address: String::new(), client_address: String::new(), instance_id },
+            initialized: true,
             shards: 2,
             serves: true,
             applies_behind: false,
-            unsound_shards: Vec::new(),
+            inconsistent_shards: Vec::new(),
             corrupt_shards: Vec::new(),
             disk_nearly_full: false,
             has_moved: false,
@@ -290,7 +290,7 @@ pub(crate) mod tests {
     #[test]
     fn only_a_serving_node_clears_its_nearly_full_state() {
         let node_id = NodeId(2);
-        let hello = |serves, disk_nearly_full| Hello { serves, disk_nearly_full, ..healthy(node_id) };
+        let hello = |serves, disk_nearly_full| ProbeResponse { serves, disk_nearly_full, ..healthy(node_id) };
         let believed =
             |before| [hello(true, false), hello(false, false), hello(false, true)].map(|hello| counts_as_full(&hello, before));
         let (none, it) = (BTreeSet::new(), BTreeSet::from([node_id]));

@@ -215,16 +215,16 @@ async fn is_replaced_here(core: &Core, shard: &Shard, old: NodeId, new: &NodeInf
     let group = &shard.group;
     // Unless it was the leader, it does not see the change complete and has to ask.
     old == core.own.node_id
-        && group.status().members.get(new.node_id).is_some_and(|known| known.birth_id == new.birth_id)
+        && group.status().members.get(new.node_id).is_some_and(|known| known.instance_id == new.instance_id)
         && (group.was_removed() || group.ask_whether_replaced_by(new.node_id).await)
 }
 
 /// The shards that a node has to leave. After an interrupted addition, some never had it as a member. If none did, returns all,
 /// so that their leaders report the error.
 fn shards_of<'a>(core: &Core, shards: &'a [Shard], node_id: NodeId) -> Vec<&'a Shard> {
-    let has_known = |shard: &Shard| shard.group.has_known(node_id);
-    let is_unknown = !core.shards.iter().any(has_known);
-    shards.iter().filter(|shard| is_unknown || has_known(shard)).collect()
+    let is_or_was_member = |shard: &Shard| shard.group.is_or_was_member(node_id);
+    let is_unknown = !core.shards.iter().any(is_or_was_member);
+    shards.iter().filter(|shard| is_unknown || is_or_was_member(shard)).collect()
 }
 
 /// Runs a read barrier on each shard to see the current membership. With a stale view, a voter that was just added would be asked
@@ -241,7 +241,7 @@ fn check_replaceable(shards: &[Shard], old: NodeId, new: &NodeInfo) -> Result<()
     let is_gone = |shard: &&Shard| {
         let members = shard.group.status().members;
         let has_replaced = if votes { members.is_voter(new.node_id) } else { members.get(new.node_id).is_some() };
-        shard.group.has_known(old) && members.get(old).is_none() && !has_replaced
+        shard.group.is_or_was_member(old) && members.get(old).is_none() && !has_replaced
     };
     match shards.iter().find(is_gone) {
         Some(shard) => Err(unsafe_change(format!(
@@ -294,8 +294,8 @@ async fn add_learner_everywhere(
 /// Waits until a node that just died counts as unreachable, and a new leader has heard from all live nodes. Otherwise a leader
 /// could start a change that cannot finish.
 async fn await_failure_detection(core: &Core) {
-    let silent_max = core.shards.iter().map(|shard| shard.group.silent_max()).max().unwrap_or_default();
-    tokio::time::sleep(silent_max + 2 * Duration::from_millis(core.settings.raft.heartbeat_interval_ms)).await;
+    let unreachable_after = core.shards.iter().map(|shard| shard.group.unreachable_after()).max().unwrap_or_default();
+    tokio::time::sleep(unreachable_after + 2 * Duration::from_millis(core.settings.raft.heartbeat_interval_ms)).await;
 }
 
 /// Moves a shard's leadership away from the node that is leaving.

@@ -174,9 +174,9 @@ async fn repairable(
     error: StartError,
 ) -> Result<Origin, StartError> {
     let reason = match &error {
-        StartError::Condemned { path, .. } => format!("the data directory is quarantined (see {})", path.display()),
-        StartError::Log(damage @ LogError::Damaged { .. }) => damage.to_string(),
-        StartError::Identity(damage @ IdentityError::Damaged { .. }) => damage.to_string(),
+        StartError::Quarantined { path, .. } => format!("the data directory is quarantined (see {})", path.display()),
+        StartError::Log(damage @ LogError::Corrupt { .. }) => damage.to_string(),
+        StartError::Identity(damage @ IdentityError::Corrupt { .. }) => damage.to_string(),
         _ => return Err(error),
     };
     // First, so that no error advises emptying another node's directory.

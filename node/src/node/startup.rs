@@ -84,7 +84,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     resources.log.get_or_init(|| log.clone());
     components.log_runner.run(writer).map_err(StartError::LogThread)?;
     let engine = components.open_engine(settings, opening.dir).await?;
-    opening.metrics.corruption.inc_by(engine.damages());
+    opening.metrics.corruption.inc_by(engine.corruptions());
 
     let shards: Vec<ShardId> = (0..settings.cluster.shards).map(ShardId).collect();
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
@@ -123,7 +123,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
         Ok(Some(failed)) = failed.wait_for(Option::is_some).map_ok(|failed| failed.clone()) => {
             return Err(StartError::Failed(failed));
         }
-        never = cairn_raft::make_way(&groups, Duration::from_millis(settings.raft.heartbeat_interval_ms)) => match never {},
+        never = cairn_raft::transfer_leadership_while_not_serving(&groups, Duration::from_millis(settings.raft.heartbeat_interval_ms)) => match never {},
         never = opening.disk.poll_loop(&groups) => match never {},
     };
     mark_directory(&opening, uuid::Builder::from_random_bytes(random.random()).into_uuid()).await?;
@@ -193,7 +193,7 @@ fn watch_for_failure(opening: &Opening<'_>, log: &Log, group: &Group, quarantine
             () = stop.cancelled() => return,
         };
         if let Failed::Shard(fatal) = &failure
-            && fatal.is_lasting
+            && fatal.is_permanent
         {
             quarantine::write_marker(&quarantined, &*fs, &dir, &fatal.reason).await;
         }
@@ -234,9 +234,9 @@ async fn open_shard(
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
         // Subscriptions, plus the highest-sequence-number reads and replays that wait for a sequence number.
         subscriptions_max: settings.limits.follows_max + settings.limits.in_flight_commands_max + settings.limits.replays_max,
-        is_room_short: opening.disk.known().nearly_full,
-        flush_turns: permits.flush,
-        position_turns: permits.position,
+        is_low_on_space: opening.disk.known().nearly_full,
+        flush_permits: permits.flush,
+        position_permits: permits.position,
         hash_seed: seeds.hash,
         state_machine: Arc::clone(&components.state_machine),
         applied: components.applied.clone(),
@@ -245,7 +245,7 @@ async fn open_shard(
     let store = ShardStore::open(engine, shard, Arc::clone(&components.blocking), Some(log.durable()), store_settings).await?;
     // A state store may have no owner mark yet.
     let own = opening.identity;
-    if let Some(other) = cairn_raft::restore::stored_instance(&store, own.node_id).filter(|found| *found != own.birth_id) {
+    if let Some(other) = cairn_raft::restore::stored_instance(&store, own.node_id).filter(|found| *found != own.instance_id) {
         return Err(owner::foreign_store(opening.dir, other, own));
     }
     if let Some(bytes) = settings.store_memory().head_cache_bytes {
@@ -280,12 +280,12 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
             election_min: Duration::from_millis(settings.raft.election_timeout_ms_min),
             election_max: Duration::from_millis(settings.raft.election_timeout_ms_max),
         },
-        trailing_max: Duration::from_millis(settings.raft.trailing_ms_max.min(settings.raft.heartbeat_interval_ms)),
+        coalescing_delay_max: Duration::from_millis(settings.raft.trailing_ms_max.min(settings.raft.heartbeat_interval_ms)),
         log_keep_entries: settings.raft.log_keep_entries,
         log_keep_bytes: settings.raft.log_keep_bytes,
         log_behind_bytes_max: settings.raft.log_keep_bytes.saturating_mul(BEHIND_KEEP_FACTOR).max(BEHIND_BYTES_MIN),
         log_entries_max: settings.raft.log_entries_max,
-        upkeep_bytes: u64::from(settings.storage.segment_bytes) / COMPACTION_CHECKS_PER_SEGMENT,
+        maintenance_bytes: u64::from(settings.storage.segment_bytes) / COMPACTION_CHECKS_PER_SEGMENT,
         recovery_peers: recovery_peers.into_iter().collect(),
         ..GroupSettings::new(shard)
     }
@@ -300,7 +300,7 @@ fn card(opening: &Opening<'_>) -> NodeDescriptor {
             node_id: opening.identity.node_id,
             peer_address: advertised(settings.peer_address(), &settings.listen.peer, &opening.addresses.peer),
             client_address: advertised(settings.client_address(), &settings.listen.client, &opening.addresses.client),
-            birth_id: opening.identity.birth_id,
+            instance_id: opening.identity.instance_id,
         },
         shards: settings.cluster.shards,
     }
@@ -318,8 +318,8 @@ fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], open
     let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
     let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
     let (name, connector) = (&opening.settings.discovery.cluster_name, Arc::clone(opening.connector));
-    let routes = MemberService::new(name, groups.card(), founders, connector, Arc::clone(core)).add_to(routes);
-    let serving = service.serve_with(routes, port.into_stream(), resources.stop.clone().cancelled_owned());
+    let routes = MemberService::new(name, groups.descriptor(), founders, connector, Arc::clone(core)).add_to(routes);
+    let serving = service.serve(routes, port.into_stream(), resources.stop.clone().cancelled_owned());
     resources.track(keep_serving("peer", serving, resources.stop.clone(), resources.failed.clone()));
 }
 
@@ -366,8 +366,8 @@ impl Target for GroupTarget {
         if term == self.0.term() { Ok(()) } else { Err(rpc_error::not_leader(self.0.leader_elsewhere())) }
     }
 
-    fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
-        self.0.store().snapshots_known(persistence_id)
+    fn cached_snapshot_count(&self, persistence_id: &PersistenceId) -> Option<u32> {
+        self.0.store().cached_snapshot_count(persistence_id)
     }
 }
 

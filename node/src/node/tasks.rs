@@ -101,7 +101,7 @@ async fn shed_leadership_if_moved(core: Arc<Core>) {
             "this node's addresses differ from the membership: restore them, or run `cairn cluster set-address {node_id} \
              {peer_address}`. If a majority has moved, first give every node the new peer addresses in `{list}`"
         );
-        match cairn_raft::make_way_where_moved(&core.groups, BalanceSettings::default().interval).await {}
+        match cairn_raft::transfer_leadership_if_moved(&core.groups, BalanceSettings::default().interval).await {}
     }
 }
 

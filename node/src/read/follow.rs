@@ -111,7 +111,7 @@ pub(crate) async fn confirm_leader_contact(shard: &Shard, due: Due) -> Result<()
         Ok(_) => Ok(()),
         // Far behind, but making progress.
         Err(_) if shard.store().applied() > applied => Ok(()),
-        Err(error @ ReadError::Unsound { .. }) => Err(rpc_error::from_read_error(error)),
+        Err(error @ ReadError::Inconsistent { .. }) => Err(rpc_error::from_read_error(error)),
         Err(error) => {
             let reason = format!("this node cannot reach the shard's leader: {}", rpc_error::from_read_error(error).message);
             Err(Failure::new(Reason::Unavailable, reason))

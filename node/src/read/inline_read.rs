@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, ShortAnswer};
-use cairn_api::{Freshness, Recover, Replay, SHORT_ANSWER_BYTES_MAX, TooLong};
+use cairn_api::{Freshness, INLINE_RESPONSE_BYTES_MAX, Recover, Replay, TooLong};
 use cairn_machine::{Head, PersistenceId, SequenceNumber};
 use cairn_storage::store::Watermarks;
 use tokio::time::{Instant, timeout};
@@ -105,7 +105,7 @@ impl InlineRead {
                     None => None,
                 };
                 let (covered_to, bytes) = snapshot.map(|record| (record.sequence_number, record.bytes_total)).unwrap_or_default();
-                if bytes >= SHORT_ANSWER_BYTES_MAX as u64 {
+                if bytes >= INLINE_RESPONSE_BYTES_MAX as u64 {
                     return None;
                 }
                 (head.deleted_to.max(covered_to), recover.to, recover.max)

@@ -65,7 +65,7 @@ pub(crate) async fn events<T>(
     let mut from = range.from;
     let mut captured = range.state;
     let mut is_first = true;
-    let expecting = if range.whole_writes { v1::EncodedEvents::expecting_whole_writes } else { v1::EncodedEvents::expecting };
+    let expecting = if range.whole_writes { v1::EncodedEvents::expecting_raw_writes } else { v1::EncodedEvents::expecting };
     loop {
         core.limits.read_budgets.replays.wait().await;
         let _memory = outlet.reserve(PAGE_MEMORY_BYTES).await?;

@@ -110,7 +110,7 @@ async fn send_base(core: &Core, shard: &Shard, agent_id: u64, sink: &Sink<BaseRe
 fn base_failure(error: StoreError) -> Failure {
     match error {
         // Another replica, or this one after its repair, can send it.
-        StoreError::Replaced | StoreError::Damaged { .. } => Failure::new(Reason::Unavailable, error.to_string()),
+        StoreError::Replaced | StoreError::Corrupt { .. } => Failure::new(Reason::Unavailable, error.to_string()),
         error => rpc_error::from_store_error(&error),
     }
 }

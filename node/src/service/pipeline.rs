@@ -43,7 +43,7 @@ use crate::write::proposer::{Item, Responses, Ticket};
 /// Limit on responses per message.
 const RESPONSES_MAX: usize = 1024;
 /// Limit on bytes of inline read responses per message.
-const INLINE_BYTES_MAX: usize = 2 * cairn_api::SHORT_ANSWER_BYTES_MAX;
+const INLINE_BYTES_MAX: usize = 2 * cairn_api::INLINE_RESPONSE_BYTES_MAX;
 /// Inline reads of one message and shard are returned in groups of this size, so that their callers send the next reads together
 /// and share a barrier again.
 const INLINE_READ_GROUP_MAX: usize = 16;

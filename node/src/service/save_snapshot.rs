@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_api::v1::{self, Applied, Failure, Reason, Retry};
 use cairn_machine::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
-use cairn_machine::{Command, Invalid, SaveSnapshot, SnapshotChunk, SnapshotData, WithdrawUpload};
+use cairn_machine::{AbortUpload, Command, Invalid, SaveSnapshot, SnapshotChunk, SnapshotData};
 use rand::Rng;
 use tokio::time::Instant;
 
@@ -200,10 +200,10 @@ impl Drop for Upload {
             return;
         }
         let (core, deadline) = (Arc::clone(&self.core), self.step_deadline());
-        let withdraw = WithdrawUpload { persistence_id: self.save.persistence_id.clone(), save_id: self.save.save_id };
+        let withdraw = AbortUpload { persistence_id: self.save.persistence_id.clone(), save_id: self.save.save_id };
         // If this fails, the upload expires.
         let withdraw = async move {
-            drop(core.execute::<v1::WithdrawResponse>(Command::WithdrawUpload(withdraw), Routing::Forward, deadline).await);
+            drop(core.execute::<v1::WithdrawResponse>(Command::AbortUpload(withdraw), Routing::Forward, deadline).await);
         };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(withdraw);

@@ -27,7 +27,7 @@ impl Snapshots for SnapshotsService {
     }
 
     async fn withdraw(&self, request: Request<v1::WithdrawRequest>) -> Result<Response<v1::WithdrawResponse>, Status> {
-        command(&self.core, "Snapshots/Withdraw", request, Command::WithdrawUpload).await
+        command(&self.core, "Snapshots/Withdraw", request, Command::AbortUpload).await
     }
 
     async fn save(&self, request: Request<v1::SaveRequest>) -> Result<Response<v1::SaveResponse>, Status> {

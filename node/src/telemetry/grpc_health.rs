@@ -24,7 +24,7 @@ const SERVICES: [&str; 7] = [
 pub(crate) fn prevents_serving(reason: &NotReady) -> bool {
     use NotReady::*;
     match reason {
-        Recovering(_) | WaitingForCluster | Removed | Leaving(_) | ReplicasDiffer(_) | Isolated | DiskHangs | Stopping
+        Recovering(_) | WaitingForCluster | Removed | Leaving(_) | ReplicasDiffer(_) | Isolated | DiskStalled | Stopping
         | Failed | Ended => true,
         NoLeader(_) | Unreached(_) | Lagging(..) | Corrupt(_) | ReadOnly | TooFewVoters { .. } | WrongAddress { .. } => false,
     }

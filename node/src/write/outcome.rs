@@ -1,6 +1,6 @@
 //! The outcome of a command in the types of the public API, whether this node or a forwarded-to leader proposed it.
 
-use cairn_api::reply::{answer, write_response};
+use cairn_api::reply::{response_of, write_response};
 use cairn_api::v1::{self, Failure};
 use cairn_machine::Reply;
 
@@ -10,12 +10,12 @@ impl From<Reply> for Outcome {
     fn from(reply: Reply) -> Self {
         let outcome = match reply {
             Reply::Write(reply) => write_response(reply).map(Self::Write),
-            Reply::Claim(reply) => answer(reply).map(Self::Claim),
-            Reply::DeleteTo(reply) => answer(reply).map(Self::DeleteTo),
-            Reply::SnapshotChunk(reply) => answer(reply).map(Self::Upload),
-            Reply::WithdrawUpload => Ok(Self::Withdraw(v1::WithdrawResponse {})),
-            Reply::SaveSnapshot(reply) => answer(reply).map(Self::Save),
-            Reply::DeleteSnapshots(reply) => answer(reply).map(Self::DeleteSnapshots),
+            Reply::Claim(reply) => response_of(reply).map(Self::Claim),
+            Reply::DeleteTo(reply) => response_of(reply).map(Self::DeleteTo),
+            Reply::SnapshotChunk(reply) => response_of(reply).map(Self::Upload),
+            Reply::AbortUpload => Ok(Self::Withdraw(v1::WithdrawResponse {})),
+            Reply::SaveSnapshot(reply) => response_of(reply).map(Self::Save),
+            Reply::DeleteSnapshots(reply) => response_of(reply).map(Self::DeleteSnapshots),
         };
         outcome.unwrap_or_else(Self::Failure)
     }

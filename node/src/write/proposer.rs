@@ -73,7 +73,7 @@ pub(crate) trait Target: Send + Sync + 'static {
     fn check_term(&self, term: u64) -> Result<(), Failure>;
 
     /// A journal's snapshot count, if it is known without waiting.
-    fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32>;
+    fn cached_snapshot_count(&self, persistence_id: &PersistenceId) -> Option<u32>;
 }
 
 #[derive(Clone, Copy, Debug)]

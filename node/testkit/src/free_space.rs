@@ -50,7 +50,7 @@ impl EngineFactory for SizedFjall {
     }
 
     fn open(&self, dir: &Path, _: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
-        let (engine, _) = FjallEngine::open_or_renew(dir, FjallSettings::default())?;
+        let (engine, _) = FjallEngine::open_or_quarantine(dir, FjallSettings::default())?;
         let free_space = self.free_space.clone();
         Ok(Arc::new(engine.with_free_bytes(move |_| Ok(free_space.left()))))
     }

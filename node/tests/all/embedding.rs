@@ -135,7 +135,7 @@ async fn directory_without_its_wal_or_identity_is_not_treated_as_new() {
         lose(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
         let refused = Node::start(Settings::embedded(Some(dir)), Components::files().expect("components")).await;
         let Err(refusal) = refused else { panic!("it starts without {what}") };
-        assert!(refusal.is_damage(), "{what}: {refusal}");
+        assert!(refusal.is_corruption(), "{what}: {refusal}");
         assert_eq!(matches!(refusal, StartError::Identity(_)), what == "the identity", "{what}: {refusal}");
     }
 }
@@ -364,7 +364,7 @@ async fn single_node_with_a_corrupt_store_reports_the_loss_and_keeps_the_files()
     // Repeated starts neither treat the shard as empty nor quarantine anything more.
     for _ in 0..2 {
         let refused = cluster.try_start(1).await.expect_err("does not start");
-        let StartError::Shard(cairn_raft::StartError::TablesLost { applied: None, purged, .. }) = &refused else {
+        let StartError::Shard(cairn_raft::StartError::StoreLost { applied: None, purged, .. }) = &refused else {
             panic!("{refused}");
         };
         assert!(*purged > 0 && refused.to_string().contains("lost"), "{refused}");

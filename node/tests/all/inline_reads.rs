@@ -1,6 +1,6 @@
 //! Inline reads: a replay or recovery on a pipeline returns everything that the RPC would, or is declined.
 
-use cairn_api::SHORT_ANSWER_BYTES_MAX;
+use cairn_api::INLINE_RESPONSE_BYTES_MAX;
 use cairn_api::v1::{self, Reason, ShortAnswer};
 use cairn_testkit::{Cluster, at_least, client_of, event, eventually, local, replay_request, strong, write_request};
 use futures::TryStreamExt;
@@ -87,7 +87,7 @@ async fn inline_read_fails_where_the_rpc_would_fail_to_open() {
 #[tokio::test]
 async fn large_or_waiting_inline_read_is_declined_and_reports_its_claim() {
     let cluster = Cluster::bootstrap(1, 1).await;
-    cluster.write("large", 1, &vec![7; SHORT_ANSWER_BYTES_MAX]).await;
+    cluster.write("large", 1, &vec![7; INLINE_RESPONSE_BYTES_MAX]).await;
     let mut many = write_request("many", 1, b"x");
     many.atomic_writes[0].events.extend((2..=1_000).map(|number| event(number, b"x")));
     cluster.journal(1).write(many).await.expect("is stored");
@@ -107,7 +107,7 @@ async fn large_or_waiting_inline_read_is_declined_and_reports_its_claim() {
 #[tokio::test]
 async fn unconsumed_inline_reads_are_bounded_and_block_no_other_reader() {
     let cluster = Cluster::with_settings(1, 1, |settings| settings.limits.replays_max = 200).await;
-    cluster.write("a", 1, &vec![7; SHORT_ANSWER_BYTES_MAX / 2]).await;
+    cluster.write("a", 1, &vec![7; INLINE_RESPONSE_BYTES_MAX / 2]).await;
     let replay = || Kind::Replay(replay_request("a", local()));
     let (stalled, mut other) = (Pipeline::open(&cluster, 1).await, Pipeline::open(&cluster, 1).await);
     let mut is_declined = async || ask(&mut other, replay()).await.expect("has a response").is_declined();

@@ -222,7 +222,7 @@ async fn liveness_probes_of_a_joining_node_reuse_the_connection() {
     let one = Node::start(member_settings(1, 1, 1), Components { network: counting.clone(), ..memory() }).await.expect("starts");
     one.ready().await;
     let of_two = Components { network: Arc::new(network.clone()), fs: fs.clone(), log_fs: fs.clone(), ..memory() };
-    let identity = cairn_raft::Identity { node_id: NodeId(2), birth_id: uuid::Uuid::max(), ..one.identity() };
+    let identity = cairn_raft::Identity { node_id: NodeId(2), instance_id: uuid::Uuid::max(), ..one.identity() };
     crate::candidates::write_identity(&*fs, "memory".as_ref(), identity, 1).await;
     let _two = Node::start(joining_settings(2, 1), of_two).await.expect("starts");
     fs.hold_syncs(true);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_machine::{Command, Decision, ShardId, Timestamp};
-use cairn_node::internals::{AppliedEntry, AppliedObserver, Applying, CairnStateMachine, DigestError, Role, StateMachine};
+use cairn_node::internals::{AppliedEntry, AppliedObserver, ApplyView, CairnStateMachine, DigestError, Role, StateMachine};
 use cairn_node::{Components, DuplexNetwork, Node, Settings};
 use cairn_storage::StoreError;
 use cairn_testkit::{Cluster, channel, eventually, member_settings, timed, write_request};
@@ -49,7 +49,7 @@ struct Counting {
 }
 
 impl StateMachine for Counting {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         self.decided.fetch_add(1, Ordering::Relaxed);
         CairnStateMachine.decide(view, command, moment)
     }

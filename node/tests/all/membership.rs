@@ -8,7 +8,7 @@ use cairn_api::v1::{self, Reason};
 use cairn_client::{Cairn, Freshness};
 use cairn_machine::{Command, Decision, Timestamp};
 use cairn_node::Network;
-use cairn_node::internals::{Applying, CairnStateMachine, StateMachine};
+use cairn_node::internals::{ApplyView, CairnStateMachine, StateMachine};
 use cairn_storage::fs::MemoryFs;
 use cairn_storage::{MemoryDisk, StoreError};
 use cairn_testkit::{
@@ -533,7 +533,7 @@ async fn node_of_another_cluster_neither_joins_nor_disrupts() {
 struct LateStateMachine;
 
 impl StateMachine for LateStateMachine {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         CairnStateMachine.decide(view, command, Timestamp(moment.0 + 1))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_api::v1::{self, Reason};
-use cairn_node::{DiskSettings, DuplexNetwork, Network, Settings, StartError};
+use cairn_node::{DuplexNetwork, Network, Settings, StartError};
 use cairn_testkit::{
     Cluster, Disk, WAIT_MAX, eventually, get, http, http_address, http_over, joining_settings, member_settings, peer_address,
     reason, slow_elections, write_request,
@@ -504,7 +504,7 @@ async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
     assert!(failed.to_string().contains("older copy"), "{failed}");
     cluster.kill(old);
     let refused = cluster.try_start(old).await.expect_err("it is quarantined");
-    assert!(matches!(refused, StartError::Condemned { .. }) && refused.to_string().contains("older copy"), "{refused}");
+    assert!(matches!(refused, StartError::Quarantined { .. }) && refused.to_string().contains("older copy"), "{refused}");
     cluster.write("account-1", 11, b"the others go on").await;
 }
 

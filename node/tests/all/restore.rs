@@ -233,7 +233,7 @@ impl Backup {
         let batch = claims("entry-", 1);
         store.apply(entry(1), Some(&batch), None).await.expect("applies");
         // The header of a record of version 1 that holds a batch.
-        Self { frames, record: batch.encode_behind(&[1, 1]), state_hash: store.state_hash().1 }
+        Self { frames, record: batch.encode_with_header(&[1, 1]), state_hash: store.state_hash().1 }
     }
 
     async fn install(&self, disk: &Disk) -> Result<Restore, RestoreError> {
@@ -281,7 +281,7 @@ async fn corrupt_or_incomplete_input_is_reported() {
     #[track_caller]
     fn assert_corrupt<T>(outcome: Result<T, RestoreError>, text: &str) {
         let error = outcome.err().expect("is refused");
-        assert!(error.is_damage() && error.to_string().contains(text), "{error}");
+        assert!(error.is_corruption() && error.to_string().contains(text), "{error}");
     }
     let backup = Backup::of_journals(3).await;
     let mut restore = backup.install(&Disk::memory()).await.expect("installs");

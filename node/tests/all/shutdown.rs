@@ -12,7 +12,7 @@ use cairn_storage::FjallSettings;
 use cairn_storage::blocking::{Blocking, Job};
 use cairn_storage::fs::{Fs, MemoryFs};
 use cairn_storage::log::LogWriter;
-use cairn_storage::{Engine, EngineError, MemoryDisk, MemoryEngine, Table};
+use cairn_storage::{Engine, EngineError, Keyspace, MemoryDisk, MemoryEngine};
 use cairn_testkit::{Cluster, Disk, WAIT_MAX, client_of, eventually, member_settings, payloads, write_request};
 use futures::FutureExt;
 use tokio::sync::Semaphore;
@@ -75,11 +75,11 @@ struct FailingShardEngine {
 }
 
 impl Engine for FailingShardEngine {
-    fn tables(&self) -> Result<Vec<String>, EngineError> {
-        self.engine.tables()
+    fn keyspaces(&self) -> Result<Vec<String>, EngineError> {
+        self.engine.keyspaces()
     }
 
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError> {
         if name.starts_with("shard-1-") {
             self.refused.store(true, Ordering::Relaxed);
             return Err(EngineError::Failed { operation: "open", reason: "torn".to_owned() });
@@ -87,12 +87,12 @@ impl Engine for FailingShardEngine {
         self.engine.open(name)
     }
 
-    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
-        self.engine.drop_table(name)
+    fn drop_keyspace(&self, name: &str) -> Result<(), EngineError> {
+        self.engine.drop_keyspace(name)
     }
 
-    fn room_bytes(&self) -> Result<u64, EngineError> {
-        self.engine.room_bytes()
+    fn free_bytes(&self) -> Result<u64, EngineError> {
+        self.engine.free_bytes()
     }
 }
 
@@ -128,7 +128,7 @@ async fn failed_start_leaves_no_raft_core_or_wal_writer_running() {
         failing.may_report.add_permits(1);
     };
     let (refused, ()) = tokio::join!(starting, other_opens);
-    assert!(matches!(refused, Err(StartError::Tables(_))), "{:?}", refused.err());
+    assert!(matches!(refused, Err(StartError::Store(_))), "{:?}", refused.err());
     // Includes the other shard's Raft core, the WAL writer and the peer port.
     wait_until_all_tasks_end().await;
 
@@ -195,9 +195,9 @@ async fn rollback_detected_during_startup_fails_the_start_and_quarantines() {
 
     let (settings, components) = (cluster.members[&old].settings.clone(), with_a_shard_that_never_opens(&cluster, copy, store));
     let refused = tokio::time::timeout(WAIT_MAX, Node::start(settings.clone(), components.clone())).await.expect("it ends");
-    assert!(matches!(&refused, Err(error @ StartError::Failed(_)) if error.is_damage()), "{:?}", refused.err());
+    assert!(matches!(&refused, Err(error @ StartError::Failed(_)) if error.is_corruption()), "{:?}", refused.err());
     let refused = Node::start(settings, components).await;
-    assert!(matches!(refused, Err(StartError::Condemned { .. })), "{:?}", refused.err());
+    assert!(matches!(refused, Err(StartError::Quarantined { .. })), "{:?}", refused.err());
 }
 
 /// Starts the writer and then fails to spawn a second thread.
@@ -311,7 +311,7 @@ async fn failed_compaction_stops_an_idle_node() {
     let components = Components { engine: Arc::new(store.clone()), ..Components::memory().expect("randomness") };
     let node = Node::start(member_settings(1, 1, 1), components).await.expect("starts");
     node.ready().await;
-    store.fail_a_merge();
+    store.fail_compaction();
     let failed = tokio::time::timeout(Duration::from_secs(10), node.failed()).await.expect("it ends soon");
     assert!(failed.to_string().contains("background compaction"), "{failed}");
 }

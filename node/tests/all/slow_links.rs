@@ -52,7 +52,7 @@ async fn load_restarts_with_the_newer_snapshot_if_it_is_replaced() {
         .await
         .journal("account-1")
         .expect("a name")
-        .with_transfers_told(progress);
+        .with_transfer_progress(progress);
     let loading = tokio::spawn(async move { slow.load_snapshot(Criteria::LATEST).await });
     transfers.changed().await.expect("the transfer has started");
     journal.save_snapshot(snapshot(3)).await.expect("is saved");

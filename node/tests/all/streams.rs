@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_api::v1::{self, Reason, pipeline_request};
 use cairn_machine::{Command, Criteria, Decision, Refusal, Reply, Timestamp, WriterEpoch};
-use cairn_node::internals::{Applying, CairnStateMachine, StateMachine};
+use cairn_node::internals::{ApplyView, CairnStateMachine, StateMachine};
 use cairn_node::{Components, Node, Settings};
 use cairn_storage::StoreError;
 use cairn_testkit::{
@@ -432,7 +432,7 @@ async fn recovery_with_a_former_epoch_does_not_fence_a_later_writer() {
 struct ForgetsFirstClaim(AtomicBool);
 
 impl StateMachine for ForgetsFirstClaim {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         if matches!(command, Command::Claim(_)) && !self.0.swap(true, Ordering::Relaxed) {
             return Ok(Decision { reply: Reply::Claim(Err(Refusal::Forgotten)), changes: Vec::new() });
         }

@@ -95,7 +95,7 @@ pub enum Error {
     },
     /// The agent's own last increment no longer exists.
     #[error("object {object} has disappeared: it was deleted, or another agent has taken over")]
-    Disappeared {
+    LastIncrementMissing {
         /// The increment.
         object: String,
     },

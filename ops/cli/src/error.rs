@@ -52,20 +52,20 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     }
     if let Some(error) = cause.downcast_ref::<StartError>() {
         return Some(match error {
-            error if error.is_damage() => Exit::Corrupt,
+            error if error.is_corruption() => Exit::Corrupt,
             error if error.is_of_settings() => Exit::Input,
             _ => Exit::Failed,
         });
     }
     if let Some(error) = cause.downcast_ref::<RestoreError>() {
         return Some(match error {
-            error if error.is_damage() => Exit::Corrupt,
+            error if error.is_corruption() => Exit::Corrupt,
             error if error.is_of_settings() => Exit::Input,
             _ => Exit::Failed,
         });
     }
     if let Some(failed) = cause.downcast_ref::<Failed>() {
-        return Some(if failed.is_damage() { Exit::Corrupt } else { Exit::Failed });
+        return Some(if failed.is_corruption() { Exit::Corrupt } else { Exit::Failed });
     }
     if let Some(error) = cause.downcast_ref::<io::Error>() {
         return (error.kind() == io::ErrorKind::BrokenPipe).then_some(Exit::Success);
@@ -91,7 +91,7 @@ fn exit_of_backup(error: &cairn_backup::Error) -> Exit {
         Backup::Store { cause, .. } if matches!(**cause, PermissionDenied { .. } | Unauthenticated { .. }) => Exit::Input,
         Backup::Store { .. } => Exit::Unavailable,
         Backup::OtherCluster { .. } | Backup::OtherHistory { .. } => Exit::Rejected,
-        Backup::SecondAgent { .. } | Backup::Disappeared { .. } => Exit::Rejected,
+        Backup::SecondAgent { .. } | Backup::LastIncrementMissing { .. } => Exit::Rejected,
         Backup::NoArchive | Backup::NoRestorePoint | Backup::TooEarly { .. } => Exit::NotFound,
         Backup::Corrupt { .. } | Backup::Missing { .. } | Backup::Pruned { .. } => Exit::Corrupt,
         _ => Exit::Failed,
@@ -154,7 +154,7 @@ mod tests {
         check(io::Error::from(io::ErrorKind::NotFound), Exit::Failed);
         let refused = || io::Error::from(io::ErrorKind::AddrInUse);
         check(StartError::Listen { address: message(), error: refused() }, Exit::Input);
-        check(StartError::Condemned { path: "condemned".into(), reason: message() }, Exit::Corrupt);
+        check(StartError::Quarantined { path: "condemned".into(), reason: message() }, Exit::Corrupt);
         check(StartError::LogThread(refused()), Exit::Failed);
     }
 }

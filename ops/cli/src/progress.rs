@@ -36,7 +36,7 @@ pub fn of_file(what: &'static str, bytes: u64) -> ProgressBar {
 /// Shows the transfer progress of a large snapshot that `work` saves or loads through the journal passed to it.
 pub async fn of_snapshot<T>(what: &'static str, journal: Journal, work: impl AsyncFnOnce(Journal) -> T) -> T {
     let (transfers, mut updates) = watch::channel(Transfer::default());
-    let mut work = std::pin::pin!(work(journal.with_transfers_told(transfers)));
+    let mut work = std::pin::pin!(work(journal.with_transfer_progress(transfers)));
     let mut bar: Option<ProgressBar> = None;
     let outcome = loop {
         tokio::select! {

@@ -183,7 +183,7 @@ impl Fetch<'_> {
 
     fn lost(&self, reason: String) -> StartError {
         let applied = self.store.applied().map(|id| id.index);
-        StartError::TablesLost { shard: self.settings.shard, applied, purged: self.purged.index, reason }
+        StartError::StoreLost { shard: self.settings.shard, applied, purged: self.purged.index, reason }
     }
 }
 
@@ -217,7 +217,7 @@ pub(crate) async fn request_checkpoint(
     head_max: Duration,
 ) -> Result<Offer, Status> {
     let (Need::Lost(needed) | Need::Repair(needed)) = need;
-    let probed = peers.hello(address).await?;
+    let probed = peers.probe(address).await?;
     let to = Party::from(&probed.node);
     if to.node_id == peers.identity().node_id {
         return Err(Status::invalid_argument("the address belongs to this node"));

@@ -185,13 +185,13 @@ pub(crate) fn meta_of(installed: &CompleteCheckpoint, head: &proto::CheckpointHe
 /// Gives persistent conditions their own status codes, so that the sender backs off: lack of disk space, and another install in
 /// progress, for example from the previous leader.
 fn install_error(error: &CheckpointError) -> Status {
-    if let CheckpointError::NoRoom { .. } | CheckpointError::Refused { .. } = error {
+    if let CheckpointError::NoSpace { .. } | CheckpointError::Refused { .. } = error {
         tracing::warn!(%error, "rejected a checkpoint");
     }
     match error {
-        CheckpointError::NoRoom { .. } => Status::resource_exhausted(error.to_string()),
-        CheckpointError::Tables(StoreError::TooMany { .. }) => Status::new(RETRY_LATER, error.to_string()),
-        CheckpointError::Refused { .. } | CheckpointError::Tables(_) => store_failed(error),
+        CheckpointError::NoSpace { .. } => Status::resource_exhausted(error.to_string()),
+        CheckpointError::Store(StoreError::TooMany { .. }) => Status::new(RETRY_LATER, error.to_string()),
+        CheckpointError::Refused { .. } | CheckpointError::Store(_) => store_failed(error),
     }
 }
 

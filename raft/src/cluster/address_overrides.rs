@@ -70,7 +70,7 @@ fn recorded_members(groups: &Groups) -> Vec<NodeInfo> {
 
 async fn is_any_missing(peers: &Peers, members: &[NodeInfo], own: &Process) -> bool {
     let others = members.iter().filter(|member| !own.runs_as(member) && peers.overrides.get(member).is_none());
-    join_all(others.map(|member| peers.greet(vec![member.clone()]))).await.iter().any(BTreeMap::is_empty)
+    join_all(others.map(|member| peers.probe_all(vec![member.clone()]))).await.iter().any(BTreeMap::is_empty)
 }
 
 /// The process at each address that responds.
@@ -119,8 +119,8 @@ mod tests {
     use super::*;
 
     fn node(id: u64, address: &str) -> NodeInfo {
-        let (node_id, birth_id) = (NodeId(id), Uuid::from_u128(id.into()));
-        NodeInfo { node_id, birth_id, peer_address: address.to_owned(), client_address: String::new() }
+        let (node_id, instance_id) = (NodeId(id), Uuid::from_u128(id.into()));
+        NodeInfo { node_id, instance_id, peer_address: address.to_owned(), client_address: String::new() }
     }
 
     fn at(id: u64, address: &str) -> (String, Process) {
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn wiped_node_and_alias_of_a_member_that_did_not_move_are_ignored() {
         let mut wiped = at(2, "new-2");
-        wiped.1.node.birth_id = Uuid::from_u128(99);
+        wiped.1.node.instance_id = Uuid::from_u128(99);
         let alias = ("alias-3".to_owned(), at(3, "old-3").1);
         assert_eq!(chosen(&["new-2", "alias-3"], &[], &[wiped, alias]), Ok(vec![]));
     }

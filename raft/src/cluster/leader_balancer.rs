@@ -1,8 +1,8 @@
 //! Leader balancing: gradually spreads shard leaders over the nodes.
 //!
 //! Each shard has a preferred leader: the voters in node id order, assigned round-robin by shard number. Any other leader
-//! transfers leadership once the preferred node is healthy and caught up. A node that [is not serving](make_way), or whose
-//! [client address has changed](make_way_where_moved), transfers all of its shards instead.
+//! transfers leadership once the preferred node is healthy and caught up. A node that [is not serving](transfer_leadership_while_not_serving), or whose
+//! [client address has changed](transfer_leadership_if_moved), transfers all of its shards instead.
 //!
 //! A serving node transfers one shard at a time and pauses after each. It skips a target that:
 //! - lags in its log or state store, or is unresponsive;
@@ -27,7 +27,7 @@ use crate::error::MembersError;
 use crate::group::{Group, TransferBackoff};
 use crate::identity::NodeInfo;
 use crate::log_throttle::LogThrottle;
-use crate::transport::peers::{Fitness, Hello};
+use crate::transport::peers::{Fitness, ProbeResponse};
 
 /// Settings for leader balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(crate) fn preferred_leader(shard: ShardId, voters: &[NodeId]) -> Option<Node
 
 /// Runs the leader balancer until it is dropped. The node spawns it.
 pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
-    let me = groups.card().node.node_id;
+    let me = groups.descriptor().node.node_id;
     // Stagger the nodes, so that they do not all transfer at the same time.
     let jitter = settings.interval.mul_f64((me.0 % 8) as f64 / 16.0);
     let (mut led_since, mut failures, other_timing) = (BTreeMap::new(), TransferBackoff::default(), LogThrottle::default());
@@ -70,7 +70,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
         failures.evaluate(|shard| Some(group_of(shard)?.leader()?.node_id), settings.interval, now);
         let candidates = all.into_iter().filter(Group::is_leader).filter_map(|group| {
             let since = *led_since.entry(group.shard()).or_insert(now);
-            let successor = successor(&group, me, settings).filter(|node| !failures.is_left_alone(node.node_id, now))?;
+            let successor = successor(&group, me, settings).filter(|node| !failures.is_backed_off(node.node_id, now))?;
             (now.duration_since(since) >= settings.tenure_min).then_some((group, successor))
         });
         let Some((group, successor)) = first_ready(candidates.collect(), me, &other_timing).await else { continue };
@@ -83,7 +83,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
             Err(MembersError::NotLeader { .. }) => {}
             Err(error) => {
                 tracing::info!(shard = %group.shard(), %successor, %error, "leadership transfer to the preferred node failed");
-                failures.note(successor, settings.interval, Instant::now());
+                failures.record_failure(successor, settings.interval, Instant::now());
             }
         }
     }
@@ -93,7 +93,7 @@ pub async fn balance_leaders(groups: Arc<Groups>, settings: BalanceSettings) {
 ///
 /// Runs while the node is opening shards, which may take hours if it fetches state stores, and while it shuts down. The node must
 /// still campaign, because it may have the longest log.
-pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
+pub async fn transfer_leadership_while_not_serving(groups: &Groups, interval: Duration) -> Infallible {
     loop {
         tokio::time::sleep(interval).await;
         let led = groups.all().into_iter().filter(Group::is_leader).map(|group| async move {
@@ -110,11 +110,11 @@ pub async fn make_way(groups: &Groups, interval: Duration) -> Infallible {
 ///
 /// The target must be fully fit: a node with a nearly full disk may have just transferred the shard here. A target whose transfer
 /// failed is backed off, since the old address may still reach this node.
-pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infallible {
-    let (me, mut failures) = (groups.card().node.node_id, TransferBackoff::default());
+pub async fn transfer_leadership_if_moved(groups: &Groups, interval: Duration) -> Infallible {
+    let (me, mut failures) = (groups.descriptor().node.node_id, TransferBackoff::default());
     let has_moved = |group: &Group| {
         let members = group.status().members;
-        !members.changing && members.get(me).is_some_and(|known| groups.card().node.has_moved_from(known))
+        !members.changing && members.get(me).is_some_and(|known| groups.descriptor().node.has_moved_from(known))
     };
     loop {
         tokio::time::sleep(interval).await;
@@ -123,7 +123,7 @@ pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infall
         failures.evaluate(|shard| led.iter().any(|group| group.shard() == shard).then_some(me), interval, Instant::now());
         for group in led.into_iter().filter(has_moved) {
             let tried =
-                group.try_relinquish_leadership(Fitness::Fit, |voter| !failures.is_left_alone(voter, Instant::now())).await;
+                group.try_relinquish_leadership(Fitness::Fit, |voter| !failures.is_backed_off(voter, Instant::now())).await;
             let Some((successor, outcome)) = tried else { continue };
             match outcome {
                 Ok(()) => {
@@ -132,7 +132,7 @@ pub async fn make_way_where_moved(groups: &Groups, interval: Duration) -> Infall
                 }
                 Err(error @ MembersError::Unknown { .. }) => {
                     tracing::warn!(shard = %group.shard(), %successor, %error, "leadership transfer after a change of client address failed");
-                    failures.note(successor, interval, Instant::now());
+                    failures.record_failure(successor, interval, Instant::now());
                 }
                 // This node remains the leader.
                 Err(_) => {}
@@ -151,7 +151,7 @@ async fn first_ready(candidates: Vec<(Group, NodeInfo)>, me: NodeId, other_timin
     let mut probed = peers.probe_near(successors(), heartbeat).await;
     // If no node is near, the latency is probably on this node's side.
     if probed.is_empty() && peers.probe_near(others(), heartbeat).await.is_empty() {
-        probed = peers.greet(successors()).await;
+        probed = peers.probe_all(successors()).await;
     }
     probed.retain(|node, response| {
         let theirs = response.heartbeat.filter(|theirs| *theirs != heartbeat);
@@ -160,7 +160,8 @@ async fn first_ready(candidates: Vec<(Group, NodeInfo)>, me: NodeId, other_timin
         }
         theirs.is_none()
     });
-    let is_served = |(_, successor): &(Group, NodeInfo)| probed.get(&successor.node_id).is_some_and(Hello::is_fit_to_lead);
+    let is_served =
+        |(_, successor): &(Group, NodeInfo)| probed.get(&successor.node_id).is_some_and(ProbeResponse::is_fit_to_lead);
     candidates.into_iter().find(is_served).map(|(group, successor)| (group, successor.node_id))
 }
 
@@ -173,6 +174,6 @@ fn successor(group: &Group, me: NodeId, settings: BalanceSettings) -> Option<Nod
     let lease = group.settings().timing.election_max;
     let fit = !status.members.changing
         && follower.lag_entries <= settings.lag_entries_max
-        && follower.silent.is_some_and(|elapsed| elapsed < lease);
+        && follower.since_response.is_some_and(|elapsed| elapsed < lease);
     status.members.get(preferred).filter(|_| fit).cloned()
 }

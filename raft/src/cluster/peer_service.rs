@@ -74,7 +74,7 @@ impl PeerService {
     ///
     /// # Errors
     /// Returns the transport's error.
-    pub async fn serve_with<I, IO, E>(
+    pub async fn serve<I, IO, E>(
         self,
         routes: Routes,
         incoming: I,
@@ -119,7 +119,7 @@ impl PeerService {
         if to != me {
             return Err(Status::permission_denied(format!("this is node {me}, not {to}")));
         }
-        if self.groups.knows_another_instance(from.node_id, from.birth_id) {
+        if self.groups.knows_another_instance(from.node_id, from.instance_id) {
             return Err(Status::permission_denied(format!(
                 "node {} is a member with another instance id: a wiped node needs a new node id, and `cairn cluster replace`",
                 from.node_id
@@ -130,7 +130,7 @@ impl PeerService {
 
     /// Checks only the cluster id. Returns the caller, and the recipient if the RPC names one.
     fn admit_cluster(&self, metadata: &MetadataMap) -> Result<(Party, Option<Party>), Status> {
-        let mine = self.groups.card().cluster_id;
+        let mine = self.groups.descriptor().cluster_id;
         match text(metadata, CLUSTER_KEY).and_then(|text| text.parse::<uuid::Uuid>().ok()) {
             Some(theirs) if theirs == mine => {}
             Some(theirs) => {
@@ -176,7 +176,7 @@ impl Peer for PeerService {
         Ok(Response::new(proto::HelloReply {
             clock_micros,
             confirmed_micros,
-            ..put_probe_response(&self.groups.hello(), self.groups.process().id)
+            ..put_probe_response(&self.groups.probe_response(), self.groups.process().id)
         }))
     }
 
@@ -185,7 +185,7 @@ impl Peer for PeerService {
     async fn append(&self, request: Request<Streaming<proto::AppendRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let from = self.admit(request.metadata())?;
         let mut incoming = request.into_inner();
-        let first = first_append(&mut incoming, self.groups.card().shards).await?;
+        let first = first_append(&mut incoming, self.groups.descriptor().shards).await?;
         let shard = first.shard;
         let group = self.group(shard)?;
         let first = admit_append(&group, first, from, None)?;
@@ -419,7 +419,7 @@ fn admit_append(
     from: Party,
     applied_beyond_index: Option<u64>,
 ) -> Result<AppendEntriesRequest<Types>, Status> {
-    check_vote(group, &take_vote(message.ballot.as_ref())?, from)?;
+    check_vote(group, &take_vote(message.vote.as_ref())?, from)?;
     if let Some(index) = applied_beyond_index {
         group.divergence().note_beyond(index);
     }
@@ -439,7 +439,7 @@ fn admit_append(
 
 /// Rejects non-members. A removed node no longer receives writes, and must not assume that it is up to date.
 fn check_member(group: &Group, from: Party) -> Result<(), Status> {
-    if group.known_instance(from.node_id) != Some(from.birth_id) {
+    if group.known_instance(from.node_id) != Some(from.instance_id) {
         return Err(Status::permission_denied(format!("node {} is not a member of the shard", from.node_id)));
     }
     Ok(())

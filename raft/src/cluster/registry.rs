@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::group::{Group, is_initialized};
 use crate::identity::{Identity, NodeInfo};
-use crate::transport::peers::Hello;
+use crate::transport::peers::ProbeResponse;
 use crate::transport::relocation::Process;
 
 /// A node's static description, as reported to its peers.
@@ -57,7 +57,7 @@ impl Groups {
 
     /// The node's static description.
     #[must_use]
-    pub fn card(&self) -> &NodeDescriptor {
+    pub fn descriptor(&self) -> &NodeDescriptor {
         &self.descriptor
     }
 
@@ -66,7 +66,7 @@ impl Groups {
         Identity {
             cluster_id: self.descriptor.cluster_id,
             node_id: self.descriptor.node.node_id,
-            birth_id: self.descriptor.node.birth_id,
+            instance_id: self.descriptor.node.instance_id,
         }
     }
 
@@ -113,16 +113,16 @@ impl Groups {
 
     /// Returns this node's response to a probe.
     #[must_use]
-    pub fn hello(&self) -> Hello {
+    pub fn probe_response(&self) -> ProbeResponse {
         let all = self.all();
-        Hello {
+        ProbeResponse {
             cluster_id: self.descriptor.cluster_id,
             node: self.descriptor.node.clone(),
-            born: self.is_initialized(),
+            initialized: self.is_initialized(),
             shards: self.descriptor.shards,
-            serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_hung),
+            serves: self.serves.load(Ordering::Relaxed) && !all.iter().any(Group::is_disk_stalled),
             applies_behind: all.iter().any(Group::applies_behind),
-            unsound_shards: all.iter().filter(|group| group.check_consistent().is_err()).map(Group::shard).collect(),
+            inconsistent_shards: all.iter().filter(|group| group.check_consistent().is_err()).map(Group::shard).collect(),
             corrupt_shards: all.iter().filter(|group| group.is_corrupt()).map(Group::shard).collect(),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
             has_moved: false,
@@ -131,8 +131,8 @@ impl Groups {
     }
 
     /// Whether any shard's membership records another instance id for this node id.
-    pub(crate) fn knows_another_instance(&self, node_id: NodeId, birth_id: Uuid) -> bool {
+    pub(crate) fn knows_another_instance(&self, node_id: NodeId, instance_id: Uuid) -> bool {
         let open = self.open.read().expect("lock is not poisoned");
-        open.values().filter_map(|group| group.known_instance(node_id)).any(|known| known != birth_id)
+        open.values().filter_map(|group| group.known_instance(node_id)).any(|known| known != instance_id)
     }
 }

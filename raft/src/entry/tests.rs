@@ -9,7 +9,7 @@ fn node(id: u64) -> NodeInfo {
         node_id: NodeId(id),
         peer_address: format!("10.0.0.{id}:7001"),
         client_address: String::new(),
-        birth_id: Uuid::from_u128(u128::from(id) << 70 | 1),
+        instance_id: Uuid::from_u128(u128::from(id) << 70 | 1),
     }
 }
 
@@ -96,7 +96,7 @@ fn version_one_format_is_stable() {
         node_id: NodeId(3),
         peer_address: "p".to_owned(),
         client_address: "c".to_owned(),
-        birth_id: Uuid::from_u128(9),
+        instance_id: Uuid::from_u128(9),
     };
     let expected = Membership::new(vec![BTreeSet::from([3])], BTreeMap::from([(3, node)])).unwrap();
     let decoded = decode_payload(&Bytes::copy_from_slice(&members));

@@ -231,13 +231,13 @@ impl Group {
     async fn add_learner_here(&self, node: NodeInfo) -> Result<(), MembersError> {
         let StableMembers { members, at } = self.stable_members().await?;
         if let Some(known) = members.get(node.node_id) {
-            return if known.birth_id == node.birth_id {
+            return if known.instance_id == node.instance_id {
                 self.finalize().await
             } else {
                 Err(refused(format!("node id {} belongs to another node: {known}", node.node_id)))
             };
         }
-        if self.has_known(node.node_id) {
+        if self.is_or_was_member(node.node_id) {
             return Err(refused(format!("node id {} was used before; node ids are never reused", node.node_id)));
         }
         self.change_members(ChangeMembers::AddNodes(BTreeMap::from([(node.node_id.0, node)])), at).await
@@ -382,13 +382,13 @@ impl Group {
 
     /// Whether a node is or was a member, as far as this node knows.
     #[must_use]
-    pub fn has_known(&self, id: NodeId) -> bool {
+    pub fn is_or_was_member(&self, id: NodeId) -> bool {
         self.members_now().get(id).is_some() || self.inner.shared.seen().contains(&id.0)
     }
 
     /// Distinguishes a repeated change, which succeeds, from one that names an unknown node.
     fn check_was_member(&self, id: NodeId) -> Result<(), MembersError> {
-        match self.has_known(id) {
+        match self.is_or_was_member(id) {
             true => Ok(()),
             false => Err(refused(format!("node {id} was never a member"))),
         }
@@ -433,7 +433,7 @@ impl Group {
         if follower.matched.is_none() || is_far_behind(follower, &status) {
             return busy(format!("node {id} still lacks {} entries", follower.lag_entries));
         }
-        if follower.silent.is_none_or(|elapsed| elapsed >= self.silent_max()) {
+        if follower.since_response.is_none_or(|elapsed| elapsed >= self.unreachable_after()) {
             return busy(format!("node {id} does not respond"));
         }
         Ok(())
@@ -441,7 +441,7 @@ impl Group {
 
     /// The time without a response after which the leader considers a member unreachable.
     #[must_use]
-    pub fn silent_max(&self) -> Duration {
+    pub fn unreachable_after(&self) -> Duration {
         self.inner.settings.timing.election_max * 2
     }
 
@@ -461,11 +461,11 @@ impl Group {
     async fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembersError> {
         // Order matters: a voter that responds between the two calls is counted.
         let (status, counted) = (self.status(), self.count_quorum(voters));
-        let never_responded = |id| status.replication.get(id).is_some_and(|follower| follower.silent.is_none());
+        let never_responded = |id| status.replication.get(id).is_some_and(|follower| follower.since_response.is_none());
         if !matches!(counted, Err(MembersError::Refused { .. })) || !voters.iter().any(never_responded) {
             return counted;
         }
-        tokio::time::sleep(self.silent_max()).await;
+        tokio::time::sleep(self.unreachable_after()).await;
         self.count_quorum(voters)?;
         // The membership may have changed meanwhile. The retry reads it again.
         Err(MembersError::Busy { reason: "the leader has only just heard from the voters".to_owned() })
@@ -478,14 +478,18 @@ impl Group {
             return Err(refused("the last voter cannot be removed"));
         }
         let me = self.node_id();
-        let silent_max = self.silent_max();
+        let unreachable_after = self.unreachable_after();
         let (status, all) = (self.status(), voters.len());
         // A leader that was deposed meanwhile gets no responses.
         if status.role != Role::Leader {
             return Err(MembersError::NotLeader { leader: self.leader_elsewhere() });
         }
-        let responsive =
-            |id| status.replication.get(id).filter(|follower| follower.silent.is_some_and(|elapsed| elapsed < silent_max));
+        let responsive = |id| {
+            status
+                .replication
+                .get(id)
+                .filter(|follower| follower.since_response.is_some_and(|elapsed| elapsed < unreachable_after))
+        };
         let unreachable =
             Vec::from_iter(voters.iter().filter(|id| **id != me && responsive(*id).is_none()).map(ToString::to_string));
         let healthy = all - unreachable.len();

@@ -35,7 +35,7 @@ struct Guard {
 impl PendingProposals {
     /// Registers a proposal that the leader of `term` has admitted.
     #[must_use]
-    pub fn take_in(&self, term: u64) -> PendingProposal {
+    pub fn register_proposal(&self, term: u64) -> PendingProposal {
         let mut number = 0;
         // Waiters are not notified: none of them waits for an addition.
         self.0.send_if_modified(|unresolved| {
@@ -48,7 +48,7 @@ impl PendingProposals {
     }
 
     /// Completes when all proposals registered before this call are resolved. Later ones do not delay it.
-    pub fn settled(&self) -> impl Future<Output = ()> + use<> {
+    pub fn resolved(&self) -> impl Future<Output = ()> + use<> {
         let mut unresolved = self.0.subscribe();
         let end = unresolved.borrow().next_number;
         // Fails only if no proposal is left.
@@ -81,9 +81,9 @@ mod tests {
     #[test]
     fn resolved_waits_for_all_clones_of_earlier_proposals_only() {
         let pending_proposals = PendingProposals::default();
-        let (first, second) = (pending_proposals.take_in(1), pending_proposals.take_in(1));
-        let mut resolved = Box::pin(pending_proposals.settled());
-        let _later = pending_proposals.take_in(1);
+        let (first, second) = (pending_proposals.register_proposal(1), pending_proposals.register_proposal(1));
+        let mut resolved = Box::pin(pending_proposals.resolved());
+        let _later = pending_proposals.register_proposal(1);
         for proposal in [second, first.clone(), first] {
             assert!(resolved.as_mut().now_or_never().is_none());
             drop(proposal);

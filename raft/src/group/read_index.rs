@@ -36,9 +36,9 @@ impl Group {
     /// make this check themselves.
     ///
     /// # Errors
-    /// [`ReadError::Unsound`].
-    pub fn check_sound_for_reads(&self) -> Result<(), ReadError> {
-        check_sound_for_reads(&self.inner)
+    /// [`ReadError::Inconsistent`].
+    pub fn check_consistent_for_reads(&self) -> Result<(), ReadError> {
+        check_consistent_for_reads(&self.inner)
     }
 
     /// Waits until this replica has applied everything that was acknowledged before this call, and returns the read index.
@@ -50,12 +50,12 @@ impl Group {
         self.barrier(ReadKind::Acknowledged, deadline).await
     }
 
-    /// Like [`Self::read_barrier`], but also waits until every command that a leader [admitted](Self::take_in) before this call
+    /// Like [`Self::read_barrier`], but also waits until every command that a leader [admitted](Self::register_proposal) before this call
     /// is either applied here or can never be. It therefore blocks while nothing commits.
     ///
     /// # Errors
     /// See [`ReadError`]. A failed barrier has no effect.
-    pub async fn settling_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
+    pub async fn resolving_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
         self.barrier(ReadKind::Resolving, deadline).await
     }
 
@@ -74,7 +74,7 @@ impl Group {
             tokio::select! {
                 biased;
                 // The replica may have been found inconsistent since the round started.
-                applied = self.wait_applied(index, end) => return applied.and_then(|()| self.check_sound_for_reads()).map(|()| index),
+                applied = self.wait_applied(index, end) => return applied.and_then(|()| self.check_consistent_for_reads()).map(|()| index),
                 Some(next) = of_next_leader => index = index.min(next),
             }
         }
@@ -174,14 +174,14 @@ pub(super) async fn serve(group: Weak<Inner>, kind: ReadKind, mut reads: mpsc::R
     }
 }
 
-fn check_sound_for_reads(inner: &Inner) -> Result<(), ReadError> {
-    inner.replication.check_consistent().map_err(|status| ReadError::Unsound { reason: status.message().to_owned() })
+fn check_consistent_for_reads(inner: &Inner) -> Result<(), ReadError> {
+    inner.replication.check_consistent().map_err(|status| ReadError::Inconsistent { reason: status.message().to_owned() })
 }
 
 /// One round: confirms leadership with a quorum, or asks the leader.
 async fn round(inner: &Inner, kind: ReadKind) -> Result<u64, ReadError> {
     // An inconsistent replica may have applied the read index from another history.
-    check_sound_for_reads(inner)?;
+    check_consistent_for_reads(inner)?;
     if !inner.raft.is_leader() {
         let leader = inner.leadership.borrow().leader.clone();
         return ask_leader(inner, leader, kind).await;
@@ -215,7 +215,7 @@ async fn wait_for_pending(inner: &Inner) -> Result<(), ReadError> {
     leadership.mark_unchanged();
     tokio::select! {
         biased;
-        resolved = timeout(RESOLVING_READ_MAX, inner.pending_proposals.settled()) => resolved.map_err(|_| ReadError::NoLeader { leader: None }),
+        resolved = timeout(RESOLVING_READ_MAX, inner.pending_proposals.resolved()) => resolved.map_err(|_| ReadError::NoLeader { leader: None }),
         _ = leadership.changed() => Err(ReadError::NoLeader { leader: inner.leader_elsewhere() }),
     }
 }

@@ -151,7 +151,7 @@ impl Group {
         // Only an operator can know which history to keep.
         self.check_consistent().map_err(|status| status.message().to_owned())?;
         let (shard, leader, mut sources) = (self.shard(), self.leader(), self.other_members());
-        let probed = self.peers().greet(sources.clone()).await;
+        let probed = self.peers().probe_all(sources.clone()).await;
         sources.retain(|source| probed.contains_key(&source.node_id));
         sources.sort_by_key(|source| (probed[&source.node_id].corrupt_shards.contains(&shard), leader.as_ref() == Some(source)));
         let mut failures = Vec::new();

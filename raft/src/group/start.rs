@@ -77,7 +77,7 @@ impl Group {
         let open_failed = |reason: String| StartError::Failed { shard, reason };
         let config = config(&settings)?;
         fetch::restore_if_lost(&settings, &log, &store, &peers).await?;
-        let meter = Arc::new(LogMeter::of(&log, settings.upkeep_bytes));
+        let meter = Arc::new(LogMeter::of(&log, settings.maintenance_bytes));
         let replication = Arc::new(ReplicationState::new(&settings, log.clone(), store.clone(), meter.clone()));
         let (reconnected, reconnects) = mpsc::channel(RECONNECTS_QUEUED_MAX);
         let networks =
@@ -111,13 +111,13 @@ impl Group {
             meter,
             store_bytes: AtomicU64::new(store_bytes),
             is_space_low: AtomicBool::new(false),
-            is_disk_hung: AtomicBool::new(false),
+            is_disk_stalled: AtomicBool::new(false),
             purge_requested_next: 0.into(),
             backup_hold: Default::default(),
             repair_hold: Default::default(),
             repair_leases: Default::default(),
             replication,
-            heartbeats_heard: 0.into(),
+            heartbeats_received: 0.into(),
             proposal_permits: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
             pending_proposals: PendingProposals::default(),
             reads,
@@ -242,7 +242,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
     let deadlocked = watchdog::stopped(raft.clone(), inner.log.clone(), inner.log_reads.clone(), inner.store.clone());
     let runtime = inner.runtime.clone();
     drop(inner);
-    let mut is_lasting = false;
+    let mut is_permanent = false;
     let reason = tokio::select! {
         biased;
         () = stop.cancelled() => return,
@@ -251,7 +251,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
             Err(_) => return,
         },
         lost = replication.lost.wait() => {
-            is_lasting = true;
+            is_permanent = true;
             lost.clone()
         }
         Ok(outdated) = outdated.wait_for(Option::is_some) => outdated.clone().unwrap_or_default(),
@@ -263,7 +263,7 @@ async fn watch_for_failure(group: std::sync::Weak<Inner>, sender: watch::Sender<
         return;
     }
     tracing::error!(%shard, reason, "a shard's Raft core has stopped: the node must exit");
-    sender.send_replace(Some(Fatal { shard, reason, is_lasting }));
+    sender.send_replace(Some(Fatal { shard, reason, is_permanent }));
 }
 
 fn core_failure(raft: &RaftGroup) -> String {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_storage::ShardStore;
 use cairn_storage::log::ShardLog;
-use cairn_storage::read_progress::Reads;
+use cairn_storage::read_progress::ReadTracker;
 
 use super::{RaftGroup, read_core_state};
 use crate::runtime;
@@ -24,7 +24,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(60);
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Completes with the reason when the core is deadlocked. Never completes if the core stops in another way.
-pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: Reads, store: ShardStore) -> String {
+pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: ReadTracker, store: ShardStore) -> String {
     loop {
         runtime::sleep(PING_INTERVAL).await;
         // One ping at a time, because unanswered ones would pile up.
@@ -39,12 +39,12 @@ pub(super) async fn stopped(raft: RaftGroup, log: ShardLog, log_reads: Reads, st
 }
 
 /// Completes when a core that has not responded in the meantime must be dead.
-async fn deadlock(log: &ShardLog, log_reads: &Reads, store: &ShardStore) {
+async fn deadlock(log: &ShardLog, log_reads: &ReadTracker, store: &ShardStore) {
     runtime::sleep(WARN_AFTER).await;
     tracing::warn!(shard = %store.shard(), "the Raft core has not responded for {WARN_AFTER:?}: blocked on disk I/O or deadlocked");
     runtime::sleep(DEAD_AFTER - WARN_AFTER).await;
     // An empty flush does no I/O, so it would not reveal a stalled read.
-    while log_reads.progress().is_under_way {
+    while log_reads.progress().is_in_progress {
         runtime::sleep(PING_INTERVAL).await;
     }
     store.apply_ended().await;

@@ -413,10 +413,10 @@ impl NetSnapshot<Types> for PeerNetwork {
         if !self
             .shared
             .peers
-            .greet(vec![self.node.clone()])
+            .probe_all(vec![self.node.clone()])
             .await
             .values()
-            .any(|response| response.is_sound_in(self.shared.shard))
+            .any(|response| response.is_consistent_in(self.shared.shard))
         {
             let why = "the peer does not respond at its address, or does not participate in the shard";
             return Err(StreamingError::Unreachable(Unreachable::from_string(why)));

@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn acknowledgements_are_tracked_per_vote_and_instance() {
         let acknowledged = Acknowledged::default();
-        let follower = Party { node_id: NodeId(2), birth_id: Uuid::from_u128(2) };
+        let follower = Party { node_id: NodeId(2), instance_id: Uuid::from_u128(2) };
         let (first, second) = (Vote::new_committed(1, 1), Vote::new_committed(3, 1));
         acknowledged.note(follower, first, log_id(1, 1, 9));
         acknowledged.note(follower, first, log_id(1, 1, 7));
@@ -98,7 +98,7 @@ mod tests {
         acknowledged.note(follower, second, log_id(3, 1, 8));
         acknowledged.note(follower, first, log_id(1, 1, 10));
         assert_eq!(acknowledged.to(follower, &second), Some(log_id(3, 1, 8)), "a late response of an earlier term is ignored");
-        let wiped = Party { birth_id: Uuid::from_u128(3), ..follower };
+        let wiped = Party { instance_id: Uuid::from_u128(3), ..follower };
         assert_eq!(acknowledged.to(wiped, &second), None, "a new instance has acknowledged nothing");
     }
 }

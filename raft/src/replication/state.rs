@@ -45,9 +45,9 @@ impl ReplicationState {
             lost: SetOnce::new(),
             cancellation: Cancellation::default(),
             commit_piggyback: CommitPiggyback::default(),
-            append_coalescer: Arc::new(AppendCoalescer::new(settings.trailing_max)),
+            append_coalescer: Arc::new(AppendCoalescer::new(settings.coalescing_delay_max)),
             // Half the bound, so that a delayed follower holds up a read no longer than it does a commit.
-            heartbeat_coalescer: HeartbeatCoalescer::new(settings.trailing_max / 2),
+            heartbeat_coalescer: HeartbeatCoalescer::new(settings.coalescing_delay_max / 2),
             suspension: Suspension::default(),
             log_floor: LogFloor::default(),
         }

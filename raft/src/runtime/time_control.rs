@@ -19,5 +19,5 @@ pub trait TimeControl: Send + Sync + 'static {
 
     /// Ready while the node is running. Otherwise the calling task is not polled again until it is woken, which the
     /// implementation must do when the node resumes.
-    fn poll_works(&self, context: &mut Context<'_>) -> Poll<()>;
+    fn poll_running(&self, context: &mut Context<'_>) -> Poll<()>;
 }

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use cairn_storage::log::{LogEntry, LogError, ShardLog};
-use cairn_storage::read_progress::Reads;
+use cairn_storage::read_progress::ReadTracker;
 use cairn_storage::{EntryId, ShardStore};
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -48,17 +48,17 @@ pub(crate) struct LogStore {
     store: ShardStore,
     meter: Arc<LogMeter>,
     coalescer: Arc<AppendCoalescer>,
-    reads: Reads,
+    reads: ReadTracker,
 }
 
 impl LogStore {
     pub fn new(log: ShardLog, store: ShardStore, meter: Arc<LogMeter>, coalescer: Arc<AppendCoalescer>) -> Self {
-        Self { log, store, meter, coalescer, reads: Reads::default() }
+        Self { log, store, meter, coalescer, reads: ReadTracker::default() }
     }
 
     /// Progress of the reads through this store and its clones. Includes votes, truncations and purges, which block the core as
     /// reads do.
-    pub fn reads(&self) -> Reads {
+    pub fn reads(&self) -> ReadTracker {
         self.reads.clone()
     }
 

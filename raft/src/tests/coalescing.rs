@@ -23,7 +23,7 @@ impl Writing {
     /// Starts a cluster whose followers have these round-trip times.
     async fn begin(round_trips: &[Duration]) -> Self {
         let mut cluster = TestCluster::with_initial_members(round_trips.len() as u64 + 1, 1);
-        cluster.nodes.iter_mut().for_each(|node| node.settings.trailing_max = BOUND);
+        cluster.nodes.iter_mut().for_each(|node| node.settings.coalescing_delay_max = BOUND);
         cluster.start_all_here().await;
         cluster.write("a", 1).await;
         let leader = cluster.leader().await;
@@ -125,7 +125,7 @@ async fn read_bursts_skip_the_far_follower_and_wait_once_when_the_near_one_fails
         started.elapsed()
     };
     let far_is_skipped =
-        || cluster.nodes[0].group().status().replication[&NodeId(3)].silent.is_some_and(|elapsed| elapsed > BOUND / 3);
+        || cluster.nodes[0].group().status().replication[&NodeId(3)].since_response.is_some_and(|elapsed| elapsed > BOUND / 3);
     for reads in 0.. {
         assert!(reads < 200, "it receives every round");
         if read().await == NEAR && far_is_skipped() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_machine::{Command, Decision, NodeId, Timestamp};
-use cairn_storage::store::{Applying, CairnStateMachine, StateMachine};
+use cairn_storage::store::{ApplyView, CairnStateMachine, StateMachine};
 use cairn_storage::{EntryId, StoreError};
 
 use super::harness::{Node, TIMEOUT, TestCluster, until, write};
@@ -17,7 +17,7 @@ use crate::type_config::{Vote, log_id};
 struct Late;
 
 impl StateMachine for Late {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         CairnStateMachine.decide(view, command, Timestamp(moment.0 + 1))
     }
 }
@@ -32,7 +32,7 @@ async fn leader_detects_a_divergent_follower_but_not_a_lagging_one() {
     cluster.start(differs).await;
     cluster.nodes[behind].store_gate.hold(true);
     cluster.write_bytes("a", 1, "event".into()).await;
-    let found = || cluster.nodes[leader].group().replicas_that_differ();
+    let found = || cluster.nodes[leader].group().divergent_replicas();
     until("the divergence is detected", || (!found().is_empty()).then_some(())).await;
     tokio::time::sleep(3 * cluster.nodes[leader].settings.timing.heartbeat).await;
     assert_eq!(found(), [cluster.nodes[differs].peers().identity().node_id]);
@@ -66,7 +66,7 @@ async fn replica_ahead_of_its_leader_reports_it_and_acknowledges_nothing() {
     let mut cluster = with_two_older_copies().await;
     cluster.start(2).await;
     let ahead = &cluster.nodes[2];
-    until("the divergence is detected", || (ahead.group().replicas_that_differ() == [ahead.info.node_id]).then_some(())).await;
+    until("the divergence is detected", || (ahead.group().divergent_replicas() == [ahead.info.node_id]).then_some(())).await;
     let refused = ahead.group().check_consistent().expect_err("it responds to no peer");
     assert!(refused.message().contains("replicas differ"), "{refused}");
     assert_eq!(ahead.events("a").await.len(), 20, "its own events can still be read");
@@ -92,7 +92,7 @@ async fn replica_found_ahead_by_a_checkpoint_rejects_it_and_keeps_running() {
     cluster.start(2).await;
     let ahead = &cluster.nodes[2];
     // Retry, as openraft does: the first attempt may not reach a node that has just started.
-    while ahead.group().replicas_that_differ() != [ahead.info.node_id] {
+    while ahead.group().divergent_replicas() != [ahead.info.node_id] {
         let refused = super::checkpoint_backoff::send(&cluster, ahead, std::future::pending())
             .await
             .expect_err("the checkpoint is rejected");
@@ -114,10 +114,10 @@ async fn replica_applied_beyond_the_leaders_log_neither_reads_nor_leads() {
     let applied = ahead.store().applied().expect("something was written");
     ahead.store().apply(EntryId { index: applied.index + 1, ..applied }, None, None).await.expect("applies");
     for group in [cluster.nodes[leader].group(), &ahead] {
-        until("the divergence is detected", || (group.replicas_that_differ() == [id]).then_some(())).await;
+        until("the divergence is detected", || (group.divergent_replicas() == [id]).then_some(())).await;
     }
     let refused = ahead.lag(Duration::from_secs(60)).await;
-    assert!(matches!(refused, Err(crate::ReadError::Unsound { .. })), "its state differs from the leader's: {refused:?}");
+    assert!(matches!(refused, Err(crate::ReadError::Inconsistent { .. })), "its state differs from the leader's: {refused:?}");
     cluster.nodes[leader].kill();
     tokio::time::sleep(3 * cluster.nodes[leader].settings.timing.election_max).await;
     assert!(cluster.nodes.iter().filter(|node| node.is_running()).all(|node| !node.group().is_leader()));
@@ -129,13 +129,13 @@ async fn waiting_read_fails_when_its_replica_is_found_ahead() {
     cluster.write("a", 1).await;
     cluster.converge("a", &[1]).await;
     let leader = cluster.leader().await;
-    let (proposal, follower) = (cluster.nodes[leader].group().take_in(), cluster.nodes[(leader + 1) % 3].group());
-    let mut read = std::pin::pin!(follower.settling_barrier(TIMEOUT));
+    let (proposal, follower) = (cluster.nodes[leader].group().register_proposal(), cluster.nodes[(leader + 1) % 3].group());
+    let mut read = std::pin::pin!(follower.resolving_barrier(TIMEOUT));
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut read).await.is_err(), "it waits");
     follower.divergence().note_beyond(1);
     drop(proposal);
     let refused = read.await;
-    assert!(matches!(refused, Err(crate::ReadError::Unsound { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(crate::ReadError::Inconsistent { .. })), "{refused:?}");
 }
 
 /// Each rejected attempt would count as a failed transfer, and the backoff would grow to minutes and outlast the follower's

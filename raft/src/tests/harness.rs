@@ -81,7 +81,7 @@ impl Node {
             node_id: NodeId(id),
             peer_address: format!("peer-{id}:1"),
             client_address: format!("client-{id}:1"),
-            birth_id: Uuid::from_u128(0xb1 << 64 | u128::from(id)),
+            instance_id: Uuid::from_u128(0xb1 << 64 | u128::from(id)),
         };
         let settings = GroupSettings { maintenance_interval: Duration::from_millis(20), ..GroupSettings::new(SHARD) };
         Self {
@@ -102,7 +102,7 @@ impl Node {
     }
 
     pub fn identity(&self) -> Identity {
-        Identity { cluster_id: self.cluster_id, node_id: self.info.node_id, birth_id: self.info.birth_id }
+        Identity { cluster_id: self.cluster_id, node_id: self.info.node_id, instance_id: self.info.instance_id }
     }
 
     pub async fn start(&mut self, network: &Network) -> Result<(), StartError> {
@@ -179,11 +179,11 @@ impl Node {
     }
 
     /// Wipes both disks and sets a new instance id.
-    pub fn wipe(&mut self, birth_id: Uuid) {
+    pub fn wipe(&mut self, instance_id: Uuid) {
         assert!(self.running.is_none(), "a node is wiped while it is down");
         self.disk = MemoryDisk::new();
         self.fs = MemoryFs::new();
-        self.info.birth_id = birth_id;
+        self.info.instance_id = instance_id;
     }
 
     /// Makes the WAL's next fsync fail.
@@ -298,7 +298,7 @@ impl Start {
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
         let peers = Peers::new(self.identity, Arc::new(connector), None);
         let incoming = self.network.listen(&self.info.peer_address);
-        tokio::spawn(PeerService::new(groups.clone(), None).serve_with(Routes::default(), incoming, std::future::pending()));
+        tokio::spawn(PeerService::new(groups.clone(), None).serve(Routes::default(), incoming, std::future::pending()));
         let components =
             GroupComponents { log: shard_log, store, peers: peers.clone(), time_control: self.time_control, seed: self.seed };
         let group = Group::start(self.settings, components).await?;
@@ -314,7 +314,7 @@ impl Start {
 /// Initializes the shard on its first member once the others respond, so that this member is the first leader.
 async fn initialize(group: Group, peers: Arc<Peers>, members: Vec<NodeInfo>) {
     for member in &members[1..] {
-        while peers.hello(&member.peer_address).await.is_err() {
+        while peers.probe(&member.peer_address).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }

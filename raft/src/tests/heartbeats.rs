@@ -9,8 +9,8 @@ use crate::{MembersError, proto};
 
 /// Sends a heartbeat as `from` in `term` and waits for the response.
 async fn send(cluster: &TestCluster, from: &Node, to: &Node, term: u64, change: impl FnOnce(&mut proto::Beat)) {
-    let ballot = Some(proto::Ballot { term, node_id: from.info.node_id.0, committed: true });
-    let mut beat = proto::Beat { append: Some(proto::AppendRequest { ballot, ..Default::default() }), ..proto::Beat::default() };
+    let vote = Some(proto::Vote { term, node_id: from.info.node_id.0, committed: true });
+    let mut beat = proto::Beat { append: Some(proto::AppendRequest { vote, ..Default::default() }), ..proto::Beat::default() };
     change(&mut beat);
     let beats =
         futures::StreamExt::chain(futures::stream::iter([proto::Beats { beats: vec![beat] }]), futures::stream::pending());
@@ -44,8 +44,8 @@ async fn heartbeat_of_a_deposed_leader_does_not_delay_the_successors() {
     let (leader, other) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
     let interval = leader.settings.timing.heartbeat;
     let next_heartbeat = async || {
-        let received = other.group().heartbeats_heard();
-        while other.group().heartbeats_heard() == received {
+        let received = other.group().heartbeats_received();
+        while other.group().heartbeats_received() == received {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         tokio::time::Instant::now()
@@ -77,7 +77,7 @@ async fn reads_ignore_follower_syncs_and_a_stalled_follower_stops_responding() {
     assert!(followers.iter().all(|follower| follower.group().status().last > follower.group().log().durable_index()));
     group.read_barrier(heartbeat / 10).await.expect("the followers respond");
     followers[0].hold_syncs(false);
-    tokio::time::sleep(group.silent_max() + 2 * heartbeat).await;
+    tokio::time::sleep(group.unreachable_after() + 2 * heartbeat).await;
     let refused = group.remove(followers[0].info.node_id).await;
     assert!(matches!(refused, Err(MembersError::Refused { .. })), "the other follower stores nothing: {refused:?}");
 }

@@ -62,7 +62,7 @@ async fn few_large_entries_are_purged() {
 async fn fast_growing_log_is_purged_between_maintenance_rounds() {
     let mut cluster = bounded(1, 256 * KILOBYTE);
     cluster.nodes[0].settings.maintenance_interval = Duration::from_secs(3600);
-    cluster.nodes[0].settings.upkeep_bytes = 256 * 1024;
+    cluster.nodes[0].settings.maintenance_bytes = 256 * 1024;
     cluster.start_all().await;
     for number in 1..ENTRIES_MAX as u64 {
         cluster.write_bytes("a", number, vec![b'x'; 100 * KILOBYTE].into()).await;
@@ -142,7 +142,7 @@ async fn sending_a_checkpoint(log_segments_max: usize) -> (TestCluster, [usize; 
     throttle(&cluster, leader, behind, Some(20_000));
     // The receiver purges nothing by itself, so its log starts where its last checkpoint ends.
     cluster.nodes[behind].settings.maintenance_interval = Duration::from_secs(3600);
-    cluster.nodes[behind].settings.upkeep_bytes = u64::MAX;
+    cluster.nodes[behind].settings.maintenance_bytes = u64::MAX;
     cluster.start(behind).await;
     until("the checkpoint transfer has started", || cluster.nodes[leader].group().is_sending_checkpoint().then_some(())).await;
     (cluster, [leader, behind, (leader + 2) % 3])
@@ -208,9 +208,9 @@ async fn low_disk_space_ends_retention_for_a_receiver() {
     }
     let group = cluster.nodes[leader].group();
     assert!(group.status().purged < Some(650), "{:?}", group.status().purged);
-    group.set_room_short(true);
+    group.set_low_on_space(true);
     wait_until_released(group).await;
-    group.set_room_short(false);
+    group.set_low_on_space(false);
     throttle(&cluster, leader, behind, None);
     cluster.converge("a", &(1..=800).collect::<Vec<_>>()).await;
 }
@@ -220,10 +220,11 @@ async fn transfer_prefers_a_full_disk_to_a_node_waiting_for_a_checkpoint() {
     let (cluster, [leader, behind, full]) = sending_a_checkpoint(usize::MAX).await;
     let (group, behind) = (cluster.nodes[leader].group(), &cluster.nodes[behind]);
     cluster.nodes[full].groups().set_disk_nearly_full(true);
-    let has_responded =
-        || group.status().replication[&behind.info.node_id].silent.filter(|elapsed| *elapsed < group.silent_max() / 4);
+    let has_responded = || {
+        group.status().replication[&behind.info.node_id].since_response.filter(|elapsed| *elapsed < group.unreachable_after() / 4)
+    };
     until("it responds to heartbeats", has_responded).await;
-    assert!(behind.groups().hello().is_fit_to_lead(), "it reports itself as fit");
+    assert!(behind.groups().probe_response().is_fit_to_lead(), "it reports itself as fit");
     assert_eq!(
         group.try_relinquish_leadership(crate::Fitness::Moved, |_| true).await,
         Some((cluster.nodes[full].info.node_id, Ok(())))
@@ -256,7 +257,7 @@ async fn idle_shard_does_not_pin_a_busy_wal_that_is_low_on_space() {
         cluster.write("a", 1).await;
         let (node, log) = (&cluster.nodes[0], cluster.nodes[0].log());
         append_and_purge(&log.shard(ShardId(1)), 80).await;
-        node.group().set_room_short(is_short);
+        node.group().set_low_on_space(is_short);
         tokio::spawn(release_log_pins(log.clone(), node.groups().clone(), u32::MAX, interval));
         tokio::time::sleep(interval + interval / 2).await;
         assert_eq!(log.segment_count() <= 3, is_short, "{}", log.segment_count());
@@ -287,7 +288,7 @@ async fn old_entries_are_retained_only_up_to_the_store_size() {
     node.settings.log_keep_time = POLL_INTERVAL;
     node.memtable_bytes_max = 100 * KILOBYTE;
     cluster.start_all().await;
-    cluster.nodes[0].group().note_tables_bytes(10_000_000);
+    cluster.nodes[0].group().set_store_bytes(10_000_000);
     cluster.leader().await;
     for number in 1..=600 {
         cluster.write_bytes("a", number, vec![b'x'; 10 * KILOBYTE].into()).await;
@@ -299,7 +300,7 @@ async fn old_entries_are_retained_only_up_to_the_store_size() {
     cluster.nodes[0].kill();
     cluster.start(0).await;
     cluster.leader().await;
-    cluster.nodes[0].group().note_tables_bytes(100_000);
+    cluster.nodes[0].group().set_store_bytes(100_000);
     until("the log is shorter", || (status(&cluster).purged > Some(500)).then_some(())).await;
 }
 
@@ -310,7 +311,7 @@ async fn large_store_raises_retention_across_restarts_unless_space_is_low() {
     cluster.nodes.iter_mut().for_each(|node| node.settings.store_step_bytes = STEP_BYTES);
     cluster.start_all().await;
     let retaining = cluster.leader().await;
-    cluster.nodes.iter().for_each(|node| node.group().note_tables_bytes(STEP_BYTES));
+    cluster.nodes.iter().for_each(|node| node.group().set_store_bytes(STEP_BYTES));
     cluster.nodes[(retaining + 1) % 3].kill();
     for numbers in [1..=75, 76..=150] {
         cluster.nodes[retaining].kill();
@@ -318,7 +319,7 @@ async fn large_store_raises_retention_across_restarts_unless_space_is_low() {
         let group = cluster.nodes[retaining].group();
         // In the first round the store is empty, so its size is faked. In the second the group must measure it at startup.
         if *numbers.start() == 1 {
-            group.note_tables_bytes(STEP_BYTES);
+            group.set_store_bytes(STEP_BYTES);
         }
         for number in numbers.clone() {
             cluster.write_bytes("a", number, vec![b'x'; 100 * KILOBYTE].into()).await;
@@ -327,7 +328,7 @@ async fn large_store_raises_retention_across_restarts_unless_space_is_low() {
         assert!(group.status().purged < Some(10), "{:?}", group.status().purged);
     }
     let group = cluster.nodes[retaining].group();
-    group.set_room_short(true);
+    group.set_low_on_space(true);
     until("the log shrinks to the configured limit", || (group.status().purged > Some(100)).then_some(())).await;
 }
 

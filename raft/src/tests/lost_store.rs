@@ -100,7 +100,7 @@ async fn lost_store_without_a_peer_fails_startup() {
     cluster.nodes[0].lose_store();
     let network = cluster.network.clone();
     let refused = cluster.nodes[0].start(&network).await;
-    assert!(matches!(refused, Err(StartError::TablesLost { applied: None, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(StartError::StoreLost { applied: None, .. })), "{refused:?}");
 }
 
 #[tokio::test]
@@ -226,8 +226,8 @@ async fn voter_is_not_removed_if_the_quorum_would_need_a_checkpoint_receiver() {
     cluster.start(behind).await;
     let leader = cluster.leader().await;
     let (group, id) = (cluster.nodes[leader].group(), |index: usize| cluster.nodes[index].info.node_id);
-    let since_response = || group.status().replication.get(&id(behind))?.silent;
-    until("it responds", || since_response().filter(|elapsed| *elapsed < group.silent_max() / 4)).await;
+    let since_response = || group.status().replication.get(&id(behind))?.since_response;
+    until("it responds", || since_response().filter(|elapsed| *elapsed < group.unreachable_after() / 4)).await;
     let removal = group.remove(id(3 - leader - behind)).await;
     assert!(matches!(&removal, Err(MembersError::Busy { reason }) if reason.contains("caught up")), "{removal:?}");
     cluster.write("a", 601).await;

@@ -102,7 +102,7 @@ async fn lost_node_is_replaced_and_its_id_is_never_reused() {
     cluster.converge("a", &[1, 2]).await;
 
     let mut again = lost_info;
-    again.birth_id = Uuid::from_u128(99);
+    again.instance_id = Uuid::from_u128(99);
     let refused = cluster.nodes[cluster.leader().await].group().add_learner(again).await;
     assert!(matches!(&refused, Err(MembersError::Refused { reason }) if reason.contains("used before")), "{refused:?}");
 }
@@ -124,7 +124,7 @@ async fn removed_leader_steps_down() {
     let cluster = TestCluster::in_virtual_time(3, 4).await;
     let leader = cluster.leader().await;
     let group = cluster.nodes[leader].group();
-    let responded = || group.status().replication.values().filter(|follower| follower.silent.is_some()).count();
+    let responded = || group.status().replication.values().filter(|follower| follower.since_response.is_some()).count();
     until("both followers have responded", || (responded() == 2).then_some(())).await;
     group.remove(cluster.nodes[leader].info.node_id).await.expect("it is removed");
     until("another node leads", || (0..3).find(|index| *index != leader && cluster.nodes[*index].group().is_leader())).await;
@@ -167,7 +167,7 @@ async fn change_that_would_lose_the_quorum_is_rejected() {
     let leader = cluster.leader().await;
     let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let alone = cluster.nodes[leader].info.clone();
-    let taken = cluster.nodes[leader].group().add_learner(NodeInfo { birth_id: Uuid::from_u128(5), ..alone }).await;
+    let taken = cluster.nodes[leader].group().add_learner(NodeInfo { instance_id: Uuid::from_u128(5), ..alone }).await;
     assert!(matches!(taken, Err(MembersError::Refused { .. })), "{taken:?}");
     cluster.network.isolate(&cluster.nodes[down].info.peer_address);
     let group = until_unreachable(&cluster, cluster.nodes[down].info.node_id).await;
@@ -184,7 +184,7 @@ async fn new_leader_does_not_count_a_late_voter_as_dead() {
     cluster.network.hold(&late.info.peer_address);
     leaving.group().transfer_leader(new.info.node_id).await.expect("it takes over");
     let responding = async {
-        tokio::time::sleep(new.group().silent_max() / 4).await;
+        tokio::time::sleep(new.group().unreachable_after() / 4).await;
         cluster.network.release();
     };
     let (removed, ()) = tokio::join!(new.group().remove(leaving.info.node_id), responding);
@@ -264,7 +264,7 @@ async fn transfer_prefers_a_serving_node_while_another_stops_responding() {
     let group = cluster.nodes[0].group();
     let are_caught_up = || {
         let replication = group.status().replication;
-        let is_caught_up = |follower: &crate::Replication| follower.lag_entries == 0 && follower.silent.is_some();
+        let is_caught_up = |follower: &crate::Replication| follower.lag_entries == 0 && follower.since_response.is_some();
         (replication.len() == 3 && replication.values().all(is_caught_up)).then_some(())
     };
     until("all followers are caught up", are_caught_up).await;
@@ -296,14 +296,14 @@ async fn until_unreachable(cluster: &TestCluster, id: NodeId) -> Group {
     let knows = |group: &Group| {
         let replication = group.status().replication;
         let is_unresponsive =
-            |since_response: Option<Duration>| since_response.is_none_or(|elapsed| elapsed > group.silent_max());
-        let is_accurate = replication.iter().all(|(other, follower)| is_unresponsive(follower.silent) == (*other == id));
+            |since_response: Option<Duration>| since_response.is_none_or(|elapsed| elapsed > group.unreachable_after());
+        let is_accurate = replication.iter().all(|(other, follower)| is_unresponsive(follower.since_response) == (*other == id));
         (replication.contains_key(&id) && is_accurate).then(|| group.clone())
     };
     let running = || cluster.nodes.iter().filter(|node| node.is_running());
     // Let the messages that it sent before it died arrive.
-    let silent_max = running().next().expect("a node is running").group().silent_max();
-    tokio::time::sleep(silent_max).await;
+    let unreachable_after = running().next().expect("a node is running").group().unreachable_after();
+    tokio::time::sleep(unreachable_after).await;
     until("the dead node is noticed", || running().find_map(|node| knows(node.group()))).await
 }
 
@@ -485,7 +485,7 @@ async fn concurrent_adds_of_one_node_id_succeed_only_once() {
     let mut cluster = TestCluster::bootstrapped_stable(3).await;
     let added = new_node(&mut cluster, 4).await;
     let (first, group) = (cluster.nodes[added].info.clone(), cluster.nodes[cluster.leader().await].group());
-    let second = NodeInfo { birth_id: Uuid::from_u128(5), ..first.clone() };
+    let second = NodeInfo { instance_id: Uuid::from_u128(5), ..first.clone() };
     let late = checked(group, proto::change_members_request::Change::AddLearner(crate::transport::wire::put_node(&second)));
     group.add_learner(first.clone()).await.expect("it is added");
     let late = tokio::time::timeout(TIMEOUT, late).await.expect("it ends");
@@ -559,7 +559,7 @@ async fn change_without_a_quorum_never_reports_success() {
     let cluster = TestCluster::in_virtual_time(3, 4).await;
     let leader = cluster.leader().await;
     let group = cluster.nodes[leader].group().clone();
-    let learner = NodeInfo { node_id: NodeId(9), birth_id: Uuid::from_u128(9), ..cluster.nodes[leader].info.clone() };
+    let learner = NodeInfo { node_id: NodeId(9), instance_id: Uuid::from_u128(9), ..cluster.nodes[leader].info.clone() };
     for other in [(leader + 1) % 3, (leader + 2) % 3] {
         cluster.network.isolate(&cluster.nodes[other].info.peer_address);
     }

@@ -21,7 +21,7 @@ pub(super) fn caller(cluster: &TestCluster, identity: Identity) -> Arc<Peers> {
 }
 
 fn vote_request(term: u64, node_id: u64) -> proto::VoteRequest {
-    let vote = proto::Ballot { term, node_id, committed: false };
+    let vote = proto::Vote { term, node_id, committed: false };
     let last = proto::LogId { term, leader: node_id, index: 1 << 40 };
     proto::VoteRequest { shard: u32::from(SHARD.0), vote: Some(vote), last: Some(last), transferred_by: None }
 }
@@ -35,7 +35,7 @@ async fn request_vote(
     let peers = caller(cluster, identity);
     // Pose as a transfer target, so that no lease blocks the vote.
     let voted = cluster.nodes[0].group().status().vote;
-    let transferred_by = Some(proto::Ballot { term: voted.term, node_id: voted.node_id.0, committed: voted.is_elected });
+    let transferred_by = Some(proto::Vote { term: voted.term, node_id: voted.node_id.0, committed: voted.is_elected });
     let request: Request<_> = peers.request(proto::VoteRequest { transferred_by, ..request }, Some(to));
     let link = peers.link("peer-1:1").unwrap();
     let mut client = link.client();
@@ -50,9 +50,14 @@ async fn rpc_with_a_wrong_cluster_node_or_instance_is_rejected() {
     let honest = cluster.nodes[1].identity();
     let cases = [
         ("another cluster", Identity { cluster_id: Uuid::from_u128(7), ..honest }, target, vote_request(term + 1, 2)),
-        ("another instance", Identity { birth_id: Uuid::from_u128(7), ..honest }, target, vote_request(term + 1, 2)),
+        ("another instance", Identity { instance_id: Uuid::from_u128(7), ..honest }, target, vote_request(term + 1, 2)),
         ("another target", honest, Party { node_id: NodeId(3), ..target }, vote_request(term + 1, 2)),
-        ("another instance of the target", honest, Party { birth_id: Uuid::from_u128(7), ..target }, vote_request(term + 1, 2)),
+        (
+            "another instance of the target",
+            honest,
+            Party { instance_id: Uuid::from_u128(7), ..target },
+            vote_request(term + 1, 2),
+        ),
         ("a vote of another node", honest, target, vote_request(term + 1, 3)),
         ("the maximum term", honest, target, vote_request(u64::MAX, 2)),
         ("an implausible term", honest, target, vote_request(term + (1 << 41), 2)),
@@ -119,8 +124,8 @@ async fn fresh_probe_bypasses_a_cached_link() {
         peers
     };
     let peers = with_a_cached_link();
-    assert_eq!(peers.hello_anew(&now.info.peer_address).await.expect("it responds").node, now.info);
-    assert_eq!(peers.greet(vec![now.info.clone()]).await.len(), 1, "the cached link is replaced");
+    assert_eq!(peers.probe_uncached(&now.info.peer_address).await.expect("it responds").node, now.info);
+    assert_eq!(peers.probe_all(vec![now.info.clone()]).await.len(), 1, "the cached link is replaced");
     with_a_cached_link().check_advertised(&now.info, "10.0.0.4:1").await.expect("it is reachable at its advertised address");
 }
 
@@ -128,7 +133,7 @@ async fn fresh_probe_bypasses_a_cached_link() {
 async fn malformed_rpc_fails_and_the_shard_continues() {
     let cluster = TestCluster::bootstrapped(1).await;
     let target = Party::from(&cluster.nodes[0].info);
-    let identity = Identity { node_id: NodeId(2), birth_id: Uuid::from_u128(2), ..cluster.nodes[0].identity() };
+    let identity = Identity { node_id: NodeId(2), instance_id: Uuid::from_u128(2), ..cluster.nodes[0].identity() };
     let peers = caller(&cluster, identity);
     let link = peers.link("peer-1:1").unwrap();
 
@@ -138,7 +143,7 @@ async fn malformed_rpc_fails_and_the_shard_continues() {
 
     let append = |shard: u32, index: u64, record: &'static [u8]| proto::AppendRequest {
         shard,
-        ballot: Some(proto::Ballot { term: 1 << 20, node_id: 2, committed: true }),
+        vote: Some(proto::Vote { term: 1 << 20, node_id: 2, committed: true }),
         previous: None,
         committed: None,
         entries: vec![proto::Entry { term: 1, leader: 2, index, record: bytes::Bytes::from_static(record) }],
@@ -170,15 +175,15 @@ async fn entry_of_a_newer_version_stops_the_shard_without_quarantine() {
     let cluster = TestCluster::bootstrapped(3).await;
     let (peers, target) = (caller(&cluster, cluster.nodes[1].identity()), Party::from(&cluster.nodes[0].info));
     let entry = proto::Entry { term: 1, leader: 2, index: 0, record: bytes::Bytes::from_static(&[2, 0]) };
-    let ballot = Some(proto::Ballot { term: 1, node_id: 2, committed: true });
-    let message = proto::AppendRequest { ballot, entries: vec![entry], ..Default::default() };
+    let vote = Some(proto::Vote { term: 1, node_id: 2, committed: true });
+    let message = proto::AppendRequest { vote, entries: vec![entry], ..Default::default() };
     let mut client = peers.link("peer-1:1").unwrap().client();
     client.append(peers.request(tokio_stream::iter([message]), Some(target))).await.expect_err("it is rejected");
     let mut failed = cluster.nodes[0].group().failed();
     let stopped = tokio::time::timeout(STREAM_STALL_MAX * 20, failed.wait_for(Option::is_some)).await;
     let fatal = stopped.expect("it stops").unwrap().clone().unwrap();
     assert!(
-        fatal.reason.ends_with("version 2 is not known to this build, which knows up to 1") && !fatal.is_lasting,
+        fatal.reason.ends_with("version 2 is not known to this build, which knows up to 1") && !fatal.is_permanent,
         "{fatal:?}"
     );
 }
@@ -193,8 +198,8 @@ async fn append_stream_is_declined_and_not_queued_while_the_core_waits_for_disk(
     let voting = tokio::time::timeout(STREAM_STALL_MAX, request_vote(&cluster, sender, target, vote_request(term + 1, 2))).await;
     assert!(voting.is_err(), "it waits for its vote to be synced");
     // If it were processed, the node's term would show it.
-    let ballot = Some(proto::Ballot { term: term + 1_000, node_id: 2, committed: true });
-    let (peers, message) = (caller(&cluster, sender), proto::AppendRequest { ballot, ..Default::default() });
+    let vote = Some(proto::Vote { term: term + 1_000, node_id: 2, committed: true });
+    let (peers, message) = (caller(&cluster, sender), proto::AppendRequest { vote, ..Default::default() });
     let mut client = peers.link("peer-1:1").unwrap().client();
     let refused =
         client.append(peers.request(tokio_stream::iter([message]), Some(target))).await.expect_err("no stream stays open unread");
@@ -244,7 +249,7 @@ async fn uninitialized_node_stays_idle() {
 }
 
 /// A node's checkpoint: its header as a leader would send it, and its frames.
-async fn checkpoint_of(node: &Node, vote: proto::Ballot) -> (proto::CheckpointHead, Vec<bytes::Bytes>) {
+async fn checkpoint_of(node: &Node, vote: proto::Vote) -> (proto::CheckpointHead, Vec<bytes::Bytes>) {
     let checkpoint = node.group().store().checkpoint().await.expect("a checkpoint");
     let applied = checkpoint.applied().expect("something is applied");
     let applied = proto::LogId { term: applied.term, leader: applied.leader, index: applied.index };
@@ -272,7 +277,7 @@ async fn malformed_checkpoint_is_rejected_and_the_shard_continues() {
     cluster.start(target).await;
     let term = cluster.nodes[leader].group().status().term;
     let from = cluster.nodes[source].identity();
-    let vote = proto::Ballot { term: term + 1, node_id: from.node_id.0, committed: true };
+    let vote = proto::Vote { term: term + 1, node_id: from.node_id.0, committed: true };
     let (head, frames) = checkpoint_of(&cluster.nodes[source], vote).await;
     let head_beyond = {
         let mut beyond = head;
@@ -313,7 +318,7 @@ async fn checkpoint_with_another_nodes_vote_and_foreign_change_are_rejected() {
     cluster.write("a", 1).await;
     cluster.converge("a", &[1]).await;
     let (honest, target) = (cluster.nodes[1].identity(), Some(Party::from(&cluster.nodes[0].info)));
-    let vote = proto::Ballot { term: cluster.nodes[0].group().status().term + 1, node_id: 3, committed: true };
+    let vote = proto::Vote { term: cluster.nodes[0].group().status().term + 1, node_id: 3, committed: true };
     let (head, _) = checkpoint_of(&cluster.nodes[1], vote).await;
     let (member, foreign) = (caller(&cluster, honest), caller(&cluster, Identity { cluster_id: Uuid::from_u128(7), ..honest }));
     let parts = tokio_stream::iter([proto::CheckpointPart { part: Some(proto::checkpoint_part::Part::Head(head)) }]);
@@ -348,16 +353,16 @@ async fn probing_an_address_caches_no_link() {
     let cluster = TestCluster::bootstrapped(1).await;
     let peers = caller(&cluster, cluster.nodes[0].identity());
     for port in 0..50 {
-        peers.hello(&format!("nobody:{port}")).await.expect_err("nothing listens there");
+        peers.probe(&format!("nobody:{port}")).await.expect_err("nothing listens there");
     }
-    peers.hello("peer-1:1").await.expect("it responds");
+    peers.probe("peer-1:1").await.expect("it responds");
     assert_eq!(peers.cached_links(), 0);
 }
 
 #[tokio::test]
 async fn only_transport_failures_back_off_a_link() {
     let cluster = TestCluster::bootstrapped(1).await;
-    let peers = caller(&cluster, Identity { node_id: NodeId(2), birth_id: Uuid::from_u128(2), ..cluster.nodes[0].identity() });
+    let peers = caller(&cluster, Identity { node_id: NodeId(2), instance_id: Uuid::from_u128(2), ..cluster.nodes[0].identity() });
     let target = Party::from(&cluster.nodes[0].info);
     let link = peers.link("peer-1:1").unwrap();
     let ask = || {
@@ -401,8 +406,8 @@ async fn assert_responds_after_stuck_heartbeats(last: u64, time_max: Duration) {
     let peers = caller(&cluster, honest);
     let link = peers.link("peer-1:1").unwrap();
     let beat = move |ticket: u64, shard: u32| {
-        let vote = proto::Ballot { term: term + 9, node_id: 2, committed: true };
-        let append = proto::AppendRequest { shard, ballot: Some(vote), ..Default::default() };
+        let vote = proto::Vote { term: term + 9, node_id: 2, committed: true };
+        let append = proto::AppendRequest { shard, vote: Some(vote), ..Default::default() };
         proto::Beats { beats: vec![proto::Beat { ticket, append: Some(append), ..proto::Beat::default() }] }
     };
     let (beats, stream) = tokio::sync::mpsc::channel(64);

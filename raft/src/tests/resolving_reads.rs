@@ -17,7 +17,7 @@ const LOST: u64 = 20;
 
 /// Starts a resolving barrier, and asserts that it waits while a read barrier returns `before`.
 async fn waiting(group: &Group, before: u64) -> impl Future<Output = u64> {
-    let mut resolving = Box::pin(async { group.settling_barrier(TIMEOUT).await.expect("it ends") });
+    let mut resolving = Box::pin(async { group.resolving_barrier(TIMEOUT).await.expect("it ends") });
     assert!(timeout(MOMENT, &mut resolving).await.is_err(), "it waits");
     assert_eq!(group.read_barrier(TIMEOUT).await, Ok(before), "a read barrier does not wait");
     resolving
@@ -29,10 +29,10 @@ async fn waits_for_earlier_proposals_only_on_leader_and_follower() {
     let leads = cluster.leader().await;
     let (leader, follower) = (&cluster.nodes[leads], &cluster.nodes[(leads + 1) % 3]);
     for (number, node) in [(1, leader), (2, follower)] {
-        let before = node.group().settling_barrier(TIMEOUT).await.expect("nothing is pending");
-        let proposal = leader.group().take_in();
+        let before = node.group().resolving_barrier(TIMEOUT).await.expect("nothing is pending");
+        let proposal = leader.group().register_proposal();
         let resolving = waiting(node.group(), before).await;
-        let _later = leader.group().take_in();
+        let _later = leader.group().register_proposal();
         leader.group().propose(write("a", number)).await.expect("is applied");
         drop(proposal);
         assert_eq!(resolving.await, before + 1);
@@ -45,14 +45,14 @@ async fn does_not_wait_for_entries_that_the_next_leader_lacks() {
     let old = cluster.leader().await;
     let (holder, offline) = ((old + 1) % 3, (old + 2) % 3);
     let (leader, follower) = (cluster.nodes[old].group().clone(), cluster.nodes[holder].group().clone());
-    let before = follower.settling_barrier(TIMEOUT).await.expect("nothing is pending");
+    let before = follower.resolving_barrier(TIMEOUT).await.expect("nothing is pending");
     until("all nodes have applied everything", || {
         cluster.nodes.iter().all(|node| node.group().status().applied == Some(before)).then_some(())
     })
     .await;
     cluster.network.isolate(&cluster.nodes[offline].info.peer_address);
     cluster.nodes[old].hold_syncs(true);
-    let _never_resolved = leader.take_in();
+    let _never_resolved = leader.register_proposal();
     (1..=LOST).for_each(|number| drop(leader.propose(write("a", number))));
     until("one follower has them", || (follower.status().last == Some(before + LOST)).then_some(())).await;
     let resolving = waiting(&follower, before).await;
@@ -71,8 +71,8 @@ async fn does_not_wait_for_entries_that_the_next_leader_lacks() {
 async fn continues_with_the_next_leader_when_deposed() {
     let cluster = TestCluster::in_virtual_time(3, 4).await;
     let leader = cluster.nodes[cluster.leader().await].group();
-    let before = leader.settling_barrier(TIMEOUT).await.expect("nothing is pending");
-    let _never_resolved = leader.take_in();
+    let before = leader.resolving_barrier(TIMEOUT).await.expect("nothing is pending");
+    let _never_resolved = leader.register_proposal();
     let resolving = waiting(leader, before).await;
     assert!(leader.relinquish_leadership(TIMEOUT).await);
     assert!(resolving.await > before);
@@ -85,13 +85,13 @@ async fn completes_on_a_follower_under_a_stream_of_slow_proposals() {
     let leader = cluster.nodes[leads].group().clone();
     tokio::spawn(async move {
         loop {
-            let proposal = leader.take_in();
+            let proposal = leader.register_proposal();
             tokio::spawn(sleep(3 * REQUEST_TIMEOUT).map(|()| drop(proposal)));
             sleep(MOMENT).await;
         }
     });
     sleep(MOMENT).await;
-    cluster.nodes[(leads + 1) % 3].group().settling_barrier(TIMEOUT).await.expect("it ends");
+    cluster.nodes[(leads + 1) % 3].group().resolving_barrier(TIMEOUT).await.expect("it ends");
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,7 +121,7 @@ async fn read_does_not_wait_for_the_lost_first_entry_of_a_failed_leader() {
     let old = cluster.leader().await;
     let [next, others @ ..] = [1, 2, 3, 4].map(|ahead| (old + ahead) % 5);
     let (address, group) = (|index: usize| &cluster.nodes[index].info.peer_address, cluster.nodes[next].group());
-    let before = group.settling_barrier(TIMEOUT).await.expect("nothing is pending");
+    let before = group.resolving_barrier(TIMEOUT).await.expect("nothing is pending");
     others.iter().for_each(|other| cluster.network.isolate(address(*other)));
     (1..=LOST).for_each(|number| drop(cluster.nodes[old].group().propose(write("a", number))));
     until("one follower has them", || (group.status().last == Some(before + LOST)).then_some(())).await;
@@ -156,12 +156,12 @@ async fn proposal_admitted_in_an_earlier_term_is_rejected_after_reelection() {
     let cluster = TestCluster::in_virtual_time(3, 4).await;
     let leads = cluster.leader().await;
     let (leader, other) = (&cluster.nodes[leads], &cluster.nodes[(leads + 1) % 3]);
-    let term = leader.group().take_in().term();
+    let term = leader.group().register_proposal().term();
     for (from, to) in [(leader, other), (other, leader)] {
         from.group().transfer_leader(to.info.node_id).await.expect("it takes over");
     }
     // A leader accepts no proposal until its first entry is committed.
-    leader.group().settling_barrier(TIMEOUT).await.expect("it leads");
+    leader.group().resolving_barrier(TIMEOUT).await.expect("it leads");
     let refused = leader.group().propose_in_term(term, write("a", 1)).await;
     assert_eq!(refused, Err(crate::ProposeError::NotLeader { leader: None }));
     leader.group().propose(write("a", 1)).await.expect("it leads");

@@ -67,7 +67,7 @@ async fn unread_checkpoints_do_not_block_other_rpcs_to_their_peer() {
         join_all(stuck.iter().map(|node| restore_if_lost(&fetcher.settings, &log, node.group().store(), fetcher.peers())));
     let mut fetched = std::pin::pin!(fetched);
     assert!(timeout(SECOND / 2, &mut fetched).await.is_err());
-    fetcher.peers().hello(&source.info.peer_address).await.expect("it responds");
+    fetcher.peers().probe(&source.info.peer_address).await.expect("it responds");
 }
 
 /// Each row takes longer than [`CHECKPOINT_FRAME_MAX`] on that link.

@@ -86,7 +86,7 @@ async fn unresponsive_core_with_a_working_disk_is_fatal() {
     let mut failed = group.failed();
     let reported = tokio::time::timeout(Duration::from_secs(120), failed.wait_for(Option::is_some)).await;
     let fatal = reported.expect("in time").expect("a failure is reported").clone().expect("a reason");
-    assert!(fatal.reason.contains("has not responded for") && !fatal.is_lasting, "{fatal}");
+    assert!(fatal.reason.contains("has not responded for") && !fatal.is_permanent, "{fatal}");
     assert!(stuck_since.elapsed() >= Duration::from_secs(60), "{:?}", stuck_since.elapsed());
 }
 
@@ -322,8 +322,11 @@ async fn inconsistent_replica_counts_toward_no_quorum() {
     let old = cluster.leader().await;
     let ahead = &cluster.nodes[(old + 1) % 5];
     ahead.group().divergence().note_beyond(1);
-    let response = &cluster.nodes[old].peers().greet(vec![ahead.info.clone()]).await[&ahead.info.node_id];
-    assert_eq!((response.serves, response.is_sound_in(SHARD), response.is_sound_in(ShardId(SHARD.0 + 1))), (true, false, true));
+    let response = &cluster.nodes[old].peers().probe_all(vec![ahead.info.clone()]).await[&ahead.info.node_id];
+    assert_eq!(
+        (response.serves, response.is_consistent_in(SHARD), response.is_consistent_in(ShardId(SHARD.0 + 1))),
+        (true, false, true)
+    );
     assert_failover_in_a_partial_partition(&cluster, old, false).await;
 }
 

@@ -171,10 +171,10 @@ async fn node_with_an_apply_backlog_serves_but_is_not_fit_to_lead() {
     for stored in join_all(writes.map(|batch| cluster.nodes[leader].group().propose(batch))).await {
         assert_stored(&stored.expect("two of three apply"));
     }
-    until("it reports the backlog", || !follower.groups().hello().is_fit_to_lead()).await;
-    assert!(follower.groups().hello().serves, "it may only be slow");
+    until("it reports the backlog", || !follower.groups().probe_response().is_fit_to_lead()).await;
+    assert!(follower.groups().probe_response().serves, "it may only be slow");
     follower.store_gate.hold(false);
-    until("it has caught up", || follower.groups().hello().is_fit_to_lead()).await;
+    until("it has caught up", || follower.groups().probe_response().is_fit_to_lead()).await;
 }
 
 /// The next leader would need this disk for every entry.

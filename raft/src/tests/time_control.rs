@@ -65,7 +65,7 @@ impl TimeControl for TestClock {
         state.runtimes + instant.duration_since(state.nodes).div_f64(state.rate)
     }
 
-    fn poll_works(&self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_running(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.state.lock().unwrap();
         if !state.is_paused {
             return Poll::Ready(());
@@ -115,7 +115,7 @@ async fn leader_paused_for_a_lease_can_still_transfer_leadership() {
     let lease = cluster.nodes[old].settings.timing.election_max;
     clocks[old].pause();
     let is_unresponsive =
-        || group.status().replication.values().all(|follower| follower.silent.is_none_or(|elapsed| elapsed > lease));
+        || group.status().replication.values().all(|follower| follower.since_response.is_none_or(|elapsed| elapsed > lease));
     until("no follower has responded for a lease", || is_unresponsive().then_some(())).await;
     assert!(group.is_leader(), "no other node campaigns yet");
     let mut transfer = Box::pin(group.relinquish_leadership(TIMEOUT));

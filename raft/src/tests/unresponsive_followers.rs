@@ -18,7 +18,7 @@ async fn heartbeat_response_resets_the_replication_backoff() {
         let waiting = group.propose(write("a", 2));
         sleep(Duration::from_millis(800 + 50 * phase)).await;
         cluster.network.heal();
-        let since_response = || group.status().replication.get(&follower.node_id).and_then(|follower| follower.silent);
+        let since_response = || group.status().replication.get(&follower.node_id).and_then(|follower| follower.since_response);
         until("it responds", || since_response().is_some_and(|elapsed| elapsed < Duration::from_millis(100))).await;
         let responded = Instant::now();
         assert_stored(&waiting.await.expect("the follower is back"));
@@ -40,7 +40,7 @@ async fn slow_follower_does_not_cost_the_leader_its_lease() {
     sleep(Duration::from_millis(300)).await;
     group.lag(lease).await.expect("it leads");
     for _ in 0..3_000 {
-        let since_response = group.status().replication[&near].silent;
+        let since_response = group.status().replication[&near].since_response;
         assert!(since_response.is_some_and(|elapsed| elapsed < lease), "{since_response:?}");
         sleep(Duration::from_millis(4)).await;
     }
@@ -57,7 +57,7 @@ async fn follower_stalled_in_saving_a_vote_reports_not_serving() {
     let (successor, stalled) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]);
     stalled.hold_syncs(true);
     cluster.nodes[leader].group().transfer_leader(successor.info.node_id).await.expect("two of three elect it");
-    until("it reports not serving", || !stalled.groups().hello().serves).await;
+    until("it reports not serving", || !stalled.groups().probe_response().serves).await;
     stalled.hold_syncs(false);
-    until("it serves again", || stalled.groups().hello().serves).await;
+    until("it serves again", || stalled.groups().probe_response().serves).await;
 }

@@ -72,13 +72,13 @@ pub trait PeerConnector: Send + Sync + 'static {
 
 /// A node's response to a probe: its identity and health.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hello {
+pub struct ProbeResponse {
     /// Its cluster id.
     pub cluster_id: uuid::Uuid,
     /// Its ids and addresses.
     pub node: NodeInfo,
     /// Whether any of its shards has been initialized.
-    pub born: bool,
+    pub initialized: bool,
     /// Its configured number of shards.
     pub shards: u16,
     /// Whether it is serving clients. False while it opens shards, has a stalled disk, or shuts down.
@@ -87,30 +87,30 @@ pub struct Hello {
     pub applies_behind: bool,
     /// The shards in which its replica is inconsistent: it lost acknowledged entries or is ahead of a leader. It does not
     /// participate in them.
-    pub unsound_shards: Vec<ShardId>,
+    pub inconsistent_shards: Vec<ShardId>,
     /// The shards whose state store it knows to be corrupt.
     pub corrupt_shards: Vec<ShardId>,
     /// Whether its disk is nearly full.
     pub disk_nearly_full: bool,
     /// Whether its client address differs from the one in the membership, to which clients are sent. Set by
-    /// [`Self::held_against`].
+    /// [`Self::compared_with`].
     pub has_moved: bool,
     /// Its heartbeat interval; `None` until a shard is open.
     pub heartbeat: Option<Duration>,
 }
 
-impl Hello {
+impl ProbeResponse {
     /// Compares the response with the node's membership record, and sets [`Self::has_moved`].
     #[must_use]
-    pub fn held_against(mut self, known: &NodeInfo) -> Self {
+    pub fn compared_with(mut self, known: &NodeInfo) -> Self {
         self.has_moved |= self.node.has_moved_from(known);
         self
     }
 
     /// Whether its replica of `shard` is consistent, so that it may count toward a quorum.
     #[must_use]
-    pub fn is_sound_in(&self, shard: ShardId) -> bool {
-        !self.unsound_shards.contains(&shard)
+    pub fn is_consistent_in(&self, shard: ShardId) -> bool {
+        !self.inconsistent_shards.contains(&shard)
     }
 
     /// How well it would serve clients as a leader.
@@ -147,9 +147,9 @@ pub enum Fitness {
 }
 
 impl Fitness {
-    /// The fitness of each node that responded to a [probe](Peers::greet).
+    /// The fitness of each node that responded to a [probe](Peers::probe_all).
     #[must_use]
-    pub fn of_each(probed: &BTreeMap<NodeId, Hello>) -> BTreeMap<NodeId, Self> {
+    pub fn of_each(probed: &BTreeMap<NodeId, ProbeResponse>) -> BTreeMap<NodeId, Self> {
         probed.iter().map(|(id, response)| (*id, response.fitness())).collect()
     }
 }
@@ -185,32 +185,32 @@ impl Peers {
     ///
     /// # Errors
     /// The RPC's status: unreachable, timed out, or rejected.
-    pub async fn hello(&self, address: &str) -> Result<Hello, Status> {
+    pub async fn probe(&self, address: &str) -> Result<ProbeResponse, Status> {
         self.send_probe(address, None, FIRST_REQUEST_TIMEOUT).await
     }
 
     /// Probes `address` over a new connection and drops the cached link, which may lead to a node that had the address before.
     ///
     /// # Errors
-    /// As for [`Self::hello`].
-    pub async fn hello_anew(&self, address: &str) -> Result<Hello, Status> {
+    /// As for [`Self::probe`].
+    pub async fn probe_uncached(&self, address: &str) -> Result<ProbeResponse, Status> {
         self.links.lock().expect("lock is not poisoned").remove(address);
-        self.hello(address).await
+        self.probe(address).await
     }
 
-    async fn send_probe(&self, address: &str, to: Option<Party>, deadline: Duration) -> Result<Hello, Status> {
+    async fn send_probe(&self, address: &str, to: Option<Party>, deadline: Duration) -> Result<ProbeResponse, Status> {
         // Cache the link only for a known recipient, which is probed repeatedly.
         let link = if to.is_some() { self.link(address) } else { self.temporary_link(address) }?;
         let request = self.request(proto::HelloRequest {}, to);
         let reply = link.unary(deadline, |mut client| async move { client.hello(request).await }).await?;
-        Ok(Hello {
+        Ok(ProbeResponse {
             cluster_id: take_uuid(&reply.cluster_id)?,
             node: take_node(reply.node)?,
-            born: reply.initialized,
+            initialized: reply.initialized,
             shards: u16::try_from(reply.shards).map_err(|_| Status::invalid_argument("shards out of range"))?,
             serves: !reply.not_serving,
             applies_behind: reply.applies_behind,
-            unsound_shards: reply.inconsistent_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
+            inconsistent_shards: reply.inconsistent_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
             corrupt_shards: reply.corrupt_shards.into_iter().map(take_shard).collect::<Result<_, _>>()?,
             disk_nearly_full: reply.disk_nearly_full,
             has_moved: false,
@@ -228,7 +228,7 @@ impl Peers {
         if advertised == answered_at {
             return Ok(());
         }
-        let status = match self.hello_anew(advertised).await {
+        let status = match self.probe_uncached(advertised).await {
             Ok(response) if Party::from(&response.node) == Party::from(node) => return Ok(()),
             Ok(response) => Status::permission_denied(format!("found node {}", response.node.node_id)),
             Err(status) => status,
@@ -239,16 +239,16 @@ impl Peers {
 
     /// Probes the nodes concurrently, once each. A probe needs no disk I/O. The result omits nodes that time out, and nodes at
     /// whose address another node responds.
-    pub async fn greet(&self, nodes: Vec<NodeInfo>) -> BTreeMap<NodeId, Hello> {
+    pub async fn probe_all(&self, nodes: Vec<NodeInfo>) -> BTreeMap<NodeId, ProbeResponse> {
         self.probe_each(nodes, 1, REQUEST_TIMEOUT).await
     }
 
-    /// Like [`Self::greet`], but returns only nodes that respond to several consecutive probes within `round_trip_max` each.
-    pub(crate) async fn probe_near(&self, nodes: Vec<NodeInfo>, round_trip_max: Duration) -> BTreeMap<NodeId, Hello> {
+    /// Like [`Self::probe_all`], but returns only nodes that respond to several consecutive probes within `round_trip_max` each.
+    pub(crate) async fn probe_near(&self, nodes: Vec<NodeInfo>, round_trip_max: Duration) -> BTreeMap<NodeId, ProbeResponse> {
         self.probe_each(nodes, NEAR_PROBES, round_trip_max).await
     }
 
-    async fn probe_each(&self, nodes: Vec<NodeInfo>, times: u32, deadline: Duration) -> BTreeMap<NodeId, Hello> {
+    async fn probe_each(&self, nodes: Vec<NodeInfo>, times: u32, deadline: Duration) -> BTreeMap<NodeId, ProbeResponse> {
         let nodes: BTreeMap<NodeId, NodeInfo> = nodes.into_iter().map(|node| (node.node_id, node)).collect();
         let probed = nodes.into_iter().map(|(id, node)| async move {
             let (recipient, address) = (Party::from(&node), self.address_of(&node));
@@ -257,7 +257,7 @@ impl Peers {
                 probe().await.ok()?;
             }
             let response = probe().await.ok()?;
-            (Party::from(&response.node) == recipient).then_some((id, response.held_against(&node)))
+            (Party::from(&response.node) == recipient).then_some((id, response.compared_with(&node)))
         });
         join_all(probed).await.into_iter().flatten().collect()
     }
@@ -301,7 +301,7 @@ impl Peers {
         request(&self.identity, message, to)
     }
 
-    /// Builds a request for [another service](crate::PeerService::serve_with) on a member's peer port.
+    /// Builds a request for [another service](crate::PeerService::serve) on a member's peer port.
     pub fn request_to<T>(&self, node: &NodeInfo, message: T) -> Request<T> {
         self.request(message, Some(Party::from(node)))
     }
@@ -393,15 +393,15 @@ impl PeerCall {
 }
 
 /// Encodes a probe response.
-pub(crate) fn put_probe_response(response: &Hello, process_id: u64) -> proto::HelloReply {
+pub(crate) fn put_probe_response(response: &ProbeResponse, process_id: u64) -> proto::HelloReply {
     proto::HelloReply {
         cluster_id: crate::transport::wire::put_uuid(response.cluster_id),
         node: Some(put_node(&response.node)),
-        initialized: response.born,
+        initialized: response.initialized,
         shards: u32::from(response.shards),
         not_serving: !response.serves,
         applies_behind: response.applies_behind,
-        inconsistent_shards: response.unsound_shards.iter().map(|shard| shard.0.into()).collect(),
+        inconsistent_shards: response.inconsistent_shards.iter().map(|shard| shard.0.into()).collect(),
         corrupt_shards: response.corrupt_shards.iter().map(|shard| shard.0.into()).collect(),
         disk_nearly_full: response.disk_nearly_full,
         heartbeat_ms: response.heartbeat.map_or(0, |heartbeat| u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX)),

@@ -24,11 +24,11 @@ pub(crate) fn take_log_id(id: &proto::LogId) -> RaftLogId {
     log_id(id.term, id.leader, id.index)
 }
 
-pub(crate) fn put_vote(vote: &Vote) -> proto::Ballot {
-    proto::Ballot { term: vote.leader_id.term, node_id: vote.leader_id.node_id, committed: vote.committed }
+pub(crate) fn put_vote(vote: &Vote) -> proto::Vote {
+    proto::Vote { term: vote.leader_id.term, node_id: vote.leader_id.node_id, committed: vote.committed }
 }
 
-pub(crate) fn take_vote(vote: Option<&proto::Ballot>) -> Result<Vote, Status> {
+pub(crate) fn take_vote(vote: Option<&proto::Vote>) -> Result<Vote, Status> {
     let vote = vote.ok_or_else(|| missing("vote"))?;
     Ok(if vote.committed { Vote::new_committed(vote.term, vote.node_id) } else { Vote::new(vote.term, vote.node_id) })
 }
@@ -42,7 +42,7 @@ pub(crate) fn put_node(node: &NodeInfo) -> proto::NodeInfo {
         node_id: node.node_id.0,
         peer_address: node.peer_address.clone(),
         client_address: node.client_address.clone(),
-        birth_id: put_uuid(node.birth_id),
+        instance_id: put_uuid(node.instance_id),
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn take_node(node: Option<proto::NodeInfo>) -> Result<NodeInfo, Statu
     let node = node.ok_or_else(|| missing("node"))?;
     Ok(NodeInfo {
         node_id: NodeId(node.node_id),
-        birth_id: take_uuid(&node.birth_id)?,
+        instance_id: take_uuid(&node.instance_id)?,
         peer_address: node.peer_address,
         client_address: node.client_address,
     })
@@ -71,7 +71,7 @@ pub(crate) fn put_append(
 ) -> proto::AppendRequest {
     proto::AppendRequest {
         shard: u32::from(shard.0),
-        ballot: Some(put_vote(&request.vote)),
+        vote: Some(put_vote(&request.vote)),
         previous: request.prev_log_id.as_ref().map(put_log_id),
         committed: request.leader_commit.as_ref().map(put_log_id),
         entries: request.entries.iter().map(put_entry).collect(),
@@ -80,7 +80,7 @@ pub(crate) fn put_append(
 }
 
 pub(crate) fn take_append(request: proto::AppendRequest) -> Result<AppendEntriesRequest<Types>, Status> {
-    let vote = take_vote(request.ballot.as_ref())?;
+    let vote = take_vote(request.vote.as_ref())?;
     if !vote.committed {
         return Err(Status::invalid_argument("an append needs a committed vote"));
     }
@@ -115,15 +115,13 @@ fn take_entry(entry: proto::Entry) -> Result<RaftEntry, Status> {
 pub(crate) fn put_append_result(result: AppendResult) -> proto::AppendReply {
     use proto::append_reply::Outcome;
     match result {
-        Ok(stored) => {
-            proto::AppendReply { outcome: Outcome::Stored.into(), log_id: stored.as_ref().map(put_log_id), ballot: None }
-        }
+        Ok(stored) => proto::AppendReply { outcome: Outcome::Stored.into(), log_id: stored.as_ref().map(put_log_id), vote: None },
         // The hint is not sent: the leader finds the divergence point by binary search.
         Err(AppendError::Conflict { log_id: at, .. }) => {
-            proto::AppendReply { outcome: Outcome::Conflict.into(), log_id: Some(put_log_id(&at)), ballot: None }
+            proto::AppendReply { outcome: Outcome::Conflict.into(), log_id: Some(put_log_id(&at)), vote: None }
         }
         Err(AppendError::HigherVote(vote)) => {
-            proto::AppendReply { outcome: Outcome::HigherVote.into(), log_id: None, ballot: Some(put_vote(&vote)) }
+            proto::AppendReply { outcome: Outcome::HigherVote.into(), log_id: None, vote: Some(put_vote(&vote)) }
         }
     }
 }
@@ -134,7 +132,7 @@ pub(crate) fn take_append_result(reply: &proto::AppendReply) -> Result<AppendRes
     match reply.outcome() {
         Outcome::Stored => Ok(Ok(log_id)),
         Outcome::Conflict => Ok(Err(AppendError::Conflict { log_id: log_id.ok_or_else(|| missing("log id"))?, hint: None })),
-        Outcome::HigherVote => Ok(Err(AppendError::HigherVote(take_vote(reply.ballot.as_ref())?))),
+        Outcome::HigherVote => Ok(Err(AppendError::HigherVote(take_vote(reply.vote.as_ref())?))),
         Outcome::Unspecified => Err(missing("outcome")),
     }
 }

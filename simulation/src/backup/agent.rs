@@ -49,7 +49,7 @@ pub(super) async fn supervise(backup: &Backup) -> Finding {
         };
         match error {
             // A request of a killed agent can also arrive after its successor has started.
-            Some(Error::SecondAgent { .. } | Error::Disappeared { .. }) => backup.checker.mark("backup agent displaced"),
+            Some(Error::SecondAgent { .. } | Error::LastIncrementMissing { .. }) => backup.checker.mark("backup agent displaced"),
             Some(error) => return ("B1", format!("the agent stopped: {error}")),
             None => backup.checker.mark("backup agent killed"),
         }

@@ -38,7 +38,7 @@ async fn digest(rows: &Rows) -> Result<u128, StoreError> {
     let open = || ShardStore::open(engine.clone(), shard, Arc::new(InlineBlocking), None, StoreSettings::default());
     // Opening the store creates its keyspace.
     drop(open().await?);
-    let table = engine.open(&Generation { shard, number: 1 }.table_name())?;
+    let table = engine.open(&Generation { shard, number: 1 }.keyspace_name())?;
     table.ingest(&mut rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))))?;
     open().await?.digest().await.map(|(_, hash)| hash)
 }

@@ -105,7 +105,7 @@ impl TimeControl for SimulatedTimeControl {
         since.simulated + instant.duration_since(since.local) * NORMAL_RATE / since.rate + Duration::from_nanos(1)
     }
 
-    fn poll_works(&self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_running(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
         if !state.is_paused {
             return Poll::Ready(());

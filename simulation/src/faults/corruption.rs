@@ -199,7 +199,7 @@ pub(crate) fn old_files(files: &MemoryFs) -> usize {
 }
 
 pub(crate) fn has_keyspace(state_store: &MemoryDisk) -> bool {
-    MemoryEngine::open(state_store.clone()).tables().is_ok_and(|names| !names.is_empty())
+    MemoryEngine::open(state_store.clone()).keyspaces().is_ok_and(|names| !names.is_empty())
 }
 
 /// Picks a nonempty file and returns its used length, which excludes preallocated zeros.
@@ -233,9 +233,9 @@ pub(crate) fn pick_log_offset(files: &MemoryFs, rng: &mut SimRng) -> Option<Loca
 }
 
 /// The WAL's high-water mark: the last batch whose loss from a stale segment it would detect.
-pub(crate) fn noted_batch(files: &MemoryFs) -> Option<u64> {
+pub(crate) fn recorded_batch(files: &MemoryFs) -> Option<u64> {
     let last = list(files).into_iter().find(|path| path.ends_with(LAST_NAME))?;
-    inspect::noted_batch(&read(files, &last))
+    inspect::recorded_batch(&read(files, &last))
 }
 
 fn wipe_files(files: &MemoryFs) {
@@ -304,7 +304,7 @@ pub(crate) fn wipe_state_store(state_store: &MemoryDisk) {
     state_store.restart();
     let engine = MemoryEngine::open(state_store.clone());
     let wiped: Result<(), EngineError> =
-        engine.tables().and_then(|names| names.iter().try_for_each(|name| engine.drop_table(name)));
+        engine.keyspaces().and_then(|names| names.iter().try_for_each(|name| engine.drop_keyspace(name)));
     wiped.expect("keyspaces in memory are dropped");
 }
 
@@ -312,7 +312,7 @@ fn copy_state_store(from: &MemoryDisk, to: &MemoryDisk) {
     let (from, to) = (MemoryEngine::open(from.clone()), MemoryEngine::open(to.clone()));
     let end = [0xff; 128];
     let everything = Scan { from: &[], to: &end, order: Order::Ascending, rows_max: usize::MAX, bytes_max: usize::MAX };
-    let copied: Result<(), EngineError> = from.tables().and_then(|names| {
+    let copied: Result<(), EngineError> = from.keyspaces().and_then(|names| {
         names.iter().try_for_each(|name| {
             let rows = from.open(name)?.scan(everything)?;
             to.open(name)?.ingest(&mut rows.into_iter().map(|(key, value)| (key, Some(value))))
@@ -358,7 +358,7 @@ mod tests {
             let (path, at) = pick_log_offset(disk.files(), &mut rng).expect("it holds something");
             disk.set_corruption(Some(Corruption { path: path.clone(), at, is_cut }));
             let error = open().await.err();
-            assert!(matches!(error, Some(LogError::Damaged { .. })), "{path:?} at {at}, cut: {is_cut}: {error:?}");
+            assert!(matches!(error, Some(LogError::Corrupt { .. })), "{path:?} at {at}, cut: {is_cut}: {error:?}");
         }
         disk.set_corruption(None);
         open().await.expect("it opens");

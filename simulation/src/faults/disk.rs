@@ -22,7 +22,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_storage::fs::{DirLock, DiskSpace, File, Fs, MemoryFs, OpenMode};
-use cairn_storage::log::PREPARING_ENDING;
+use cairn_storage::log::PREPARING_SUFFIX;
 use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -546,7 +546,7 @@ impl File for SimulatedFile {
             match &written {
                 Ok(()) => self.disk.tap.written(self.id, &self.path, offset, &bytes),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    self.disk.lock().record_enospc(!self.path.to_string_lossy().ends_with(PREPARING_ENDING));
+                    self.disk.lock().record_enospc(!self.path.to_string_lossy().ends_with(PREPARING_SUFFIX));
                     self.write_what_fits(offset, &bytes).await;
                 }
                 Err(_) => {}

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_node::internals::EngineFactory;
 use cairn_storage::FjallSettings;
-use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
-use cairn_storage::{Engine, EngineError, Table};
+use cairn_storage::engine::{CompactionOutcome, IoPriority, KeyspaceView, Row, RunRow, Scan};
+use cairn_storage::{Engine, EngineError, Keyspace};
 use delegate::delegate;
 
 use crate::faults::disk::SimulatedDisk;
@@ -36,29 +36,29 @@ struct EngineOnDisk {
 }
 
 impl Engine for EngineOnDisk {
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError> {
         Ok(Arc::new(TableOnDisk { real: self.real.open(name)?, disk: self.disk.clone() }))
     }
 
-    fn room_bytes(&self) -> Result<u64, EngineError> {
+    fn free_bytes(&self) -> Result<u64, EngineError> {
         Ok(self.disk.free_space().unwrap_or(u64::MAX))
     }
 
     delegate! {
         to self.real {
-            fn tables(&self) -> Result<Vec<String>, EngineError>;
-            fn drop_table(&self, name: &str) -> Result<(), EngineError>;
-            fn damages(&self) -> u64;
+            fn keyspaces(&self) -> Result<Vec<String>, EngineError>;
+            fn drop_keyspace(&self, name: &str) -> Result<(), EngineError>;
+            fn corruptions(&self) -> u64;
         }
     }
 }
 
 struct TableOnDisk {
-    real: Arc<dyn Table>,
+    real: Arc<dyn Keyspace>,
     disk: SimulatedDisk,
 }
 
-impl TableView for TableOnDisk {
+impl KeyspaceView for TableOnDisk {
     delegate! {
         to self.real {
             fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
@@ -68,10 +68,10 @@ impl TableView for TableOnDisk {
     }
 }
 
-impl Table for TableOnDisk {
-    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+impl Keyspace for TableOnDisk {
+    fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         if self.disk.free_space().is_none() {
-            return self.real.ingest_in(manner, run);
+            return self.real.ingest_with(priority, run);
         }
         let run: Vec<RunRow> = run.collect();
         let bytes = run.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum::<usize>();
@@ -79,20 +79,20 @@ impl Table for TableOnDisk {
             let reason = io::Error::from(io::ErrorKind::StorageFull).to_string();
             return Err(EngineError::Failed { operation: "ingest", reason });
         }
-        self.real.ingest_in(manner, &mut run.into_iter())
+        self.real.ingest_with(priority, &mut run.into_iter())
     }
 
-    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
         unless_space_limited(&self.disk, || self.real.compact(is_wanted))
     }
 
-    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        unless_space_limited(&self.disk, || self.real.sweep(is_wanted))
+    fn gc_blobs(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
+        unless_space_limited(&self.disk, || self.real.gc_blobs(is_wanted))
     }
 
     delegate! {
         to self.real {
-            fn view(&self) -> Box<dyn TableView>;
+            fn view(&self) -> Box<dyn KeyspaceView>;
             fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
             fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
             fn compacted_bytes(&self) -> u64;
@@ -101,7 +101,7 @@ impl Table for TableOnDisk {
             fn disk_bytes(&self) -> u64;
             fn live_bytes(&self) -> u64;
             fn runs(&self) -> usize;
-            fn is_merging_held_up(&self) -> bool;
+            fn is_compaction_blocked(&self) -> bool;
         }
     }
 }
@@ -109,9 +109,9 @@ impl Table for TableOnDisk {
 /// Postpones work that rewrites a keyspace while the disk has a space limit.
 fn unless_space_limited(
     disk: &SimulatedDisk,
-    work: impl FnOnce() -> Result<Compaction, EngineError>,
-) -> Result<Compaction, EngineError> {
-    disk.free_space().map_or_else(work, |free| Ok(Compaction::Postponed { reason: format!("{free} bytes are free") }))
+    work: impl FnOnce() -> Result<CompactionOutcome, EngineError>,
+) -> Result<CompactionOutcome, EngineError> {
+    disk.free_space().map_or_else(work, |free| Ok(CompactionOutcome::Postponed { reason: format!("{free} bytes are free") }))
 }
 
 #[cfg(test)]
@@ -132,10 +132,10 @@ mod tests {
         let ingest = |key: u8| table.ingest(&mut std::iter::once((Bytes::from(vec![key]), Some(Bytes::from_static(b"value")))));
         disk.set_free_space(Some(10));
         assert_eq!((ingest(1), disk.free_space()), (Ok(()), Some(4)));
-        assert!(matches!(table.compact(&|| true), Ok(Compaction::Postponed { .. })));
+        assert!(matches!(table.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
         ingest(2).expect_err("the disk is full");
         assert!(disk.ran_out_of_space() && table.get(&[2]) == Ok(None));
         disk.set_free_space(None);
-        assert_eq!((ingest(2), table.compact(&|| true)), (Ok(()), Ok(Compaction::Done)));
+        assert_eq!((ingest(2), table.compact(&|| true)), (Ok(()), Ok(CompactionOutcome::Done)));
     }
 }

@@ -9,7 +9,7 @@ use cairn_backup::{FrameStream, Source};
 use cairn_client::Error;
 use cairn_client::v1::{EntriesResponse, MarkResponse, ShardPoint};
 use cairn_machine::{Command, Decision, Timestamp};
-use cairn_node::internals::{Applying, BackupReplica, StateMachine};
+use cairn_node::internals::{ApplyView, BackupReplica, StateMachine};
 use cairn_raft::{Group, ReadError};
 use cairn_storage::StoreError;
 use uuid::Uuid;
@@ -87,7 +87,7 @@ pub(crate) fn restore_state_machine(bug: Option<Bug>, real: Arc<dyn StateMachine
 struct WithoutFencing(Arc<dyn StateMachine>);
 
 impl StateMachine for WithoutFencing {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         let mut decided = self.0.decide(view, command, moment)?;
         if matches!(command, Command::Claim(claim) if claim.writer.as_str().starts_with("restore-")) {
             decided.changes.clear();

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use cairn_node::internals::EngineFactory;
 use cairn_storage::FjallSettings;
-use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
+use cairn_storage::engine::{CompactionOutcome, IoPriority, KeyspaceView, Row, RunRow, Scan};
 use cairn_storage::keys::Family;
-use cairn_storage::{Engine, EngineError, Table};
+use cairn_storage::{Engine, EngineError, Keyspace};
 use delegate::delegate;
 
 use super::Bug;
@@ -58,7 +58,7 @@ struct BrokenFactory {
 impl EngineFactory for BrokenFactory {
     fn open(&self, dir: &Path, settings: FjallSettings) -> Result<Arc<dyn Engine>, EngineError> {
         let real = self.real.open(dir, settings)?;
-        let existing = real.tables()?;
+        let existing = real.keyspaces()?;
         for (name, rows) in std::mem::take(&mut *self.undo_log.lock()) {
             if existing.contains(&name) {
                 real.open(&name)?.ingest(&mut rows.into_iter())?;
@@ -75,7 +75,7 @@ struct BrokenEngine {
 }
 
 impl Engine for BrokenEngine {
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError> {
         let real = self.real.open(name)?;
         // Other keyspaces hold no journals.
         if !name.starts_with("shard-") {
@@ -85,29 +85,29 @@ impl Engine for BrokenEngine {
         Ok(Arc::new(BrokenTable { bug, real, undo_log, name, newest: Mutex::default(), before: Mutex::default() }))
     }
 
-    fn drop_table(&self, name: &str) -> Result<(), EngineError> {
+    fn drop_keyspace(&self, name: &str) -> Result<(), EngineError> {
         self.undo_log.lock().remove(name);
-        self.real.drop_table(name)
+        self.real.drop_keyspace(name)
     }
 
     delegate! {
         to self.real {
-            fn tables(&self) -> Result<Vec<String>, EngineError>;
-            fn damages(&self) -> u64;
-            fn room_bytes(&self) -> Result<u64, EngineError>;
+            fn keyspaces(&self) -> Result<Vec<String>, EngineError>;
+            fn corruptions(&self) -> u64;
+            fn free_bytes(&self) -> Result<u64, EngineError>;
         }
     }
 }
 
 struct BrokenTable {
     bug: Bug,
-    real: Arc<dyn Table>,
+    real: Arc<dyn Keyspace>,
     undo_log: Arc<UndoLog>,
     name: String,
     /// The keys of the last run.
     newest: Mutex<Arc<Vec<Bytes>>>,
     /// A view of the keyspace before the last run.
-    before: Mutex<Option<Arc<dyn TableView>>>,
+    before: Mutex<Option<Arc<dyn KeyspaceView>>>,
 }
 
 impl BrokenTable {
@@ -117,12 +117,12 @@ impl BrokenTable {
         View::live(self.bug, &*self.real, newest)
     }
 
-    fn before(&self) -> Option<Arc<dyn TableView>> {
+    fn before(&self) -> Option<Arc<dyn KeyspaceView>> {
         self.before.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl TableView for BrokenTable {
+impl KeyspaceView for BrokenTable {
     fn scan(&self, scan: Scan<'_>) -> Result<Vec<Row>, EngineError> {
         if self.bug == Bug::ReplayMixesStates
             && Family::of(scan.from) == Some(Family::Chunk)
@@ -141,8 +141,8 @@ impl TableView for BrokenTable {
     }
 }
 
-impl Table for BrokenTable {
-    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+impl Keyspace for BrokenTable {
+    fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let run = runs::wrong(self.bug, &*self.real, run.collect())?;
         if run.is_empty() {
             return Ok(());
@@ -154,17 +154,17 @@ impl Table for BrokenTable {
             *self.before.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.real.view().into());
         }
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(run.iter().map(|(key, _)| key.clone()).collect());
-        self.real.ingest_in(manner, &mut run.into_iter())
+        self.real.ingest_with(priority, &mut run.into_iter())
     }
 
-    fn view(&self) -> Box<dyn TableView> {
+    fn view(&self) -> Box<dyn KeyspaceView> {
         views::checkpoint(self.bug, self.real.view(), self.before())
     }
 
     delegate! {
         to self.real {
-            fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
-            fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
+            fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError>;
+            fn gc_blobs(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError>;
             fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
             fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
             fn compacted_bytes(&self) -> u64;
@@ -173,7 +173,7 @@ impl Table for BrokenTable {
             fn disk_bytes(&self) -> u64;
             fn live_bytes(&self) -> u64;
             fn runs(&self) -> usize;
-            fn is_merging_held_up(&self) -> bool;
+            fn is_compaction_blocked(&self) -> bool;
         }
     }
 }

@@ -55,7 +55,7 @@ mod tests {
             assert_eq!(edited(&ReadIndexReply { index }).index, index - 1);
         }
         for log_id in [None, Some(LogId { term: 9, leader: 1, index: 99 })] {
-            let reply = AppendReply { outcome: 2, log_id, ballot: None };
+            let reply = AppendReply { outcome: 2, log_id, vote: None };
             assert_eq!(edited(&reply), reply);
         }
     }

@@ -12,7 +12,7 @@ use cairn_machine::{
 };
 use cairn_node::internals::Clock;
 use cairn_storage::StoreError;
-use cairn_storage::store::{Applying, StateMachine};
+use cairn_storage::store::{ApplyView, StateMachine};
 
 use super::Bug;
 
@@ -34,7 +34,7 @@ struct BrokenStateMachine {
 }
 
 impl StateMachine for BrokenStateMachine {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Decided {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Decided {
         let decided = self.real.decide(view, command, moment)?;
         match (self.bug, command) {
             (Bug::StaleEpochAccepted, Command::Write(write)) => writes::accept_stale(view, write, moment, decided),
@@ -108,7 +108,7 @@ fn cut_at_nul(command: &Command) -> Command {
         Command::Claim(command) => &mut command.persistence_id,
         Command::DeleteTo(command) => &mut command.persistence_id,
         Command::SnapshotChunk(command) => &mut command.persistence_id,
-        Command::WithdrawUpload(command) => &mut command.persistence_id,
+        Command::AbortUpload(command) => &mut command.persistence_id,
         Command::SaveSnapshot(command) => &mut command.persistence_id,
         Command::DeleteSnapshot(command) => &mut command.persistence_id,
         Command::DeleteSnapshots(command) => &mut command.persistence_id,
@@ -122,7 +122,7 @@ fn cut_at_nul(command: &Command) -> Command {
 
 /// A view with a substituted journal head and, optionally, no stored writes.
 struct WithHead<'a, 'b> {
-    view: &'a Applying<'b>,
+    view: &'a ApplyView<'b>,
     head: Option<Head>,
     knows_writes: bool,
 }

@@ -36,10 +36,10 @@ impl TimeControl for PermanentPause {
         self.real.as_ref().map_or(instant, |real| real.arrival(instant))
     }
 
-    fn poll_works(&self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_running(&self, context: &mut Context<'_>) -> Poll<()> {
         if Instant::now() > self.ends {
             return Poll::Pending;
         }
-        self.real.as_ref().map_or(Poll::Ready(()), |real| real.poll_works(context))
+        self.real.as_ref().map_or(Poll::Ready(()), |real| real.poll_running(context))
     }
 }

@@ -239,7 +239,7 @@ impl Simulator {
     fn lose(&mut self, losing: &mut ActiveLoss, machine: &Machine, held_by_others: BTreeMap<ShardId, Option<u64>>) -> bool {
         let Backend::Memory(state_store) = machine.state_store() else { return false };
         let files = machine.disk().files();
-        let noted_batch = corruption::noted_batch(files);
+        let recorded_batch = corruption::recorded_batch(files);
         let what = match losing.loss {
             Loss::Wiped => {
                 corruption::wipe(files, state_store);
@@ -270,7 +270,7 @@ impl Simulator {
         } else {
             let held = losing.held.insert(machine.disk().forget());
             if losing.loss == Loss::OldFile {
-                held.keep_up_to(noted_batch);
+                held.keep_up_to(recorded_batch);
             }
         }
         self.note(format!("{} lost its files: {:?}, {what:?}", machine.host(), losing.loss));

@@ -22,12 +22,12 @@ impl Batch {
     /// Encodes the batch. The same bytes go to the log, the other replicas and the state store.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.encode_behind(&[])
+        self.encode_with_header(&[])
     }
 
     /// Like [`Self::encode`], but prefixed with `header`, which saves the log a copy.
     #[must_use]
-    pub fn encode_behind(&self, header: &[u8]) -> Bytes {
+    pub fn encode_with_header(&self, header: &[u8]) -> Bytes {
         crate::codec::encode_batch(header, self)
     }
 

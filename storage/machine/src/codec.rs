@@ -17,7 +17,7 @@ pub(crate) use batch::{command_len, decode_batch, encode_batch};
 pub use events::{Events, TaggedEvent};
 pub(crate) use events::{encode_events, has_tags};
 pub(crate) use record::{put_payload, put_upload};
-pub use wire::{Gathered, Sink, decode_varint};
+pub use wire::{BufferedSink, Sink, decode_varint};
 pub(crate) use wire::{bytes_field, option, signed, varint};
 
 /// The record format version that this build writes. Persisted as the first byte of each record.

@@ -21,7 +21,7 @@ pub enum Command {
     /// Uploads one chunk of a large snapshot, which becomes visible only with [`SaveSnapshot`].
     SnapshotChunk(SnapshotChunk),
     /// Aborts a snapshot upload and drops its chunks.
-    WithdrawUpload(WithdrawUpload),
+    AbortUpload(AbortUpload),
     /// Saves a snapshot, replacing any at the same sequence number. Boxed to keep the enum small.
     SaveSnapshot(Box<SaveSnapshot>),
     /// Deletes the snapshot at one sequence number.
@@ -39,7 +39,7 @@ impl Command {
             Self::Claim(claim) => &claim.persistence_id,
             Self::DeleteTo(delete) => &delete.persistence_id,
             Self::SnapshotChunk(chunk) => &chunk.persistence_id,
-            Self::WithdrawUpload(abort) => &abort.persistence_id,
+            Self::AbortUpload(abort) => &abort.persistence_id,
             Self::SaveSnapshot(save) => &save.persistence_id,
             Self::DeleteSnapshot(delete) => &delete.persistence_id,
             Self::DeleteSnapshots(delete) => &delete.persistence_id,
@@ -63,7 +63,7 @@ impl Command {
                 check_size("bytes of a write", self.encoded_len(), WRITE_BYTES_MAX)
             }
             Self::Claim(claim) if claim.writer.is_empty() => Err(Invalid::WriterId { reason: "must not be empty in a claim" }),
-            Self::Claim(_) | Self::WithdrawUpload(_) => Ok(()),
+            Self::Claim(_) | Self::AbortUpload(_) => Ok(()),
             Self::DeleteTo(delete) => check_range(delete.to),
             Self::SnapshotChunk(chunk) => chunk.check(),
             Self::SaveSnapshot(save) => save.check(),
@@ -166,7 +166,7 @@ impl SnapshotChunk {
 
 /// Aborts an upload, which immediately frees its upload slot and space. A snapshot already saved with this id is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WithdrawUpload {
+pub struct AbortUpload {
     /// The snapshot's journal.
     pub persistence_id: PersistenceId,
     /// The save that the chunks belong to.

@@ -47,7 +47,7 @@ pub fn decide<V: View>(view: &V, command: &Command, moment: Timestamp) -> Result
         Command::Claim(command) => claim::decide(view, command),
         Command::DeleteTo(command) => delete::decide(view, command).map(with_upload_gc),
         Command::SnapshotChunk(command) => snapshot::decide_chunk(view, command, moment),
-        Command::WithdrawUpload(command) => snapshot::decide_abort_upload(view, command),
+        Command::AbortUpload(command) => snapshot::decide_abort_upload(view, command),
         Command::SaveSnapshot(command) => snapshot::decide_save(view, command, moment),
         Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command).map(with_upload_gc),
         Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command).map(with_upload_gc),

@@ -310,7 +310,7 @@ pub trait ReplaySink {
 
     /// Offers a raw write: an atomic write in its stored encoding, with no deleted events. Returns false if the sink needs the
     /// events individually.
-    fn put_whole_write(&mut self, write: &StoredWrite) -> bool;
+    fn put_raw_write(&mut self, write: &StoredWrite) -> bool;
 }
 
 impl ReplaySink for Vec<StoredEvent> {
@@ -318,7 +318,7 @@ impl ReplaySink for Vec<StoredEvent> {
         self.push(event.detached());
     }
 
-    fn put_whole_write(&mut self, _: &StoredWrite) -> bool {
+    fn put_raw_write(&mut self, _: &StoredWrite) -> bool {
         false
     }
 }

@@ -33,10 +33,10 @@ mod view;
 
 pub use batch::Batch;
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
-pub use codec::{DecodeError, Events, Gathered, Sink, TaggedEvent, decode_varint};
+pub use codec::{BufferedSink, DecodeError, Events, Sink, TaggedEvent, decode_varint};
 pub use command::{
-    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
-    WithdrawUpload, Write,
+    AbortUpload, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
+    Write,
 };
 pub use decide::{Store, apply_batch, decide};
 pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event, check_size};

@@ -216,7 +216,7 @@ impl MemoryStore {
 
     /// The number of stored snapshot chunks, including those of uploads in progress.
     #[must_use]
-    pub fn chunks_count(&self) -> usize {
+    pub fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
 

@@ -18,7 +18,7 @@ pub enum Reply {
     /// The reply to a snapshot chunk: the number of chunks received so far.
     SnapshotChunk(Result<u32, Refusal>),
     /// The reply to an upload abort. It succeeds whether or not the upload existed.
-    WithdrawUpload,
+    AbortUpload,
     /// The reply to a snapshot save.
     SaveSnapshot(Result<SaveReply, Refusal>),
     /// The reply to either kind of snapshot deletion.

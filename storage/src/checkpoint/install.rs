@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::frame::{FrameKind, Link};
 use super::record::Record;
 use crate::blocking::BlockingExt;
-use crate::engine::{EngineError, Manner, RunRow, Table};
+use crate::engine::{EngineError, IoPriority, Keyspace, RunRow};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
@@ -42,7 +42,7 @@ pub enum CheckpointError {
     #[error(
         "not enough disk space for a checkpoint of {bytes} bytes in addition to the current state: {free_bytes} bytes are free"
     )]
-    NoRoom {
+    NoSpace {
         /// The size of the checkpoint, or of its next run.
         bytes: u64,
         /// The bytes available for writing.
@@ -50,14 +50,14 @@ pub enum CheckpointError {
     },
     /// The state store failed.
     #[error(transparent)]
-    Tables(#[from] StoreError),
+    Store(#[from] StoreError),
 }
 
 impl CheckpointError {
     /// Reports a store error to the store, which stops on an engine failure.
     fn report_to(self, inner: &Inner) -> Self {
         match self {
-            Self::Tables(error) => Self::Tables(inner.record_error(error)),
+            Self::Store(error) => Self::Store(inner.record_error(error)),
             refused => refused,
         }
     }
@@ -83,7 +83,7 @@ pub struct CheckpointInstall {
 /// A fully installed, durable checkpoint that is not yet the current generation.
 pub struct CompleteCheckpoint {
     next: NextGeneration,
-    pub(crate) keyspace: Arc<dyn Table>,
+    pub(crate) keyspace: Arc<dyn Keyspace>,
     pub(crate) meta: Meta,
 }
 
@@ -116,7 +116,7 @@ impl ShardStore {
     /// Starts installing a checkpoint as a new generation. `bytes` is its size on the sender, or 0 if unknown.
     ///
     /// # Errors
-    /// [`StoreError::TooMany`] if another installation is in progress; [`CheckpointError::NoRoom`]; [`StoreError::Broken`].
+    /// [`StoreError::TooMany`] if another installation is in progress; [`CheckpointError::NoSpace`]; [`StoreError::Broken`].
     pub async fn begin_install(&self, bytes: u64) -> Result<CheckpointInstall, CheckpointError> {
         let inner = Arc::clone(&self.inner);
         let install_lock = InstallLock::take(&inner)?;
@@ -130,7 +130,7 @@ impl ShardStore {
             let _flush_lock = flush_lock;
             drop_other_generations(&*next.install_lock.inner.engine, current)?;
             check_free_space(&next.install_lock.inner, bytes)?;
-            let keyspace = next.install_lock.inner.engine.open(&generation.table_name()).map_err(StoreError::from)?;
+            let keyspace = next.install_lock.inner.engine.open(&generation.keyspace_name()).map_err(StoreError::from)?;
             Ok::<_, CheckpointError>(Builder::new(next, keyspace, CheckpointInstall::run_bytes(bytes)))
         });
         let builder = Some(opened.await.map_err(|error| error.report_to(&inner))?);
@@ -207,9 +207,9 @@ impl CheckpointInstall {
 }
 
 pub(crate) fn check_free_space(inner: &Inner, bytes: u64) -> Result<(), CheckpointError> {
-    let free_bytes = inner.engine.room_bytes().map_err(StoreError::from)?;
+    let free_bytes = inner.engine.free_bytes().map_err(StoreError::from)?;
     if free_bytes < bytes.saturating_add(inner.settings.install_free_bytes_min) {
-        return Err(CheckpointError::NoRoom { bytes, free_bytes });
+        return Err(CheckpointError::NoSpace { bytes, free_bytes });
     }
     Ok(())
 }
@@ -217,7 +217,7 @@ pub(crate) fn check_free_space(inner: &Inner, bytes: u64) -> Result<(), Checkpoi
 /// Converts records into the rows of a new keyspace.
 struct Builder {
     next: NextGeneration,
-    keyspace: Arc<dyn Table>,
+    keyspace: Arc<dyn Keyspace>,
     link: Link,
     records: u64,
     is_ended: bool,
@@ -235,7 +235,7 @@ struct Builder {
 }
 
 impl Builder {
-    fn new(next: NextGeneration, keyspace: Arc<dyn Table>, run_bytes: usize) -> Self {
+    fn new(next: NextGeneration, keyspace: Arc<dyn Keyspace>, run_bytes: usize) -> Self {
         Self {
             next,
             keyspace,
@@ -370,14 +370,14 @@ impl Builder {
     fn ingest(&mut self) -> Result<(), CheckpointError> {
         check_free_space(&self.next.install_lock.inner, std::mem::take(&mut self.rows_bytes) as u64)?;
         let rows = std::mem::take(&mut self.rows);
-        self.keyspace.ingest_in(Manner::Gentle, &mut rows.into_iter()).map_err(|error| self.ingest_error(error))
+        self.keyspace.ingest_with(IoPriority::Low, &mut rows.into_iter()).map_err(|error| self.ingest_error(error))
     }
 
     /// Concurrent installations can each pass the space check and fill the disk together. That affects only their own
     /// generations, so it is not a store failure.
     fn ingest_error(&self, error: EngineError) -> CheckpointError {
         match check_free_space(&self.next.install_lock.inner, 0) {
-            Err(no_space @ CheckpointError::NoRoom { .. }) => no_space,
+            Err(no_space @ CheckpointError::NoSpace { .. }) => no_space,
             _ => StoreError::from(error).into(),
         }
     }

@@ -180,8 +180,8 @@ async fn installs_are_exclusive_and_an_abandoned_one_is_cleaned_up() {
     let mut first = store.begin_install(0).await.expect("begins");
     first.write(all_frames[0].clone()).await.expect("is the first frame");
     let second = store.begin_install(0).await;
-    assert!(matches!(second, Err(CheckpointError::Tables(StoreError::TooMany { .. }))));
-    assert_eq!(engine.tables().expect("lists").len(), 3, "pointers, current and next");
+    assert!(matches!(second, Err(CheckpointError::Store(StoreError::TooMany { .. }))));
+    assert_eq!(engine.keyspaces().expect("lists").len(), 3, "pointers, current and next");
     drop(first);
     wait_for_cleanup(&*engine).await;
     let complete = install(&store, &all_frames).await.expect("is complete");
@@ -193,7 +193,7 @@ async fn installs_are_exclusive_and_an_abandoned_one_is_cleaned_up() {
 /// Waits until only two keyspaces remain: the current generation and the generation pointers.
 async fn wait_for_cleanup(engine: &dyn Engine) {
     let dropped = async {
-        while engine.tables().expect("lists").len() > 2 {
+        while engine.keyspaces().expect("lists").len() > 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -256,7 +256,7 @@ async fn crash_at_any_ingestion_of_an_install_leaves_the_old_or_the_new_state() 
         let is_new = store.applied() == applied;
         check(&store, if is_new { &harness.model } else { &old.model }).await;
         assert!(!is_done || is_new, "an acknowledged switch is durable");
-        assert_eq!(engine.tables().expect("lists").len(), 2);
+        assert_eq!(engine.keyspaces().expect("lists").len(), 2);
         outcomes.push(is_new);
     }
     assert!(outcomes.contains(&true) && outcomes.contains(&false), "{outcomes:?}");
@@ -449,7 +449,7 @@ async fn disk_filling_up_during_an_install_does_not_fail_the_store() {
     let store = open(&engine, &small(4_000), None).await.expect("opens");
     disk.crash_after(0);
     let refused = install(&store, &all_frames).await.map(drop);
-    assert!(matches!(refused, Err(CheckpointError::NoRoom { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(CheckpointError::NoSpace { .. })), "{refused:?}");
     assert_eq!(*store.failed().borrow(), None);
 }
 
@@ -460,7 +460,7 @@ async fn install_without_enough_space_is_rejected_and_does_not_fail_the_store() 
     let engine: Arc<dyn Engine> = Arc::new(engine.with_free_bytes(|_| Ok(100 << 20)));
     let store = open(&engine, &small(4_000), None).await.expect("opens");
     let refused = store.begin_install(50 << 20).await.map(drop);
-    assert!(matches!(refused, Err(CheckpointError::NoRoom { free_bytes, .. }) if free_bytes == 100 << 20), "{refused:?}");
+    assert!(matches!(refused, Err(CheckpointError::NoSpace { free_bytes, .. }) if free_bytes == 100 << 20), "{refused:?}");
     drop(store.begin_install(30 << 20).await.expect("30 MiB fit"));
     assert_eq!(*store.failed().borrow(), None);
 }
@@ -483,7 +483,7 @@ async fn install_that_runs_out_of_space_is_cleaned_up() {
     }
     free.store(store.inner.settings.install_free_bytes_min, Ordering::Relaxed);
     let refused = install.finish().await.map(drop);
-    assert!(matches!(refused, Err(CheckpointError::NoRoom { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(CheckpointError::NoSpace { .. })), "{refused:?}");
     wait_for_cleanup(&*engine).await;
     assert_eq!(*store.failed().borrow(), None);
 }

@@ -50,10 +50,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::engine::{Engine, Table};
+    use crate::engine::{Engine, Keyspace};
     use crate::fjall_engine::{BLOBS_DIR, CURRENT_NAME, FjallEngine, FjallSettings, KEYSPACES_DIR};
 
-    fn fill(keyspace: &dyn Table) {
+    fn fill(keyspace: &dyn Keyspace) {
         keyspace.ingest(&mut std::iter::once((Bytes::from("key"), Some(Bytes::from(vec![7; 4096]))))).expect("ingests");
     }
 
@@ -67,7 +67,7 @@ mod tests {
             let keyspace = engine.open(last).expect("opens");
             fill(&*keyspace);
             let (view, keyspace) = ((last == "view").then(|| keyspace.view()), Some(keyspace).filter(|_| last == "handle"));
-            engine.drop_table(last).expect("is dropped");
+            engine.drop_keyspace(last).expect("is dropped");
             assert!(keyspace.into_iter().all(|keyspace| keyspace.get(b"key").is_ok_and(|value| value.is_some())));
             assert!(view.into_iter().all(|view| view.get(b"key").is_ok_and(|value| value.is_some())));
         }
@@ -110,7 +110,7 @@ mod tests {
         fill(&*dropped);
         fill(&*kept);
         let folder = engine.database.keyspace("dropped", || engine.options()).expect("is there").path().to_owned();
-        engine.drop_table("dropped").expect("is dropped");
+        engine.drop_keyspace("dropped").expect("is dropped");
         // Simulate a kill while the keyspace is still held, and a second kill while its directory is being deleted.
         let copied = std::process::Command::new("cp").arg("-R").arg(dir.path().join(".")).arg(copy.path()).status();
         assert!(copied.expect("runs").success());
@@ -119,7 +119,7 @@ mod tests {
             if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.expect("is there");
         }
         let reopened = FjallEngine::open(copy.path(), FjallSettings::default()).expect("opens");
-        assert_eq!(reopened.tables().expect("lists"), ["kept"]);
+        assert_eq!(reopened.keyspaces().expect("lists"), ["kept"]);
         assert!(reopened.open("kept").and_then(|kept| kept.get(b"key")).expect("reads").is_some());
     }
 }

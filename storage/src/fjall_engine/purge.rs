@@ -20,13 +20,13 @@ use super::compaction::picker::LEVELS;
 use super::compaction::space_check::stale_files;
 use super::integrity::foreign_files::entries;
 use super::{BLOBS_DIR, FjallKeyspace, SSTS_DIR};
-use crate::engine::{Compaction, EngineError};
+use crate::engine::{CompactionOutcome, EngineError};
 
-pub(super) fn purge(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+pub(super) fn purge(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
     run_exclusive(keyspace, || passes(keyspace, is_wanted))
 }
 
-fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<CompactionOutcome> {
     let start = keyspace.database.supervisor.snapshot_tracker.get();
     if let ControlFlow::Break(ended) = pass_within_free_space(keyspace, &[])? {
         return Ok(ended);
@@ -36,11 +36,11 @@ fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Resu
     }
     let stale = stale_files(&keyspace.raw)?;
     let emptied = empty(keyspace, &stale, is_wanted)?;
-    if emptied != Compaction::Done {
+    if emptied != CompactionOutcome::Done {
         return Ok(emptied);
     }
     if is_dropped(keyspace) {
-        return Ok(Compaction::NotItsTurn);
+        return Ok(CompactionOutcome::Busy);
     }
     if let Some(file) = stale.iter().find(|file| keyspace.raw.tree.current_version().blob_files.get(file.number).is_some()) {
         return Ok(postponed(&format!("blob file {} is still in use", file.number)));
@@ -73,7 +73,7 @@ fn is_compacted_below(keyspace: &fjall::Keyspace, start: SeqNo) -> lsm_tree::Res
 }
 
 /// Deletes the files that the keyspace no longer lists, and checks that they and all dropped keyspaces are durably gone.
-fn delete_unlisted(keyspace: &FjallKeyspace) -> fjall::Result<Compaction> {
+fn delete_unlisted(keyspace: &FjallKeyspace) -> fjall::Result<CompactionOutcome> {
     let before = unlisted_files(&keyspace.raw)?;
     if !before.is_empty() && !release_obsolete_files(keyspace)? {
         return Ok(pinned_by_reader());
@@ -92,7 +92,7 @@ fn delete_unlisted(keyspace: &FjallKeyspace) -> fjall::Result<Compaction> {
     for dir in [keyspace.raw.path().join(SSTS_DIR), keyspace.blobs_dir(), keyspace.shared.keyspaces_dir.clone()] {
         File::open(dir)?.sync_all()?;
     }
-    Ok(Compaction::Done)
+    Ok(CompactionOutcome::Done)
 }
 
 /// The SSTs and blob files on disk that are not in the current version: obsolete ones, and those still being written.

@@ -21,7 +21,7 @@ fn passes_conformance_suite() {
 
 #[test]
 fn passes_conformance_suite_with_level_by_level_compaction() {
-    let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+    let settings = FjallSettings { one_step_bytes_max: 0, ..FjallSettings::default() };
     conformance::run(&|| OnDisk { dir: tempfile::tempdir().expect("a directory"), settings: settings.clone() });
 }
 
@@ -45,7 +45,7 @@ fn only_inline_values_are_compressed_and_keyspace_keeps_its_options() {
             let keyspace = FjallEngine::open(dir.path(), opened_with).expect("opens").open("t").expect("opens");
             keyspace.ingest(&mut (0..2_000).map(row).map(|(key, value)| (key, Some(value)))).expect("ingests");
             keyspace.ingest(&mut (0..1_000).map(|number| (row(number).0, None))).expect("ingests");
-            assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+            assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
             let rows = keyspace.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)).expect("reads");
             assert!(rows.into_iter().eq((1_000..2_000).map(row)));
             keyspace.disk_bytes() as usize
@@ -66,7 +66,7 @@ fn major_compaction_merges_many_small_blob_files() {
         for (key, value) in numbers.map(row) {
             keyspace.ingest(&mut std::iter::once((key, Some(value)))).expect("ingests");
         }
-        assert_eq!((keyspace.compact(&|| true).expect("compacts"), raw.blob_file_count()), (Compaction::Done, files));
+        assert_eq!((keyspace.compact(&|| true).expect("compacts"), raw.blob_file_count()), (CompactionOutcome::Done, files));
     }
     drop((keyspace, raw, engine));
     let rows = open().open("t").and_then(|keyspace| keyspace.scan(Scan::ascending(b"k", b"l", usize::MAX, usize::MAX)));
@@ -81,7 +81,7 @@ fn inline_value_does_not_pin_its_block() {
     keyspace.ingest(&mut run.into_iter()).expect("ingests");
     let view = keyspace.view();
     // Slices of the same cached block would have the same address.
-    let got = [&*keyspace as &dyn TableView, &*view].map(|keyspace| {
+    let got = [&*keyspace as &dyn KeyspaceView, &*view].map(|keyspace| {
         let scanned = keyspace.scan(Scan::ascending(b"a", b"b", 1, usize::MAX)).expect("reads").remove(0).1;
         [keyspace.get(b"a").expect("reads").expect("is there"), scanned]
     });
@@ -97,7 +97,7 @@ fn seek_stops_at_tombstone_until_compacted() {
     keyspace.ingest(&mut [&removed, &kept].map(|key| (key.clone(), Some(Bytes::new()))).into_iter()).expect("ingests");
     keyspace.ingest(&mut std::iter::once((removed.clone(), None))).expect("ingests");
     assert_eq!(keyspace.seek(b"a", b"z"), Ok(Some(removed)));
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert_eq!(keyspace.seek(b"a", b"z"), Ok(Some(kept)));
 }
 
@@ -109,7 +109,7 @@ fn directory_cannot_be_opened_twice() {
     assert!(matches!(second, Err(EngineError::Unopenable { .. })));
     let held = dir.path().join("held");
     let _first = FjallEngine::open(&held, FjallSettings::default()).expect("opens");
-    let second = FjallEngine::open_or_renew(&held, FjallSettings::default());
+    let second = FjallEngine::open_or_quarantine(&held, FjallSettings::default());
     assert!(matches!(second, Err(EngineError::Unopenable { .. })));
     assert!(!dir.path().join("held.damaged-1").exists(), "a locked database is not quarantined");
 }
@@ -128,30 +128,30 @@ fn corrupt_database_is_quarantined_and_recreated() {
             std::fs::remove_dir_all(dir.join(KEYSPACES_DIR))
         }),
     ];
-    for (what, damage) in corrupters {
+    for (what, corruption) in corrupters {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = parent.path().join("tables");
         let corrupt = || {
             let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
             engine.open("t").expect("opens");
             drop(engine);
-            damage(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
+            corruption(&dir).unwrap_or_else(|error| panic!("{what}: {error}"));
         };
         for number in 1..=QUARANTINED_MAX {
             corrupt();
             let opened = FjallEngine::open(&dir, FjallSettings::default());
-            assert!(matches!(opened, Err(EngineError::Damaged { .. })), "{what}: {:?}", opened.err());
+            assert!(matches!(opened, Err(EngineError::Corrupt { .. })), "{what}: {:?}", opened.err());
             let (engine, quarantined) =
-                FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("recreates the database");
+                FjallEngine::open_or_quarantine(&dir, FjallSettings::default()).expect("recreates the database");
             let quarantined = quarantined.unwrap_or_else(|| panic!("{what}: no quarantine was reported"));
-            assert!(matches!(quarantined.damage, EngineError::Damaged { .. }), "{what}");
-            assert_eq!(quarantined.aside, parent.path().join(format!("tables.damaged-{number}")), "{what}");
-            assert!(engine.tables().expect("lists").is_empty() && quarantined.aside.exists(), "{what}");
+            assert!(matches!(quarantined.corruption, EngineError::Corrupt { .. }), "{what}");
+            assert_eq!(quarantined.path, parent.path().join(format!("tables.damaged-{number}")), "{what}");
+            assert!(engine.keyspaces().expect("lists").is_empty() && quarantined.path.exists(), "{what}");
         }
         corrupt();
-        let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default());
+        let refused = FjallEngine::open_or_quarantine(&dir, FjallSettings::default());
         assert!(
-            matches!(refused, Err(EngineError::Damaged { reason, .. }) if reason.contains("quarantined databases already exist")),
+            matches!(refused, Err(EngineError::Corrupt { reason, .. }) if reason.contains("quarantined databases already exist")),
             "{what}"
         );
         assert!(dir.exists() && parent.path().join("tables.damaged-1").exists(), "{what}: nothing is removed");
@@ -165,10 +165,10 @@ fn corrupt_database_behind_symlink_must_be_moved_manually() {
     drop(FjallEngine::open(&elsewhere, FjallSettings::default()).expect("opens"));
     std::os::unix::fs::symlink(&elsewhere, &dir).expect("links");
     std::fs::remove_file(dir.join("version")).expect("is removed");
-    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("opening fails");
+    let refused = FjallEngine::open_or_quarantine(&dir, FjallSettings::default()).err().expect("opening fails");
     assert!(refused.to_string().contains("move its contents elsewhere"), "{refused}");
     std::fs::remove_dir_all(&elsewhere).and_then(|()| std::fs::create_dir(&elsewhere)).expect("is emptied");
-    FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("opens");
+    FjallEngine::open_or_quarantine(&dir, FjallSettings::default()).expect("opens");
     assert!(elsewhere.join("version").exists());
 }
 
@@ -177,7 +177,7 @@ fn next_format_version_is_not_corruption() {
     let (_parent, dir) = database_with_one_row();
     let marker = std::fs::read(dir.join("version")).expect("reads");
     std::fs::write(dir.join("version"), b"FJL\x04").expect("writes");
-    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err();
+    let refused = FjallEngine::open_or_quarantine(&dir, FjallSettings::default()).err();
     assert!(matches!(&refused, Some(EngineError::Unopenable { reason, .. }) if reason.contains("newer version")), "{refused:?}");
     std::fs::write(dir.join("version"), marker).expect("writes");
     assert!(has_row(&dir));
@@ -188,7 +188,7 @@ fn dangling_symlink_is_not_corruption() {
     let parent = tempfile::tempdir().expect("a directory");
     let dir = parent.path().join("tables");
     std::os::unix::fs::symlink(parent.path().join("disk/tables"), &dir).expect("links");
-    let refused = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err().expect("opening fails");
+    let refused = FjallEngine::open_or_quarantine(&dir, FjallSettings::default()).err().expect("opening fails");
     assert!(refused.to_string().ends_with("is its disk mounted?"), "{refused}");
 }
 
@@ -198,7 +198,7 @@ fn only_eio_among_os_errors_is_corruption() {
         let error = || std::io::Error::from_raw_os_error(code);
         for error in [fjall::Error::Io(error()), fjall::Error::Storage(fjall::LsmError::Io(error()))] {
             let found = open_error(Path::new("tables"), &error);
-            assert_eq!(matches!(found, EngineError::Damaged { .. }), expected, "{found}");
+            assert_eq!(matches!(found, EngineError::Corrupt { .. }), expected, "{found}");
         }
     }
 }

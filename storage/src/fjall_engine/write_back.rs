@@ -15,7 +15,7 @@ use fjall::AbstractTree;
 use lsm_tree::AnyTree;
 
 use super::{SEPARATION_BYTES, SSTS_DIR};
-use crate::engine::Manner;
+use crate::engine::IoPriority;
 
 /// Write-back ends at a multiple of this size, which no page exceeds. The page after that is still being filled, and would be
 /// written twice, or evicted and read again.
@@ -25,7 +25,7 @@ const PAGE_BYTES_MAX: u64 = 64 * 1024;
 const SST_FULL_BYTES: u64 = 64_000_000;
 
 /// Blob bytes per write-back call. A WAL fsync waits for the piece ahead of it, which measured 2.6 ms for 1 MB. With
-/// [`Manner::Gentle`], only one piece (or one larger value) is in flight, and written pages are evicted from the page cache.
+/// [`IoPriority::Low`], only one piece (or one larger value) is in flight, and written pages are evicted from the page cache.
 const STEP_BYTES: usize = 256 * 1024;
 
 /// SST rows per write-back call. That is at most 1 MiB because larger values are in blob files, and usually far less.
@@ -34,7 +34,7 @@ const STEP_ROWS: usize = 1024 * 1024 / SEPARATION_BYTES as usize;
 /// Write-back for the blob files of one ingestion or compaction.
 pub(super) struct WriteBack {
     dir: PathBuf,
-    manner: Manner,
+    priority: IoPriority,
     pending_bytes: usize,
     /// The id of the file written last.
     newest: Option<u64>,
@@ -42,8 +42,8 @@ pub(super) struct WriteBack {
 
 impl WriteBack {
     /// `dir` is the blob directory.
-    pub(super) fn new(dir: PathBuf, manner: Manner) -> Self {
-        Self { dir, manner, pending_bytes: 0, newest: None }
+    pub(super) fn new(dir: PathBuf, priority: IoPriority) -> Self {
+        Self { dir, priority, pending_bytes: 0, newest: None }
     }
 
     /// Records that a value of `bytes` bytes was written. May block.
@@ -54,7 +54,7 @@ impl WriteBack {
         }
         self.pending_bytes = 0;
         if let Some(file) = self.newest() {
-            start_write_back(&file, self.manner);
+            start_write_back(&file, self.priority);
         }
     }
 
@@ -106,38 +106,38 @@ impl SstWriteBack {
         let version = self.tree.current_version();
         self.watched.retain(|number| {
             let Ok(file) = File::open(self.dir.join(number.to_string())) else { return false };
-            start_write_back(&file, Manner::Eager);
+            start_write_back(&file, IoPriority::High);
             let is_full = file.metadata().is_ok_and(|file| file.len() >= SST_FULL_BYTES);
             !is_full && version.iter_tables().all(|run| run.id() != *number)
         });
     }
 }
 
-fn start_write_back(file: &File, manner: Manner) {
-    if let Err(error) = start_whole_pages(file, manner) {
+fn start_write_back(file: &File, priority: IoPriority) {
+    if let Err(error) = start_whole_pages(file, priority) {
         tracing::debug!(%error, "failed to start early write-back");
     }
 }
 
-fn start_whole_pages(file: &File, manner: Manner) -> io::Result<()> {
+fn start_whole_pages(file: &File, priority: IoPriority) -> io::Result<()> {
     match file.metadata()?.len() / PAGE_BYTES_MAX * PAGE_BYTES_MAX {
         // To `sync_file_range`, a length of 0 means the whole file.
         0 => Ok(()),
-        bytes => start(file, bytes, manner),
+        bytes => start(file, bytes, priority),
     }
 }
 
 /// Starts write-back of the dirty pages in the first `bytes` of a file.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "no dependency wraps this call safely; it takes a descriptor and integers, and no pointers")]
-fn start(file: &File, bytes: u64, manner: Manner) -> io::Result<()> {
+fn start(file: &File, bytes: u64, priority: IoPriority) -> io::Result<()> {
     use std::os::fd::AsRawFd;
-    let waits = if manner == Manner::Gentle { libc::SYNC_FILE_RANGE_WAIT_BEFORE } else { 0 };
+    let waits = if priority == IoPriority::Low { libc::SYNC_FILE_RANGE_WAIT_BEFORE } else { 0 };
     // SAFETY: the descriptor is open for as long as `file` lives; the call touches no memory of this process.
     if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, bytes.cast_signed(), waits | libc::SYNC_FILE_RANGE_WRITE) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    if manner == Manner::Gentle {
+    if priority == IoPriority::Low {
         // Evicts the completed pieces. The one in flight stays cached.
         rustix::fs::fadvise(file, 0, std::num::NonZeroU64::new(bytes), rustix::fs::Advice::DontNeed)?;
     }
@@ -145,7 +145,7 @@ fn start(file: &File, bytes: u64, manner: Manner) -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn start(_: &File, _: u64, _: Manner) -> io::Result<()> {
+fn start(_: &File, _: u64, _: IoPriority) -> io::Result<()> {
     Ok(())
 }
 
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn newest_file_is_tracked_without_relisting_directory() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut write_back = WriteBack::new(dir.path().to_owned(), Manner::Eager);
+        let mut write_back = WriteBack::new(dir.path().to_owned(), IoPriority::High);
         let mut newest_beside = |made: &[&str]| {
             for name in made {
                 File::create(dir.path().join(name)).expect("is made");

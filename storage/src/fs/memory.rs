@@ -140,7 +140,7 @@ impl Disk {
 
 #[async_trait]
 impl Fs for MemoryFs {
-    fn outlives_the_process(&self) -> Option<bool> {
+    fn is_persistent(&self) -> Option<bool> {
         Some(false)
     }
 

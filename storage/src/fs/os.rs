@@ -99,7 +99,7 @@ pub(crate) fn make_new_files_private(dir: &Path) {
 
 #[async_trait]
 impl Fs for OsFs {
-    fn outlives_the_process(&self) -> Option<bool> {
+    fn is_persistent(&self) -> Option<bool> {
         Some(true)
     }
 

@@ -35,7 +35,7 @@ pub enum LogError {
     },
     /// Corruption. The node must stop. Nothing was changed on disk.
     #[error("{} is corrupt at byte {offset}: {what}{}", file.display(), batches(*expected_batch, *found_batch))]
-    Damaged {
+    Corrupt {
         /// The corrupt file.
         file: PathBuf,
         /// The byte offset of the corruption.

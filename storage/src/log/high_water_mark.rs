@@ -71,7 +71,7 @@ impl LastFile {
             Slot::OtherVersion(found) => Err(LogError::UnsupportedVersion { file: path, found, supported: VERSION }),
             Slot::Nothing => {
                 let what = "neither of its two slots is valid".to_owned();
-                Err(LogError::Damaged { file: path, offset: 0, expected_batch: None, found_batch: None, what })
+                Err(LogError::Corrupt { file: path, offset: 0, expected_batch: None, found_batch: None, what })
             }
         }
     }

@@ -40,7 +40,7 @@ pub fn frame(bytes: &Bytes) -> Option<Frame> {
 
 /// The last batch recorded in the content of a [`LAST_NAME`](super::LAST_NAME) file, or `None` if it is not valid.
 #[must_use]
-pub fn noted_batch(last: &Bytes) -> Option<u64> {
+pub fn recorded_batch(last: &Bytes) -> Option<u64> {
     match newest_slot(last) {
         Slot::Valid(_, mark) => Some(mark.batch),
         Slot::Nothing | Slot::OtherVersion(_) => None,

@@ -40,7 +40,7 @@ pub(super) const RETAINED_MAX: usize = 8;
 const RETAINED_BYTES_MAX: usize = 128 << 20;
 const SEGMENT_SUFFIX: &str = ".segment";
 /// The suffix of a segment file that is still being preallocated. Recovery deletes such files.
-pub const PREPARING_ENDING: &str = ".preparing";
+pub const PREPARING_SUFFIX: &str = ".preparing";
 
 /// The WAL's background loop. See [`super::LogWriter::split`].
 pub(super) struct Preallocator {
@@ -227,7 +227,7 @@ impl Preallocator {
             }
         }
         let path = segment_path(&self.shared.dir, number);
-        let unfinished = path.with_extension(&PREPARING_ENDING[1..]);
+        let unfinished = path.with_extension(&PREPARING_SUFFIX[1..]);
         let named = async {
             self.fill(&unfinished).await?;
             self.shared.fs.rename(&unfinished, &path).await.map_err(|error| LogError::io("rename", &unfinished, error))

@@ -126,7 +126,7 @@ async fn read_span(
         let start = ((location.offset - first.offset) as usize).min(span.len());
         let record = record::decode(&span.slice(start..)).filter(|record| is_entry(record, shard, planned.id));
         let Some(record) = record else {
-            return Err(LogError::Damaged {
+            return Err(LogError::Corrupt {
                 file: files.path.clone(),
                 offset: u64::from(location.offset),
                 expected_batch: None,

@@ -17,7 +17,7 @@ use super::error::LogError;
 use super::frame::{FRAME_ALIGNMENT, Found, FrameHeader, FrameKind, HEADER_BYTES, NotAHeader, VERSION};
 use super::frame::{may_be_header, next_generation, probe};
 use super::high_water_mark::{HighWaterMark, LAST_NAME, LastFile};
-use super::preallocator::{PREPARING_ENDING, segment_number, segment_path};
+use super::preallocator::{PREPARING_SUFFIX, segment_number, segment_path};
 use super::replay::Rebuild;
 use super::segment_files::{OPEN_SEGMENTS_MAX, SegmentFiles};
 use super::segment_header::{Opening, WrittenShard};
@@ -121,7 +121,7 @@ async fn segment_names(fs: &dyn Fs, dir: &Path) -> Result<(Vec<u32>, Vec<PathBuf
     let mut numbers = Vec::new();
     let mut unfinished = Vec::new();
     for name in names {
-        if name.ends_with(PREPARING_ENDING) {
+        if name.ends_with(PREPARING_SUFFIX) {
             unfinished.push(dir.join(name));
         } else {
             numbers.extend(segment_number(&name));
@@ -447,7 +447,7 @@ impl Scan<'_> {
     fn bad_frame_with_later(&self, found: u64) -> LogError {
         let mut error =
             self.corruption_at_end(self.next_batch.or(Some(1)), "the frame is invalid, but a later one exists".to_owned());
-        if let LogError::Damaged { found_batch, .. } = &mut error {
+        if let LogError::Corrupt { found_batch, .. } = &mut error {
             *found_batch = Some(found);
         }
         error
@@ -486,5 +486,5 @@ fn last_nonzero(bytes: &[u8]) -> Option<usize> {
 }
 
 fn corruption(file: PathBuf, offset: u64, expected_batch: Option<u64>, found_batch: Option<u64>, what: String) -> LogError {
-    LogError::Damaged { file, offset, expected_batch, found_batch, what }
+    LogError::Corrupt { file, offset, expected_batch, found_batch, what }
 }

@@ -205,7 +205,7 @@ impl ShardLog {
     /// returns at least one entry.
     ///
     /// # Errors
-    /// [`LogError::Damaged`] if an entry on disk is corrupt, which fails the WAL. Any read fails once the WAL has failed. While
+    /// [`LogError::Corrupt`] if an entry on disk is corrupt, which fails the WAL. Any read fails once the WAL has failed. While
     /// it is stopping, a read past the end fails, because the missing entries may have been rejected.
     pub async fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, LogError> {
         let plan = {

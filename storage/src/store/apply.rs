@@ -20,10 +20,10 @@ use cairn_machine::{
 
 use super::error::StoreError;
 use super::state::State;
-use crate::engine::{Scan, TableView};
+use crate::engine::{KeyspaceView, Scan};
 use crate::keys::{chunk, head, snapshot, snapshot_chunk};
 use crate::memtable::Guess;
-use crate::read_progress::Reads;
+use crate::read_progress::ReadTracker;
 
 /// Row limit of one snapshot scan.
 const SNAPSHOT_ROWS: usize = 1024;
@@ -105,7 +105,7 @@ pub(crate) struct Plan {
 
 impl Loaded {
     /// Reads the plan's missing rows and counts each lookup. Blocks.
-    pub(crate) fn load(mut self, keyspace: &dyn TableView, mut plan: Plan, lookups: &Reads) -> Result<Self, StoreError> {
+    pub(crate) fn load(mut self, keyspace: &dyn KeyspaceView, mut plan: Plan, lookups: &ReadTracker) -> Result<Self, StoreError> {
         let mut chunk = Vec::new();
         for wanted in plan.missing {
             lookups.record_step();
@@ -156,14 +156,14 @@ impl Loaded {
 }
 
 /// Reads a journal's head from the engine. Blocks.
-pub(crate) fn read_head(keyspace: &dyn TableView, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
+pub(crate) fn read_head(keyspace: &dyn KeyspaceView, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
     let value = keyspace.get(&head::key(persistence_id))?;
     Ok(value.as_ref().map(head::decode).transpose()?)
 }
 
 /// Reads the first chunk that contains `from` or a later sequence number. Blocks.
 pub(crate) fn read_chunk(
-    keyspace: &dyn TableView,
+    keyspace: &dyn KeyspaceView,
     journal: JournalId,
     from: SequenceNumber,
 ) -> Result<Option<Vec<StoredWrite>>, StoreError> {
@@ -174,7 +174,7 @@ pub(crate) fn read_chunk(
 
 /// Reads the write that starts at `first`. `chunk` caches the last chunk read, which nearly always contains the next write too.
 fn read_write(
-    keyspace: &dyn TableView,
+    keyspace: &dyn KeyspaceView,
     journal: JournalId,
     first: SequenceNumber,
     chunk: &mut Vec<StoredWrite>,
@@ -188,7 +188,7 @@ fn read_write(
 }
 
 fn read_snapshot(
-    keyspace: &dyn TableView,
+    keyspace: &dyn KeyspaceView,
     journal: JournalId,
     sequence_number: SequenceNumber,
 ) -> Result<Option<SnapshotRecord>, StoreError> {
@@ -196,7 +196,7 @@ fn read_snapshot(
     Ok(value.as_ref().map(snapshot::decode).transpose()?.as_ref().map(stripped))
 }
 
-fn read_has_chunks(keyspace: &dyn TableView, journal: JournalId, save_id: SaveId) -> Result<bool, StoreError> {
+fn read_has_chunks(keyspace: &dyn KeyspaceView, journal: JournalId, save_id: SaveId) -> Result<bool, StoreError> {
     Ok(keyspace.get(&snapshot_chunk::key(journal, save_id, 0))?.is_some())
 }
 
@@ -205,7 +205,7 @@ fn read_has_chunks(keyspace: &dyn TableView, journal: JournalId, save_id: SaveId
 /// Scans from the newest down and stops at `count_max`. Below the oldest snapshot, the scan would have to skip every tombstone
 /// that retention has written since the last major compaction, and larger keyspaces have more of them.
 fn read_snapshots(
-    keyspace: &dyn TableView,
+    keyspace: &dyn KeyspaceView,
     journal: JournalId,
     SnapshotsRead { from, to, count_max }: SnapshotsRead,
     overlay: Overlay,
@@ -284,7 +284,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
         }
         match command {
             Command::Write(write) => want_writes(state, head, write, &mut want),
-            Command::Claim(_) | Command::DeleteTo(_) | Command::SnapshotChunk(_) | Command::WithdrawUpload(_) => {}
+            Command::Claim(_) | Command::DeleteTo(_) | Command::SnapshotChunk(_) | Command::AbortUpload(_) => {}
             _ if head.snapshots == 0 => {
                 plan.without_snapshots.insert(head.journal);
             }
@@ -333,7 +333,7 @@ fn want_writes(state: &State, head: &Head, write: &Write, want: &mut impl FnMut(
 }
 
 /// A shard's state while a batch is being applied. This is the view that a [`super::StateMachine`] reads.
-pub struct Applying<'a> {
+pub struct ApplyView<'a> {
     state: &'a mut State,
     loaded: &'a Loaded,
     plan: &'a Plan,
@@ -346,7 +346,7 @@ pub struct Applying<'a> {
     guess: Cell<Guess>,
 }
 
-impl<'a> Applying<'a> {
+impl<'a> ApplyView<'a> {
     pub(crate) fn new(state: &'a mut State, loaded: &'a Loaded, plan: &'a Plan, is_observed: bool) -> Self {
         let journals_before = state.shard().next_journal;
         let highest = is_observed.then(Vec::new);
@@ -376,7 +376,7 @@ impl<'a> Applying<'a> {
         self.highest.unwrap_or_default()
     }
 
-    fn unplanned_read(&self) -> &dyn TableView {
+    fn unplanned_read(&self) -> &dyn KeyspaceView {
         self.unplanned.set(self.unplanned.get() + 1);
         keyspace_view(self.state)
     }
@@ -404,11 +404,11 @@ impl<'a> Applying<'a> {
     }
 }
 
-fn keyspace_view(state: &State) -> &dyn TableView {
+fn keyspace_view(state: &State) -> &dyn KeyspaceView {
     &*state.keyspace
 }
 
-impl View for Applying<'_> {
+impl View for ApplyView<'_> {
     type Error = StoreError;
 
     fn shard(&self) -> &ShardState {
@@ -492,7 +492,7 @@ fn apply_overlay(found: &mut Snapshots, number: SequenceNumber, record: Option<S
     };
 }
 
-impl Store for Applying<'_> {
+impl Store for ApplyView<'_> {
     fn change(&mut self, change: Change) -> Result<(), StoreError> {
         self.state.meta.shard.apply(&change);
         let active = &mut self.state.active;

@@ -68,7 +68,7 @@ impl Inner {
     /// Records a read error. Corruption marks the store, and an engine failure fails it.
     pub(crate) fn record_error(&self, error: StoreError) -> StoreError {
         match &error {
-            StoreError::Damaged { what } => self.mark_corrupt(Corruption::Row, what),
+            StoreError::Corrupt { what } => self.mark_corrupt(Corruption::Row, what),
             StoreError::Broken { .. } => return self.fail(error),
             _ => {}
         }
@@ -78,11 +78,11 @@ impl Inner {
     /// Like [`Self::record_error`], for a long read. Corruption in a generation that has since been replaced no longer matters.
     pub(crate) fn record_error_in(&self, generation: u64, error: StoreError) -> StoreError {
         let is_replaced = self.state().generation != generation;
-        if is_replaced && matches!(error, StoreError::Damaged { .. }) { error } else { self.record_error(error) }
+        if is_replaced && matches!(error, StoreError::Corrupt { .. }) { error } else { self.record_error(error) }
     }
 
     pub(super) fn mark_corrupt(&self, corruption: Corruption, what: &str) {
-        self.damages.fetch_add(1, Ordering::Relaxed);
+        self.corruptions.fetch_add(1, Ordering::Relaxed);
         tracing::error!(shard = %self.shard, what, "state store is corrupt");
         let CorruptionMark { in_file, in_row, .. } = &self.corruption;
         if corruption == Corruption::File { in_file } else { in_row }.store(true, Ordering::Release);

@@ -15,7 +15,7 @@ pub enum StoreError {
     },
     /// Corruption: a required row is missing or malformed. This request fails, and the operator must be alerted.
     #[error("state store is corrupt: {what}")]
-    Damaged {
+    Corrupt {
         /// What is missing or malformed.
         what: String,
     },
@@ -42,7 +42,7 @@ impl StoreError {
     }
 
     pub(crate) fn corrupt(what: impl Into<String>) -> Self {
-        Self::Damaged { what: what.into() }
+        Self::Corrupt { what: what.into() }
     }
 }
 

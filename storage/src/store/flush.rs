@@ -103,7 +103,7 @@ fn removals_due(weak: &Weak<Inner>) -> Option<Instant> {
     let state = inner.state();
     let delay = inner.settings.flush_removals_after;
     // On a nearly full disk, the user is waiting for the space.
-    let delays_max = if inner.is_room_short.load(Ordering::Acquire) { 1 } else { REMOVAL_DELAYS_MAX };
+    let delays_max = if inner.is_low_on_space.load(Ordering::Acquire) { 1 } else { REMOVAL_DELAYS_MAX };
     // There is no deadline while the frozen queue is full. The task checks again after each flush.
     state.removals_due(delay, delay * delays_max).filter(|_| state.may_freeze())
 }
@@ -163,7 +163,7 @@ async fn work(weak: &Weak<Inner>) -> bool {
             if inner.reclaim().journals() == 0 {
                 compact_if_due(&inner).await;
                 // Merging position records uses space before it reclaims any, so skip it on a nearly full disk.
-                if inner.is_room_short.load(Ordering::Acquire) || !inner.reclaim().position_gc.is_due() {
+                if inner.is_low_on_space.load(Ordering::Acquire) || !inner.reclaim().position_gc.is_due() {
                     return false;
                 }
             }
@@ -195,7 +195,7 @@ pub(super) async fn stall_for_compaction(inner: &Inner) {
         let keyspace = inner.keyspace();
         let proceeds = move || match keyspace.runs() {
             runs if runs <= RUNS_MAX => true,
-            runs => runs < RUNS_BLOCKED_MAX && keyspace.is_merging_held_up(),
+            runs => runs < RUNS_BLOCKED_MAX && keyspace.is_compaction_blocked(),
         };
         if inner.blocking.run(proceeds).await {
             return;
@@ -265,7 +265,7 @@ impl Inner {
 
     /// Acquires the node-wide flush permit in FIFO order. Returns `None` on timeout.
     async fn node_flush_permit(&self) -> Option<SemaphorePermit<'_>> {
-        let permit = timeout(FLUSH_PERMIT_WAIT_MAX, self.settings.flush_turns.acquire()).await.ok()?;
+        let permit = timeout(FLUSH_PERMIT_WAIT_MAX, self.settings.flush_permits.acquire()).await.ok()?;
         Some(permit.expect("the semaphore is never closed"))
     }
 
@@ -292,7 +292,7 @@ impl Inner {
     }
 
     /// Whether ingestion is blocked by a failed compaction. GC then pauses, and leaves failing the store to
-    /// [`ShardStore::look_after_merges`]. That keeps a node without a quorum readable as long as possible.
+    /// [`ShardStore::poll_compactions`]. That keeps a node without a quorum readable as long as possible.
     pub(super) async fn has_compaction_failed(&self) -> bool {
         let keyspace = self.keyspace();
         self.blocking.run(move || keyspace.check().is_err()).await
@@ -309,7 +309,7 @@ impl Inner {
         let (keyspace, rows_max) = (self.keyspace(), self.settings.reclaim_rows_max);
         // Trimming uses space before it reclaims any, so skip it on a nearly full disk.
         let is_inherited = self.reclaim().has_inherited();
-        let trims = (is_inherited || self.mass_deletion().is_sudden()) && !self.is_room_short.load(Ordering::Acquire);
+        let trims = (is_inherited || self.mass_deletion().is_sudden()) && !self.is_low_on_space.load(Ordering::Acquire);
         let workload = if trims { Workload::MassDeletion } else { Workload::Steady };
         match self.blocking.run_in_background(move || events::step(&*keyspace, removals, rows_max, workload)).await {
             Ok(step) => {
@@ -332,7 +332,7 @@ struct Written {
     next_position: Position,
 }
 
-fn write(frozen: &Frozen, keyspace: &dyn crate::engine::Table) -> Result<Written, StoreError> {
+fn write(frozen: &Frozen, keyspace: &dyn crate::engine::Keyspace) -> Result<Written, StoreError> {
     let run = Run::new(frozen, keyspace)?;
     let rows_removed = run.rows_removed(keyspace);
     keyspace.ingest(&mut run.rows())?;

@@ -14,7 +14,7 @@ use cairn_machine::{JournalId, SequenceNumber, ShardId};
 
 use super::Corruption;
 use super::error::StoreError;
-use crate::engine::{Engine, Scan, Table, TableView};
+use crate::engine::{Engine, Keyspace, KeyspaceView, Scan};
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, meta, removal};
 
@@ -35,7 +35,7 @@ pub struct Generation {
 impl Generation {
     /// The name of its keyspace in the engine.
     #[must_use]
-    pub fn table_name(self) -> String {
+    pub fn keyspace_name(self) -> String {
         format!("shard-{}-generation-{}", self.shard, self.number)
     }
 
@@ -51,7 +51,7 @@ impl Generation {
 
 /// The state loaded when a store is opened.
 pub(crate) struct Opened {
-    pub(crate) keyspace: Arc<dyn Table>,
+    pub(crate) keyspace: Arc<dyn Keyspace>,
     pub(crate) generation: u64,
     pub(crate) meta: Meta,
     pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
@@ -64,7 +64,7 @@ pub(crate) struct Opened {
 
 impl Opened {
     /// A generation without work for GC.
-    pub(crate) fn new(keyspace: Arc<dyn Table>, generation: u64, meta: Meta) -> Self {
+    pub(crate) fn new(keyspace: Arc<dyn Keyspace>, generation: u64, meta: Meta) -> Self {
         Self { keyspace, generation, meta, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, corruption: None }
     }
 }
@@ -73,10 +73,10 @@ impl Opened {
 pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened, StoreError> {
     let pointers = engine.open(POINTERS)?;
     let pointed = current(&*pointers, shard)?;
-    let existing: Vec<_> = engine.tables()?.into_iter().filter(|name| is_of(name, shard)).collect();
-    if !existing.is_empty() && pointed.is_none_or(|pointed| !existing.contains(&pointed.table_name())) {
+    let existing: Vec<_> = engine.keyspaces()?.into_iter().filter(|name| is_of(name, shard)).collect();
+    if !existing.is_empty() && pointed.is_none_or(|pointed| !existing.contains(&pointed.keyspace_name())) {
         let what =
-            pointed.map_or("is missing".to_owned(), |pointed| format!("names the missing keyspace {}", pointed.table_name()));
+            pointed.map_or("is missing".to_owned(), |pointed| format!("names the missing keyspace {}", pointed.keyspace_name()));
         let existing = existing.join(" and ");
         return Err(StoreError::corrupt(format!(
             "the generation pointer of shard {shard} {what}, but the engine has {existing}"
@@ -87,7 +87,7 @@ pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened
         make_current(engine, generation)?;
     }
     drop_other_generations(engine, generation)?;
-    let keyspace = engine.open(&generation.table_name())?;
+    let keyspace = engine.open(&generation.keyspace_name())?;
     let meta = read_meta(&*keyspace)?.unwrap_or_default();
     let removals = read_removals(&*keyspace)?;
     let rows_removed = keyspace.rows_removed_estimate()?;
@@ -105,13 +105,13 @@ pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened
 }
 
 /// Reads a keyspace's meta row. An empty keyspace has none. Blocks.
-pub(crate) fn read_meta(keyspace: &dyn TableView) -> Result<Option<Meta>, StoreError> {
+pub(crate) fn read_meta(keyspace: &dyn KeyspaceView) -> Result<Option<Meta>, StoreError> {
     let value = keyspace.get(&meta::key())?;
     Ok(value.as_ref().map(meta::decode).transpose()?)
 }
 
 /// Reads the deletions that GC has not processed yet. Blocks.
-pub(crate) fn read_removals(keyspace: &dyn TableView) -> Result<BTreeMap<JournalId, SequenceNumber>, StoreError> {
+pub(crate) fn read_removals(keyspace: &dyn KeyspaceView) -> Result<BTreeMap<JournalId, SequenceNumber>, StoreError> {
     let mut removals = BTreeMap::new();
     let mut start: Bytes = Bytes::copy_from_slice(&Family::Removal.start());
     let end = Family::Removal.end();
@@ -149,7 +149,7 @@ pub(super) fn set_corrupt(engine: &dyn Engine, generation: Generation, corruptio
     Ok(engine.open(POINTERS)?.ingest(&mut run)?)
 }
 
-fn current(pointers: &dyn Table, shard: ShardId) -> Result<Option<Generation>, StoreError> {
+fn current(pointers: &dyn Keyspace, shard: ShardId) -> Result<Option<Generation>, StoreError> {
     let Some(value) = pointers.get(&pointer_key(shard))? else { return Ok(None) };
     let number = value.as_ref().try_into().map_err(|_| StoreError::corrupt("malformed generation pointer"))?;
     Ok(Some(Generation { shard, number: u64::from_be_bytes(number) }))
@@ -163,9 +163,9 @@ pub(crate) fn make_current(engine: &dyn Engine, generation: Generation) -> Resul
 
 /// Drops all generations of the shard except `kept`. Blocks.
 pub(crate) fn drop_other_generations(engine: &dyn Engine, kept: Generation) -> Result<(), StoreError> {
-    for name in engine.tables()? {
+    for name in engine.keyspaces()? {
         if Generation::parse(&name).is_some_and(|found| found.shard == kept.shard && found != kept) {
-            engine.drop_table(&name)?;
+            engine.drop_keyspace(&name)?;
         }
     }
     Ok(())
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn names_round_trip() {
         let generation = Generation { shard: ShardId(13), number: 7 };
-        assert_eq!(Generation::parse(&generation.table_name()), Some(generation));
+        assert_eq!(Generation::parse(&generation.keyspace_name()), Some(generation));
         assert_eq!(Generation::parse(POINTERS), None);
     }
 
@@ -187,10 +187,10 @@ mod tests {
     fn dangling_pointer_is_corruption_and_drops_nothing() {
         let engine = MemoryEngine::open(MemoryDisk::new());
         let [old, live] = [1, 2].map(|number| Generation { shard: ShardId(3), number });
-        engine.open(&live.table_name()).expect("opens");
+        engine.open(&live.keyspace_name()).expect("opens");
         make_current(&engine, old).expect("switches");
-        assert!(matches!(open_current(&engine, old.shard), Err(StoreError::Damaged { .. })));
-        assert!(engine.tables().expect("lists").contains(&live.table_name()), "nothing is dropped");
+        assert!(matches!(open_current(&engine, old.shard), Err(StoreError::Corrupt { .. })));
+        assert!(engine.keyspaces().expect("lists").contains(&live.keyspace_name()), "nothing is dropped");
     }
 
     #[test]
@@ -200,10 +200,10 @@ mod tests {
         let live = Generation { shard, number: 2 };
         make_current(&engine, live).expect("switches");
         open_current(&engine, shard).expect("opens");
-        engine.drop_table(POINTERS).expect("drops");
+        engine.drop_keyspace(POINTERS).expect("drops");
         let opened = open_current(&engine, shard);
-        assert!(matches!(opened, Err(StoreError::Damaged { .. })));
-        assert!(engine.tables().expect("lists").contains(&live.table_name()), "nothing is dropped");
+        assert!(matches!(opened, Err(StoreError::Corrupt { .. })));
+        assert!(engine.keyspaces().expect("lists").contains(&live.keyspace_name()), "nothing is dropped");
         let opened = open_current(&engine, other).expect("another shard is new");
         assert_eq!(opened.generation, 1);
     }

@@ -20,7 +20,7 @@ use super::flush::stall_for_compaction;
 use super::gc::events::{self, Queue, Workload};
 use super::{Generation, Inner, ShardStore, StoreError, drop_other_generations};
 use crate::blocking::BlockingExt;
-use crate::engine::{Compaction, Scan, Table};
+use crate::engine::{CompactionOutcome, Keyspace, Scan};
 use crate::keys::{self, Family, head, name};
 use crate::memtable::Removal;
 
@@ -38,23 +38,23 @@ impl ShardStore {
     ///
     /// # Errors
     /// [`StoreError`]
-    pub async fn purge_rows(&self) -> Result<Compaction, StoreError> {
+    pub async fn purge_rows(&self) -> Result<CompactionOutcome, StoreError> {
         self.flush().await?;
         self.inner.purge_rows().await.map_err(|error| self.inner.record_error(error))
     }
 
     /// Rewrites or deletes every file that holds a row deleted or replaced by an earlier flush or by [`Self::purge_rows`], and
-    /// deletes what earlier checkpoint installs left behind. Only [`Compaction::Done`] means that they are gone.
+    /// deletes what earlier checkpoint installs left behind. Only [`CompactionOutcome::Done`] means that they are gone.
     ///
     /// # Errors
     /// [`StoreError::Broken`], after which the node stops.
-    pub async fn purge_files(&self) -> Result<Compaction, StoreError> {
+    pub async fn purge_files(&self) -> Result<CompactionOutcome, StoreError> {
         let inner = &*self.inner;
         let flush_lock = inner.flush_lock().await;
         // After a failed switch, the current generation is unknown.
         inner.check()?;
         if self.installs().is_none() {
-            return Ok(Compaction::NotItsTurn);
+            return Ok(CompactionOutcome::Busy);
         }
         let (engine, keyspace) = (Arc::clone(&inner.engine), inner.keyspace());
         let current = Generation { shard: inner.shard, number: inner.state().generation };
@@ -101,7 +101,7 @@ impl ShardStore {
 
 impl Inner {
     /// Visits every head, because GC keeps no record of the chunks that it left partly deleted.
-    async fn purge_rows(&self) -> Result<Compaction, StoreError> {
+    async fn purge_rows(&self) -> Result<CompactionOutcome, StoreError> {
         let keyspace = self.keyspace();
         let mut next = Some(Bytes::copy_from_slice(&Family::Head.start()));
         while let Some(from) = next {
@@ -110,7 +110,7 @@ impl Inner {
             (removals, next) = self.blocking.run_in_background(move || read_watermarks(&*heads, &from)).await?;
             queue.add(removals);
             if queue.journals() > 0 && !self.readers.wait_for_earlier().await {
-                return Ok(Compaction::NotItsTurn);
+                return Ok(CompactionOutcome::Busy);
             }
             while queue.journals() > 0 {
                 if let Some(ended) = self.purge_step(&keyspace, &mut queue).await? {
@@ -118,23 +118,23 @@ impl Inner {
                 }
             }
         }
-        Ok(Compaction::Done)
+        Ok(CompactionOutcome::Done)
     }
 
     /// Returns the outcome of the purge if it cannot continue.
-    async fn purge_step(&self, keyspace: &Arc<dyn Table>, queue: &mut Queue) -> Result<Option<Compaction>, StoreError> {
+    async fn purge_step(&self, keyspace: &Arc<dyn Keyspace>, queue: &mut Queue) -> Result<Option<CompactionOutcome>, StoreError> {
         let engine = Arc::clone(&self.engine);
         let (free_bytes, free_bytes_min) =
-            (self.blocking.run(move || engine.room_bytes()).await?, self.settings.install_free_bytes_min);
+            (self.blocking.run(move || engine.free_bytes()).await?, self.settings.install_free_bytes_min);
         if free_bytes < free_bytes_min {
             let reason = format!("not enough disk space: it needs {free_bytes_min} bytes, but only {free_bytes} bytes are free");
-            return Ok(Some(Compaction::Postponed { reason }));
+            return Ok(Some(CompactionOutcome::Postponed { reason }));
         }
         stall_for_compaction(self).await;
         let flush_lock = self.flush_lock().await;
         self.check()?;
         if !Arc::ptr_eq(keyspace, &self.keyspace()) {
-            return Ok(Some(Compaction::NotItsTurn));
+            return Ok(Some(CompactionOutcome::Busy));
         }
         let (keyspace, removals, rows_max) =
             (Arc::clone(keyspace), queue.next(STEP_JOURNALS_MAX), self.settings.reclaim_rows_max);
@@ -151,7 +151,7 @@ impl Inner {
 type Watermarks = (Vec<(JournalId, Removal)>, Option<Bytes>);
 
 /// Reads the next heads from `from`. Blocks.
-fn read_watermarks(keyspace: &dyn Table, from: &[u8]) -> Result<Watermarks, StoreError> {
+fn read_watermarks(keyspace: &dyn Keyspace, from: &[u8]) -> Result<Watermarks, StoreError> {
     let rows = keyspace.scan(Scan::ascending(from, &Family::Head.end(), HEAD_ROWS, HEAD_BYTES))?;
     let mut removals = Vec::new();
     for (_, value) in &rows {
@@ -163,7 +163,7 @@ fn read_watermarks(keyspace: &dyn Table, from: &[u8]) -> Result<Watermarks, Stor
     Ok((removals, rows.last().map(|(last, _)| keys::after(last))))
 }
 
-fn read_name(keyspace: &dyn Table, journal: JournalId) -> Result<PersistenceId, StoreError> {
+fn read_name(keyspace: &dyn Keyspace, journal: JournalId) -> Result<PersistenceId, StoreError> {
     let value = keyspace.get(&name::key(journal))?;
     Ok(name::decode(&value.ok_or_else(|| StoreError::corrupt(format!("the name of journal {journal} is missing")))?)?)
 }

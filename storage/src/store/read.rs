@@ -25,7 +25,7 @@ use queue::Size;
 
 use super::apply::read_head;
 use super::{Inner, ShardStore, StoreError, Subscription};
-use crate::read_progress::ReadsProgress;
+use crate::read_progress::ReadProgress;
 
 /// Approximate wire size of the numbers, timestamp and writer id of an event or an atomic write.
 const OVERHEAD_BYTES: usize = 64;
@@ -37,14 +37,14 @@ impl ShardStore {
     /// A journal's head, or `None` if the persistence id is unknown.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] or [`StoreError::Damaged`].
+    /// [`StoreError::Broken`] or [`StoreError::Corrupt`].
     pub async fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
         self.inner.head(persistence_id).await.map_err(|error| self.inner.record_error(error))
     }
 
     /// A journal's snapshot count, or `None` if its head is not in memory.
     #[must_use]
-    pub fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
+    pub fn cached_snapshot_count(&self, persistence_id: &PersistenceId) -> Option<u32> {
         self.inner.state().head(persistence_id).map(|head| head.snapshots)
     }
 
@@ -56,13 +56,13 @@ impl ShardStore {
 
     /// The progress of small, large and by-position engine reads, in that order. Reads served from memory are not counted.
     #[must_use]
-    pub fn reads(&self) -> [ReadsProgress; 3] {
+    pub fn reads(&self) -> [ReadProgress; 3] {
         self.inner.reads.progress()
     }
 
     /// The number of engine lookups made by apply. One entry may need a thousand, which takes seconds on a slow disk.
     #[must_use]
-    pub fn look_ups_of_applies(&self) -> u64 {
+    pub fn apply_lookups(&self) -> u64 {
         self.inner.lookups.progress().ended
     }
 

@@ -92,7 +92,7 @@ impl Replacement {
     /// Like [`ShardStore::apply`]. An error affects only the copy.
     ///
     /// # Errors
-    /// [`CheckpointError::NoRoom`] or [`CheckpointError::Tables`].
+    /// [`CheckpointError::NoSpace`] or [`CheckpointError::Store`].
     pub async fn apply(
         &self,
         entry: EntryId,

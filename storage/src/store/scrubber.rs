@@ -16,7 +16,7 @@ impl ShardStore {
     /// A mismatch marks the store as [corrupt](Self::corruption), and it keeps running.
     pub async fn scrub(&self, random: usize, bytes_per_second: NonZeroU64) -> u64 {
         let (inner, mut bytes_read) = (&*self.inner, 0);
-        let (generation, damages) = (inner.state().generation, inner.damages.load(Ordering::Relaxed));
+        let (generation, corruptions) = (inner.state().generation, inner.corruptions.load(Ordering::Relaxed));
         let mut pass = Pass::start(inner, random).await;
         while let Some(step) = pass.next().await {
             if inner.state().generation != generation {
@@ -30,7 +30,7 @@ impl ShardStore {
             let micros = bytes.max(STEP_BYTES_MIN) * 1_000_000 / bytes_per_second;
             tokio::time::sleep(Duration::from_micros(micros)).await;
         }
-        if inner.damages.load(Ordering::Relaxed) == damages {
+        if inner.corruptions.load(Ordering::Relaxed) == corruptions {
             inner.mark_files_intact();
         }
         bytes_read

@@ -35,16 +35,16 @@ pub struct StoreSettings {
     /// waits at most ten times as long.
     pub flush_removals_after: Duration,
     /// Flush permits. All shards of a node share them, because they share the disk and the threads that reads need.
-    pub flush_turns: Arc<Semaphore>,
+    pub flush_permits: Arc<Semaphore>,
     /// Permits for reading flushed data by position, shared by all shards of a node. Without them, apply would queue behind pages
     /// from every shard, and a long replay behind every query that is catching up.
-    pub position_turns: Arc<Semaphore>,
+    pub position_permits: Arc<Semaphore>,
     /// The minimum disk space, in bytes, that a checkpoint install leaves free. WAL writes and flushes continue during an
     /// install, and a full disk stops the node.
     pub install_free_bytes_min: u64,
     /// Whether the disk is nearly full when the store opens, in which case pending deletions do not trim chunks. Update it later
-    /// with [`set_room_short`](super::ShardStore::set_room_short).
-    pub is_room_short: bool,
+    /// with [`set_low_on_space`](super::ShardStore::set_low_on_space).
+    pub is_low_on_space: bool,
     /// Seeds the hash maps, so that clients cannot force collisions, and the memtable size jitter.
     pub hash_seed: u64,
     /// The state machine. Replicas with different state machines diverge.
@@ -65,10 +65,10 @@ impl Default for StoreSettings {
             mass_deletion_events_min: 50_000,
             compact_idle: Duration::from_secs(1),
             flush_removals_after: Duration::from_secs(2),
-            flush_turns: Arc::new(Semaphore::new(1)),
-            position_turns: Arc::new(Semaphore::new(JOBS_MAX)),
+            flush_permits: Arc::new(Semaphore::new(1)),
+            position_permits: Arc::new(Semaphore::new(JOBS_MAX)),
             install_free_bytes_min: 64 * 1024 * 1024,
-            is_room_short: false,
+            is_low_on_space: false,
             hash_seed: 0,
             state_machine: Arc::new(CairnStateMachine),
             applied: None,

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::StoreSettings;
 use super::cache::Caches;
 use super::cache::head::HeadCache;
-use crate::engine::Table;
+use crate::engine::Keyspace;
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
 use crate::memtable::{Guess, Memtable, Seeded};
@@ -34,7 +34,7 @@ pub(crate) struct Frozen {
 
 /// The memtables, caches and keyspace of the current generation.
 pub(crate) struct State {
-    pub(crate) keyspace: Arc<dyn Table>,
+    pub(crate) keyspace: Arc<dyn Keyspace>,
     pub(crate) generation: u64,
     /// The caches that belong to `keyspace`. Readers take both together.
     pub(crate) caches: Arc<Caches>,
@@ -52,7 +52,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(keyspace: Arc<dyn Table>, generation: u64, meta: Meta, settings: &StoreSettings) -> Self {
+    pub(crate) fn new(keyspace: Arc<dyn Keyspace>, generation: u64, meta: Meta, settings: &StoreSettings) -> Self {
         let (seed, flushed) = (Seeded(settings.hash_seed), meta.applied);
         let caches = Arc::new(Caches::new(seed, settings.chunk_cache_bytes_max));
         let active = Memtable::new(seed);

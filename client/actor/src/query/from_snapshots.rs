@@ -14,7 +14,7 @@ use std::future::ready;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
 
-use cairn_client::internals::attended;
+use cairn_client::internals::run_in_task;
 use cairn_client::{Cairn, Criteria, Error, PersistenceId, Position, SequenceNumber, Snapshot, SnapshotInfo, StoredEvent};
 use futures::stream::{self, BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
@@ -139,7 +139,7 @@ impl ReadJournal {
             Until::Never => self.events_by_persistence_id(persistence_id, after),
         };
         let journal = self.cairn.journal_of(persistence_id.clone());
-        let deletions = stream::once(attended(async move {
+        let deletions = stream::once(run_in_task(async move {
             Ok((journal.persistence_id().clone(), journal.highest_acknowledged().await?.deleted_to))
         }));
         Ok(Reader::new(self.cairn.clone(), stream::iter([Ok(start)]).boxed(), events, deletions.boxed(), to).into_stream())
@@ -159,7 +159,7 @@ impl ReadJournal {
         let starts = listed.map_ok(move |journal| {
             let after = positions.get(&journal.shard).copied();
             // Keep the load running: it would miss its deadline if a busy reader stopped polling it or dropped `next`.
-            attended(Start::after(cairn.clone(), journal.persistence_id, after))
+            run_in_task(Start::after(cairn.clone(), journal.persistence_id, after))
         });
         let starts = starts.try_buffered(SNAPSHOTS_AHEAD_MAX).try_filter_map(|start| ready(Ok(start)));
         let listed = selection.journals(&self.cairn).try_filter(|journal| ready(journal.snapshots > 0));
@@ -292,7 +292,7 @@ impl Reader {
             return Ok(None);
         }
         let (cairn, of, numbers) = (self.cairn.clone(), persistence_id.clone(), last.0 + 1..=self.to);
-        let snapshot = attended(async move { newest_snapshot(&cairn, &of, numbers).await }).await?;
+        let snapshot = run_in_task(async move { newest_snapshot(&cairn, &of, numbers).await }).await?;
         if let Some(snapshot) = &snapshot {
             self.last.insert(persistence_id.clone(), snapshot.info.sequence_number);
         }

@@ -15,7 +15,7 @@ fn claimed(cairn: &Cairn, persistence_id: &PersistenceId, claim: Option<&Claim>)
     let journal = cairn.journal_of(persistence_id.clone());
     match claim {
         None => journal,
-        Some(claim) => journal.in_the_name_of(&claim.writer, Some(claim.epoch)),
+        Some(claim) => journal.on_behalf_of(&claim.writer, Some(claim.epoch)),
     }
 }
 

@@ -7,7 +7,7 @@
 
 use bytes::{BufMut, Bytes};
 use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
-use cairn_machine::{Event, Gathered, Invalid, Payload, Sink, check_size};
+use cairn_machine::{BufferedSink, Event, Invalid, Payload, Sink, check_size};
 use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint, skip_field};
 
 use crate::number::sequence_number;
@@ -26,7 +26,7 @@ const DATA: u32 = 3;
 
 /// Encodes an event as field number `field` of a message. `field` must be below 16.
 pub fn encode_event(field: u32, event: &Event, buf: &mut impl BufMut) {
-    let out = &mut Gathered::into(buf);
+    let out = &mut BufferedSink::new(buf);
     put_length(out, field, event_len(event));
     put_event(out, event);
 }

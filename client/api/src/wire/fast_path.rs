@@ -8,7 +8,7 @@
 //! deeper.
 
 use bytes::{BufMut, Bytes};
-use cairn_machine::{Gathered, Sink};
+use cairn_machine::{BufferedSink, Sink};
 use prost::Message;
 use prost::encoding::{WireType, message};
 
@@ -76,7 +76,7 @@ pub(crate) fn responses_len(responses: &[Response]) -> usize {
 pub(crate) fn put_responses(responses: &[Response], target: &mut impl BufMut) {
     for response in responses {
         match StoredResponse::of(response) {
-            Some(fast) => fast.put(&mut Gathered::into(target)),
+            Some(fast) => fast.put(&mut BufferedSink::new(target)),
             None => message::encode(RESPONSES, response, target),
         }
     }

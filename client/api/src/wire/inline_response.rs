@@ -8,9 +8,9 @@ use crate::v1::ShortAnswer;
 use crate::wire::bounded_codec::malformed;
 
 /// The maximum total size of the messages in an inline response. For larger reads, the overhead of a separate RPC is small.
-pub const SHORT_ANSWER_BYTES_MAX: usize = 128 * 1024;
+pub const INLINE_RESPONSE_BYTES_MAX: usize = 128 * 1024;
 
-/// The stream exceeds [`SHORT_ANSWER_BYTES_MAX`].
+/// The stream exceeds [`INLINE_RESPONSE_BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLong;
 
@@ -20,7 +20,7 @@ impl ShortAnswer {
     /// # Errors
     /// [`TooLong`] if the message does not fit. The inline read must then be [declined](Self::declined).
     pub fn push(&mut self, message: &impl Message) -> Result<(), TooLong> {
-        if self.bytes() + message.encoded_len() > SHORT_ANSWER_BYTES_MAX {
+        if self.bytes() + message.encoded_len() > INLINE_RESPONSE_BYTES_MAX {
             return Err(TooLong);
         }
         self.messages.push(message.encode_to_vec().into());

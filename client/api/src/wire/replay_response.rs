@@ -67,7 +67,7 @@ impl EncodedEvents {
 
     /// Like [`Self::expecting`], for a reader that accepts raw writes.
     #[must_use]
-    pub fn expecting_whole_writes(events: usize) -> Self {
+    pub fn expecting_raw_writes(events: usize) -> Self {
         Self { writer: Some(WriterId::default()), ..Self::expecting(events) }
     }
 
@@ -140,7 +140,7 @@ impl ReplaySink for EncodedEvents {
         put_stored(&mut self.fields, event);
     }
 
-    fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
+    fn put_raw_write(&mut self, write: &StoredWrite) -> bool {
         let Some(writer) = &mut self.writer else { return false };
         let include_writer = *writer != write.writer;
         if include_writer {

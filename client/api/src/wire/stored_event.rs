@@ -10,7 +10,7 @@
 //! - An invalid event is reported on conversion, with the name of the field.
 
 use bytes::{Buf, BufMut, Bytes};
-use cairn_machine::{Gathered, Invalid, Sink, StoredEvent as Stored, Timestamp};
+use cairn_machine::{BufferedSink, Invalid, Sink, StoredEvent as Stored, Timestamp};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, int64, skip_field};
 
@@ -130,7 +130,7 @@ fn take_field(stored: &mut Stored, message: &Bytes, field: Field<'_>) -> Result<
 
 impl prost::Message for StoredEvent {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        let out = &mut Gathered::into(buf);
+        let out = &mut BufferedSink::new(buf);
         if self.has_event { put_stored(out, &self.stored) } else { put_envelope(out, &self.stored) }
     }
 

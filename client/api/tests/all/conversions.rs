@@ -4,9 +4,9 @@ use bytes::Bytes;
 use cairn_api::v1::pipeline_request;
 use cairn_api::{Follow, FollowShard, Freshness, HighestReply, Listing, Recover, Replay, SnapshotInfo, reply, v1};
 use cairn_machine::{
-    AtomicWrite, Beginning, Claim, ClaimReply, Criteria, DeleteReply, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, Payload,
-    PersistenceId, Position, Refusal, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, ShardId, SnapshotChunk,
-    SnapshotData, StoredEvent, Timestamp, WithdrawUpload, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    AbortUpload, AtomicWrite, Beginning, Claim, ClaimReply, Criteria, DeleteReply, DeleteSnapshot, DeleteSnapshots, DeleteTo,
+    Event, Payload, PersistenceId, Position, Refusal, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, ShardId,
+    SnapshotChunk, SnapshotData, StoredEvent, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -211,8 +211,8 @@ proptest! {
         let bytes = if payload.bytes.is_empty() { Bytes::from_static(b"x") } else { payload.bytes.clone() };
         let chunk = SnapshotChunk { persistence_id: persistence_id.clone(), save_id, index: 3, bytes: bytes.clone() };
         prop_assert_eq!(SnapshotChunk::try_from(round_trip(v1::UploadRequest::from(chunk.clone()))).unwrap(), chunk);
-        let withdraw = WithdrawUpload { persistence_id: persistence_id.clone(), save_id };
-        prop_assert_eq!(WithdrawUpload::try_from(round_trip(v1::WithdrawRequest::from(withdraw.clone()))).unwrap(), withdraw);
+        let withdraw = AbortUpload { persistence_id: persistence_id.clone(), save_id };
+        prop_assert_eq!(AbortUpload::try_from(round_trip(v1::WithdrawRequest::from(withdraw.clone()))).unwrap(), withdraw);
         let save = SaveSnapshot {
             persistence_id: persistence_id.clone(),
             sequence_number,

@@ -67,10 +67,10 @@ fn generated(write: &StoredWrite, writer_before: &WriterId) -> v1::WholeWrite {
 
 /// Encodes a page. Write `i` is sent raw if bit `i` of `raw_mask` is set.
 fn page(writes: &[StoredWrite], raw_mask: u8) -> Vec<u8> {
-    let mut events = v1::EncodedEvents::expecting_whole_writes(0);
+    let mut events = v1::EncodedEvents::expecting_raw_writes(0);
     for (index, write) in writes.iter().enumerate() {
         match raw_mask >> index & 1 {
-            1 => assert!(events.put_whole_write(write)),
+            1 => assert!(events.put_raw_write(write)),
             _ => events_of(write).for_each(|event| events.put_event(&event)),
         }
     }
@@ -85,7 +85,7 @@ fn two_events() -> StoredWrite {
 #[test]
 fn raw_writes_are_only_sent_on_request() {
     let mut events = v1::EncodedEvents::expecting(2);
-    assert!(!events.put_whole_write(&two_events()));
+    assert!(!events.put_raw_write(&two_events()));
     assert!(events.is_empty());
 }
 

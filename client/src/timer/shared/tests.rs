@@ -23,7 +23,7 @@ fn runtime() -> Runtime {
 }
 
 fn never_within(time: Duration) -> impl Future<Output = Option<()>> + Unpin {
-    Box::pin(answer_by(Instant::now() + time, pending()))
+    Box::pin(response_by(Instant::now() + time, pending()))
 }
 
 /// Measures a wait on a task that nothing else wakes.

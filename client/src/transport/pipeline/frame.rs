@@ -5,7 +5,7 @@ use cairn_api::v1::PipelineResponse;
 use cairn_api::wire::bounded_codec::CountingDecoder;
 use cairn_api::wire::event::{length_delimited_len, number_len, put_length, put_number};
 use cairn_api::wire::field_numbers::{REQUEST_ID, REQUESTS, WRITE};
-use cairn_machine::{Gathered, Sink};
+use cairn_machine::{BufferedSink, Sink};
 use tonic::Status;
 use tonic::codec::{Codec, EncodeBuf, Encoder};
 
@@ -49,7 +49,7 @@ impl Frame {
     }
 
     fn encode(self, buffer: &mut impl BufMut) {
-        let out = &mut Gathered::into(buffer);
+        let out = &mut BufferedSink::new(buffer);
         for (request_id, kind, body) in self.requests {
             put_length(out, REQUESTS, request_len(request_id, &body));
             put_number(out, REQUEST_ID, request_id.cast_signed());

@@ -104,7 +104,7 @@ impl RestoreError {
 
     /// Whether the source is corrupt or incomplete.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::SurvivorDamaged { .. })
     }
 

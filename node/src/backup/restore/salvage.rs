@@ -187,7 +187,7 @@ impl Survivor {
         }
         let record = match identity::read_record(&*fs, dir).await {
             Ok(record) => record.ok_or_else(|| refused(dir, "it has no identity file; name the data_dir of a node"))?,
-            Err(error @ IdentityError::Damaged { .. }) => return Err(damaged(error.to_string())),
+            Err(error @ IdentityError::Corrupt { .. }) => return Err(damaged(error.to_string())),
             Err(error) => return Err(refused(dir, error)),
         };
         let (source, node_id) = (Source::new(record.identity.cluster_id, record.shards), record.identity.node_id);
@@ -207,16 +207,16 @@ impl Survivor {
             _ => refused(dir, error),
         })?;
         let marks = Marks::read(&*fs, dir).await;
-        let own = marks.and_then(|marks| marks.check_not_foreign(&[record.identity.birth_id], Some(record.identity)));
+        let own = marks.and_then(|marks| marks.check_not_foreign(&[record.identity.instance_id], Some(record.identity)));
         own.map_err(|error| refused(dir, error))?;
         let is_quarantined = match quarantine::check(&*fs, dir).await {
             Ok(()) => false,
-            Err(StartError::Condemned { .. }) => true,
+            Err(StartError::Quarantined { .. }) => true,
             Err(error) => return Err(refused(dir, error)),
         };
         let settings = LogSettings { shards_max: source.shards, ..LogSettings::default() };
         let (log, writer, _) = Log::open(fs, log_dir(dir), settings).await.map_err(|error| match error {
-            LogError::Damaged { .. } => damaged(error.to_string()),
+            LogError::Corrupt { .. } => damaged(error.to_string()),
             _ => refused(dir, error),
         })?;
         Ok(Self { dir: dir.to_owned(), source, node_id, is_quarantined, log, _writer: writer, _lock: lock })

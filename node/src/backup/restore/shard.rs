@@ -130,8 +130,8 @@ impl ShardRestore {
     fn checkpoint_error(&self, error: CheckpointError) -> RestoreError {
         match error {
             CheckpointError::Refused { .. } => self.damaged(error.to_string()),
-            CheckpointError::NoRoom { bytes, free_bytes } => RestoreError::NoRoom { bytes, free_bytes },
-            CheckpointError::Tables(error) => error.into(),
+            CheckpointError::NoSpace { bytes, free_bytes } => RestoreError::NoRoom { bytes, free_bytes },
+            CheckpointError::Store(error) => error.into(),
         }
     }
 }

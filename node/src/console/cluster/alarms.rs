@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn readiness_reasons_are_explained_once_and_worst_first() {
-        let reasons = [NotReady::Lagging(ShardId(0), 9), NotReady::Lagging(ShardId(1), 8), NotReady::DiskHangs];
+        let reasons = [NotReady::Lagging(ShardId(0), 9), NotReady::Lagging(ShardId(1), 8), NotReady::DiskStalled];
         let reasons = reasons.iter().map(ToString::to_string).chain(["from_a_later_release".to_owned()]).collect();
         let expected = ["Node 3 has a stalled disk.", "Node 3 is catching up.", "Node 3 is not ready."];
         assert_eq!(titles(|status| status.not_ready = reasons), expected);

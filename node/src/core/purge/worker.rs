@@ -8,8 +8,8 @@ use cairn_api::v1::PurgeResponse;
 use cairn_api::v1::purge_response::{State, Upload};
 use cairn_machine::limits::UPLOAD_IDLE_MICROS_MAX;
 use cairn_storage::StoreError;
-use cairn_storage::engine::Compaction;
-use cairn_storage::fjall_engine::places_aside;
+use cairn_storage::engine::CompactionOutcome;
+use cairn_storage::fjall_engine::quarantine_paths;
 use cairn_storage::fs::Fs;
 use cairn_storage::log::Log;
 use futures::future::try_join_all;
@@ -118,17 +118,17 @@ impl Worker {
 
     async fn until_done<Step>(&self, shard: &Shard, step: impl Fn() -> Step) -> Result<(), String>
     where
-        Step: Future<Output = Result<Compaction, StoreError>>,
+        Step: Future<Output = Result<CompactionOutcome, StoreError>>,
     {
         let (mut attempts, mut busy_since) = (0, None);
         loop {
             let (reason, is_final) = match step().await.map_err(text)? {
-                Compaction::Done => return Ok(()),
-                Compaction::NotItsTurn => {
+                CompactionOutcome::Done => return Ok(()),
+                CompactionOutcome::Busy => {
                     let reason = "a checkpoint transfer, a backup, a long read or a compaction is using the files";
                     (reason.to_owned(), busy_since.get_or_insert_with(Instant::now).elapsed() >= BUSY_MAX)
                 }
-                Compaction::Postponed { reason } => {
+                CompactionOutcome::Postponed { reason } => {
                     attempts += 1;
                     (reason, attempts >= ATTEMPTS_MAX)
                 }
@@ -143,7 +143,7 @@ impl Worker {
 
     async fn quarantined(&self) -> Result<Vec<String>, String> {
         let mut found = Vec::new();
-        for dir in places_aside(&self.store_dir) {
+        for dir in quarantine_paths(&self.store_dir) {
             if self.fs.exists(&dir).await.map_err(|error| format!("check existence of {}: {error}", dir.display()))? {
                 found.push(dir.display().to_string());
             }

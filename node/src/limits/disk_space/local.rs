@@ -34,10 +34,10 @@ impl LocalDisk {
         let space = self.space().await;
         let nearly_full = is_nearly_full(&self.settings, nearly_full_before, space);
         let open = groups.all();
-        open.iter().for_each(|group| group.store().set_room_short(nearly_full));
+        open.iter().for_each(|group| group.store().set_low_on_space(nearly_full));
         // Uses the upper threshold, so that the log kept for a lagging follower is dropped before writes are rejected.
         let is_short = space.available < self.settings.writable_above_bytes;
-        open.iter().for_each(|group| group.set_room_short(is_short));
+        open.iter().for_each(|group| group.set_low_on_space(is_short));
         groups.set_disk_nearly_full(nearly_full);
         self.publish(DiskState {
             free_bytes: (space.available != u64::MAX).then_some(space.available),

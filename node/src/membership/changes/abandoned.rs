@@ -30,7 +30,7 @@ pub(crate) async fn remove_abandoned_learners(core: Arc<Core>) {
 
 async fn remove_if_abandoned(core: &Core, shard: &Shard, learner: &NodeInfo) {
     let (id, first) = (learner.node_id, &core.shards[0]);
-    let has_left_first = first.group.has_known(id) && first.group.status().members.get(id).is_none();
+    let has_left_first = first.group.is_or_was_member(id) && first.group.status().members.get(id).is_none();
     if shard.id != first.id && !has_left_first || core.statuses().iter().any(|status| status.members.is_voter(id)) {
         return;
     }
@@ -47,10 +47,10 @@ async fn remove_if_abandoned(core: &Core, shard: &Shard, learner: &NodeInfo) {
 /// this one.
 async fn voter_in_place_of(core: &Core, learner: &NodeInfo) -> Option<NodeId> {
     // Over the open connection first, which is the answer in nearly every case.
-    if !core.peers.greet(vec![learner.clone()]).await.is_empty() {
+    if !core.peers.probe_all(vec![learner.clone()]).await.is_empty() {
         return None;
     }
     let found = core.peers.node_at(&core.peers.address_of(learner)).await.ok()?;
-    let is_found = |voter: &NodeInfo| (voter.node_id, voter.birth_id) == (found.node_id, found.birth_id);
+    let is_found = |voter: &NodeInfo| (voter.node_id, voter.instance_id) == (found.node_id, found.instance_id);
     core.statuses().iter().all(|status| status.members.voters.iter().any(is_found)).then_some(found.node_id)
 }

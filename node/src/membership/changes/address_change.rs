@@ -50,7 +50,7 @@ async fn shards_with(core: &Core, node_id: NodeId) -> Result<Vec<&Shard>, Failur
 async fn check_against_others(core: &Core, node: &NodeInfo) -> Result<(), Failure> {
     let members = core.statuses().into_iter().flat_map(|status| [status.members.voters, status.members.learners]).flatten();
     let others = members.filter(|other| other.node_id != node.node_id && other.node_id != core.own.node_id).collect();
-    let probed = core.peers.greet(others).await;
+    let probed = core.peers.probe_all(others).await;
     for other in probed.values().map(|hello| &hello.node).chain([&core.own]).filter(|other| other.node_id != node.node_id) {
         if other.client_address == node.client_address {
             return Err(unsafe_change(format!(

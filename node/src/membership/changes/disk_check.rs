@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_api::v1::Failure;
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Hello, NodeInfo, is_majority};
+use cairn_raft::{NodeInfo, ProbeResponse, is_majority};
 
 use super::steps::probe_voters;
 use super::unsafe_change;
@@ -22,7 +22,7 @@ pub(super) async fn check_free_space(
     leaves: Option<NodeId>,
     joins: Option<&NodeInfo>,
 ) -> Result<(), Failure> {
-    let mut probed = core.peers.greet(joins.into_iter().cloned().collect()).await;
+    let mut probed = core.peers.probe_all(joins.into_iter().cloned().collect()).await;
     // Probes the voters only if needed, because a dead node takes 1 s to time out.
     if core.disk.borrow().is_nearly_full_anywhere() || probed.values().any(|hello| hello.disk_nearly_full) {
         probed.extend(probe_voters(core).await);
@@ -46,7 +46,7 @@ pub(super) async fn check_free_space(
 
 /// The known state of the voters' disks.
 struct Disks {
-    probed: BTreeMap<NodeId, Hello>,
+    probed: BTreeMap<NodeId, ProbeResponse>,
     /// As of the disk monitor's last poll.
     nearly_full_before: BTreeSet<NodeId>,
 }
@@ -54,7 +54,7 @@ struct Disks {
 impl Disks {
     /// Returns a nearly full voter if the shard is writable with the voters `now` but not with the voters `then`.
     fn blocking_voter(&self, shard: ShardId, now: &BTreeSet<NodeId>, then: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let sound = |voter: &NodeId| self.probed.get(voter).filter(|hello| hello.is_sound_in(shard));
+        let sound = |voter: &NodeId| self.probed.get(voter).filter(|hello| hello.is_consistent_in(shard));
         let is_full = |voter: &NodeId| sound(voter).map(|hello| counts_as_full(hello, &self.nearly_full_before));
         let has_space = |voter: &NodeId| is_full(voter) == Some(false);
         // Assumes the worst of a node that is not serving: it may be fetching this shard's state store for hours.
@@ -72,11 +72,11 @@ mod tests {
 
     /// The voter that blocks a removal in each of two shards. Of five voters, node 1 is nearly full and node 2 responds with
     /// `second`.
-    fn blocking_voters(second: impl FnOnce(Hello) -> Hello) -> [Option<NodeId>; 2] {
+    fn blocking_voters(second: impl FnOnce(ProbeResponse) -> ProbeResponse) -> [Option<NodeId>; 2] {
         let voters = [1, 2, 3, 4, 5].map(NodeId);
         let [full, other, .., leaves] = voters;
         let mut probed = BTreeMap::from(voters.map(|voter| (voter, healthy(voter))));
-        probed.insert(full, Hello { disk_nearly_full: true, ..healthy(full) });
+        probed.insert(full, ProbeResponse { disk_nearly_full: true, ..healthy(full) });
         probed.insert(other, second(healthy(other)));
         let disks = Disks { probed, nearly_full_before: BTreeSet::new() };
         let (now, then) = (BTreeSet::from(voters), voters.into_iter().filter(|voter| *voter != leaves).collect());
@@ -85,11 +85,14 @@ mod tests {
 
     #[test]
     fn inconsistent_voter_does_not_count_in_the_affected_shard_only() {
-        assert_eq!(blocking_voters(|healthy| Hello { unsound_shards: vec![ShardId(1)], ..healthy }), [None, Some(NodeId(1))]);
+        assert_eq!(
+            blocking_voters(|healthy| ProbeResponse { inconsistent_shards: vec![ShardId(1)], ..healthy }),
+            [None, Some(NodeId(1))]
+        );
     }
 
     #[test]
     fn voter_that_is_still_starting_does_not_count() {
-        assert_eq!(blocking_voters(|healthy| Hello { serves: false, ..healthy }), [Some(NodeId(1)); 2]);
+        assert_eq!(blocking_voters(|healthy| ProbeResponse { serves: false, ..healthy }), [Some(NodeId(1)); 2]);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::NodeId;
-use cairn_raft::{Hello, NodeInfo};
+use cairn_raft::{NodeInfo, ProbeResponse};
 use futures::future::join_all;
 use tokio::time::Instant;
 use tonic::Status;
@@ -48,8 +48,8 @@ async fn gone(core: &Core, node: &NodeInfo) -> String {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
         // Reuses the connection. Reconnecting would end the node's heartbeat stream.
-        match with_retries(|| core.peers.hello(&node.peer_address)).await {
-            Ok(hello) if hello.node.birth_id == node.birth_id => responded_at = Instant::now(),
+        match with_retries(|| core.peers.probe(&node.peer_address)).await {
+            Ok(hello) if hello.node.instance_id == node.instance_id => responded_at = Instant::now(),
             Ok(_) => return format!("{node} has lost its data, or a different node responds at its address"),
             Err(status) if responded_at.elapsed() >= UNRESPONSIVE_MAX => {
                 return probe_failure(&node.peer_address, &status).message;
@@ -60,7 +60,7 @@ async fn gone(core: &Core, node: &NodeInfo) -> String {
 }
 
 /// Probes the node at an address over a new connection.
-pub(super) async fn probe_at(core: &Core, peer_address: &str) -> Result<Hello, Failure> {
+pub(super) async fn probe_at(core: &Core, peer_address: &str) -> Result<ProbeResponse, Failure> {
     if !cairn_api::is_address(peer_address) {
         return Err(Failure::new(Reason::Invalid, format!("peer_address: {peer_address:?} is not host:port")));
     }
@@ -68,13 +68,13 @@ pub(super) async fn probe_at(core: &Core, peer_address: &str) -> Result<Hello, F
 }
 
 /// The first probe gives a joining node the cluster's id. It aborts that probe, and only then opens its shards.
-async fn probe_started(core: &Core, peer_address: &str) -> Result<Hello, Status> {
-    let mut probed = core.peers.hello_anew(peer_address).await;
+async fn probe_started(core: &Core, peer_address: &str) -> Result<ProbeResponse, Status> {
+    let mut probed = core.peers.probe_uncached(peer_address).await;
     if probed.as_ref().is_err_and(|status| status.code() == tonic::Code::Aborted) {
         let end = Instant::now() + UNRESPONSIVE_MAX;
         while !probed.as_ref().is_ok_and(|hello| hello.serves) && Instant::now() < end {
             tokio::time::sleep(RETRY_INTERVAL).await;
-            probed = core.peers.hello_anew(peer_address).await;
+            probed = core.peers.probe_uncached(peer_address).await;
         }
     }
     probed
@@ -98,7 +98,7 @@ pub(super) async fn check_joining_node(
     core: &Core,
     shards: &[Shard],
     peer_address: &str,
-    hello: Hello,
+    hello: ProbeResponse,
     replaced: Option<NodeId>,
 ) -> Result<NodeInfo, Failure> {
     refresh_members(core, shards).await?;
@@ -125,9 +125,11 @@ where
     let (ask, mut checks) = (&ask, Vec::new());
     for member in members {
         checks.push(async move {
-            let is_displaced = member.birth_id == node.birth_id
+            let is_displaced = member.instance_id == node.instance_id
                 || member.peer_address == node.peer_address
-                || with_retries(|| ask(member.peer_address.clone())).await.is_ok_and(|found| found.birth_id == node.birth_id);
+                || with_retries(|| ask(member.peer_address.clone()))
+                    .await
+                    .is_ok_and(|found| found.instance_id == node.instance_id);
             is_displaced.then_some(member)
         });
     }
@@ -146,7 +148,7 @@ pub(super) async fn check_reachability(core: &Core, node: &NodeInfo, staying: &[
 }
 
 pub(super) fn check_heartbeat(core: &Core, node: &NodeInfo, heartbeat: Option<Duration>) -> Result<(), Failure> {
-    if let (Some(theirs), Some(ours)) = (heartbeat, core.groups.hello().heartbeat)
+    if let (Some(theirs), Some(ours)) = (heartbeat, core.groups.probe_response().heartbeat)
         && theirs != ours
     {
         let message = format!(
@@ -175,7 +177,7 @@ where
     result
 }
 
-fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), Failure> {
+fn check_waiting(core: &Core, peer_address: &str, hello: &ProbeResponse) -> Result<(), Failure> {
     let node = &hello.node;
     if hello.cluster_id != core.identity.cluster_id {
         return Err(unsafe_change(format!("the node at {peer_address} is configured for cluster {}", hello.cluster_id)));
@@ -186,7 +188,7 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
     }
     check_heartbeat(core, node, hello.heartbeat)?;
     let known: Vec<_> = core.shards.iter().filter_map(|shard| shard.group.status().members.get(node.node_id).cloned()).collect();
-    if let Some(other) = known.iter().find(|known| known.birth_id != node.birth_id) {
+    if let Some(other) = known.iter().find(|known| known.instance_id != node.instance_id) {
         let id = node.node_id;
         return Err(unsafe_change(format!(
             "node id {id} is taken by another node, {other}: clear the new node's data_dir, remove cluster.founders, and start it \
@@ -202,7 +204,7 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &Hello) -> Result<(), F
     if !known.is_empty() {
         return Ok(());
     }
-    if hello.born {
+    if hello.initialized {
         let message = format!(
             "{node} has already been part of a cluster or of a failed change; a joining node must be empty: clear its \
              data_dir and give it a new node.id"

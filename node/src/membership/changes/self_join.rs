@@ -41,7 +41,7 @@ impl Changes {
         let is_candidate = |known: &&NodeInfo| **known == NodeInfo { node_id: known.node_id, ..node.clone() };
         let node_id = members.iter().find(is_candidate).map_or_else(|| unused_id(&core, &members), |known| Ok(known.node_id))?;
         let node = NodeInfo { node_id, ..node };
-        let is_staying = |member: &NodeInfo| member.birth_id != node.birth_id && !there.contains(member);
+        let is_staying = |member: &NodeInfo| member.instance_id != node.instance_id && !there.contains(member);
         let staying: Vec<_> = members.into_iter().filter(is_staying).collect();
         if has_old_files && there.is_empty() {
             return Err(unsafe_change(format!(
@@ -64,8 +64,10 @@ impl Changes {
 
     /// Makes an admitted node a voter of every shard, in place of its former selves. Fails with `NotFound` if it was removed.
     pub(crate) async fn promote(core: Arc<Core>, node_id: NodeId) -> Result<(), Failure> {
-        let has_left =
-            core.shards.iter().any(|shard| shard.group.has_known(node_id) && shard.group.status().members.get(node_id).is_none());
+        let has_left = core
+            .shards
+            .iter()
+            .any(|shard| shard.group.is_or_was_member(node_id) && shard.group.status().members.get(node_id).is_none());
         let Some(node) = core.shards[0].group.status().members.get(node_id).cloned().filter(|_| !has_left) else {
             return Err(Failure::new(Reason::NotFound, format!("node {node_id} was removed from the cluster; {REJOIN_REMEDY}")));
         };
@@ -90,7 +92,7 @@ fn members(core: &Core) -> Vec<NodeInfo> {
 fn unused_id(core: &Core, members: &[NodeInfo]) -> Result<NodeId, Failure> {
     let highest = members.last().map_or(0, |node| node.node_id.0);
     let mut ids = (highest..u64::MAX).map(|id| NodeId(id + 1));
-    let unused = ids.find(|id| !core.shards.iter().any(|shard| shard.group.has_known(*id)));
+    let unused = ids.find(|id| !core.shards.iter().any(|shard| shard.group.is_or_was_member(*id)));
     unused.ok_or_else(|| unsafe_change(format!("there is no node id above {highest}: replace that member first")))
 }
 
@@ -99,11 +101,11 @@ async fn former_selves(core: &Core, node: &NodeInfo) -> Result<Vec<NodeId>, Fail
     let others = members(core).into_iter().filter(|member| member.node_id != node.node_id).collect();
     let former = displaced_by(node, others, |address| node_at(core, address)).await;
     // After the listing, so that a late request of a node that was wiped since cannot remove its successor.
-    if probe_at(core, &node.peer_address).await?.node.birth_id != node.birth_id {
+    if probe_at(core, &node.peer_address).await?.node.instance_id != node.instance_id {
         return Err(unsafe_change(format!("another node responds in place of {node}")));
     }
     // A member that has moved away from this address still responds.
-    let alive = core.peers.greet(former.clone()).await;
+    let alive = core.peers.probe_all(former.clone()).await;
     Ok(former.iter().map(|member| member.node_id).filter(|id| !alive.contains_key(id)).collect())
 }
 

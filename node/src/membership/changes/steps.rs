@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{ChangeResponse, Failure};
 use cairn_machine::{NodeId, ShardId};
-use cairn_raft::{Fitness, GroupMembers, Hello, MembersError};
+use cairn_raft::{Fitness, GroupMembers, MembersError, ProbeResponse};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +30,7 @@ pub(super) struct Steps {
     caller_gone: CancellationToken,
     end: Instant,
     /// The voters' probe responses, once probed.
-    probed: Option<BTreeMap<NodeId, Hello>>,
+    probed: Option<BTreeMap<NodeId, ProbeResponse>>,
     /// Failed leadership transfers per target.
     failed_transfers: BTreeMap<NodeId, u32>,
 }
@@ -62,7 +62,7 @@ impl Steps {
     fn rank(&self, shard: ShardId, voters: &mut [NodeId]) {
         voters.sort_by_key(|voter| {
             let hello = self.probed.as_ref().and_then(|probed| probed.get(voter));
-            let fitness = hello.filter(|hello| hello.is_sound_in(shard)).map(Hello::fitness);
+            let fitness = hello.filter(|hello| hello.is_consistent_in(shard)).map(ProbeResponse::fitness);
             (fitness.is_none(), fitness <= Some(Fitness::Moved), self.failed_transfers.get(voter), Reverse(fitness))
         });
     }
@@ -132,12 +132,12 @@ impl Steps {
 }
 
 /// Probes the voters of all shards. Those that do not respond are omitted.
-pub(super) async fn probe_voters(core: &Core) -> BTreeMap<NodeId, Hello> {
+pub(super) async fn probe_voters(core: &Core) -> BTreeMap<NodeId, ProbeResponse> {
     let own = core.identity.node_id;
     let voters = core.statuses().into_iter().flat_map(|status| status.members.voters);
     let (as_known, others): (Vec<_>, Vec<_>) = voters.partition(|node| node.node_id == own);
-    let mut probed = core.peers.greet(others).await;
-    probed.insert(own, as_known.iter().fold(core.groups.hello(), Hello::held_against));
+    let mut probed = core.peers.probe_all(others).await;
+    probed.insert(own, as_known.iter().fold(core.groups.probe_response(), ProbeResponse::compared_with));
     probed
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
     use crate::limits::disk_space::tests::healthy;
 
-    fn with_probes(probes: impl IntoIterator<Item = Hello>) -> Steps {
+    fn with_probes(probes: impl IntoIterator<Item = ProbeResponse>) -> Steps {
         let probed = probes.into_iter().map(|hello| (hello.node.node_id, hello)).collect();
         Steps { probed: Some(probed), ..Steps::begin(CancellationToken::new()) }
     }
@@ -195,10 +195,10 @@ mod tests {
     fn voter_with_a_failed_transfer_ranks_before_one_that_moved() {
         let [unreachable, not_serving, moved, lost, burdened, well] = [1, 2, 3, 4, 5, 6].map(NodeId);
         let mut steps = with_probes([
-            Hello { serves: false, ..healthy(not_serving) },
-            Hello { has_moved: true, ..healthy(moved) },
+            ProbeResponse { serves: false, ..healthy(not_serving) },
+            ProbeResponse { has_moved: true, ..healthy(moved) },
             healthy(lost),
-            Hello { applies_behind: true, ..healthy(burdened) },
+            ProbeResponse { applies_behind: true, ..healthy(burdened) },
             healthy(well),
         ]);
         steps.record_failed_transfer(lost);
@@ -211,8 +211,8 @@ mod tests {
     fn inconsistent_voter_ranks_last_only_in_the_affected_shard() {
         let [inconsistent, not_serving] = [1, 2].map(NodeId);
         let steps = with_probes([
-            Hello { unsound_shards: vec![ShardId(1)], ..healthy(inconsistent) },
-            Hello { serves: false, ..healthy(not_serving) },
+            ProbeResponse { inconsistent_shards: vec![ShardId(1)], ..healthy(inconsistent) },
+            ProbeResponse { serves: false, ..healthy(not_serving) },
         ]);
         let first = |shard| {
             let mut voters = [inconsistent, not_serving];

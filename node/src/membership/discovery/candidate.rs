@@ -159,7 +159,7 @@ impl Candidacy<'_> {
             tracing::error!(reason, "this node's data is unusable; it replaces itself once every shard has a quorum without it");
         }
         let waiting = self.waiting;
-        let identity = Identity { cluster_id: Uuid::nil(), node_id: poller.own.node_id, birth_id: poller.own.birth_id };
+        let identity = Identity { cluster_id: Uuid::nil(), node_id: poller.own.node_id, instance_id: poller.own.instance_id };
         let report_waiting = || drop(waiting.node.set((addresses.clone(), identity)));
         if !poller.is_sole_founder() {
             report_waiting();
@@ -183,7 +183,7 @@ impl Candidacy<'_> {
     }
 
     async fn poller(&mut self, connector: Arc<dyn PeerConnector>) -> Result<Poller, StartError> {
-        let Candidate { birth_id, past } = self.candidate().await?;
+        let Candidate { instance_id, past } = self.candidate().await?;
         let Settings { cluster, discovery, node, .. } = &*self.settings;
         let mut founders = Vec::from_iter(cluster.founders.iter().map(|it| (NodeId(it.node_id), it.peer_address.clone())));
         founders.sort();
@@ -195,7 +195,7 @@ impl Candidacy<'_> {
         };
         let is_empty = past == Past::Empty && !cluster.join && (mode == Mode::Founders || cluster.id.is_nil());
         let (peer_address, client_address) = (self.settings.peer_address().to_owned(), self.settings.client_address().to_owned());
-        let own = NodeInfo { node_id: NodeId(node_id), birth_id, peer_address, client_address };
+        let own = NodeInfo { node_id: NodeId(node_id), instance_id, peer_address, client_address };
         let response = DiscoverResponse {
             cluster_name: cluster_name.clone(),
             state: if is_empty { State::Empty } else { State::Joining }.into(),
@@ -215,12 +215,12 @@ impl Candidacy<'_> {
             Origin::Empty => Past::Empty,
             Origin::Corrupt(damage) => Past::Member { cluster_id: damage.former.map(|former| former.cluster_id) },
             // Another initial member may have recorded this instance id.
-            Origin::Unfinished(record) => return Ok(Candidate { birth_id: record.identity.birth_id, past: Past::Empty }),
+            Origin::Unfinished(record) => return Ok(Candidate { instance_id: record.identity.instance_id, past: Past::Empty }),
         };
         let (fs, unusable) = (&*self.components.fs, StartError::of_dir(self.dir));
         let stored = candidate::read(fs, self.dir).await.map_err(&unusable)?;
         let stored = stored.filter(|stored| stored.past != Past::Empty || past == Past::Empty);
-        let candidate = stored.unwrap_or_else(|| Candidate { past, birth_id: self.random_uuid() });
+        let candidate = stored.unwrap_or_else(|| Candidate { past, instance_id: self.random_uuid() });
         // Also if it is stored: a killed process may have left it unsynced.
         candidate::write(fs, self.dir, &candidate).await.map_err(unusable)?;
         Ok(candidate)
@@ -252,7 +252,7 @@ impl Candidacy<'_> {
             listed: &poller.listed,
             node_ids: &poller.node_ids,
             shards: self.settings.cluster.shards,
-            birth_id: poller.own.birth_id,
+            instance_id: poller.own.instance_id,
             is_empty: poller.is_empty,
             cluster_id: former_cluster.or(Some(name).filter(|name| !name.is_nil())),
             rules: self.rules,
@@ -281,20 +281,20 @@ impl Candidacy<'_> {
         if !poller.service.stop_being_empty(Some(news)) {
             return Err(None);
         }
-        let own = founders.iter().find(|node| node.birth_id == poller.own.birth_id).expect("the survey checks that");
-        let identity = Identity { cluster_id, node_id: own.node_id, birth_id: own.birth_id };
+        let own = founders.iter().find(|node| node.instance_id == poller.own.instance_id).expect("the survey checks that");
+        let identity = Identity { cluster_id, node_id: own.node_id, instance_id: own.instance_id };
         Ok(Outcome { record: Record { identity, shards }, founders })
     }
 
     /// A node that an operator adds learns the cluster's id from the probe that begins the change.
     fn await_operator(&self, poller: &Poller, called_by: Option<Uuid>) -> Result<Outcome, String> {
-        let NodeInfo { node_id, birth_id, ref peer_address, .. } = poller.own;
+        let NodeInfo { node_id, instance_id, ref peer_address, .. } = poller.own;
         let cluster_id = called_by.ok_or_else(|| {
             format!(
                 "waiting to be added: run `cairn cluster add {peer_address}`, or `cairn cluster replace OLD_ID {peer_address}`"
             )
         })?;
-        let record = Record { identity: Identity { cluster_id, node_id, birth_id }, shards: self.settings.cluster.shards };
+        let record = Record { identity: Identity { cluster_id, node_id, instance_id }, shards: self.settings.cluster.shards };
         Ok(Outcome { record, founders: Vec::new() })
     }
 
@@ -321,7 +321,7 @@ impl Candidacy<'_> {
             match Peer::at(&poller.connector, address).admit(request.clone()).await {
                 Ok(node_id) => {
                     poller.service.stop_being_empty(None);
-                    let admitted = Identity { cluster_id, node_id, birth_id: poller.own.birth_id };
+                    let admitted = Identity { cluster_id, node_id, instance_id: poller.own.instance_id };
                     let identity = self.rules.successor(self.former(), admitted);
                     return Ok(Outcome { record: Record { identity, shards }, founders: Vec::new() });
                 }
@@ -398,7 +398,7 @@ impl Poller {
         let peer_states = self.ask(founders.iter().map(|node| node.peer_address.clone()).collect()).await;
         for node in founders {
             let found = match &peer_states[&node.peer_address] {
-                Ok(peer_state) if peer_state.node.birth_id == node.birth_id => continue,
+                Ok(peer_state) if peer_state.node.instance_id == node.instance_id => continue,
                 Ok(_) => "another node responds",
                 Err(reason) => reason,
             };

@@ -78,7 +78,7 @@ impl MemberService {
     /// A candidate replaces the member with its address, so it must be the one that responds there.
     async fn check_responds(&self, node: &NodeInfo) -> Result<(), Failure> {
         let found = match self.node_at(node.peer_address.clone()).await {
-            Ok(found) if found.birth_id == node.birth_id => return Ok(()),
+            Ok(found) if found.instance_id == node.instance_id => return Ok(()),
             Ok(_) => "another node responds".to_owned(),
             Err(status) => describe(&status),
         };

@@ -29,7 +29,7 @@ pub(super) struct Survey<'a> {
     /// The node ids of `listed` in a founder list. Empty with `discovery.peers`.
     pub node_ids: &'a [NodeId],
     pub shards: u16,
-    pub birth_id: Uuid,
+    pub instance_id: Uuid,
     /// Whether it may become an initial member.
     pub is_empty: bool,
     /// The id or the `cluster.id` of the only cluster that it may join.
@@ -60,7 +60,7 @@ impl Survey<'_> {
             if has_other_name || self.cluster_id.is_some_and(|only| !is_named(*cluster_id, only)) {
                 continue;
             }
-            if self.is_empty && founders.iter().any(|node| node.birth_id == self.birth_id) {
+            if self.is_empty && founders.iter().any(|node| node.instance_id == self.instance_id) {
                 return Step::Adopt { cluster_id: *cluster_id, shards: *shards, founders: founders.clone() };
             }
             clusters.entry((*cluster_id, *shards)).or_default().push(address.clone());
@@ -81,7 +81,7 @@ impl Survey<'_> {
             None => {
                 let others = peer_states
                     .iter()
-                    .filter(|(_, peer_state)| !peer_state.as_ref().is_ok_and(|it| it.node.birth_id == self.birth_id));
+                    .filter(|(_, peer_state)| !peer_state.as_ref().is_ok_and(|it| it.node.instance_id == self.instance_id));
                 let each: String =
                     others.map(|(address, peer_state)| format!("; {address} {}", self.describe(peer_state))).collect();
                 let cluster = self.cluster_id.map_or_else(|| "its cluster".to_owned(), |id| format!("cluster {id}"));
@@ -120,7 +120,7 @@ impl Survey<'_> {
         }
         let (mut instances, mut client_addresses) = (BTreeSet::new(), BTreeSet::new());
         for (address, node) in required.iter().zip(&founders) {
-            if !instances.insert(node.birth_id) {
+            if !instances.insert(node.instance_id) {
                 return Err(format!("{address} leads to the same node as another listed peer: list each node once"));
             }
             if !client_addresses.insert(&node.client_address) {
@@ -133,7 +133,7 @@ impl Survey<'_> {
             return Err(format!("a listed peer advertises {local}, which {remote} cannot reach: check its advertised address"));
         }
         match (required.first(), founders.first()) {
-            (_, Some(first)) if first.birth_id == self.birth_id => Ok(founders),
+            (_, Some(first)) if first.instance_id == self.instance_id => Ok(founders),
             (Some(first), _) => Err(format!("{first} is about to bootstrap the cluster; if this lasts, see its log")),
             (None, _) => Err("no peer responds".to_owned()),
         }
@@ -188,7 +188,7 @@ mod tests {
 
     fn node(n: u64) -> NodeInfo {
         let (peer_address, client_address) = (format!("n{n}:2"), format!("n{n}:1"));
-        NodeInfo { node_id: NodeId(n), birth_id: Uuid::from_u128(n.into()), peer_address, client_address }
+        NodeInfo { node_id: NodeId(n), instance_id: Uuid::from_u128(n.into()), peer_address, client_address }
     }
 
     fn empty(n: u64) -> PeerState {
@@ -203,13 +203,13 @@ mod tests {
     /// The step of node `own` if all listed peers are empty, except for `others`.
     fn step(own: u64, is_empty: bool, others: Vec<(u64, Result<PeerState, String>)>) -> Step {
         let all = (1..=3).map(|n| (n, Ok(empty(n)))).chain(others);
-        let (listed, birth_id) = (&listed(), node(own).birth_id);
+        let (listed, instance_id) = (&listed(), node(own).instance_id);
         let survey = Survey {
             cluster_name: "orders",
             listed,
             node_ids: &[],
             shards: 2,
-            birth_id,
+            instance_id,
             is_empty,
             cluster_id: None,
             rules: &CairnDiscovery,
@@ -236,7 +236,7 @@ mod tests {
             (3, Ok(PeerState { phase: Phase::Joining, ..empty(3) }), "n3:2 has the files of a former member"),
             (3, Ok(PeerState { phase: Phase::Empty { peers: vec!["x:1".into()] }, ..empty(3) }), "lists the peers x:1"),
             (3, Ok(empty(2)), "list each node once"),
-            (3, Ok(PeerState { node: NodeInfo { birth_id: Uuid::max(), ..node(2) }, ..empty(3) }), "two peers advertise n2:1"),
+            (3, Ok(PeerState { node: NodeInfo { instance_id: Uuid::max(), ..node(2) }, ..empty(3) }), "two peers advertise n2:1"),
             (4, Err("timed out".to_owned()), "n4:2 does not respond"),
         ] {
             let step = step(1, true, vec![(peer, peer_state)]);
@@ -266,13 +266,13 @@ mod tests {
 
     #[test]
     fn corrupt_node_of_a_replaced_cluster_must_empty_its_directory() {
-        let (listed, birth_id, cluster_id) = (&listed(), node(3).birth_id, Some(CLUSTER));
+        let (listed, instance_id, cluster_id) = (&listed(), node(3).instance_id, Some(CLUSTER));
         let survey = Survey {
             cluster_name: "orders",
             listed,
             node_ids: &[],
             shards: 2,
-            birth_id,
+            instance_id,
             is_empty: false,
             cluster_id,
             rules: &CairnDiscovery,
@@ -287,13 +287,13 @@ mod tests {
     fn founder_keeps_its_node_id_and_never_joins() {
         let (listed, node_ids) = (&listed(), &[1, 5, 9].map(NodeId));
         let founder = |n: u64, node_id| PeerState { node: NodeInfo { node_id: NodeId(node_id), ..node(n) }, ..empty(n) };
-        let (birth_id, cluster_id) = (node(1).birth_id, Some(CLUSTER));
+        let (instance_id, cluster_id) = (node(1).instance_id, Some(CLUSTER));
         let survey = Survey {
             cluster_name: "orders",
             listed,
             node_ids,
             shards: 2,
-            birth_id,
+            instance_id,
             is_empty: true,
             cluster_id,
             rules: &CairnDiscovery,

@@ -11,8 +11,8 @@ use crate::network::proto::Member;
 pub(super) const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 
 pub(super) fn put_node(node: &NodeInfo) -> Member {
-    let NodeInfo { node_id, birth_id, peer_address, client_address } = node.clone();
-    Member { node_id: node_id.0, instance_id: birth_id.to_string(), peer_address, client_address }
+    let NodeInfo { node_id, instance_id, peer_address, client_address } = node.clone();
+    Member { node_id: node_id.0, instance_id: instance_id.to_string(), peer_address, client_address }
 }
 
 pub(super) fn take_node(node: Option<Member>) -> Result<NodeInfo, Status> {
@@ -20,7 +20,7 @@ pub(super) fn take_node(node: Option<Member>) -> Result<NodeInfo, Status> {
     if let Some(address) = [&peer_address, &client_address].into_iter().find(|address| !cairn_api::is_address(address)) {
         return Err(Status::invalid_argument(format!("{address:?} is not host:port")));
     }
-    Ok(NodeInfo { node_id: NodeId(node_id), birth_id: take_uuid(&instance_id)?, peer_address, client_address })
+    Ok(NodeInfo { node_id: NodeId(node_id), instance_id: take_uuid(&instance_id)?, peer_address, client_address })
 }
 
 pub(super) fn take_uuid(text: &str) -> Result<Uuid, Status> {

@@ -114,10 +114,10 @@ mod tests {
 
     #[tokio::test]
     async fn connection_outlasts_an_unknown_method_but_not_a_failure() {
-        let identity = Identity { cluster_id: Uuid::nil(), node_id: NodeId(1), birth_id: Uuid::nil() };
+        let identity = Identity { cluster_id: Uuid::nil(), node_id: NodeId(1), instance_id: Uuid::nil() };
         let channels = Channels::new(Peers::new(identity, Arc::new(Unused), None), Arc::new(Unused));
         let (peer_address, client_address) = ("peer:1".to_owned(), "peer:2".to_owned());
-        let peer = NodeInfo { node_id: NodeId(2), birth_id: Uuid::nil(), peer_address, client_address };
+        let peer = NodeInfo { node_id: NodeId(2), instance_id: Uuid::nil(), peer_address, client_address };
         for (code, is_kept) in [(Code::Unimplemented, true), (Code::Unavailable, false)] {
             let response = channels.call_on(&peer, (), |_, _| async { Err::<Response<()>, _>(Status::new(code, "")) }).await;
             assert_eq!(response.map_err(|status| status.code()), Err(code));

@@ -27,7 +27,7 @@ pub trait Relay: Send + Sync + 'static {
     /// Sends at least one valid command to the leader, after all earlier ones. `respond` may be called before this returns.
     fn forward(&self, commands: Vec<Command>, respond: Respond);
 
-    /// Resolves once every earlier command has been admitted by a leader or never can be. A settling read that starts then
+    /// Resolves once every earlier command has been admitted by a leader or never can be. A resolving read that starts then
     /// reflects the final outcome of each.
     fn flush(&self) -> BoxFuture<'static, Result<(), Failure>>;
 

@@ -49,13 +49,13 @@ pub(super) fn of(item: &Item, target: &dyn Target) -> usize {
             Command::Write(write) => write.atomic_writes.iter().map(of_atomic_write).sum(),
             Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, .. }) => {
                 let numbers = criteria.sequence_number_max.0.saturating_sub(criteria.sequence_number_min.0).saturating_add(1);
-                let deleted_max = numbers.min(target.snapshots_known(persistence_id).unwrap_or(SNAPSHOTS_ASSUMED).into());
+                let deleted_max = numbers.min(target.cached_snapshot_count(persistence_id).unwrap_or(SNAPSHOTS_ASSUMED).into());
                 deleted_max as usize * DELETED_SNAPSHOT
             }
             Command::Claim(_)
             | Command::DeleteTo(_)
             | Command::SnapshotChunk(_)
-            | Command::WithdrawUpload(_)
+            | Command::AbortUpload(_)
             | Command::SaveSnapshot(_)
             | Command::DeleteSnapshot(_) => 0,
         }

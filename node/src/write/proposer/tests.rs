@@ -51,7 +51,7 @@ impl Target for HeldTarget {
     }
 
     /// The number at the end of the id.
-    fn snapshots_known(&self, persistence_id: &PersistenceId) -> Option<u32> {
+    fn cached_snapshot_count(&self, persistence_id: &PersistenceId) -> Option<u32> {
         persistence_id.as_str().rsplit_once('-')?.1.parse().ok()
     }
 }
@@ -66,8 +66,8 @@ impl HeldTarget {
         }
     }
 
-    fn take_in(&self) -> PendingProposal {
-        self.pending_proposals.take_in(self.term.load(Ordering::Relaxed))
+    fn register_proposal(&self) -> PendingProposal {
+        self.pending_proposals.register_proposal(self.term.load(Ordering::Relaxed))
     }
 
     fn waiting(&self) -> usize {
@@ -149,7 +149,7 @@ impl Fixture {
         let admitted = self.admission.admit(items.len(), bytes).expect("is admitted");
         self.proposer.submit(Submission::of_stream(
             items,
-            CommandPermits { admitted, pending_proposal: self.target.take_in() },
+            CommandPermits { admitted, pending_proposal: self.target.register_proposal() },
             self.responses_sender.clone(),
         ));
     }
@@ -302,7 +302,7 @@ async fn timed_out_proposal_stays_pending_until_its_reply() {
     let unknown = fixture.responses.recv().await.expect("has a response");
     assert_eq!(unknown.outcome.expect_err("has no reply").reason(), Reason::Unknown);
     let is_settled =
-        async || tokio::time::timeout(Duration::from_secs(1), fixture.target.pending_proposals.settled()).await.is_ok();
+        async || tokio::time::timeout(Duration::from_secs(1), fixture.target.pending_proposals.resolved()).await.is_ok();
     assert!(!is_settled().await);
     answer.send(Ok(replies(&batch))).expect("is awaited");
     assert!(is_settled().await);
@@ -381,7 +381,7 @@ async fn command_is_proposed_after_its_caller_is_dropped() {
     let fixture = fixture(1);
     let admitted = fixture.admission.admit(1, 10).expect("is admitted");
     let (submission, answer) =
-        Submission::of_one(claim(1), 10, CommandPermits { admitted, pending_proposal: fixture.target.take_in() });
+        Submission::of_one(claim(1), 10, CommandPermits { admitted, pending_proposal: fixture.target.register_proposal() });
     fixture.proposer.submit(submission);
     drop(answer);
     let (batch, reply) = fixture.target.next().await;

@@ -80,7 +80,7 @@ async fn corrupt_wal_that_names_no_owner_is_kept() {
     remove_marks(&mut machines, 3).await;
     machines.corrupt_log(3).await;
     let before = machines.files(3).await;
-    assert!(refusal(&mut machines, 3).await.is_damage());
+    assert!(refusal(&mut machines, 3).await.is_corruption());
     assert_eq!(machines.files(3).await, before);
 }
 
@@ -92,7 +92,7 @@ async fn missing_wal_is_not_repaired_whatever_else_is_corrupt() {
     for corrupt in ["log/notes", "condemned", "identity"] {
         machines.overwrite(3, corrupt, 20, b"?").await;
         let error = refusal(&mut machines, 3).await;
-        assert!(error.is_damage() && error.to_string().contains("check that it is mounted"), "{corrupt}: {error}");
+        assert!(error.is_corruption() && error.to_string().contains("check that it is mounted"), "{corrupt}: {error}");
     }
     machines.machine(3).memory_fs().remove(Path::new("memory/identity")).await.expect("is removed");
     assert!(refusal(&mut machines, 3).await.to_string().contains("check that it is mounted"));

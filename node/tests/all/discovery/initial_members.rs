@@ -39,9 +39,9 @@ async fn begin_old_bootstrap(machines: &mut Machines, n: u64, initialized_shards
     let (fs, log) = (machines.machine(n).memory_fs().clone(), Path::new("memory/log"));
     let member = |n: u64| {
         let (peer_address, client_address) = (peer_address(n), client_address(n));
-        NodeInfo { node_id: NodeId(n), peer_address, client_address, birth_id: Uuid::from_u128(n.into()) }
+        NodeInfo { node_id: NodeId(n), peer_address, client_address, instance_id: Uuid::from_u128(n.into()) }
     };
-    let identity = Identity { cluster_id: name(), node_id: NodeId(n), birth_id: member(n).birth_id };
+    let identity = Identity { cluster_id: name(), node_id: NodeId(n), instance_id: member(n).instance_id };
     write_identity(&fs, Path::new("memory"), identity, 2).await;
     let (log, writer, _) = Log::open(Arc::new(fs), log.to_owned(), LogSettings::default()).await.expect("opens");
     tokio::spawn(writer.run());

@@ -248,7 +248,7 @@ async fn stale_agent_stops_after_its_successor_has_pruned() {
     (fixture.settings.keep, fixture.settings.base_interval) = (Some(20 * SECOND), 20 * SECOND);
     fixture.spawn();
     fixture.write_for(310).await;
-    assert!(matches!(first.await.unwrap(), Error::Disappeared { .. }));
+    assert!(matches!(first.await.unwrap(), Error::LastIncrementMissing { .. }));
     fixture.check_caught_up().await;
 }
 

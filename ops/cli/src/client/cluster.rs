@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::Context;
 use cairn_client::{Builder, Cairn, Error, Write};
 use cairn_machine::WriteReply;
-use cairn_node::TelemetrySettings;
 
 use crate::global_options::GlobalOptions;
 use crate::jsonl::import::Target;

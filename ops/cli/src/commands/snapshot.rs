@@ -198,7 +198,7 @@ async fn abort_uploads_on_error(saving: impl AsyncFnOnce(&mut Option<Cairn>) -> 
     let mut connected = None;
     let saved = signals::interruptible(saving(&mut connected)).await;
     if let (Some(cairn), Err(_)) = (connected, &saved) {
-        signals::interruptible(cairn.uploads_ended().map(Ok)).await?;
+        signals::interruptible(cairn.wait_for_uploads().map(Ok)).await?;
     }
     saved
 }

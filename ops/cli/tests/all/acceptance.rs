@@ -41,7 +41,7 @@ fn each_event_is_exported_once_after_killing_two_leaders_and_then_all_nodes() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
     // `cairn dev` creates the files. The nodes then run as separate processes, so that each can be killed.
-    let endpoints = Cluster::lay_out(&dir, &[]);
+    let endpoints = Cluster::create(&dir, &[]);
     let mut cluster = Cluster::nodes_of(&dir, &endpoints, 3);
     cluster.ready();
 

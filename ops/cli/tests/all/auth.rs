@@ -54,7 +54,7 @@ fn commands_authenticate_by_token_or_certificate_and_nothing_prints_a_token() {
         policy += &run_in(dir, &[], &format!("auth token {line}")).ok();
     }
     let tokens = ["app", "ops"].map(|name| fs::read_to_string(dir.join(name)).expect("it exists").trim().to_owned());
-    let endpoints = Cluster::lay_out(&dir.join("cluster"), &[]);
+    let endpoints = Cluster::create(&dir.join("cluster"), &[]);
     let mut cluster = Cluster::not_started(&dir.join("cluster"), &endpoints, 3);
     let settings = [
         ("CAIRN_TLS__CERT_FILE", "certs/node.crt"),

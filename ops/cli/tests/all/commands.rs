@@ -392,7 +392,7 @@ fn closed_pipe_is_not_a_failure() {
 #[test]
 fn sole_survivor_exports_snapshots_and_deleted_journals() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
-    let endpoints = Cluster::lay_out(temporary.path(), &[]);
+    let endpoints = Cluster::create(temporary.path(), &[]);
     let mut lost = Cluster::nodes_of(temporary.path(), &endpoints, 3);
     lost.run(&["journal", "append", "order-1", "one", "two", "three"]).ok();
     lost.run_with_input(&["snapshot", "save", "order-1", "2", "-"], b"one and two").ok();

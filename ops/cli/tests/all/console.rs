@@ -26,7 +26,7 @@ fn read_with_key(address: &str, key: &str) -> String {
 #[test]
 fn journals_need_the_private_console_key() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let endpoints = Cluster::lay_out(dir.path(), &["--nodes", "1"]);
+    let endpoints = Cluster::create(dir.path(), &["--nodes", "1"]);
     let file = dir.path().join("node-1/console-key");
     // As in a directory of an earlier release.
     std::fs::remove_file(&file).expect("the first start has written it");

@@ -132,7 +132,7 @@ fn credentials_go_only_to_the_cluster_of_their_context_and_are_never_printed() {
         .map(|line| user.run(&format!("auth token {line}")).ok());
     fs::write(user.path("auth.toml"), policy.concat()).expect("the directory is writable");
     let token = fs::read_to_string(user.path("app")).expect("it exists").trim().to_owned();
-    let endpoint = Cluster::lay_out(&user.path("cluster"), &["--nodes", "1"]);
+    let endpoint = Cluster::create(&user.path("cluster"), &["--nodes", "1"]);
     let mut cluster = Cluster::not_started(&user.path("cluster"), &endpoint, 1);
     let mut node = user.command();
     node.env("CAIRN_AUTH__FILE", "auth.toml").env("CAIRN_AUTH__ALLOW_PLAINTEXT_TOKENS", "true");

@@ -97,7 +97,7 @@ fn file_names_are_synced_before_a_segment_or_keyspace_version_uses_them() {
     }
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().canonicalize().expect("it exists").join("cluster");
-    let mut cluster = Cluster::not_started(&dir, &Cluster::lay_out(&dir, &["--nodes", "1"]), 1);
+    let mut cluster = Cluster::not_started(&dir, &Cluster::create(&dir, &["--nodes", "1"]), 1);
     // Bootstrap again, so that the creation of every file is traced.
     std::fs::remove_dir_all(dir.join("node-1")).expect("it has a data directory");
     let trace = dir.join("trace");

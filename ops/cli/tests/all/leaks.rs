@@ -105,7 +105,7 @@ fn control_characters_are_escaped_in_all_output_and_survive_an_export() {
 fn log_escapes_control_characters() {
     for format in ["text", "json"] {
         let temporary = tempfile::tempdir().expect("a temporary directory");
-        let endpoints = Cluster::lay_out(temporary.path(), &["--nodes", "1"]);
+        let endpoints = Cluster::create(temporary.path(), &["--nodes", "1"]);
         let mut cluster = Cluster::not_started(temporary.path(), &endpoints, 1);
         let mut node = cairn();
         let dir = temporary.path().join(format!("odd{}", String::from_iter(UNSAFE)));

@@ -35,7 +35,7 @@ fn voters(status: &serde_json::Value) -> Vec<u64> {
 fn nodes_are_added_replaced_and_removed_without_data_loss() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path();
-    let endpoints = Cluster::lay_out(&dir.join("cluster"), &["--shards", "2"]);
+    let endpoints = Cluster::create(&dir.join("cluster"), &["--shards", "2"]);
     let mut cluster = Cluster::nodes_of(&dir.join("cluster"), &endpoints, 3);
     cluster.ready();
     let text: String = include_str!("../../data/sample.jsonl").lines().take(300).flat_map(|line| [line, "\n"]).collect();
@@ -81,7 +81,7 @@ fn nodes_are_added_replaced_and_removed_without_data_loss() {
 #[test]
 fn commands_skip_a_first_endpoint_that_is_stalled_or_removed() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
-    let endpoints = Cluster::lay_out(temporary.path(), &[]);
+    let endpoints = Cluster::create(temporary.path(), &[]);
     let cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
     cluster.ready();
     // The deadline is shorter than the delay that the first endpoint would cause.
@@ -107,7 +107,7 @@ fn commands_skip_a_first_endpoint_that_is_stalled_or_removed() {
 fn node_with_a_different_secret_is_excluded_and_logs_why() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
-    let mut cluster = Cluster::not_started(&dir, &Cluster::lay_out(&dir, &[]), 3);
+    let mut cluster = Cluster::not_started(&dir, &Cluster::create(&dir, &[]), 3);
     let set_secret = |cluster: &Cluster, node: usize, secret: &str| {
         let settings = cluster.settings_file(node);
         let text = std::fs::read_to_string(&settings).expect("dev wrote it");
@@ -132,7 +132,7 @@ fn node_with_a_different_secret_is_excluded_and_logs_why() {
 #[test]
 fn bench_runs_while_a_node_is_down() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
-    let endpoints = Cluster::lay_out(temporary.path(), &[]);
+    let endpoints = Cluster::create(temporary.path(), &[]);
     let mut cluster = Cluster::nodes_of(temporary.path(), &endpoints, 3);
     cluster.ready();
     cluster.kill_node(3);
@@ -154,7 +154,7 @@ fn dev_restarts_a_cluster_with_a_removed_node() {
 fn check_detects_a_wiped_sole_initial_member() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("cluster");
-    let founder = Cluster::lay_out(&dir, &["--nodes", "1"]);
+    let founder = Cluster::create(&dir, &["--nodes", "1"]);
     let mut cluster = Cluster::nodes_of(&dir, &founder, 1);
     cluster.ready();
     let (added, peer, process) = waiting_node(&cluster, temporary.path(), 2);

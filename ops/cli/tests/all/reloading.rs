@@ -19,7 +19,7 @@ struct Secured {
 impl Secured {
     fn new(variables: &'static [(&'static str, &'static str)]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let endpoints = Cluster::lay_out(dir.path(), &["--nodes", "1"]);
+        let endpoints = Cluster::create(dir.path(), &["--nodes", "1"]);
         Self { cluster: Cluster::not_started(dir.path(), &endpoints, 1), dir, variables }
     }
 

@@ -52,7 +52,7 @@ fn commands_use_mutual_tls_on_every_connection() {
     for line in ["certs ca", "certs node node --host localhost,127.0.0.1", "certs client app"] {
         run_in(dir, &[], line).ok();
     }
-    let endpoints = Cluster::lay_out(&dir.join("cluster"), &[]);
+    let endpoints = Cluster::create(&dir.join("cluster"), &[]);
     let mut cluster = Cluster::not_started(&dir.join("cluster"), &endpoints, 3);
     let client = [("CAIRN_TLS_CA", "certs/ca.crt"), ("CAIRN_TLS_CERT", "certs/app.crt"), ("CAIRN_TLS_KEY", "certs/app.key")];
     for node in 1..=3 {

@@ -113,7 +113,7 @@ fn start_node(command: &mut Command, log: PathBuf) -> Process {
 }
 
 pub fn single_node(dir: &Path) -> Cluster {
-    let cluster = Cluster::nodes_of(dir, &Cluster::lay_out(dir, &["--nodes", "1", "--shards", "2"]), 1);
+    let cluster = Cluster::nodes_of(dir, &Cluster::create(dir, &["--nodes", "1", "--shards", "2"]), 1);
     cluster.ready();
     cluster
 }

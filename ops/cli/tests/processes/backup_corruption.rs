@@ -29,7 +29,7 @@ fn archive_of_version_1_restores() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
     let dir = root.cluster();
-    let cluster = Cluster::not_started(&dir, &Cluster::lay_out(&dir, &["--nodes", "1"]), 1);
+    let cluster = Cluster::not_started(&dir, &Cluster::create(&dir, &["--nodes", "1"]), 1);
     let archive = Archive::in_directory(&fixture());
     let listed = archive.run(&["-o", "json", "backup", "ls", "--from"]).json();
     assert_eq!((&listed["shards"], listed["points"].as_array().map(Vec::len)), (&2.into(), Some(2)), "{listed}");
@@ -51,7 +51,7 @@ fn flipped_bit_or_truncation_in_any_object_fails_verify_and_restore() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
     let (dir, objects) = (root.cluster(), objects());
-    Cluster::lay_out(&dir, &["--nodes", "1"]);
+    Cluster::create(&dir, &["--nodes", "1"]);
     let (copy, config) = (dir.join("archive"), dir.join("node-1.toml"));
     for name in &objects {
         std::fs::create_dir_all(copy.join(name).parent().expect("a folder")).expect("the directory is writable");

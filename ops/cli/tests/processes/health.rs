@@ -192,7 +192,7 @@ fn without_an_intact_copy_every_node_keeps_its_store_and_serves() {
 fn single_node_stays_corrupt_and_serves_until_its_file_is_restored() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let endpoints = Cluster::lay_out(&root.cluster(), &["--nodes", "1", "--shards", "2"]);
+    let endpoints = Cluster::create(&root.cluster(), &["--nodes", "1", "--shards", "2"]);
     let mut cluster = with_cold_data(Cluster::not_started(&root.cluster(), &endpoints, 1), &[Scrub::Often]);
     let corruption = Corruption::corrupt(&cluster, 1);
     wait_for_line(&cluster, 1, &["no other node has a copy"]);

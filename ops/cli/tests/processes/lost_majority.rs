@@ -116,7 +116,7 @@ fn unusable_directories_are_refused_with_the_remedy() {
     let root = ClusterDir::new();
     let dir = root.cluster();
     let [one, other] = ["one", "other"].map(|name| {
-        Cluster::lay_out(&dir.join(name), &["--nodes", "1"]);
+        Cluster::create(&dir.join(name), &["--nodes", "1"]);
         dir.join(name).join("node-1")
     });
     let restore = |from: &[&Path], to: &Path| -> RunResult {

@@ -77,7 +77,7 @@ impl Drop for ClusterDir {
 
 /// Creates the files of a three-node cluster in `dir` without leaving it running.
 fn create_cluster(dir: &Path) -> Cluster {
-    let endpoints = Cluster::lay_out(dir, &["--shards", "2"]);
+    let endpoints = Cluster::create(dir, &["--shards", "2"]);
     Cluster::not_started(dir, &endpoints, 3)
 }
 

@@ -183,7 +183,7 @@ impl Cluster {
     }
 
     /// Creates a cluster with `cairn dev`, stops it and returns its endpoints.
-    pub fn lay_out(dir: &Path, more: &[&str]) -> String {
+    pub fn create(dir: &Path, more: &[&str]) -> String {
         let dev = Self::dev(dir, more);
         let endpoints = dev.endpoints.clone();
         assert_eq!(dev.stop(), 0);

@@ -35,7 +35,7 @@ use crate::runtime::{self, NodeInstant};
 use crate::settings::Timing;
 use crate::status::{Leadership, is_majority};
 use crate::store::log_store::LogMeter;
-use crate::transport::peers::{Hello, Peers};
+use crate::transport::peers::{Peers, ProbeResponse};
 
 /// The quorum is probed after it has acknowledged nothing new for this many election timeouts.
 const UNACKED_ELECTIONS: u32 = 4;
@@ -136,12 +136,13 @@ impl QuorumWatch {
 
     /// Whether a quorum responds to a probe, regardless of its disks.
     async fn is_quorum_reachable(&self) -> bool {
-        self.is_quorum(Some(self.me()), |others| self.peers.greet(others)).await
+        self.is_quorum(Some(self.me()), |others| self.peers.probe_all(others)).await
     }
 
     /// Whether a quorum reports that it has the shard open and no stalled disk.
     async fn is_quorum_serving(&self) -> bool {
-        let serving = async |others| self.peers.greet(others).await.into_iter().filter(|(_, response)| response.serves).collect();
+        let serving =
+            async |others| self.peers.probe_all(others).await.into_iter().filter(|(_, response)| response.serves).collect();
         self.is_quorum(Some(self.me()), serving).await
     }
 
@@ -149,11 +150,11 @@ impl QuorumWatch {
     /// given. Uses the membership from before the probe, because a node added meanwhile was not probed.
     async fn is_quorum<F>(&self, with: Option<NodeId>, probe: impl FnOnce(Vec<NodeInfo>) -> F) -> bool
     where
-        F: Future<Output = BTreeMap<NodeId, Hello>>,
+        F: Future<Output = BTreeMap<NodeId, ProbeResponse>>,
     {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let others = members.nodes().map(|(_, node)| node.clone()).filter(|node| node.node_id != self.me()).collect();
-        let consistent = probe(others).await.into_iter().filter(|(_, response)| response.is_sound_in(self.shard));
+        let consistent = probe(others).await.into_iter().filter(|(_, response)| response.is_consistent_in(self.shard));
         let nodes: BTreeSet<u64> = consistent.map(|(node_id, _)| node_id).chain(with).map(|NodeId(id)| id).collect();
         members.get_joint_config().iter().all(|voters| is_majority(voters.intersection(&nodes).count(), voters.len()))
     }

@@ -18,7 +18,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cairn_storage::read_progress::ReadsProgress;
+use cairn_storage::read_progress::ReadProgress;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::group::{Group, Inner};
@@ -48,8 +48,8 @@ impl StallCounter {
         self.done = done;
     }
 
-    fn sample_reads(&mut self, reads: ReadsProgress) {
-        self.sample(reads.is_under_way, Some(reads.ended));
+    fn sample_reads(&mut self, reads: ReadProgress) {
+        self.sample(reads.is_in_progress, Some(reads.ended));
     }
 }
 
@@ -79,7 +79,7 @@ impl DiskProgress {
         let log_polls = self.syncs.stuck_polls.max(self.log_reads.stuck_polls);
         let store_polls = self.store_reads.iter().map(|reads| reads.stuck_polls).fold(self.applies.stuck_polls, u32::max);
         let (is_stalled, durable) = (log_polls.max(store_polls) >= stall_polls, self.syncs.done);
-        match (inner.is_disk_hung.swap(is_stalled, Ordering::Relaxed), is_stalled) {
+        match (inner.is_disk_stalled.swap(is_stalled, Ordering::Relaxed), is_stalled) {
             (false, true) => tracing::warn!(shard = %group.shard(), durable, applied = self.applies.done, "the disk is stalled"),
             (true, false) => tracing::info!(shard = %group.shard(), "the disk has recovered from a stall"),
             _ => {}
@@ -112,7 +112,7 @@ impl DiskProgress {
         let applied = inner.store.applied().map(|id| id.index);
         self.syncs.sample(last > durable, durable);
         self.log_reads.sample_reads(inner.log_reads.progress());
-        let lookups = inner.store.look_ups_of_applies();
+        let lookups = inner.store.apply_lookups();
         let has_new_lookups = std::mem::replace(&mut self.lookups, lookups) != lookups;
         self.applies.sample(committed > applied && !has_new_lookups, applied);
         self.store_reads.iter_mut().zip(inner.store.reads()).for_each(|(work, reads)| work.sample_reads(reads));
@@ -156,7 +156,7 @@ fn others(group: &Group, durable: Option<u64>) -> OtherVoters {
 /// Whether a majority of the voters, excluding this node, is alive and reports that it is serving.
 async fn others_serve(group: &Group) -> bool {
     let status = group.status();
-    let probed = group.peers().greet(group.live_voters(&status).map(|(voter, _)| voter.clone()).collect()).await;
+    let probed = group.peers().probe_all(group.live_voters(&status).map(|(voter, _)| voter.clone()).collect()).await;
     are_enough(&status, probed.values().filter(|response| response.serves).count())
 }
 

@@ -27,7 +27,7 @@ use crate::error::MembersError;
 use crate::group::Group;
 use crate::group::membership::{Change, refused};
 use crate::runtime;
-use crate::transport::peers::{Fitness, Hello};
+use crate::transport::peers::{Fitness, ProbeResponse};
 
 pub use backoff::TransferBackoff;
 use ranking::Candidate;
@@ -58,7 +58,7 @@ impl Group {
     /// After this process was paused, all followers look unreachable, so it waits up to two leases for one to respond.
     pub async fn relinquish_leadership(&self, timeout: Duration) -> bool {
         let end = Instant::now() + timeout;
-        let response_deadline = end.min(Instant::now() + self.silent_max());
+        let response_deadline = end.min(Instant::now() + self.unreachable_after());
         while self.is_leader() && Instant::now() < end {
             let Some(successor) = self.best_successor(|_| true).await else {
                 if Instant::now() >= response_deadline || !self.has_other_voters() {
@@ -112,7 +112,7 @@ impl Group {
             return Err(refused(format!("node {to} is not a voter of shard {}", self.shard())));
         }
         // A new leader does not know yet how far its followers are, so wait instead of refusing.
-        self.wait_caught_up(to, timeout.min(self.silent_max())).await?;
+        self.wait_caught_up(to, timeout.min(self.unreachable_after())).await?;
         if !self.stays_voter(to) {
             return Err(MembersError::Busy { reason: format!("a membership change of voter {to} is in progress") });
         }
@@ -157,14 +157,15 @@ impl Group {
         let reachable: Vec<_> =
             self.live_voters(&status).filter(|(node, _)| is_eligible(node.node_id) && self.stays_voter(node.node_id)).collect();
         // One timeout per probe: a voter that has just become unreachable must not hide the other responses.
-        let probes = reachable.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.greet(vec![node.clone()])));
+        let probes =
+            reachable.iter().map(|&(node, _)| tokio::time::timeout(lease, self.inner.peers.probe_all(vec![node.clone()])));
         let responses: BTreeMap<_, _> = join_all(probes).await.into_iter().flatten().flatten().collect();
-        let fitness = |id| responses.get(&id).map(Hello::fitness);
+        let fitness = |id| responses.get(&id).map(ProbeResponse::fitness);
         let candidates: Vec<_> = reachable
             .iter()
             .map(|(node, follower)| self.candidate(node.node_id, follower.matched, fitness(node.node_id)))
             .collect();
-        ranking::best(&candidates, self.is_disk_hung())
+        ranking::best(&candidates, self.is_disk_stalled())
     }
 
     fn candidate(&self, node_id: NodeId, matched: Option<u64>, fitness: Option<Fitness>) -> Candidate {

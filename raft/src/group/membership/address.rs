@@ -35,7 +35,7 @@ impl Group {
         if !voters.contains(&node) {
             voters.push(node.clone());
         }
-        let responses = join_all(voters.iter().map(|voter| peers.greet(vec![voter.clone()]))).await;
+        let responses = join_all(voters.iter().map(|voter| peers.probe_all(vec![voter.clone()]))).await;
         let (change, mut errors) = (put_change(self.shard(), Change::SetAddress(node)), Vec::new());
         for (voter, _) in voters.into_iter().zip(responses).filter(|(_, response)| !response.is_empty()) {
             match peers.change_members(&voter, change.clone(), MEMBERS_CHANGE_MAX).await {
@@ -57,7 +57,7 @@ impl Group {
         let StableMembers { members, at } = self.stable_members().await?;
         let id = node.node_id;
         let Some(known) = members.get(id) else { return Err(refused(format!("node {id} is not a member"))) };
-        if known.birth_id != node.birth_id {
+        if known.instance_id != node.instance_id {
             return Err(refused(format!(
                 "{node} does not have the data directory of the member with that id: restart it with that directory, or \
                  replace the member with a node under a new id"

@@ -84,7 +84,7 @@ impl PeerConnection {
                 && !self.streams.contains_key(&stream)
                 && let Ok(append) = AppendRequest::decode(message)
                 && let Ok(shard) = u16::try_from(append.shard)
-                && let Some(ballot) = append.ballot
+                && let Some(ballot) = append.vote
             {
                 self.streams.insert(stream, (ShardId(shard), Ballot { term: ballot.term, node: ballot.node_id }));
             }

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use cairn_machine::ShardId;
 use cairn_node::internals::{EngineFactory, EntryId};
 use cairn_storage::FjallSettings;
-use cairn_storage::engine::{Compaction, Manner, Row, RunRow, Scan, TableView};
+use cairn_storage::engine::{CompactionOutcome, IoPriority, KeyspaceView, Row, RunRow, Scan};
 use cairn_storage::keys::{Family, meta};
 use cairn_storage::store::Generation;
-use cairn_storage::{Engine, EngineError, Table};
+use cairn_storage::{Engine, EngineError, Keyspace};
 use delegate::delegate;
 
 use super::{InvariantChecker, Observed};
@@ -39,7 +39,7 @@ pub(super) struct Checkpoints {
 impl Checkpoints {
     /// The highest index covered by a checkpoint that the node installed.
     pub fn installed_to(&self, node: u64, shard: ShardId) -> Option<u64> {
-        let table = Generation { shard, number: 1 }.table_name();
+        let table = Generation { shard, number: 1 }.keyspace_name();
         self.installed_to.get(&(node, shard_of(&table))).copied()
     }
 }
@@ -93,7 +93,7 @@ fn shard_of(table: &str) -> String {
 }
 
 /// The last applied entry and all rows of a keyspace. `None` if it is still empty.
-fn read(view: &dyn TableView) -> Result<Option<(EntryId, Rows)>, EngineError> {
+fn read(view: &dyn KeyspaceView) -> Result<Option<(EntryId, Rows)>, EngineError> {
     let Some(meta) = view.get(&meta::key())? else { return Ok(None) };
     let Some(applied) = meta::decode(&meta).ok().and_then(|meta| meta.applied) else { return Ok(None) };
     let rows = view.scan(Scan::ascending(&Family::Meta.start(), &Family::Beginning.end(), usize::MAX, usize::MAX))?;
@@ -119,17 +119,17 @@ struct TappedEngine {
 }
 
 impl Engine for TappedEngine {
-    fn open(&self, name: &str) -> Result<Arc<dyn Table>, EngineError> {
+    fn open(&self, name: &str) -> Result<Arc<dyn Keyspace>, EngineError> {
         let (machine, real, checker) = (self.machine, self.real.open(name)?, self.checker.clone());
         Ok(Arc::new(TappedTable { machine, name: name.to_owned(), real, checker }))
     }
 
     delegate! {
         to self.real {
-            fn tables(&self) -> Result<Vec<String>, EngineError>;
-            fn drop_table(&self, name: &str) -> Result<(), EngineError>;
-            fn damages(&self) -> u64;
-            fn room_bytes(&self) -> Result<u64, EngineError>;
+            fn keyspaces(&self) -> Result<Vec<String>, EngineError>;
+            fn drop_keyspace(&self, name: &str) -> Result<(), EngineError>;
+            fn corruptions(&self) -> u64;
+            fn free_bytes(&self) -> Result<u64, EngineError>;
         }
     }
 }
@@ -137,11 +137,11 @@ impl Engine for TappedEngine {
 struct TappedTable {
     machine: u64,
     name: String,
-    real: Arc<dyn Table>,
+    real: Arc<dyn Keyspace>,
     checker: InvariantChecker,
 }
 
-impl TableView for TappedTable {
+impl KeyspaceView for TappedTable {
     delegate! {
         to self.real {
             fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
@@ -151,19 +151,19 @@ impl TableView for TappedTable {
     }
 }
 
-impl Table for TappedTable {
-    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+impl Keyspace for TappedTable {
+    fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let run: Vec<RunRow> = run.collect();
         let is_meta_alone = matches!(&run[..], [(key, Some(_))] if *key == meta::key());
         let ends_installation = is_meta_alone && self.real.get(&meta::key())?.is_none();
-        self.real.ingest_in(manner, &mut run.into_iter())?;
+        self.real.ingest_with(priority, &mut run.into_iter())?;
         if ends_installation && let Some((applied, rows)) = read(&*self.real)? {
             self.checker.lock().installed(self.machine, &self.name, applied, rows);
         }
         Ok(())
     }
 
-    fn view(&self) -> Box<dyn TableView> {
+    fn view(&self) -> Box<dyn KeyspaceView> {
         let view = self.real.view();
         // Ignore read errors: the view's user will hit and report them too.
         if let Ok(Some((applied, rows))) = read(&*view) {
@@ -174,8 +174,8 @@ impl Table for TappedTable {
 
     delegate! {
         to self.real {
-            fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
-            fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError>;
+            fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError>;
+            fn gc_blobs(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError>;
             fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError>;
             fn value_bytes(&self, key: &[u8]) -> Result<Option<u64>, EngineError>;
             fn compacted_bytes(&self) -> u64;
@@ -184,7 +184,7 @@ impl Table for TappedTable {
             fn disk_bytes(&self) -> u64;
             fn live_bytes(&self) -> u64;
             fn runs(&self) -> usize;
-            fn is_merging_held_up(&self) -> bool;
+            fn is_compaction_blocked(&self) -> bool;
         }
     }
 }

@@ -151,7 +151,7 @@ fn stale_segment_may_silently_lack_only_entries_after_the_high_water_mark() {
 fn counting_an_unsynced_entry_as_replicated_violates_r13() {
     let (observed, leader) = (observed(&[0, 1], 1), NODE + 1);
     let check_status = |matched| {
-        let replication = Replication { matched: Some(matched), lag_entries: 0, silent: None };
+        let replication = Replication { matched: Some(matched), lag_entries: 0, since_response: None };
         let status = GroupStatus { replication: BTreeMap::from([(NodeId(NODE), replication)]), ..leads(leader) };
         r13_durable_acknowledgement::check_status(&observed, leader, &status).map_err(|(property, _)| property)
     };
@@ -172,12 +172,12 @@ fn acknowledge(observed: Observed, term: u64, index: u64, piece_bytes: usize) ->
     let checker = InvariantChecker::default();
     *checker.lock() = observed;
     let mut conversation = checker.peer_tap(NODE).accepted();
-    let ballot = Some(proto::Ballot { term, node_id: NODE, committed: true });
-    let append = AppendRequest { ballot, ..AppendRequest::default() };
+    let vote = Some(proto::Vote { term, node_id: NODE, committed: true });
+    let append = AppendRequest { vote, ..AppendRequest::default() };
     let request = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &sent(3, &append)].concat();
     request.chunks(piece_bytes).for_each(|piece| conversation.on_request_bytes(piece));
     let log_id = Some(LogId { term: 1, leader: NODE, index });
-    let stored = AppendReply { outcome: Outcome::Stored.into(), log_id, ballot: None };
+    let stored = AppendReply { outcome: Outcome::Stored.into(), log_id, vote: None };
     sent(3, &stored).chunks(piece_bytes).for_each(|piece| conversation.on_response_bytes(piece));
     assert_eq!(checker.marks().get(r13_durable_acknowledgement::MARK), Some(&1));
     checker.take_violation().map(|(property, _)| property)

@@ -81,7 +81,7 @@ async fn held_syncs_and_a_full_stall_are_released_independently() {
 async fn enospc_counts_per_incarnation_and_not_for_preallocation() {
     let disk = disk();
     disk.set_free_space(Some(0));
-    for (name, counts) in [(format!("1{PREPARING_ENDING}"), false), ("1.segment".to_owned(), true)] {
+    for (name, counts) in [(format!("1{PREPARING_SUFFIX}"), false), ("1.segment".to_owned(), true)] {
         let file = disk.open(Path::new(&name), OpenMode::Create).await.expect("made");
         file.write_at(0, Bytes::from_static(b"too much")).await.expect_err("the disk is full");
         assert_eq!(disk.had_fatal_enospc(), counts, "{name}");

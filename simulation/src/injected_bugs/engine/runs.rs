@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cairn_machine::SequenceNumber;
 use cairn_storage::EngineError;
-use cairn_storage::engine::{RunRow, Scan, Table};
+use cairn_storage::engine::{Keyspace, RunRow, Scan};
 use cairn_storage::keys::{Family, chunk, head, position, snapshot};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -32,7 +32,7 @@ pub(super) fn handles(bug: Bug) -> bool {
 }
 
 /// Returns the run to write instead of `run`.
-pub(super) fn wrong(bug: Bug, real: &dyn Table, mut run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineError> {
+pub(super) fn wrong(bug: Bug, real: &dyn Keyspace, mut run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineError> {
     match bug {
         Bug::HeadRowsLost => lose(&mut run, Family::Head),
         Bug::BeginningsLost => lose(&mut run, Family::Beginning),
@@ -90,7 +90,7 @@ fn is_empty(value: &Bytes) -> bool {
 }
 
 /// Also deletes all snapshots of every journal whose event chunks the run deletes.
-fn take_more(real: &dyn Table, run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineError> {
+fn take_more(real: &dyn Keyspace, run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineError> {
     let removed = run.iter().filter(|(_, value)| value.is_none());
     let journals: BTreeSet<_> = removed.filter_map(|(key, _)| chunk::decode_key(key).ok()).map(|chunk| chunk.journal).collect();
     let mut rows: BTreeMap<Bytes, Option<Bytes>> = run.into_iter().collect();
@@ -103,7 +103,7 @@ fn take_more(real: &dyn Table, run: Vec<RunRow>) -> Result<Vec<RunRow>, EngineEr
 }
 
 /// The previous values of the rows in `run` that a crash will revert.
-pub(super) fn lost_in_a_crash(bug: Bug, real: &dyn Table, run: &[RunRow]) -> Result<Option<Vec<RunRow>>, EngineError> {
+pub(super) fn lost_in_a_crash(bug: Bug, real: &dyn Keyspace, run: &[RunRow]) -> Result<Option<Vec<RunRow>>, EngineError> {
     let is_lost = |key: &Bytes| match (bug, Family::of(key)) {
         (Bug::AppliedBeforeData, family) => family != Some(Family::Meta),
         (Bug::DataBeforeApplied, family) => family == Some(Family::Meta),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_machine::SequenceNumber;
 use cairn_storage::EngineError;
-use cairn_storage::engine::{Order, Row, Scan, TableView};
+use cairn_storage::engine::{KeyspaceView, Order, Row, Scan};
 use cairn_storage::keys::{Family, head};
 
 use crate::injected_bugs::Bug;
@@ -23,7 +23,7 @@ pub(super) fn handles(bug: Bug) -> bool {
 }
 
 /// The view from which a checkpoint is taken. `before` is the keyspace before the last run.
-pub(super) fn checkpoint(bug: Bug, now: Box<dyn TableView>, before: Option<Arc<dyn TableView>>) -> Box<dyn TableView> {
+pub(super) fn checkpoint(bug: Bug, now: Box<dyn KeyspaceView>, before: Option<Arc<dyn KeyspaceView>>) -> Box<dyn KeyspaceView> {
     match (bug, before) {
         (Bug::CheckpointBehindItsIndex, Some(rows)) => Box::new(Behind { now, rows }),
         (Bug::CheckpointWithoutHeads | Bug::CheckpointForgetsDeletions | Bug::CheckpointWithoutSnapshots, _) => {
@@ -36,13 +36,13 @@ pub(super) fn checkpoint(bug: Bug, now: Box<dyn TableView>, before: Option<Arc<d
 /// A keyspace view with some rows hidden or altered.
 pub(super) struct View<'a> {
     bug: Bug,
-    real: &'a dyn TableView,
+    real: &'a dyn KeyspaceView,
     newest: Arc<Vec<Bytes>>,
 }
 
 impl<'a> View<'a> {
     /// A view of a live keyspace, given the keys of its last run.
-    pub(super) fn live(bug: Bug, real: &'a dyn TableView, newest: Arc<Vec<Bytes>>) -> Self {
+    pub(super) fn live(bug: Bug, real: &'a dyn KeyspaceView, newest: Arc<Vec<Bytes>>) -> Self {
         Self { bug, real, newest }
     }
 
@@ -84,10 +84,10 @@ fn without_deletions(value: Bytes) -> Bytes {
 /// A checkpoint view with edited rows.
 struct Edited {
     bug: Bug,
-    real: Box<dyn TableView>,
+    real: Box<dyn KeyspaceView>,
 }
 
-impl TableView for Edited {
+impl KeyspaceView for Edited {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.real.get(key)
     }
@@ -103,17 +103,17 @@ impl TableView for Edited {
 
 /// A checkpoint view with the current applied index but older rows.
 struct Behind {
-    now: Box<dyn TableView>,
-    rows: Arc<dyn TableView>,
+    now: Box<dyn KeyspaceView>,
+    rows: Arc<dyn KeyspaceView>,
 }
 
 impl Behind {
-    fn of(&self, key: &[u8]) -> &dyn TableView {
+    fn of(&self, key: &[u8]) -> &dyn KeyspaceView {
         if Family::of(key) == Some(Family::Meta) { &*self.now } else { &*self.rows }
     }
 }
 
-impl TableView for Behind {
+impl KeyspaceView for Behind {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.of(key).get(key)
     }

@@ -1,7 +1,7 @@
 //! Injected bugs in event deletion.
 
 use cairn_machine::{Change, Decision, DeleteReply, DeleteTo, Head, Reply, SequenceNumber, View};
-use cairn_storage::store::Applying;
+use cairn_storage::store::ApplyView;
 
 use super::Decided;
 use super::writes::heads;
@@ -9,7 +9,7 @@ use super::writes::heads;
 /// How many sequence numbers beyond the highest are deleted before they are written.
 const SWALLOWED: u64 = 5;
 
-pub(super) fn swallow_later(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
+pub(super) fn swallow_later(view: &ApplyView<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
     let Some(head) = view.head(&delete.persistence_id)?.filter(|head| delete.to >= head.highest) else { return Ok(decided) };
     if decided.changes.is_empty() && matches!(decided.reply, Reply::DeleteTo(Ok(_))) {
         decided.changes.push(Change::Head { persistence_id: delete.persistence_id.clone(), head });
@@ -27,7 +27,7 @@ pub(super) fn take_one_more(mut decided: Decision) -> Decision {
     decided
 }
 
-pub(super) fn go_back(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
+pub(super) fn go_back(view: &ApplyView<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
     let Some(head) = view.head(&delete.persistence_id)? else { return Ok(decided) };
     // Stay at or above the permanent watermark, or the head would be detected as corrupt.
     let lower = delete.to.max(head.removed_to);
@@ -39,7 +39,7 @@ pub(super) fn go_back(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decis
     Ok(decided)
 }
 
-pub(super) fn take_snapshots(view: &Applying<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
+pub(super) fn take_snapshots(view: &ApplyView<'_>, delete: &DeleteTo, mut decided: Decision) -> Decided {
     let Some(bound) = heads(&mut decided).next().map(|head| (head.journal, head.deleted_to)) else { return Ok(decided) };
     let covered = view.snapshots(bound.0, SequenceNumber(0), bound.1.min(delete.to))?;
     for head in heads(&mut decided) {

@@ -3,12 +3,12 @@
 use cairn_machine::{
     Change, Command, Criteria, Decision, DeleteSnapshots, Refusal, Reply, SaveId, SaveSnapshot, Timestamp, View,
 };
-use cairn_storage::store::Applying;
+use cairn_storage::store::ApplyView;
 use uuid::Uuid;
 
 use super::{Decided, without_changes};
 
-pub(super) fn keep_first(view: &Applying<'_>, save: &SaveSnapshot, decided: Decision) -> Decided {
+pub(super) fn keep_first(view: &ApplyView<'_>, save: &SaveSnapshot, decided: Decision) -> Decided {
     let Some(head) = view.head(&save.persistence_id)? else { return Ok(decided) };
     match view.snapshot(head.journal, save.sequence_number)? {
         Some(_) => Ok(without_changes(decided)),
@@ -16,7 +16,7 @@ pub(super) fn keep_first(view: &Applying<'_>, save: &SaveSnapshot, decided: Deci
     }
 }
 
-pub(super) fn save_again(view: &Applying<'_>, save: &SaveSnapshot, moment: Timestamp, decided: Decision) -> Decided {
+pub(super) fn save_again(view: &ApplyView<'_>, save: &SaveSnapshot, moment: Timestamp, decided: Decision) -> Decided {
     let is_retry = decided.changes.is_empty() && matches!(decided.reply, Reply::SaveSnapshot(Ok(_)));
     let Some(head) = view.head(&save.persistence_id)?.filter(|_| is_retry) else { return Ok(decided) };
     let save_id = SaveId(Uuid::from_u128(!save.save_id.0.as_u128()));
@@ -24,7 +24,7 @@ pub(super) fn save_again(view: &Applying<'_>, save: &SaveSnapshot, moment: Times
     Ok(Decision { changes: cairn_machine::decide(view, &again, moment)?.changes, ..decided })
 }
 
-pub(super) fn overtake(view: &Applying<'_>, save: &SaveSnapshot, moment: Timestamp, decided: Decision) -> Decided {
+pub(super) fn overtake(view: &ApplyView<'_>, save: &SaveSnapshot, moment: Timestamp, decided: Decision) -> Decided {
     let Reply::SaveSnapshot(Err(Refusal::Overtaken { saves })) = decided.reply else { return Ok(decided) };
     cairn_machine::decide(view, &Command::SaveSnapshot(Box::new(SaveSnapshot { saves_read: saves, ..save.clone() })), moment)
 }

@@ -5,7 +5,7 @@ use cairn_machine::{
     StoredWrite, Timestamp, View, Write, WriteOutcome, WriterEpoch,
 };
 use cairn_storage::StoreError;
-use cairn_storage::store::Applying;
+use cairn_storage::store::ApplyView;
 
 use super::{Decided, WithHead, without_changes};
 
@@ -14,7 +14,7 @@ const LARGE_BYTES: usize = 250;
 /// `OwnerRefused` affects one in this many epochs.
 const OWNERS_REFUSED_ONE_OF: u64 = 8;
 
-pub(super) fn accept_stale(view: &Applying<'_>, write: &Write, moment: Timestamp, decided: Decision) -> Decided {
+pub(super) fn accept_stale(view: &ApplyView<'_>, write: &Write, moment: Timestamp, decided: Decision) -> Decided {
     let is_stale = match view.head(&write.persistence_id)? {
         Some(head) => write.epoch.is_some_and(|epoch| epoch < head.epoch),
         None => false,
@@ -23,7 +23,7 @@ pub(super) fn accept_stale(view: &Applying<'_>, write: &Write, moment: Timestamp
 }
 
 /// Decides as if the sender owned the journal, without changing the owner.
-fn decide_as_owner(view: &Applying<'_>, write: &Write, moment: Timestamp) -> Decided {
+fn decide_as_owner(view: &ApplyView<'_>, write: &Write, moment: Timestamp) -> Decided {
     let command = Command::Write(write.clone());
     let Some(real) = view.head(&write.persistence_id)? else { return cairn_machine::decide(view, &command, moment) };
     let epoch = write.epoch.unwrap_or(real.epoch);
@@ -37,7 +37,7 @@ fn decide_as_owner(view: &Applying<'_>, write: &Write, moment: Timestamp) -> Dec
     Ok(decided)
 }
 
-pub(super) fn accept_former(view: &Applying<'_>, write: &Write, moment: Timestamp) -> Decided {
+pub(super) fn accept_former(view: &ApplyView<'_>, write: &Write, moment: Timestamp) -> Decided {
     let mut head = view.head(&write.persistence_id)?;
     if let Some(head) = &mut head {
         head.former_writers = head.former_writers.iter().filter(|former| former.writer != write.writer).cloned().collect();
@@ -45,7 +45,7 @@ pub(super) fn accept_former(view: &Applying<'_>, write: &Write, moment: Timestam
     cairn_machine::decide(&WithHead { view, head, knows_writes: true }, &Command::Write(write.clone()), moment)
 }
 
-pub(super) fn keep_owner(view: &Applying<'_>, write: &Write, mut decided: Decision) -> Decided {
+pub(super) fn keep_owner(view: &ApplyView<'_>, write: &Write, mut decided: Decision) -> Decided {
     let Some(real) = view.head(&write.persistence_id)?.filter(|head| head.epoch.0 > 0) else { return Ok(decided) };
     for head in heads(&mut decided) {
         (head.epoch, head.writer, head.former_writers) = (real.epoch, real.writer.clone(), real.former_writers.clone());
@@ -53,7 +53,7 @@ pub(super) fn keep_owner(view: &Applying<'_>, write: &Write, mut decided: Decisi
     Ok(decided)
 }
 
-pub(super) fn refuse_owner(view: &Applying<'_>, write: &Write, mut decided: Decision) -> Decided {
+pub(super) fn refuse_owner(view: &ApplyView<'_>, write: &Write, mut decided: Decision) -> Decided {
     let Some(head) = view.head(&write.persistence_id)?.filter(|head| write.epoch == Some(head.epoch)) else { return Ok(decided) };
     if decided.changes.is_empty() || !head.epoch.0.is_multiple_of(OWNERS_REFUSED_ONE_OF) {
         return Ok(decided);
@@ -74,11 +74,11 @@ pub(super) fn spread_refusal(mut decided: Decision) -> Decision {
     }
 }
 
-pub(super) fn ignore_after(view: &Applying<'_>, write: &Write, moment: Timestamp) -> Decided {
+pub(super) fn ignore_after(view: &ApplyView<'_>, write: &Write, moment: Timestamp) -> Decided {
     cairn_machine::decide(view, &Command::Write(Write { after: None, ..write.clone() }), moment)
 }
 
-pub(super) fn apply_twice(view: &Applying<'_>, write: &Write, moment: Timestamp, decided: Decision) -> Decided {
+pub(super) fn apply_twice(view: &ApplyView<'_>, write: &Write, moment: Timestamp, decided: Decision) -> Decided {
     let Some(head) = view.head(&write.persistence_id)? else { return Ok(decided) };
     if !is_retry(&decided) {
         return Ok(decided);
@@ -97,7 +97,7 @@ pub(super) fn apply_twice(view: &Applying<'_>, write: &Write, moment: Timestamp,
     Ok(Decision { changes: again.changes, ..decided })
 }
 
-pub(super) fn change_retry_response(view: &Applying<'_>, moment: Timestamp, mut decided: Decision) -> Decision {
+pub(super) fn change_retry_response(view: &ApplyView<'_>, moment: Timestamp, mut decided: Decision) -> Decision {
     if is_retry(&decided) {
         for outcome in outcomes(&mut decided) {
             if let WriteOutcome::Stored { position, timestamp, .. } = outcome {
@@ -109,7 +109,7 @@ pub(super) fn change_retry_response(view: &Applying<'_>, moment: Timestamp, mut 
     decided
 }
 
-pub(super) fn refuse_retry(view: &Applying<'_>, write: &Write, moment: Timestamp) -> Decided {
+pub(super) fn refuse_retry(view: &ApplyView<'_>, write: &Write, moment: Timestamp) -> Decided {
     let mut head = view.head(&write.persistence_id)?;
     if let Some(head) = &mut head {
         head.last_write = None;
@@ -117,7 +117,7 @@ pub(super) fn refuse_retry(view: &Applying<'_>, write: &Write, moment: Timestamp
     cairn_machine::decide(&WithHead { view, head, knows_writes: false }, &Command::Write(write.clone()), moment)
 }
 
-pub(super) fn store_refused(view: &Applying<'_>, write: &Write, moment: Timestamp, mut decided: Decision) -> Decided {
+pub(super) fn store_refused(view: &ApplyView<'_>, write: &Write, moment: Timestamp, mut decided: Decision) -> Decided {
     let is_refusal = |outcome: &WriteOutcome| {
         matches!(outcome, WriteOutcome::Refused(Refusal::Conflict { .. } | Refusal::Fenced { .. } | Refusal::EpochMoved { .. }))
     };
@@ -128,7 +128,7 @@ pub(super) fn store_refused(view: &Applying<'_>, write: &Write, moment: Timestam
     Ok(Decision { changes: forced.changes, ..decided })
 }
 
-pub(super) fn report_stored(view: &Applying<'_>, write: &Write, moment: Timestamp, mut decided: Decision) -> Decision {
+pub(super) fn report_stored(view: &ApplyView<'_>, write: &Write, moment: Timestamp, mut decided: Decision) -> Decision {
     let position = view.shard().next_position;
     for (outcome, atomic_write) in outcomes(&mut decided).iter_mut().zip(&write.atomic_writes) {
         if matches!(outcome, WriteOutcome::Refused(Refusal::Conflict { .. })) {
@@ -192,7 +192,7 @@ pub(super) fn guess_previous(write: &Write, mut decided: Decision) -> Decision {
     decided
 }
 
-pub(super) fn refuse_large(view: &Applying<'_>, write: &Write, mut decided: Decision) -> Decided {
+pub(super) fn refuse_large(view: &ApplyView<'_>, write: &Write, mut decided: Decision) -> Decided {
     if write.atomic_writes.iter().all(|atomic_write| atomic_write.body().len() < LARGE_BYTES) {
         return Ok(decided);
     }
@@ -202,7 +202,7 @@ pub(super) fn refuse_large(view: &Applying<'_>, write: &Write, mut decided: Deci
     Ok(without_changes(decided))
 }
 
-pub(super) fn share_epoch(view: &Applying<'_>, claim: &Claim, mut decided: Decision) -> Decided {
+pub(super) fn share_epoch(view: &ApplyView<'_>, claim: &Claim, mut decided: Decision) -> Decided {
     if let (Reply::Claim(response @ Err(Refusal::EpochMoved { .. })), Some(head)) =
         (&mut decided.reply, view.head(&claim.persistence_id)?)
     {
@@ -223,7 +223,7 @@ pub(super) fn keep_epoch(mut decided: Decision) -> Decision {
     decided
 }
 
-pub(super) fn claim_again(view: &Applying<'_>, claim: &Claim, moment: Timestamp, decided: Decision) -> Decided {
+pub(super) fn claim_again(view: &ApplyView<'_>, claim: &Claim, moment: Timestamp, decided: Decision) -> Decided {
     match (&decided.reply, view.head(&claim.persistence_id)?) {
         (Reply::Claim(Ok(_)), Some(head)) if decided.changes.is_empty() => {
             cairn_machine::decide(view, &Command::Claim(Claim { epoch_read: head.epoch, ..claim.clone() }), moment)

@@ -8,11 +8,11 @@ use bytes::Bytes;
 
 use super::DecodeError;
 use super::record::{payload, put_payload};
-use super::wire::{Gathered, Length, Reader, Sink, bytes_field, option, signed, varint};
+use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::command::{
-    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
-    WithdrawUpload, Write,
+    AbortUpload, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
+    Write,
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -46,7 +46,7 @@ pub(crate) fn encode_batch(header: &[u8], batch: &Batch) -> Bytes {
         bytes.push(kind(command));
         let at = bytes.len();
         bytes.extend_from_slice(&[0; 4]);
-        put_command(&mut Gathered::into(&mut bytes), command);
+        put_command(&mut BufferedSink::new(&mut bytes), command);
         let fields = u32::try_from(bytes.len() - at - 4).expect("admission bounds a command far below 4 GiB");
         bytes[at..at + 4].copy_from_slice(&fields.to_le_bytes());
     }
@@ -89,7 +89,7 @@ fn kind(command: &Command) -> u8 {
         Command::Claim(_) => CLAIM,
         Command::DeleteTo(_) => DELETE_TO,
         Command::SnapshotChunk(_) => SNAPSHOT_CHUNK,
-        Command::WithdrawUpload(_) => ABORT_UPLOAD,
+        Command::AbortUpload(_) => ABORT_UPLOAD,
         Command::SaveSnapshot(_) => SAVE_SNAPSHOT,
         Command::DeleteSnapshot(_) => DELETE_SNAPSHOT,
         Command::DeleteSnapshots(_) => DELETE_SNAPSHOTS,
@@ -116,7 +116,7 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
             varint(sink, u64::from(chunk.index));
             bytes_field(sink, &chunk.bytes);
         }
-        Command::WithdrawUpload(abort) => {
+        Command::AbortUpload(abort) => {
             bytes_field(sink, abort.persistence_id.as_bytes());
             sink.put(abort.save_id.0.as_bytes());
         }
@@ -165,9 +165,7 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
             index: reader.varint_u32()?,
             bytes: reader.bytes()?,
         }),
-        ABORT_UPLOAD => {
-            Command::WithdrawUpload(WithdrawUpload { persistence_id: reader.persistence_id()?, save_id: save_id(reader)? })
-        }
+        ABORT_UPLOAD => Command::AbortUpload(AbortUpload { persistence_id: reader.persistence_id()?, save_id: save_id(reader)? }),
         SAVE_SNAPSHOT => Command::SaveSnapshot(Box::new(save(reader)?)),
         DELETE_SNAPSHOT => {
             let persistence_id = reader.persistence_id()?;

@@ -11,7 +11,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::DecodeError;
-use super::wire::{Gathered, Length, Reader, Sink, bytes_field, signed, varint};
+use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, signed, varint};
 use crate::event::{Event, Payload};
 use crate::ids::{Position, SequenceNumber};
 use crate::limits::TAGS_MAX;
@@ -43,7 +43,7 @@ pub(crate) fn encode_events(events: &[Event], bytes_max: usize) -> Result<Bytes,
         return Err(length.0);
     }
     let mut body = Vec::with_capacity(length.0);
-    put_events(&mut Gathered::into(&mut body), events);
+    put_events(&mut BufferedSink::new(&mut body), events);
     Ok(Bytes::from(body))
 }
 

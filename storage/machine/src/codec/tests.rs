@@ -10,8 +10,8 @@ use super::*;
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::command::{
-    Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
-    WithdrawUpload, Write,
+    AbortUpload, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
+    Write,
 };
 use crate::event::{AtomicWrite, Event, Invalid, Payload};
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -115,7 +115,7 @@ fn command() -> impl Strategy<Value = Command> {
         Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id, index, bytes })
     });
     let abort = (persistence_id(), save_id())
-        .prop_map(|(persistence_id, save_id)| Command::WithdrawUpload(WithdrawUpload { persistence_id, save_id }));
+        .prop_map(|(persistence_id, save_id)| Command::AbortUpload(AbortUpload { persistence_id, save_id }));
     let saves_read = || option::of(any_u64().prop_map(SaveNumber));
     let delete_one = (sender(), sequence_number(), option::of(any::<i64>()), saves_read()).prop_map(
         |((persistence_id, writer, epoch), sequence_number, timestamp, saves_read)| {
@@ -303,7 +303,7 @@ proptest! {
     fn buffered_sink_writes_the_same_bytes_as_a_direct_one(fields in vec((bytes(), any_u64()), 0..9)) {
         let (mut direct, mut buffered) = (vec![7], vec![7]);
         put_fields(&mut direct, &fields);
-        put_fields(&mut Gathered::into(&mut buffered), &fields);
+        put_fields(&mut BufferedSink::new(&mut buffered), &fields);
         prop_assert_eq!(buffered, direct);
     }
 

@@ -51,22 +51,22 @@ impl Sink for Vec<u8> {
     }
 }
 
-/// The size of the staging buffer of [`Gathered`].
+/// The size of the staging buffer of [`BufferedSink`].
 const STAGING_BYTES: usize = 128;
 /// The longest varint, in bytes.
 const VARINT_BYTES_MAX: usize = 10;
 
 /// A buffered [`Sink`] that stages small fields on the stack, because a capacity check per byte would dominate the encoding cost.
 /// The remaining bytes are flushed on drop.
-pub struct Gathered<'a, B: BufMut> {
+pub struct BufferedSink<'a, B: BufMut> {
     buffer: &'a mut B,
     staged: [u8; STAGING_BYTES],
     len: usize,
 }
 
-impl<'a, B: BufMut> Gathered<'a, B> {
+impl<'a, B: BufMut> BufferedSink<'a, B> {
     /// Creates a sink that appends to `buffer`.
-    pub fn into(buffer: &'a mut B) -> Self {
+    pub fn new(buffer: &'a mut B) -> Self {
         Self { buffer, staged: [0; STAGING_BYTES], len: 0 }
     }
 
@@ -77,7 +77,7 @@ impl<'a, B: BufMut> Gathered<'a, B> {
     }
 }
 
-impl<B: BufMut> Sink for Gathered<'_, B> {
+impl<B: BufMut> Sink for BufferedSink<'_, B> {
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
         if bytes.len() > STAGING_BYTES - self.len {
@@ -114,7 +114,7 @@ impl<B: BufMut> Sink for Gathered<'_, B> {
     }
 }
 
-impl<B: BufMut> Drop for Gathered<'_, B> {
+impl<B: BufMut> Drop for BufferedSink<'_, B> {
     fn drop(&mut self) {
         self.flush();
     }

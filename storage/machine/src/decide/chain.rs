@@ -6,7 +6,7 @@
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::change::{Change, Decision, Head, SnapshotRecord, StoredWrite};
-use crate::codec::{Gathered, Sink, bytes_field, option, put_payload, put_upload, signed, varint};
+use crate::codec::{BufferedSink, Sink, bytes_field, option, put_payload, put_upload, signed, varint};
 use crate::ids::SaveId;
 use crate::reply::{Refusal, Reply, TooMany, WriteOutcome, WriteReply};
 
@@ -26,7 +26,7 @@ impl Chain {
 
     /// Adds one decision.
     pub(super) fn add(&mut self, decision: &Decision) {
-        let out = &mut Gathered::into(&mut self.0);
+        let out = &mut BufferedSink::new(&mut self.0);
         put_reply(out, &decision.reply);
         varint(out, decision.changes.len() as u64);
         let mut head = None;
@@ -64,7 +64,7 @@ fn put_reply(out: &mut impl Sink, reply: &Reply) {
             varint(out, saved.save_number.0);
         }),
         Reply::DeleteSnapshots(result) => put_result(out, 5, result, |out, deleted| varint(out, deleted.deleted)),
-        Reply::WithdrawUpload => out.put_byte(6),
+        Reply::AbortUpload => out.put_byte(6),
     }
 }
 

@@ -13,7 +13,7 @@ use super::fencing::fence_maintenance;
 use super::{head_or_new, unchanged};
 use crate::change::{Change, Decision, Head, RecentSave, ShardState, SnapshotRecord, Upload};
 use crate::codec::{bytes_field, option, put_payload, signed, varint};
-use crate::command::{DeleteSnapshot, DeleteSnapshots, SaveSnapshot, SnapshotChunk, SnapshotData, WithdrawUpload};
+use crate::command::{AbortUpload, DeleteSnapshot, DeleteSnapshots, SaveSnapshot, SnapshotChunk, SnapshotData};
 use crate::event::Invalid;
 use crate::ids::{PersistenceId, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::limits::{RECENT_SAVES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOTS_MAX, UPLOAD_IDLE_MICROS_MAX, UPLOADS_MAX};
@@ -61,7 +61,7 @@ fn continue_upload(upload: &Upload, chunk: &SnapshotChunk, moment: Timestamp) ->
 }
 
 fn begin_upload<V: View>(view: &V, known: Option<Head>, chunk: &SnapshotChunk, moment: Timestamp) -> Decision {
-    if !view.shard().takes_upload(chunk.save_id, moment) {
+    if !view.shard().accepts_upload(chunk.save_id, moment) {
         return reject_chunk(Refusal::TooMany { what: TooMany::Uploads });
     }
     let mut changes = Vec::new();
@@ -76,17 +76,17 @@ fn begin_upload<V: View>(view: &V, known: Option<Head>, chunk: &SnapshotChunk, m
 }
 
 /// Aborts an upload of this journal. A save ends its upload, so this can never drop the chunks of a saved snapshot.
-pub(super) fn decide_abort_upload<V: View>(view: &V, abort: &WithdrawUpload) -> Result<Decision, V::Error> {
+pub(super) fn decide_abort_upload<V: View>(view: &V, abort: &AbortUpload) -> Result<Decision, V::Error> {
     let journal = view.head(&abort.persistence_id)?.map(|head| head.journal);
     let upload = view.shard().uploads.get(&abort.save_id).filter(|upload| Some(upload.journal) == journal);
     let changes = upload.into_iter().flat_map(|upload| drop_upload(abort.save_id, upload)).collect();
-    Ok(Decision { reply: Reply::WithdrawUpload, changes })
+    Ok(Decision { reply: Reply::AbortUpload, changes })
 }
 
 impl ShardState {
     /// Whether the shard can accept the first chunk of `save_id` at `moment`: the upload already exists, or a slot is free.
     #[must_use]
-    pub fn takes_upload(&self, save_id: SaveId, moment: Timestamp) -> bool {
+    pub fn accepts_upload(&self, save_id: SaveId, moment: Timestamp) -> bool {
         self.uploads.contains_key(&save_id) || self.uploads.len() - idle_uploads(self, moment).count() < UPLOADS_MAX
     }
 }

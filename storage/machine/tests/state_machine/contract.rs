@@ -200,7 +200,7 @@ fn last_of_several_saves_at_one_number_wins() {
     let latest = store.latest_snapshot(&name("cart"), &Criteria::LATEST).expect("a snapshot is there");
     assert_eq!(store.snapshot_bytes(latest).as_deref(), Some("state 3".as_bytes()));
     assert_eq!(store.snapshots_of(&name("cart")).count(), 1);
-    assert_eq!(store.chunks_count(), 1, "replaced snapshots leave no bytes behind");
+    assert_eq!(store.chunk_count(), 1, "replaced snapshots leave no bytes behind");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn save_timestamp_is_returned_and_matched_by_deletion() {
     send(&mut store, Command::SaveSnapshot(Box::new(save("cart", 3, 99, "state"))));
     assert_eq!(send(&mut store, delete_snapshot(3, None)), deleted(1), "any timestamp");
     assert_eq!(store.latest_snapshot(&name("cart"), &Criteria::LATEST), None);
-    assert_eq!(store.chunks_count(), 0);
+    assert_eq!(store.chunk_count(), 0);
 }
 
 fn deleted(count: u64) -> Reply {
@@ -311,7 +311,7 @@ fn idle_upload_is_evicted_and_an_active_one_is_kept() {
     assert!(store.shard().uploads.contains_key(&save_id(0)));
     assert!(!store.shard().uploads.contains_key(&save_id(1)));
     assert_eq!(store.shard().uploads.len(), limits::UPLOADS_MAX);
-    assert_eq!(store.chunks_count() as u64, uploads + 1, "the evicted upload left no chunks");
+    assert_eq!(store.chunk_count() as u64, uploads + 1, "the evicted upload left no chunks");
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn deletion_of_snapshots_leaves_no_bytes_behind() {
     let mut large = save("cart", 2, 2, "");
     large.data = SnapshotData::Uploaded { chunks: 3, bytes_total: 9 };
     send(&mut store, Command::SaveSnapshot(Box::new(large)));
-    assert_eq!(store.chunks_count(), 4);
+    assert_eq!(store.chunk_count(), 4);
     let all = DeleteSnapshots {
         persistence_id: name("cart"),
         criteria: Criteria::LATEST,
@@ -358,7 +358,7 @@ fn deletion_of_snapshots_leaves_no_bytes_behind() {
         epoch: None,
     };
     assert_eq!(send(&mut store, Command::DeleteSnapshots(all)), deleted(2));
-    assert_eq!(store.chunks_count(), 0);
+    assert_eq!(store.chunk_count(), 0);
 }
 
 #[test]

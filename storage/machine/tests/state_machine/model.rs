@@ -97,7 +97,7 @@ fn apply_and_check(store: &mut MemoryStore, batch: &Batch, expected: &[Reply], m
     let uploads: Vec<(SaveId, u32, u64)> =
         store.shard().uploads.iter().map(|(id, upload)| (*id, upload.chunks, upload.bytes_total)).collect();
     assert_eq!(uploads, model.uploads());
-    assert_eq!(store.chunks_count(), model.chunks_count(), "no chunks are leaked");
+    assert_eq!(store.chunk_count(), model.chunk_count(), "no chunks are leaked");
 }
 
 fn check_journals(store: &MemoryStore, before: &MemoryStore, model: &Model) {

@@ -17,8 +17,8 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId, Position,
-    SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, WithdrawUpload, Write, WriterEpoch, WriterId,
+    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId,
+    Position, SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch, WriterId,
 };
 
 use crate::build::{atomic, event, name, save_id, writer};
@@ -73,7 +73,7 @@ pub fn parse(line: &str) -> Line {
             index: words.need("index"),
             bytes: Bytes::from(words.value("bytes").expect("a chunk has bytes").to_owned()),
         }),
-        "withdraw" => Command::WithdrawUpload(WithdrawUpload { persistence_id: journal(), save_id: save_id(words.need("save")) }),
+        "withdraw" => Command::AbortUpload(AbortUpload { persistence_id: journal(), save_id: save_id(words.need("save")) }),
         "save" => Command::SaveSnapshot(Box::new(words.save(journal()))),
         "delete-snapshot" => Command::DeleteSnapshot(DeleteSnapshot {
             persistence_id: journal(),

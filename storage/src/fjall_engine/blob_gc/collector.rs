@@ -10,7 +10,7 @@
 
 use std::cmp::Reverse;
 
-use crate::engine::{Compaction, EngineError, Table};
+use crate::engine::{CompactionOutcome, EngineError, Keyspace};
 use crate::fjall_engine::FjallKeyspace;
 use crate::fjall_engine::compaction::major::{
     empty, has_released_files, is_dropped, pinned_by_reader, release_obsolete_files, run_exclusive,
@@ -22,18 +22,25 @@ const WRITE_AMPLIFICATION_MAX: u64 = 64;
 /// The most expensive files are skipped, up to the total stale bytes divided by this.
 const SKIPPED_DIVISOR: u64 = 32;
 
-pub(in crate::fjall_engine) fn run(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+pub(in crate::fjall_engine) fn run(
+    keyspace: &FjallKeyspace,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<CompactionOutcome, EngineError> {
     run_exclusive(keyspace, || passes(keyspace, is_wanted))
 }
 
-fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<CompactionOutcome> {
     let chosen = pick_stale_files(stale_files(&keyspace.raw)?, keyspace.compacted_bytes());
     let emptied = empty(keyspace, &chosen, is_wanted)?;
-    if emptied != Compaction::Done || is_dropped(keyspace) {
+    if emptied != CompactionOutcome::Done || is_dropped(keyspace) {
         return Ok(emptied);
     }
     // An earlier, postponed run may have left the obsolete files of its last pass.
-    Ok(if has_released_files(keyspace) || release_obsolete_files(keyspace)? { Compaction::Done } else { pinned_by_reader() })
+    Ok(if has_released_files(keyspace) || release_obsolete_files(keyspace)? {
+        CompactionOutcome::Done
+    } else {
+        pinned_by_reader()
+    })
 }
 
 /// Picks the files to empty, stalest first.
@@ -76,7 +83,7 @@ mod tests {
         number.to_be_bytes().repeat(VALUE_BYTES as usize / 4).into()
     }
 
-    fn open(dir: &Path) -> (FjallEngine, Arc<dyn Table>) {
+    fn open(dir: &Path) -> (FjallEngine, Arc<dyn Keyspace>) {
         // No file counts as small, so background compaction leaves them alone.
         let blob_file_bytes = 32 * FILE_BYTES;
         let settings = FjallSettings { pass_relocation_bytes_max: 3 * FILE_BYTES, blob_file_bytes, ..FjallSettings::default() };
@@ -87,16 +94,16 @@ mod tests {
 
     /// Spreads rows over the files round-robin, then deletes those below `removed_below`. That is too few for the major
     /// compaction to rewrite any file.
-    fn fill_and_remove(keyspace: &dyn Table, removed_below: u32) {
+    fn fill_and_remove(keyspace: &dyn Keyspace, removed_below: u32) {
         for file in 0..FILES {
             keyspace.ingest(&mut (file..ROWS).step_by(FILES as usize).map(|row| (key(row), Some(value(row))))).expect("ingests");
         }
         keyspace.ingest(&mut (0..removed_below).map(|row| (key(row), None))).expect("ingests");
-        assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+        assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
         assert!(keyspace.disk_bytes() >= u64::from(ROWS) * VALUE_BYTES);
     }
 
-    fn assert_rows(keyspace: &dyn Table, expected: impl Fn(u32) -> Option<Bytes>) {
+    fn assert_rows(keyspace: &dyn Keyspace, expected: impl Fn(u32) -> Option<Bytes>) {
         (0..ROWS).for_each(|row| assert!(keyspace.get(&key(row)) == Ok(expected(row)), "row {row}"));
     }
 
@@ -111,7 +118,7 @@ mod tests {
         let (engine, keyspace) = open(dir.path());
         fill_and_remove(&*keyspace, 40);
         let before = bytes_below(dir.path());
-        assert_eq!(keyspace.sweep(&|| true), Ok(Compaction::Done));
+        assert_eq!(keyspace.gc_blobs(&|| true), Ok(CompactionOutcome::Done));
         assert!(bytes_below(dir.path()) <= before - 39 * VALUE_BYTES, "{} of {before}", bytes_below(dir.path()));
         assert_eq!(files(&engine).len(), 3, "one file per pass");
         drop((engine, keyspace));
@@ -125,7 +132,7 @@ mod tests {
         // Deletes two rows from each of three files, and one row from each of the others.
         fill_and_remove(&*keyspace, FILES + 3);
         let before = files(&engine);
-        assert_eq!(keyspace.sweep(&|| true), Ok(Compaction::Done));
+        assert_eq!(keyspace.gc_blobs(&|| true), Ok(CompactionOutcome::Done));
         assert_eq!(&before & &files(&engine), before.into_iter().skip(3).collect());
     }
 
@@ -136,10 +143,10 @@ mod tests {
         fill_and_remove(&*keyspace, 40);
         let engine = engine.with_free_bytes(|_| Ok(FREE_BYTES_MIN + FILE_BYTES / 2));
         let before = files(&engine);
-        assert!(matches!(keyspace.sweep(&|| true), Ok(Compaction::Postponed { .. })));
+        assert!(matches!(keyspace.gc_blobs(&|| true), Ok(CompactionOutcome::Postponed { .. })));
         assert_eq!(files(&engine), before);
         let engine = engine.with_free_bytes(|_| Ok(FREE_BYTES_MIN + FILE_BYTES * 3 / 2));
-        assert_eq!(keyspace.sweep(&|| true), Ok(Compaction::Done));
+        assert_eq!(keyspace.gc_blobs(&|| true), Ok(CompactionOutcome::Done));
         assert!(files(&engine).is_disjoint(&before));
         assert_eq!(files(&engine).len(), before.len(), "one pass per file");
     }
@@ -154,8 +161,8 @@ mod tests {
             scope.spawn(|| {
                 while is_changing.load(Ordering::SeqCst) {
                     assert_eq!(
-                        (keyspace.sweep(&|| true), keyspace.compact(&|| true)),
-                        (Ok(Compaction::Done), Ok(Compaction::Done))
+                        (keyspace.gc_blobs(&|| true), keyspace.compact(&|| true)),
+                        (Ok(CompactionOutcome::Done), Ok(CompactionOutcome::Done))
                     );
                 }
             });
@@ -184,7 +191,7 @@ mod tests {
             }
             Ok(u64::MAX)
         });
-        assert_eq!(keyspace.sweep(&|| true), Ok(Compaction::Done));
+        assert_eq!(keyspace.gc_blobs(&|| true), Ok(CompactionOutcome::Done));
         assert_eq!(keyspace.get(&key(2 * FILES)), Ok(None));
         assert!(keyspace.disk_bytes() < before, "{} of {before}", keyspace.disk_bytes());
     }
@@ -195,7 +202,7 @@ mod tests {
         let (engine, keyspace) = open(dir.path());
         fill_and_remove(&*keyspace, 40);
         let (before, is_wanted) = (files(&engine), AtomicBool::new(true));
-        assert_eq!(keyspace.sweep(&|| is_wanted.swap(false, Ordering::SeqCst)), Ok(Compaction::NotItsTurn));
+        assert_eq!(keyspace.gc_blobs(&|| is_wanted.swap(false, Ordering::SeqCst)), Ok(CompactionOutcome::Busy));
         assert_eq!((&before - &files(&engine)).len(), 3);
     }
 
@@ -210,7 +217,10 @@ mod tests {
         corrupt(&mut bytes);
         std::fs::write(&path, bytes).expect("writes");
         for _ in 0..2 {
-            assert!(matches!(keyspace.sweep(&|| true), Ok(Compaction::Postponed { .. })), "readable data is still served");
+            assert!(
+                matches!(keyspace.gc_blobs(&|| true), Ok(CompactionOutcome::Postponed { .. })),
+                "readable data is still served"
+            );
             assert!(matches!(keyspace.check(), Err(EngineError::Failed { reason, .. }) if reason.contains(finding)));
         }
         assert!(keyspace.ingest(&mut std::iter::empty()).is_err());

@@ -22,7 +22,7 @@ use lsm_tree::compaction::filter::Context;
 use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
 
-use crate::engine::Manner;
+use crate::engine::IoPriority;
 use crate::fjall_engine::BLOBS_DIR;
 use crate::fjall_engine::write_back::{SstWriteBack, WriteBack};
 use crate::keys::varint;
@@ -59,7 +59,7 @@ pub(in crate::fjall_engine) fn run<E: From<io::Error>>(
 ) -> Result<(), E> {
     let (dir, (synced, outcome)) = (keyspace.path().join(BLOBS_DIR), channel());
     let (tree, blobs_dir) = (keyspace.tree.clone(), File::open(&dir)?);
-    let (write_back, sst_write_back) = (WriteBack::new(dir, Manner::Eager), SstWriteBack::new(keyspace));
+    let (write_back, sst_write_back) = (WriteBack::new(dir, IoPriority::High), SstWriteBack::new(keyspace));
     READY.set(Some(RelocationFilter { tree, relocation, write_back, sst_write_back, blobs_dir, synced }));
     let result = run_compaction();
     // fjall does not take the filter if there was nothing to compact.

@@ -24,7 +24,7 @@ use fjall::{AbstractTree, Error};
 
 use super::space_check::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
 use super::worker::{has_idle_strategy, levels_of};
-use crate::engine::{Compaction, EngineError, Table};
+use crate::engine::{CompactionOutcome, EngineError, Keyspace};
 use crate::fjall_engine::blob_gc::relocate::{self, Files, Relocation};
 use crate::fjall_engine::blob_gc::small_files::small_file_bytes;
 use crate::fjall_engine::integrity::verify_marker::Failure;
@@ -58,31 +58,31 @@ impl FirstPass {
 pub(in crate::fjall_engine) fn compact(
     keyspace: &FjallKeyspace,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<Compaction, EngineError> {
+) -> Result<CompactionOutcome, EngineError> {
     run_exclusive(keyspace, || passes(keyspace, is_wanted))
 }
 
 /// Runs `passes` unless another major compaction or blob GC is running. They are exclusive because each checks free space only
 /// against its own needs.
 ///
-/// Corruption postpones the work and is reported by [`Table::check`] and the next ingestion, so that a node without a quorum
+/// Corruption postpones the work and is reported by [`Keyspace::check`] and the next ingestion, so that a node without a quorum
 /// stays readable as long as possible. An I/O error on a read is returned as an error, because fjall does not distinguish it from
 /// a failed sync.
 pub(in crate::fjall_engine) fn run_exclusive(
     keyspace: &FjallKeyspace,
-    passes: impl FnOnce() -> fjall::Result<Compaction>,
-) -> Result<Compaction, EngineError> {
+    passes: impl FnOnce() -> fjall::Result<CompactionOutcome>,
+) -> Result<CompactionOutcome, EngineError> {
     if let Err(failure) = keyspace.check_with_fjall() {
         return Ok(postponed(&failure.to_string()));
     }
     let _guard = match keyspace.shared.compacting.try_lock() {
         Ok(guard) => guard,
-        Err(TryLockError::WouldBlock) => return Ok(Compaction::NotItsTurn),
+        Err(TryLockError::WouldBlock) => return Ok(CompactionOutcome::Busy),
         // The lock guards no data, so poisoning is harmless.
         Err(TryLockError::Poisoned(guard)) => guard.into_inner(),
     };
     if keyspace.shared.has_open_view() {
-        return Ok(Compaction::NotItsTurn);
+        return Ok(CompactionOutcome::Busy);
     }
     match passes() {
         Err(error) if is_full_disk(&error) && !is_ahead_on_disk(keyspace) => {
@@ -113,7 +113,7 @@ fn is_ahead_on_disk(keyspace: &FjallKeyspace) -> bool {
     !on_disk.is_ok_and(|on_disk| on_disk <= keyspace.raw.tree.current_version().id())
 }
 
-fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<CompactionOutcome> {
     let FirstPass { ingestions, ran_at } = &keyspace.first_pass;
     let (ingested, mut ran_at) = (ingestions.load(Ordering::Acquire), ran_at.lock().unwrap_or_else(PoisonError::into_inner));
     let is_first_pass_done = ran_at.take() == Some(ingested) && has_released_files(keyspace);
@@ -121,14 +121,14 @@ fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Resu
         return Ok(ended);
     }
     let ended = further_passes(keyspace, is_wanted)?;
-    if ended != Compaction::Done {
+    if ended != CompactionOutcome::Done {
         *ran_at = Some(ingested);
     }
     Ok(ended)
 }
 
 /// Empties the blob files that are worth rewriting.
-fn further_passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<Compaction> {
+fn further_passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<CompactionOutcome> {
     let mut stale = stale_files(&keyspace.raw)?;
     stale.retain(|file| file.is_stale_by(keyspace.settings.staleness));
     let stale_bytes: u64 = stale.iter().map(|file| file.stale_bytes).sum();
@@ -137,7 +137,7 @@ fn further_passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fja
         let chosen: Files = stale.iter().map(|file| file.number).collect();
         stale.extend(small.into_iter().filter(|file| !chosen.contains(&file.number)));
     } else if stale_bytes * STALE_BYTES_DIVISOR <= keyspace.compacted_bytes() {
-        return Ok(Compaction::Done);
+        return Ok(CompactionOutcome::Done);
     }
     empty(keyspace, &stale, is_wanted)
 }
@@ -147,13 +147,13 @@ pub(in crate::fjall_engine) fn empty(
     keyspace: &FjallKeyspace,
     files: &[StaleFile],
     is_wanted: &dyn Fn() -> bool,
-) -> fjall::Result<Compaction> {
+) -> fjall::Result<CompactionOutcome> {
     let mut left = files.to_vec();
     let next_pass = |files: &[StaleFile]| {
         if is_dropped(keyspace) {
-            Ok(ControlFlow::Break(Compaction::Done))
+            Ok(ControlFlow::Break(CompactionOutcome::Done))
         } else if !is_wanted() {
-            Ok(ControlFlow::Break(Compaction::NotItsTurn))
+            Ok(ControlFlow::Break(CompactionOutcome::Busy))
         } else {
             pass_within_free_space(keyspace, files)
         }
@@ -168,7 +168,7 @@ pub(in crate::fjall_engine) fn empty(
     // it stale.
     let is_pinned = |file: &StaleFile| keyspace.raw.tree.current_version().blob_files.get(file.number).is_some();
     let ended = if files.iter().any(is_pinned) { next_pass(&[])?.break_value() } else { None };
-    Ok(ended.unwrap_or(Compaction::Done))
+    Ok(ended.unwrap_or(CompactionOutcome::Done))
 }
 
 /// Whether a checkpoint has replaced the keyspace, in which case all its files get deleted anyway.
@@ -181,7 +181,7 @@ pub(in crate::fjall_engine) fn is_dropped(keyspace: &FjallKeyspace) -> bool {
 pub(in crate::fjall_engine) fn pass_within_free_space(
     keyspace: &FjallKeyspace,
     files: &[StaleFile],
-) -> fjall::Result<ControlFlow<Compaction, Files>> {
+) -> fjall::Result<ControlFlow<CompactionOutcome, Files>> {
     let least_bytes = files.iter().map(|file| file.live_bytes).min().unwrap_or(0);
     let bytes_max =
         keyspace.settings.pass_relocation_bytes_max.max(keyspace.compacted_bytes() * RELOCATED_PER_SST_BYTE).max(least_bytes);
@@ -197,7 +197,7 @@ pub(in crate::fjall_engine) fn pass_within_free_space(
             ))));
         }
         let emptied = files_that_fit(files, |bytes| bytes <= bytes_max && space.suffices_with(bytes));
-        let is_long = !files.is_empty() || space.need_bytes > keyspace.settings.compacted_at_once_bytes_max;
+        let is_long = !files.is_empty() || space.need_bytes > keyspace.settings.one_step_bytes_max;
         let has_space = space.suffices_with(emptied.live_bytes + levels_of(&keyspace.raw).intermediate_bytes());
         match pass(
             keyspace,
@@ -325,12 +325,12 @@ fn advance_gc_watermark(keyspace: &FjallKeyspace) -> fjall::Result<bool> {
     Ok(false)
 }
 
-pub(in crate::fjall_engine) fn pinned_by_reader() -> Compaction {
+pub(in crate::fjall_engine) fn pinned_by_reader() -> CompactionOutcome {
     postponed("a checkpoint or a long read pins the obsolete files")
 }
 
-pub(in crate::fjall_engine) fn postponed(reason: &str) -> Compaction {
-    Compaction::Postponed { reason: reason.to_owned() }
+pub(in crate::fjall_engine) fn postponed(reason: &str) -> CompactionOutcome {
+    CompactionOutcome::Postponed { reason: reason.to_owned() }
 }
 
 /// Whether the error is a full disk. A pass that hits one before its manifest is current leaves no partial state: both the

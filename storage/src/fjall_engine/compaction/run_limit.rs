@@ -39,16 +39,16 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::engine::{Engine, Table};
+    use crate::engine::{Engine, Keyspace};
     use crate::fjall_engine::{FjallEngine, FjallSettings};
 
-    fn ingest(keyspace: &dyn Table) {
+    fn ingest(keyspace: &dyn Keyspace) {
         let run = ["a", "z"].map(|key| (Bytes::from_static(key.as_bytes()), Some(Bytes::new())));
         keyspace.ingest(&mut run.into_iter()).expect("ingests");
     }
 
     /// Runs `test` on a keyspace that is at the run limit, with compaction stopped.
-    fn with_keyspace_at_run_limit(test: impl FnOnce(&FjallEngine, &dyn Table)) {
+    fn with_keyspace_at_run_limit(test: impl FnOnce(&FjallEngine, &dyn Keyspace)) {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
         let keyspace = engine.open("t").expect("opens");

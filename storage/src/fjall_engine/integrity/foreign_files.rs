@@ -73,7 +73,7 @@ mod tests {
         for foreign in ["._0.jnl", "0 copy.JNL", "5.jnl/"].into_iter().chain(in_keyspaces) {
             let (_parent, dir) = database_with_one_row();
             let path = leave(&dir, foreign);
-            let refusal = FjallEngine::open_or_renew(&dir, FjallSettings::default()).err();
+            let refusal = FjallEngine::open_or_quarantine(&dir, FjallSettings::default()).err();
             let is_named = |reason: &str| reason.contains(&path.display().to_string());
             assert!(
                 matches!(&refusal, Some(EngineError::Unopenable { reason, .. }) if is_named(reason)),

@@ -68,13 +68,13 @@ mod tests {
         for (named, lose) in losses {
             let (_parent, dir) = database_with_one_row();
             lose(&dir.join(KEYSPACES_DIR)).expect("is there");
-            let (_engine, quarantined) = FjallEngine::open_or_renew(&dir, FjallSettings::default()).expect("is renewed");
+            let (_engine, quarantined) = FjallEngine::open_or_quarantine(&dir, FjallSettings::default()).expect("is renewed");
             let quarantined = quarantined.unwrap_or_else(|| panic!("{named}: no corruption was reported"));
             assert!(
-                matches!(&quarantined.damage, EngineError::Damaged { reason, .. } if reason.contains(named)),
+                matches!(&quarantined.corruption, EngineError::Corrupt { reason, .. } if reason.contains(named)),
                 "{quarantined:?}"
             );
-            assert!(has_ssts(&quarantined.aside.join(KEYSPACES_DIR).join("1")).expect("lists"), "{named}");
+            assert!(has_ssts(&quarantined.path.join(KEYSPACES_DIR).join("1")).expect("lists"), "{named}");
         }
     }
 }

@@ -321,7 +321,7 @@ mod tests {
                 flipped[at] ^= 1 << (at % 8);
                 fs::write(&file, flipped).expect("writes");
                 let opened = open(dir.path());
-                let Err(EngineError::Damaged { reason, .. }) = opened else {
+                let Err(EngineError::Corrupt { reason, .. }) = opened else {
                     panic!("{} at {at}: {:?}", file.display(), opened.err())
                 };
                 // If `current` points to another manifest, fjall detects that and reports no path.
@@ -395,7 +395,7 @@ mod tests {
             fs::remove_file(&file).expect("removes");
             std::os::unix::fs::symlink("/proc/self/mem", &file).expect("links");
             let opened = open(&dir);
-            let Err(EngineError::Damaged { reason, .. }) = opened else { panic!("{}: {:?}", file.display(), opened.err()) };
+            let Err(EngineError::Corrupt { reason, .. }) = opened else { panic!("{}: {:?}", file.display(), opened.err()) };
             assert!(reason.contains(&format!("{}: file cannot be read", file.display())), "{reason}");
             fs::remove_file(&file).expect("removes");
             fs::write(&file, whole).expect("writes");
@@ -412,7 +412,7 @@ mod tests {
             fs::remove_file(journal).expect("removes");
         }
         let opened = open(dir.path());
-        assert!(matches!(&opened, Err(EngineError::Damaged { reason, .. }) if reason.contains("jnl")), "{:?}", opened.err());
+        assert!(matches!(&opened, Err(EngineError::Corrupt { reason, .. }) if reason.contains("jnl")), "{:?}", opened.err());
     }
 
     #[test]

@@ -18,7 +18,7 @@ use super::open_checks::{CHECKSUM_MISMATCH, MISSING};
 /// Bytes read per step. Steps are short because flushes use the same threads.
 const STEP_BYTES: u64 = 1024 * 1024;
 
-/// One pass: see [`crate::engine::Table::scrub`].
+/// One pass: see [`crate::engine::Keyspace::scrub`].
 pub(in crate::fjall_engine) struct Pass {
     /// The remaining files. The last one is processed next.
     files: Vec<(PathBuf, u128)>,
@@ -95,11 +95,11 @@ mod tests {
 
     use bytes::Bytes;
 
-    use crate::engine::{Engine, Table};
+    use crate::engine::{Engine, Keyspace};
     use crate::fjall_engine::{BLOBS_DIR, FjallEngine, FjallSettings, KEYSPACES_DIR, SSTS_DIR};
 
     /// Creates a keyspace with one SST and one blob file of several pieces, and returns their paths too.
-    fn keyspace_in(dir: &Path) -> (FjallEngine, Arc<dyn Table>, [std::path::PathBuf; 2]) {
+    fn keyspace_in(dir: &Path) -> (FjallEngine, Arc<dyn Keyspace>, [std::path::PathBuf; 2]) {
         let engine = FjallEngine::open(dir, FjallSettings::default()).expect("opens");
         let keyspace = engine.open("t").expect("opens");
         let rows = (1..=40).map(|key| (Bytes::from(vec![key]), Some(Bytes::from(vec![key; 64 * 1024]))));
@@ -143,7 +143,7 @@ mod tests {
         let mut pass = keyspace.scrub(0);
         assert!(pass.next().is_some_and(|piece| piece.is_ok()));
         drop(keyspace);
-        engine.drop_table("t").expect("is dropped");
+        engine.drop_keyspace("t").expect("is dropped");
         files.iter().for_each(|file| drop(std::fs::remove_file(file)));
         assert!(pass.all(|piece| piece.is_ok()));
     }

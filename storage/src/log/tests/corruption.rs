@@ -62,7 +62,7 @@ impl Sample {
     /// Opens a corrupted disk, and checks that the result is an error or correct data.
     async fn check(&self, fs: MemoryFs, corruption: &str, outcomes: &mut Outcomes) {
         match open(&fs, small()).await {
-            Err(LogError::Damaged { .. } | LogError::UnsupportedVersion { .. }) => outcomes.reported += 1,
+            Err(LogError::Corrupt { .. } | LogError::UnsupportedVersion { .. }) => outcomes.reported += 1,
             Err(other) => panic!("{corruption}: not reported as corruption: {other}"),
             Ok((log, _writer, report)) => {
                 let found = contents(&log).await.unwrap_or_else(|error| panic!("{corruption}: {error}"));
@@ -196,7 +196,7 @@ async fn missing_file_is_reported() {
         let blank = file_bytes(&fs, name).await.iter().all(|byte| *byte == 0);
         fs.remove(&Path::new(DIR).join(name)).await.expect("remove");
         match open(&fs, small()).await {
-            Err(LogError::Damaged { .. }) => assert!(!blank, "{name}"),
+            Err(LogError::Corrupt { .. }) => assert!(!blank, "{name}"),
             other => assert!(blank, "{name} is gone: {other:?}"),
         }
     }
@@ -204,11 +204,11 @@ async fn missing_file_is_reported() {
     for name in sample.files.iter().filter(|name| *name != "LAST") {
         fs.remove(&Path::new(DIR).join(name)).await.expect("remove");
     }
-    assert!(matches!(open(&fs, small()).await, Err(LogError::Damaged { .. })), "the whole log is gone");
+    assert!(matches!(open(&fs, small()).await, Err(LogError::Corrupt { .. })), "the whole log is gone");
     fs.remove(&Path::new(DIR).join("LAST")).await.expect("remove");
-    assert!(matches!(open(&fs, small()).await, Err(LogError::Damaged { .. })), "nothing is left");
+    assert!(matches!(open(&fs, small()).await, Err(LogError::Corrupt { .. })), "nothing is left");
     let gone = Log::open(Arc::new(MemoryFs::new()), PathBuf::from(DIR), small()).await;
-    assert!(matches!(gone, Err(LogError::Damaged { .. })), "the directory is missing");
+    assert!(matches!(gone, Err(LogError::Corrupt { .. })), "the directory is missing");
 }
 
 #[tokio::test]
@@ -237,7 +237,7 @@ async fn create_succeeds_only_if_nothing_was_written() {
     running.shut_down().await;
     assert!(matches!(Log::create(&fs, Path::new(DIR)).await, Err(LogError::Unusable { .. })), "it was written to");
     fs.remove(&Path::new(DIR).join("LAST")).await.expect("remove");
-    assert!(matches!(Log::create(&fs, Path::new(DIR)).await, Err(LogError::Damaged { .. })), "it has lost a file");
+    assert!(matches!(Log::create(&fs, Path::new(DIR)).await, Err(LogError::Corrupt { .. })), "it has lost a file");
 }
 
 #[tokio::test]
@@ -252,7 +252,7 @@ async fn stale_copy_of_a_segment_is_reported() {
     running.shut_down().await;
     assert_ne!(old, file_bytes(&fs, "0000000001.segment").await);
     overwrite(&fs, "0000000001.segment", 0, &old).await;
-    assert!(matches!(open(&fs, small()).await, Err(LogError::Damaged { .. })));
+    assert!(matches!(open(&fs, small()).await, Err(LogError::Corrupt { .. })));
 }
 
 #[tokio::test(start_paused = true)]
@@ -269,7 +269,7 @@ async fn lost_tail_of_a_log_that_is_never_idle_is_reported() {
     }
     running.kill().await;
     overwrite(&fs, name, 0, &early).await;
-    assert!(matches!(open(&fs, small()).await, Err(LogError::Damaged { .. })));
+    assert!(matches!(open(&fs, small()).await, Err(LogError::Corrupt { .. })));
 }
 
 #[tokio::test]
@@ -321,9 +321,9 @@ async fn corruption_found_by_a_read_fails_the_log() {
     let bytes = file_bytes(&fs, "0000000001.segment").await;
     let at = bytes.windows(4).position(|window| window == b"1.1 ").expect("the payload is on disk");
     overwrite(&fs, "0000000001.segment", at, b"X").await;
-    assert!(matches!(a.read(0..3, usize::MAX).await, Err(LogError::Damaged { .. })));
+    assert!(matches!(a.read(0..3, usize::MAX).await, Err(LogError::Corrupt { .. })));
     let failed = tokio::time::timeout(DEADLINE, running.log.failed()).await.expect("in time");
-    assert!(matches!(failed, LogError::Damaged { .. }));
+    assert!(matches!(failed, LogError::Corrupt { .. }));
     assert!(matches!(append(&a, entries(1, 3..4, 50)).await, Err(LogError::Broken { .. })));
 }
 
@@ -334,7 +334,7 @@ async fn payload_that_resembles_a_frame_is_ignored() {
     assert!(report.torn_tail.is_some());
     assert_eq!(content(&log, A).await.expect("read").entries, entries(1, 0..1, 10));
     let same_generation = open(&with_header_in_torn_payload(|own| own).await, small()).await;
-    assert!(matches!(same_generation, Err(LogError::Damaged { .. })), "with the right generation it counts as a frame");
+    assert!(matches!(same_generation, Err(LogError::Corrupt { .. })), "with the right generation it counts as a frame");
 }
 
 /// A WAL whose second entry is torn and contains the header of a later batch. `generation` derives that header's generation from
@@ -458,7 +458,7 @@ async fn segment_truncated_at_a_page_boundary_is_reported() {
         let fs = fs.duplicate();
         let file = fs.open(&Path::new(DIR).join("0000000001.segment"), OpenMode::ReadWrite).await.expect("open");
         file.set_len(pages * 4096).await.expect("truncate");
-        assert!(matches!(open(&fs, large()).await, Err(LogError::Damaged { .. })), "truncated to {pages} pages");
+        assert!(matches!(open(&fs, large()).await, Err(LogError::Corrupt { .. })), "truncated to {pages} pages");
     }
 }
 
@@ -475,5 +475,5 @@ async fn entry_overwritten_by_another_is_reported_on_read() {
     assert_eq!(source.bytes, target.bytes);
     let whole = source.offset as usize..(source.offset + source.bytes) as usize;
     overwrite(&fs, name, target.offset as usize, &bytes[whole]).await;
-    assert!(matches!(a.read(1..2, usize::MAX).await, Err(LogError::Damaged { .. })));
+    assert!(matches!(a.read(1..2, usize::MAX).await, Err(LogError::Corrupt { .. })));
 }

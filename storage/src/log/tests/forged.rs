@@ -67,7 +67,7 @@ async fn opened_after(change: impl FnOnce(&mut Segments)) -> Result<Option<Entry
 
 async fn assert_corrupt(why: &str, change: impl FnOnce(&mut Segments)) {
     let outcome = opened_after(change).await;
-    assert!(matches!(&outcome, Err(LogError::Damaged { what, .. }) if what.contains(why)), "{why}: {outcome:?}");
+    assert!(matches!(&outcome, Err(LogError::Corrupt { what, .. }) if what.contains(why)), "{why}: {outcome:?}");
 }
 
 #[tokio::test]

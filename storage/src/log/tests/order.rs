@@ -399,7 +399,7 @@ async fn high_water_mark_is_written_while_waiting_for_space() {
     running.kill().await;
     fs.limit_growth(None);
     overwrite(&fs, name, 0, &early).await;
-    assert!(matches!(open(&fs, small()).await, Err(LogError::Damaged { .. })));
+    assert!(matches!(open(&fs, small()).await, Err(LogError::Corrupt { .. })));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 
 use cairn_machine::{Command, Decision, Timestamp};
 
-use crate::store::{Applying, StoreError};
+use crate::store::{ApplyView, StoreError};
 
 /// Decides commands. An implementation must be deterministic and identical on all replicas.
 pub trait StateMachine: Send + Sync + 'static {
@@ -10,7 +10,7 @@ pub trait StateMachine: Send + Sync + 'static {
     ///
     /// # Errors
     /// Only errors returned by `view`.
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError>;
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError>;
 }
 
 /// The production state machine.
@@ -18,7 +18,7 @@ pub trait StateMachine: Send + Sync + 'static {
 pub struct CairnStateMachine;
 
 impl StateMachine for CairnStateMachine {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         cairn_machine::decide(view, command, moment)
     }
 }

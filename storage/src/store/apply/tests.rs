@@ -216,7 +216,7 @@ async fn malformed_snapshot_key_is_reported_as_corruption() {
     let malformed = (crate::keys::after(&key), Some(keyspace.get(&key).expect("reads").expect("was flushed")));
     keyspace.ingest(&mut std::iter::once(malformed)).expect("ingests");
     let loaded = load(&harness, &Batch { moment: Timestamp(1), commands: vec![delete_all()] });
-    assert!(matches!(loaded, Err(StoreError::Damaged { .. })), "{loaded:?}");
+    assert!(matches!(loaded, Err(StoreError::Corrupt { .. })), "{loaded:?}");
 }
 
 #[tokio::test]
@@ -243,5 +243,5 @@ async fn only_first_chunk_of_possibly_old_save_needs_lookup() {
 async fn each_apply_lookup_counts_as_disk_progress() {
     let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
     harness.apply((0..20).map(|journal| write(&format!("journal {journal}"), &[event(1, &[])])).collect()).await;
-    assert_eq!(harness.store().look_ups_of_applies(), 20);
+    assert_eq!(harness.store().apply_lookups(), 20);
 }

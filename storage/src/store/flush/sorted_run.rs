@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite, prefetch};
 
-use crate::engine::{RunRow, Scan, Table, TableView};
+use crate::engine::{Keyspace, KeyspaceView, RunRow, Scan};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::tag::Tagged;
 use crate::keys::{self, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
@@ -35,7 +35,7 @@ pub(crate) struct Run<'a> {
 
 impl<'a> Run<'a> {
     /// Sorts the memtable's contents. Blocks, because it may look up deleted snapshot chunks in the engine.
-    pub(crate) fn new(frozen: &'a Frozen, keyspace: &dyn TableView) -> Result<Self, StoreError> {
+    pub(crate) fn new(frozen: &'a Frozen, keyspace: &dyn KeyspaceView) -> Result<Self, StoreError> {
         let memtable = &frozen.memtable;
         let mut by_name: Vec<_> = memtable.parts.iter().collect();
         let mut by_journal = by_name.clone();
@@ -54,7 +54,7 @@ impl<'a> Run<'a> {
 
     /// The number of rows that this run deletes, with large values weighted as several rows. Blocks. Call it before the
     /// ingestion.
-    pub(crate) fn rows_removed(&self, keyspace: &dyn Table) -> u64 {
+    pub(crate) fn rows_removed(&self, keyspace: &dyn Keyspace) -> u64 {
         let chunks = self.snapshot_chunks.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key);
         let snapshots = self.frozen.memtable.snapshots.values().filter(|value| value.is_none()).count();
         (chunks.clone().count() + snapshots) as u64 + rows_for_large_values(keyspace, chunks)
@@ -143,7 +143,7 @@ fn tag_rows(memtable: &Memtable) -> impl Iterator<Item = RunRow> + '_ {
     rows.map(|(key, value)| (key, Some(value)))
 }
 
-fn snapshot_chunks(memtable: &Memtable, keyspace: &dyn TableView) -> Result<BTreeMap<Bytes, Option<Bytes>>, StoreError> {
+fn snapshot_chunks(memtable: &Memtable, keyspace: &dyn KeyspaceView) -> Result<BTreeMap<Bytes, Option<Bytes>>, StoreError> {
     let mut rows = BTreeMap::new();
     for ((journal, save_id), chunks) in &memtable.dropped_saves {
         if *chunks <= BLIND_REMOVALS_MAX {

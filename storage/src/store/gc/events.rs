@@ -15,7 +15,7 @@ use cairn_machine::{JournalId, SequenceNumber, StoredWrite};
 
 use super::positions::PositionGc;
 use super::scheduler::rows_for_large_values;
-use crate::engine::{Scan, Table};
+use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk::ChunkKey;
 use crate::keys::{self, Family, chunk, removal, tag};
 use crate::memtable::Removal;
@@ -115,7 +115,7 @@ pub(crate) struct Step {
 /// Writes tombstones for the journals' chunks and tags, up to `rows_max` rows. A chunk is never split, so its tags may exceed the
 /// limit. The next step resumes an unfinished journal. Blocks.
 pub(crate) fn step(
-    keyspace: &dyn Table,
+    keyspace: &dyn Keyspace,
     removals: Vec<(JournalId, Removal)>,
     rows_max: usize,
     workload: Workload,
@@ -169,7 +169,7 @@ pub(crate) fn step(
 /// Chunk key lookup with read-ahead, valid only while nothing is ingested. Each seek touches every run, so small journals share
 /// one.
 struct ChunkKeys<'a> {
-    keyspace: &'a dyn Table,
+    keyspace: &'a dyn Keyspace,
     workload: Workload,
     /// The range within which `keys` is complete.
     known: Range<Bytes>,
@@ -177,7 +177,7 @@ struct ChunkKeys<'a> {
 }
 
 impl<'a> ChunkKeys<'a> {
-    fn new(keyspace: &'a dyn Table, workload: Workload) -> Self {
+    fn new(keyspace: &'a dyn Keyspace, workload: Workload) -> Self {
         Self { keyspace, workload, known: Range::default(), keys: Vec::new() }
     }
 

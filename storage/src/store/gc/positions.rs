@@ -17,7 +17,7 @@ use bytes::Bytes;
 use cairn_machine::{JournalId, Position, SequenceNumber};
 
 use crate::blocking::BlockingExt;
-use crate::engine::{Scan, Table, TableView};
+use crate::engine::{Keyspace, KeyspaceView, Scan};
 use crate::keys::position::{self, WriteRef};
 use crate::keys::{self, Family, name};
 use crate::memtable::Seeded;
@@ -98,8 +98,8 @@ impl PositionGc {
     /// Runs the next step, stopping early at the lookup limit. Returns the number of rows deleted. Blocks.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`]. The examined records stay unchanged, and the next step continues after them.
-    pub(crate) fn step(&mut self, keyspace: &dyn Table) -> Result<u64, StoreError> {
+    /// [`StoreError::Corrupt`]. The examined records stay unchanged, and the next step continues after them.
+    pub(crate) fn step(&mut self, keyspace: &dyn Keyspace) -> Result<u64, StoreError> {
         let start = position::key(Position(0)).max(self.next.clone());
         let end = self.end.map_or_else(|| Bytes::copy_from_slice(&Family::Position.end()), position::key);
         let mut rows = keyspace.scan(Scan::ascending(&start, &end, usize::MAX, STEP_BYTES))?;
@@ -140,7 +140,7 @@ impl PositionGc {
     }
 
     /// Looks up the journals of `writes` where needed and charges for it. Returns the bytes read.
-    fn lookup_all(&mut self, keyspace: &dyn Table, writes: &[WriteRef]) -> Result<usize, StoreError> {
+    fn lookup_all(&mut self, keyspace: &dyn Keyspace, writes: &[WriteRef]) -> Result<usize, StoreError> {
         let (mut read_bytes, mut lookups) = (0, 0);
         for write in writes.iter().filter(|write| !write.is_removed()) {
             if self.kept.get(&write.journal).is_some_and(|kept| kept.decides(write)) {
@@ -179,7 +179,7 @@ impl PositionGc {
 
 /// Returns the live boundary of a write's journal, as precisely as that write requires, and the chunk bytes read. The head and
 /// the chunk are read together, because more may be deleted between two steps.
-fn lookup(keyspace: &dyn TableView, write: &WriteRef) -> Result<(LiveBoundary, usize), StoreError> {
+fn lookup(keyspace: &dyn KeyspaceView, write: &WriteRef) -> Result<(LiveBoundary, usize), StoreError> {
     let journal = write.journal;
     let Some(name) = keyspace.get(&name::key(journal))? else { return Ok((LiveBoundary::ALL, 0)) };
     let Some(head) = read_head(keyspace, &name::decode(&name)?)? else { return Ok((LiveBoundary::ALL, 0)) };

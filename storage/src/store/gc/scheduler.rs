@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::mass_deletion::{MassDeletion, Span};
 use crate::blocking::BlockingExt;
-use crate::engine::{Compaction, EngineError, Table};
+use crate::engine::{CompactionOutcome, EngineError, Keyspace};
 use crate::keys::chunk;
 use crate::store::Inner;
 use crate::store::flush::FailOnPanic;
@@ -59,14 +59,14 @@ impl Inner {
     /// backoff of a postponed compaction.
     fn is_waiting_for_space(&self) -> bool {
         let is_urgent = |span: Span| span.events / URGENT_MASS_DELETION_FACTOR >= self.settings.mass_deletion_events_min;
-        self.is_room_short.load(Ordering::Acquire)
+        self.is_low_on_space.load(Ordering::Acquire)
             || self.compactions_postponed.load(Ordering::Relaxed) == 0 && self.finished_mass_deletion().is_some_and(is_urgent)
     }
 }
 
 /// The extra rows to count for deleted values that exceed the chunk size, since no background compaction may ever discover their
 /// size. Samples if there are many keys. Blocks. Call it before the rows are deleted.
-pub(in crate::store) fn rows_for_large_values<'a>(keyspace: &dyn Table, keys: impl Iterator<Item = &'a Bytes> + Clone) -> u64 {
+pub(in crate::store) fn rows_for_large_values<'a>(keyspace: &dyn Keyspace, keys: impl Iterator<Item = &'a Bytes> + Clone) -> u64 {
     let stride = keys.clone().count().div_ceil(SAMPLED_ROWS_MAX).max(1);
     let beyond = |key: &Bytes| Ok(keyspace.value_bytes(key)?.unwrap_or(0).saturating_sub(chunk::BYTES_MAX as u64));
     let bytes = keys.step_by(stride).map(beyond).sum::<Result<u64, EngineError>>().unwrap_or_else(|error| {
@@ -128,7 +128,7 @@ async fn cool_down(weak: &Weak<Inner>, mut cooldown: Duration, step: Duration) {
 
 async fn is_compaction_due(inner: &Inner, mass_deletion: Option<Span>) -> bool {
     let removed = inner.reclaim().rows_removed;
-    if inner.is_room_short.load(Ordering::Acquire) {
+    if inner.is_low_on_space.load(Ordering::Acquire) {
         // On a full disk the user is waiting for the space, and there are no writes to compete with.
         return removed > 0;
     }
@@ -147,7 +147,7 @@ async fn is_compaction_due(inner: &Inner, mass_deletion: Option<Span>) -> bool {
         .await
 }
 
-pub(in crate::store) fn has_many_stale_blobs(keyspace: &dyn Table) -> bool {
+pub(in crate::store) fn has_many_stale_blobs(keyspace: &dyn Keyspace) -> bool {
     let all_bytes = keyspace.disk_bytes();
     all_bytes.saturating_sub(keyspace.live_bytes())
         >= (all_bytes / STALE_DIVISOR).max(STALE_BYTES_MIN).max(keyspace.compacted_bytes())
@@ -163,52 +163,52 @@ fn is_held(inner: &Arc<Inner>) -> impl Fn() -> bool + use<> {
 async fn reclaim_space(inner: &Arc<Inner>) -> Option<Duration> {
     let mass_deletion = inner.finished_mass_deletion();
     let compacts = is_compaction_due(inner, mass_deletion).await;
-    inner.is_blob_gc_pending.fetch_or(compacts && inner.is_room_short.load(Ordering::Acquire), Ordering::AcqRel);
+    inner.is_blob_gc_pending.fetch_or(compacts && inner.is_low_on_space.load(Ordering::Acquire), Ordering::AcqRel);
     let blob_gc_runs = mass_deletion.is_some() || inner.is_blob_gc_pending.load(Ordering::Acquire);
     if !compacts && !blob_gc_runs {
         return Some(Duration::ZERO);
     }
     let started = Instant::now();
-    let mut outcome = if compacts { compact(inner).await } else { Ok(Compaction::Done) };
-    if blob_gc_runs && outcome == Ok(Compaction::Done) {
+    let mut outcome = if compacts { compact(inner).await } else { Ok(CompactionOutcome::Done) };
+    if blob_gc_runs && outcome == Ok(CompactionOutcome::Done) {
         outcome = run_blob_gc(inner, mass_deletion).await;
     }
     cooldown_after(inner, outcome, started.elapsed())
 }
 
-async fn compact(inner: &Arc<Inner>) -> Result<Compaction, EngineError> {
+async fn compact(inner: &Arc<Inner>) -> Result<CompactionOutcome, EngineError> {
     let (keyspace, is_held) = (inner.keyspace(), is_held(inner));
     let removed = std::mem::take(&mut inner.reclaim().rows_removed);
     let compaction = inner.blocking.run_in_background(move || keyspace.compact(&is_held)).await?;
-    if compaction != Compaction::Done {
+    if compaction != CompactionOutcome::Done {
         inner.reclaim().rows_removed += removed;
     }
     Ok(compaction)
 }
 
-async fn run_blob_gc(inner: &Arc<Inner>, mass_deletion: Option<Span>) -> Result<Compaction, EngineError> {
+async fn run_blob_gc(inner: &Arc<Inner>, mass_deletion: Option<Span>) -> Result<CompactionOutcome, EngineError> {
     let (keyspace, is_held) = (inner.keyspace(), is_held(inner));
-    let compaction = inner.blocking.run_in_background(move || keyspace.sweep(&is_held)).await?;
-    inner.is_blob_gc_pending.store(compaction != Compaction::Done, Ordering::Release);
-    if let (Compaction::Done, Some(span)) = (&compaction, mass_deletion) {
+    let compaction = inner.blocking.run_in_background(move || keyspace.gc_blobs(&is_held)).await?;
+    inner.is_blob_gc_pending.store(compaction != CompactionOutcome::Done, Ordering::Release);
+    if let (CompactionOutcome::Done, Some(span)) = (&compaction, mass_deletion) {
         inner.mass_deletion().mark_reclaimed(span);
     }
     Ok(compaction)
 }
 
-fn cooldown_after(inner: &Inner, outcome: Result<Compaction, EngineError>, took: Duration) -> Option<Duration> {
+fn cooldown_after(inner: &Inner, outcome: Result<CompactionOutcome, EngineError>, took: Duration) -> Option<Duration> {
     match outcome {
-        Ok(Compaction::Done) => {
+        Ok(CompactionOutcome::Done) => {
             tracing::debug!(shard = inner.shard.0, ?took, "reclaimed the space of deleted rows");
             inner.compactions_postponed.store(0, Ordering::Relaxed);
             // The cooldown keeps compaction a small share of the time, however much is deleted.
             Some(took * COOLDOWN_FACTOR)
         }
-        Ok(Compaction::NotItsTurn) => {
+        Ok(CompactionOutcome::Busy) => {
             tracing::debug!(shard = inner.shard.0, "major compaction is waiting for another compaction or a checkpoint");
             Some(inner.settings.compact_idle)
         }
-        Ok(Compaction::Postponed { reason }) => {
+        Ok(CompactionOutcome::Postponed { reason }) => {
             let before = inner.compactions_postponed.fetch_add(1, Ordering::Relaxed);
             let cooldown = inner.settings.compact_idle * 2_u32.pow(before.min(COMPACT_DOUBLINGS_MAX));
             if (before + 1).is_power_of_two() {

@@ -11,7 +11,7 @@ use cairn_machine::{JournalId, PersistenceId, SequenceNumber, StoredEvent, Store
 use super::events::{CHUNK_BYTES, CHUNK_ROWS, Memory, SMALL_EVENTS_MAX, start};
 use super::queue::Size;
 use super::{Replay, ReplayPage, Watermarks, after, overflows, weight};
-use crate::engine::{Scan, Table};
+use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;
 use crate::store::apply::read_chunk;
 use crate::store::{Inner, ShardStore, StoreError};
@@ -27,7 +27,7 @@ impl ShardStore {
         loop {
             let mut removed_to = SequenceNumber(0);
             let what = match inner.read_backward(persistence_id, replay, &mut removed_to).await {
-                Err(StoreError::Damaged { what }) => what,
+                Err(StoreError::Corrupt { what }) => what,
                 outcome => return outcome.map_err(|error| inner.record_error(error)),
             };
             inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.record_error(error))?;
@@ -87,7 +87,7 @@ impl Inner {
 }
 
 /// Fills the page from the engine.
-fn scan(keyspace: &dyn Table, journal: JournalId, page: &mut Page) -> Result<(), StoreError> {
+fn scan(keyspace: &dyn Keyspace, journal: JournalId, page: &mut Page) -> Result<(), StoreError> {
     // The first chunk may end above the wanted number. Each further one ends with it.
     page.extend(read_chunk(keyspace, journal, page.wanted)?.ok_or_else(|| page.missing())?.iter().rev())?;
     // Starting here avoids the tombstones of deleted chunks.
@@ -241,7 +241,7 @@ mod tests {
             let lost_to = 5 * (which as u64 + 1);
             for to in [lost_to - 2, lost_to, lost_to + 1, 25] {
                 let outcome = read(&harness, Replay { to: SequenceNumber(to), ..replay_from(1) }).await;
-                assert!(matches!(outcome, Err(StoreError::Damaged { .. })), "chunk {which}, to {to}: {outcome:?}");
+                assert!(matches!(outcome, Err(StoreError::Corrupt { .. })), "chunk {which}, to {to}: {outcome:?}");
             }
             let newer = read(&harness, Replay { events_max: 25 - lost_to as usize, ..replay_from(1) }).await;
             assert_eq!(newer, Ok(((lost_to + 1..=25).rev().collect(), Some(lost_to))));

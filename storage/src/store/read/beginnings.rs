@@ -25,7 +25,7 @@ impl ShardStore {
     /// the one that reaches `bytes_max`. Both limits allow at least one.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] or [`StoreError::Damaged`].
+    /// [`StoreError::Broken`] or [`StoreError::Corrupt`].
     pub async fn read_beginnings(&self, from: Position, max: usize, bytes_max: usize) -> Result<BeginningsPage, StoreError> {
         let page = self.inner.read_beginnings(from, max.max(1), bytes_max.max(1)).await;
         page.map_err(|error| self.inner.record_error(error))

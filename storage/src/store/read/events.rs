@@ -11,7 +11,7 @@ use cairn_machine::{Head, PersistenceId, ReplaySink, SequenceNumber, StoredEvent
 
 use super::queue::Size;
 use super::{OVERHEAD_BYTES, after, overflows, weight};
-use crate::engine::{Scan, Table};
+use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;
 use crate::store::apply::read_head;
 use crate::store::{Inner, ShardStore, StoreError};
@@ -88,7 +88,7 @@ impl ShardStore {
     /// # Errors
     /// - [`StoreError::Gone`] if a permanent deletion overtook the replay.
     /// - [`StoreError::Replaced`] if a checkpoint installed a history in which the journal is shorter.
-    /// - [`StoreError::Damaged`] if a write is missing or malformed.
+    /// - [`StoreError::Corrupt`] if a write is missing or malformed.
     /// - [`StoreError::Broken`] if the store has failed.
     pub async fn read_events(&self, persistence_id: &PersistenceId, replay: Replay) -> Result<ReplayPage, StoreError> {
         self.read_events_into(persistence_id, replay, Vec::with_capacity).await
@@ -111,7 +111,7 @@ impl ShardStore {
             let _reader = inner.readers.enter();
             let memory = inner.replay_memory(persistence_id, replay);
             let what = match inner.read_events(memory, persistence_id, replay, expecting, &mut removed_to).await {
-                Err(StoreError::Damaged { what }) => what,
+                Err(StoreError::Corrupt { what }) => what,
                 outcome => return outcome.map_err(|error| inner.record_error(error)),
             };
             inner.explain_gap(persistence_id, removed_to, &what).await.map_err(|error| inner.record_error(error))?;
@@ -125,7 +125,7 @@ pub(super) struct Memory {
     pub writes: Vec<StoredWrite>,
     /// Sequence numbers up to this one are in the engine. `None` means that all are.
     pub previous: Option<SequenceNumber>,
-    pub keyspace: Arc<dyn Table>,
+    pub keyspace: Arc<dyn Keyspace>,
 }
 
 impl Inner {
@@ -230,7 +230,7 @@ impl Inner {
 
 /// Fills the page from the engine with the writes up to `to`.
 fn scan(
-    keyspace: &dyn Table,
+    keyspace: &dyn Keyspace,
     journal: cairn_machine::JournalId,
     to: SequenceNumber,
     page: &mut Page<impl ReplaySink>,
@@ -361,7 +361,7 @@ impl<Events: ReplaySink> Page<Events> {
     /// Passes a write through in its stored form, if all its events belong on the page and the sink accepts raw writes.
     fn take_raw(&mut self, write: &StoredWrite) -> Result<bool, StoreError> {
         let fits = !self.is_full() && self.fits_raw(write, self.replay.events_max - self.count);
-        if !(fits && self.events.put_whole_write(write)) {
+        if !(fits && self.events.put_raw_write(write)) {
             return Ok(false);
         }
         self.has_raw_write = true;
@@ -484,7 +484,7 @@ mod tests {
             let mut memory = inner.replay_memory(&id("a"), replay);
             memory.writes[0].body = malformed;
             let page = inner.read_events(memory, &id("a"), replay, RawWriteSink::expecting, &mut SequenceNumber(0)).await;
-            assert!(matches!(page, Err(StoreError::Damaged { .. })), "{page:?}");
+            assert!(matches!(page, Err(StoreError::Corrupt { .. })), "{page:?}");
         }
     }
 

@@ -27,7 +27,7 @@ impl ShardStore {
     /// Lists up to `limit` journals whose persistence ids start with `prefix` and sort after `after`.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] or [`StoreError::Damaged`].
+    /// [`StoreError::Broken`] or [`StoreError::Corrupt`].
     pub async fn list_journals(
         &self,
         prefix: &str,
@@ -41,7 +41,7 @@ impl ShardStore {
     /// another.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] or [`StoreError::Damaged`].
+    /// [`StoreError::Broken`] or [`StoreError::Corrupt`].
     pub async fn list_journals_within(
         &self,
         prefixes: Arc<[String]>,

@@ -102,7 +102,7 @@ impl ShardStore {
     /// Reads one page of the shard's events by position.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if an event is missing, or [`StoreError::Broken`].
+    /// [`StoreError::Corrupt`] if an event is missing, or [`StoreError::Broken`].
     pub async fn read_positions(&self, read: PositionsRead) -> Result<PositionsPage, StoreError> {
         self.read_matching(None, "", read).await
     }
@@ -374,7 +374,7 @@ mod tests {
             let mut step = index.step_in_memory(&state, Position(1)).expect("nothing is flushed");
             change(&mut step.wanted);
             let mut page = Page::<Collected>::new(index, PositionsRead::ALL, Position(10));
-            matches!(page.fill(&step, |wanted| find_in_memory(&state, wanted).map(Some)), Err(StoreError::Damaged { .. }))
+            matches!(page.fill(&step, |wanted| find_in_memory(&state, wanted).map(Some)), Err(StoreError::Corrupt { .. }))
         };
         assert!(!is_corruption(Index::Positions, |_| {}) && !is_corruption(Index::Tag("odd"), |_| {}));
         assert!(

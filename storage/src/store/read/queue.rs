@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 
 use crate::blocking::{Blocking, BlockingExt, Job, job_of};
 use crate::engine::EngineError;
-use crate::read_progress::{Reads, ReadsProgress};
+use crate::read_progress::{ReadProgress, ReadTracker};
 
 /// Apply does its lookups on the same threads, and must not queue behind all readers.
 pub(crate) const JOBS_MAX: usize = 2;
@@ -42,27 +42,27 @@ pub(crate) struct ReadQueue {
     by_position: Lane,
     small: mpsc::Sender<Job>,
     /// Admitted small reads. Each class is tracked separately, because one may progress while another is stalled.
-    small_reads: Reads,
+    small_reads: ReadTracker,
 }
 
 /// A class of unbatched reads, limited by permits.
 struct Lane {
     permits: Arc<Semaphore>,
     /// Reads that have acquired a permit.
-    reads: Reads,
+    reads: ReadTracker,
 }
 
 impl ReadQueue {
     /// Spawns the queue's tasks on the current runtime.
-    pub(crate) fn start(blocking: Arc<dyn Blocking>, position_turns: Arc<Semaphore>) -> Self {
+    pub(crate) fn start(blocking: Arc<dyn Blocking>, position_permits: Arc<Semaphore>) -> Self {
         let (small, waiting) = mpsc::channel(BATCH_READS_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         for _ in 0..JOBS_MAX {
             tokio::spawn(serve(Arc::clone(&waiting), Arc::clone(&blocking)));
         }
         let [large, by_position] =
-            [Arc::new(Semaphore::new(JOBS_MAX)), position_turns].map(|permits| Lane { permits, reads: Reads::default() });
-        Self { blocking, large, by_position, small, small_reads: Reads::default() }
+            [Arc::new(Semaphore::new(JOBS_MAX)), position_permits].map(|permits| Lane { permits, reads: ReadTracker::default() });
+        Self { blocking, large, by_position, small, small_reads: ReadTracker::default() }
     }
 
     /// Waits for admission and runs `read` on a blocking thread. A panic in `read` resumes in the caller.
@@ -94,7 +94,7 @@ impl ReadQueue {
     }
 
     /// The progress of each read class.
-    pub(crate) fn progress(&self) -> [ReadsProgress; 3] {
+    pub(crate) fn progress(&self) -> [ReadProgress; 3] {
         [self.small_reads.progress(), self.large.reads.progress(), self.by_position.reads.progress()]
     }
 }
@@ -181,7 +181,7 @@ mod tests {
             (queue.progress(), release.send(())).0
         };
         let (_, progress) = tokio::join!(biased; stalled, sampling);
-        assert!(progress.contains(&ReadsProgress { is_under_way: true, ended: 0 }), "{progress:?}");
+        assert!(progress.contains(&ReadProgress { is_in_progress: true, ended: 0 }), "{progress:?}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use cairn_machine::{Criteria, Head, JournalId, PersistenceId, SequenceNumber, Sn
 
 use super::after;
 use super::queue::Size;
-use crate::engine::{Order, Scan, Table};
+use crate::engine::{Keyspace, Order, Scan};
 use crate::keys::{self, snapshot, snapshot_chunk};
 use crate::memtable::Memtable;
 use crate::store::{Inner, ShardStore, StoreError};
@@ -32,7 +32,7 @@ impl ShardStore {
     /// The matching snapshot with the highest sequence number.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] or [`StoreError::Damaged`].
+    /// [`StoreError::Broken`] or [`StoreError::Corrupt`].
     pub async fn latest_snapshot(
         &self,
         persistence_id: &PersistenceId,
@@ -45,7 +45,7 @@ impl ShardStore {
     /// Lists up to `limit` matching snapshots, starting at sequence number `from`.
     ///
     /// # Errors
-    /// [`StoreError::Broken`] or [`StoreError::Damaged`].
+    /// [`StoreError::Broken`] or [`StoreError::Corrupt`].
     pub async fn list_snapshots(
         &self,
         persistence_id: &PersistenceId,
@@ -61,7 +61,7 @@ impl ShardStore {
     ///
     /// # Errors
     /// - [`StoreError::Gone`] if the snapshot has been deleted or replaced.
-    /// - [`StoreError::Damaged`] if the snapshot exists but the chunk is missing.
+    /// - [`StoreError::Corrupt`] if the snapshot exists but the chunk is missing.
     /// - [`StoreError::Broken`] if the store has failed.
     pub async fn read_snapshot_chunk(&self, record: &SnapshotRecord, index: u32) -> Result<Bytes, StoreError> {
         let outcome = self.inner.read_snapshot_chunk(record, index).await;
@@ -127,7 +127,7 @@ impl Inner {
         criteria: &Criteria,
         order: Order,
         limit: usize,
-    ) -> Option<(JournalId, Overlay, Arc<dyn Table>)> {
+    ) -> Option<(JournalId, Overlay, Arc<dyn Keyspace>)> {
         let head = head.filter(|head| head.snapshots > 0 && criteria.sequence_number_min <= criteria.sequence_number_max)?;
         let state = self.state();
         let overlay = overlay(state.memtables(), head.journal, criteria, order, limit);
@@ -199,7 +199,7 @@ fn overlay<'a>(
 
 /// Merges the engine's snapshots with the overlay and returns up to `limit` matches. Blocks.
 fn merged(
-    keyspace: &dyn Table,
+    keyspace: &dyn Keyspace,
     journal: JournalId,
     mut overlay: Overlay,
     criteria: &Criteria,

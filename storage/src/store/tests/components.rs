@@ -7,7 +7,7 @@ use cairn_machine::{Batch, Command, Decision, Timestamp};
 use super::harness::{Backend, delete, event, id, open, populated, small, write};
 use crate::entry::EntryId;
 use crate::store::{
-    AppliedEntry, AppliedObserver, Applying, CairnStateMachine, MembershipChange, StateMachine, StoreError, StoreSettings,
+    AppliedEntry, AppliedObserver, ApplyView, CairnStateMachine, MembershipChange, StateMachine, StoreError, StoreSettings,
 };
 
 /// An observer that records every entry.
@@ -80,7 +80,7 @@ async fn observer_sees_entries_without_commands() {
 struct IgnoresDeletions;
 
 impl StateMachine for IgnoresDeletions {
-    fn decide(&self, view: &Applying<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         let mut decision = CairnStateMachine.decide(view, command, moment)?;
         if matches!(command, Command::DeleteTo(_)) {
             decision.changes.clear();

@@ -140,7 +140,7 @@ async fn run(engine: Arc<dyn Engine>) {
         assert!(outcome.expect("a reader does not panic") > 0);
     }
     let statistics = store.statistics().await;
-    assert_eq!((statistics.damages, statistics.unplanned_reads), (0, 0), "{statistics:?}");
+    assert_eq!((statistics.corruptions, statistics.unplanned_reads), (0, 0), "{statistics:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
@@ -177,7 +177,7 @@ async fn apply_does_not_queue_behind_all_readers() {
 #[tokio::test(start_paused = true)]
 async fn apply_and_replay_do_not_queue_behind_all_position_reads() {
     let (thread, settings) = (Arc::new(OneThread::default()), small(usize::MAX));
-    let permits = settings.position_turns.available_permits();
+    let permits = settings.position_permits.available_permits();
     let apply = async |store: &ShardStore, index, name| {
         let batch = Batch { moment: Timestamp(1), commands: vec![write(name, &[event(1, &[]), event(1_000, &[])])] };
         store.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");

@@ -83,7 +83,7 @@ async fn read_copy(dir: &Path, harness: &Harness) -> Outcome {
         Ok(()) => Outcome::Harmless,
         Err(panic) => {
             let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-            assert!(message.contains("Broken") || message.contains("Damaged"), "{message}");
+            assert!(message.contains("Broken") || message.contains("Corrupt {"), "{message}");
             Outcome::Found
         }
     }

@@ -249,7 +249,7 @@ async fn compaction_panic_fails_store() {
     let disk = MemoryDisk::new();
     let (engine, blocking) = (Arc::new(MemoryEngine::open(disk.clone())), Arc::new(PanickingCompaction(disk)));
     let store = ShardStore::open(engine, super::harness::SHARD, blocking, None, small(1_000_000)).await.expect("opens");
-    store.set_room_short(true);
+    store.set_low_on_space(true);
     for (index, command) in (1..).zip([write("a", &[event(1, &[])]), delete("a", 1, true)]) {
         let batch = cairn_machine::Batch { moment: cairn_machine::Timestamp(1), commands: vec![command] };
         store.apply(EntryId { term: 1, leader: 1, index }, Some(&batch), None).await.expect("applies");

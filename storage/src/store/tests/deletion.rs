@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{Command, Position, Refusal, Reply, SaveId, SequenceNumber, SnapshotChunk, SnapshotData, WithdrawUpload};
+use cairn_machine::{AbortUpload, Command, Position, Refusal, Reply, SaveId, SequenceNumber, SnapshotChunk, SnapshotData};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::harness::{Backend, Harness, delete, event, id, save, small, write};
 use super::reading::is_corrupt;
-use crate::engine::{Compaction, Scan};
+use crate::engine::{CompactionOutcome, Scan};
 use crate::keys::{Family, position};
 use crate::memory_engine::MemoryDisk;
 use crate::store::flush::RUNS_MAX;
@@ -262,7 +262,7 @@ async fn position_records_are_collapsed_after_enough_deletions() {
 async fn nearly_full_disk_compacts_but_defers_position_gc() {
     let disk = MemoryDisk::new();
     let mut harness = with_records(disk.clone()).await;
-    harness.store().set_room_short(true);
+    harness.store().set_low_on_space(true);
     sleep(Duration::from_secs(3600)).await;
     let compactions = disk.compactions();
     harness.apply(vec![delete("a", RECORDS * RECORD_EVENTS, true)]).await;
@@ -271,7 +271,7 @@ async fn nearly_full_disk_compacts_but_defers_position_gc() {
     sleep(Duration::from_secs(3600)).await;
     assert!(disk.compactions() > compactions);
     assert_eq!(rows(&harness, Family::Position), RECORDS as usize);
-    harness.store().set_room_short(false);
+    harness.store().set_low_on_space(false);
     sleep(Duration::from_secs(3600)).await;
     assert_eq!(rows(&harness, Family::Position), 1);
 }
@@ -338,8 +338,8 @@ async fn chunks_are_deleted_with_their_snapshot_and_upload_can_restart() {
         if flushes {
             harness.flush().await;
         }
-        let abort = WithdrawUpload { persistence_id: id("a"), save_id: SaveId(Uuid::from_u128(1)) };
-        harness.apply([Command::WithdrawUpload(abort)].into_iter().chain((0..150).map(chunk)).collect()).await;
+        let abort = AbortUpload { persistence_id: id("a"), save_id: SaveId(Uuid::from_u128(1)) };
+        harness.apply([Command::AbortUpload(abort)].into_iter().chain((0..150).map(chunk)).collect()).await;
         let uploaded = SnapshotData::Uploaded { chunks: 150, bytes_total: 1_500 };
         harness.apply(vec![save("a", 1, 1, 0, uploaded)]).await;
         harness.check().await;
@@ -401,12 +401,12 @@ async fn gc_after_failed_compaction_keeps_store_readable() {
     disk.set_runs(RUNS_MAX + 1);
     harness.apply(vec![delete("j0", 1, true)]).await;
     harness.flush().await;
-    disk.fail_a_merge();
+    disk.fail_compaction();
     disk.set_runs(1);
     sleep(Duration::from_secs(60)).await;
     assert_eq!((rows(&harness, Family::Chunk), harness.store().failed().borrow().clone()), (10, None));
     harness.check().await;
-    harness.store().look_after_merges().await;
+    harness.store().poll_compactions().await;
     assert!(harness.store().failed().borrow().is_some());
 }
 
@@ -453,19 +453,19 @@ async fn nearly_full_disk_reclaims_any_deletion() {
     let (mut harness, disk) = with_chunks(100).await;
     remove_all(&mut harness, 0..1).await;
     assert_eq!(disk.compactions(), 0, "one row does not justify a compaction");
-    harness.store().set_room_short(true);
+    harness.store().set_low_on_space(true);
     sleep(Duration::from_secs(3600)).await;
     assert_eq!(disk.compactions(), 1, "the earlier deletion is reclaimed");
     remove_all(&mut harness, 1..2).await;
     assert_eq!(disk.compactions(), 2);
-    harness.store().set_room_short(false);
+    harness.store().set_low_on_space(false);
     remove_all(&mut harness, 2..3).await;
     assert_eq!(disk.compactions(), 2);
 }
 
 /// Deletes everything while the next eight compactions return `outcome`. Returns the wait before each of them and before the
 /// ninth, which completes.
-async fn waits_for_compactions(outcome: &Compaction) -> Vec<Duration> {
+async fn waits_for_compactions(outcome: &CompactionOutcome) -> Vec<Duration> {
     let (mut harness, disk) = with_chunks(10).await;
     disk.inject_compaction_outcomes(8, outcome);
     let started = Instant::now();
@@ -491,7 +491,7 @@ async fn waits_for_compactions(outcome: &Compaction) -> Vec<Duration> {
 
 #[tokio::test(start_paused = true)]
 async fn postponed_compaction_backs_off_without_failing_store() {
-    let waits = waits_for_compactions(&Compaction::Postponed { reason: "not enough disk space".to_owned() }).await;
+    let waits = waits_for_compactions(&CompactionOutcome::Postponed { reason: "not enough disk space".to_owned() }).await;
     assert!(waits.is_sorted(), "{waits:?}");
     assert!(waits[8] >= Duration::from_secs(128), "{waits:?}");
 }
@@ -499,19 +499,19 @@ async fn postponed_compaction_backs_off_without_failing_store() {
 #[tokio::test(start_paused = true)]
 async fn nearly_full_disk_cuts_compaction_backoff_short() {
     let (mut harness, disk) = with_chunks(10).await;
-    disk.inject_compaction_outcomes(12, &Compaction::Postponed { reason: "not enough disk space".to_owned() });
+    disk.inject_compaction_outcomes(12, &CompactionOutcome::Postponed { reason: "not enough disk space".to_owned() });
     harness.apply((0..10).map(|journal| delete(&format!("j{journal}"), 1, true)).collect()).await;
     harness.flush().await;
     sleep(Duration::from_secs(1200)).await;
     assert_eq!(disk.compactions(), 11, "the next attempt is about 15 minutes away");
-    harness.store().set_room_short(true);
+    harness.store().set_low_on_space(true);
     sleep(Duration::from_secs(15)).await;
     assert_eq!(disk.compactions(), 13, "one more postponed attempt and one that completes");
 }
 
 #[tokio::test(start_paused = true)]
 async fn compaction_blocked_by_another_is_retried_soon() {
-    let waits = waits_for_compactions(&Compaction::NotItsTurn).await;
+    let waits = waits_for_compactions(&CompactionOutcome::Busy).await;
     assert!(waits.iter().all(|wait| *wait < Duration::from_secs(10)), "{waits:?}");
 }
 

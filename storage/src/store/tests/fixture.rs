@@ -60,7 +60,7 @@ async fn version_1_rows_are_readable_and_match_current_encoding() {
     let kept = compare(FIXTURE, &made);
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(MemoryDisk::new()));
     let generation = Generation { shard: SHARD, number: 5 };
-    let keyspace = engine.open(&generation.table_name()).expect("opens");
+    let keyspace = engine.open(&generation.keyspace_name()).expect("opens");
     let mut run = kept.into_iter().map(|fields| -> RunRow { (fields[0].clone(), Some(fields[1].clone())) });
     keyspace.ingest(&mut run).expect("ingests");
     make_current(&*engine, generation).expect("switches");

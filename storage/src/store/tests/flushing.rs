@@ -48,7 +48,7 @@ async fn rejected_writes_count_toward_flush() {
 #[tokio::test(start_paused = true)]
 async fn shards_share_flush_permit_with_bounded_wait() {
     let settings = small(1 << 20);
-    let neighbor = Arc::clone(&settings.flush_turns).acquire_owned().await.expect("the semaphore is never closed");
+    let neighbor = Arc::clone(&settings.flush_permits).acquire_owned().await.expect("the semaphore is never closed");
     let mut harness = Harness::new(Backend::memory(), settings).await;
     let mut took = Vec::new();
     for neighbor in [Some(neighbor), None] {

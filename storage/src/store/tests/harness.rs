@@ -323,7 +323,7 @@ impl ReplaySink for RawWriteSink {
         self.events.put_event(event);
     }
 
-    fn put_whole_write(&mut self, write: &StoredWrite) -> bool {
+    fn put_raw_write(&mut self, write: &StoredWrite) -> bool {
         self.raw_writes += 1;
         // Detecting malformed writes is the store's job.
         self.events.extend(write.events(SequenceNumber(0)).flatten());

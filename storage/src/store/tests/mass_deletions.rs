@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::deletion::rows;
 use super::harness::{Backend, Harness, delete, event, small, write};
-use crate::engine::Compaction;
+use crate::engine::CompactionOutcome;
 use crate::keys::Family;
 use crate::memory_engine::MemoryDisk;
 use crate::store::StoreSettings;
@@ -59,7 +59,7 @@ async fn only_mass_deletions_trigger_compaction_and_blob_gc_once_each() {
 #[tokio::test(start_paused = true)]
 async fn postponed_blob_gc_backs_off_without_another_compaction() {
     let (mut harness, disk) = with_one_chunk().await;
-    disk.inject_blob_gc_outcomes(9, &Compaction::Postponed { reason: "not enough disk space".to_owned() });
+    disk.inject_blob_gc_outcomes(9, &CompactionOutcome::Postponed { reason: "not enough disk space".to_owned() });
     remove_to(&mut harness, 10).await;
     sleep(MINUTE).await;
     assert_eq!(disk.blob_gc_runs(), 6);
@@ -70,12 +70,12 @@ async fn postponed_blob_gc_backs_off_without_another_compaction() {
 #[tokio::test(start_paused = true)]
 async fn nearly_full_disk_skips_trimming_and_runs_blob_gc_for_any_deletion() {
     let (mut harness, disk) = with_one_chunk().await;
-    harness.store().set_room_short(true);
+    harness.store().set_low_on_space(true);
     remove_to(&mut harness, 18).await;
     assert_eq!(harness.chunk_beginnings(), [1]);
     sleep(MINUTE * 60).await;
     let blob_gc_runs = disk.blob_gc_runs();
-    disk.inject_blob_gc_outcomes(1, &Compaction::NotItsTurn);
+    disk.inject_blob_gc_outcomes(1, &CompactionOutcome::Busy);
     remove_to(&mut harness, 20).await;
     sleep(MINUTE * 60).await;
     assert_eq!(disk.blob_gc_runs(), blob_gc_runs + 2, "one deferred attempt and one that completes");
@@ -83,13 +83,13 @@ async fn nearly_full_disk_skips_trimming_and_runs_blob_gc_for_any_deletion() {
 
 #[tokio::test(start_paused = true)]
 async fn deletions_pending_at_startup_are_trimmed_unless_disk_is_nearly_full() {
-    for (is_room_short, first) in [(false, 19), (true, 1)] {
+    for (is_low_on_space, first) in [(false, 19), (true, 1)] {
         let (mut harness, disk) = with_one_chunk().await;
         // This many runs stall GC.
         disk.set_runs(RUNS_MAX + 1);
         harness.apply(vec![delete("a", 18, true)]).await;
         harness.flush().await;
-        harness.settings.is_room_short = is_room_short;
+        harness.settings.is_low_on_space = is_low_on_space;
         harness.restart().await;
         disk.set_runs(1);
         harness.reclaimed().await;

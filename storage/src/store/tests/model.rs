@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, SaveId, SequenceNumber,
-    SnapshotChunk, SnapshotData, WithdrawUpload, Write, WriterEpoch,
+    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, SaveId, SequenceNumber,
+    SnapshotChunk, SnapshotData, Write, WriterEpoch,
 };
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -141,7 +141,7 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
             Command::DeleteTo(DeleteTo { persistence_id: id(&name(number)), to, permanent, writer: writer(""), epoch: None })
         }
         Proposal::AbortUpload { name: number, save } => {
-            Command::WithdrawUpload(WithdrawUpload { persistence_id: id(&name(number)), save_id: SaveId(Uuid::from_u128(save)) })
+            Command::AbortUpload(AbortUpload { persistence_id: id(&name(number)), save_id: SaveId(Uuid::from_u128(save)) })
         }
         Proposal::Chunk { name: number, save, index, size } => Command::SnapshotChunk(SnapshotChunk {
             persistence_id: id(&name(number)),

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{Command, Criteria, DeleteSnapshots, Event, Payload, SaveId, SnapshotChunk, SnapshotData, WithdrawUpload};
+use cairn_machine::{AbortUpload, Command, Criteria, DeleteSnapshots, Event, Payload, SaveId, SnapshotChunk, SnapshotData};
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::harness::{Backend, Harness, delete, event, id, save, small, writer};
 use crate::checkpoint::tests::{frames, install};
-use crate::engine::{Compaction, Scan};
+use crate::engine::{CompactionOutcome, Scan};
 use crate::keys::Family;
 use crate::memory_engine::MemoryDisk;
 
@@ -59,7 +59,7 @@ async fn store_and_delete(harness: &mut Harness) {
         deletions.extend([
             delete(&split, 7, false),
             save(&chunk, 1, saves + 3, 1, SnapshotData::Inline("replaced".into())),
-            Command::WithdrawUpload(WithdrawUpload { persistence_id: id(&split), save_id }),
+            Command::AbortUpload(AbortUpload { persistence_id: id(&split), save_id }),
             Command::DeleteSnapshots(DeleteSnapshots {
                 persistence_id: id(&whole),
                 criteria: Criteria::LATEST,
@@ -78,8 +78,8 @@ async fn store_and_delete(harness: &mut Harness) {
 }
 
 async fn purge(harness: &Harness) {
-    assert_eq!(harness.store().purge_rows().await, Ok(Compaction::Done));
-    assert_eq!(harness.store().purge_files().await, Ok(Compaction::Done));
+    assert_eq!(harness.store().purge_rows().await, Ok(CompactionOutcome::Done));
+    assert_eq!(harness.store().purge_files().await, Ok(CompactionOutcome::Done));
 }
 
 #[tokio::test]
@@ -119,14 +119,14 @@ async fn open_checkpoint_or_install_delays_the_purge_and_an_aborted_install_is_d
     store_and_delete(&mut harness).await;
     let (store, installs) = (harness.store(), harness.store().installs());
     let checkpoint = store.checkpoint().await.expect("is created");
-    assert_eq!(store.purge_rows().await, Ok(Compaction::Done));
-    assert_eq!(store.purge_files().await, Ok(Compaction::NotItsTurn));
+    assert_eq!(store.purge_rows().await, Ok(CompactionOutcome::Done));
+    assert_eq!(store.purge_files().await, Ok(CompactionOutcome::Busy));
     let complete = install(store, &frames(&checkpoint).await).await.expect("installs");
     drop(checkpoint);
-    assert_eq!((store.purge_files().await, store.installs()), (Ok(Compaction::NotItsTurn), None));
+    assert_eq!((store.purge_files().await, store.installs()), (Ok(CompactionOutcome::Busy), None));
     drop(complete);
     assert!(store.installs() > installs);
-    assert_eq!(store.purge_files().await, Ok(Compaction::Done));
+    assert_eq!(store.purge_files().await, Ok(CompactionOutcome::Done));
     assert_eq!(files_below(dir(&harness)), 0);
 }
 
@@ -138,7 +138,7 @@ async fn file_that_the_engine_does_not_know_is_reported_until_a_restart_deletes_
     let partial_output = dir(&harness).join("keyspaces/2/tables/999");
     std::fs::write(&partial_output, SECRET).expect("writes");
     let outcome = harness.store().purge_files().await;
-    assert!(matches!(&outcome, Ok(Compaction::Postponed { reason }) if reason.contains("tables/999")), "{outcome:?}");
+    assert!(matches!(&outcome, Ok(CompactionOutcome::Postponed { reason }) if reason.contains("tables/999")), "{outcome:?}");
     harness.restart().await;
     purge(&harness).await;
     assert_eq!(files_below(dir(&harness)), 0);
@@ -182,6 +182,6 @@ async fn no_event_is_redacted_while_an_earlier_read_is_running() {
     assert_eq!(disk.ingestions(), ingestions);
     let _later = harness.store().inner.readers.enter();
     drop(earlier);
-    assert_eq!(purging.await, Ok(Compaction::Done));
+    assert_eq!(purging.await, Ok(CompactionOutcome::Done));
     assert_eq!(disk.ingestions(), ingestions + 1);
 }

@@ -7,20 +7,20 @@ use cairn_machine::{Criteria, Position, SnapshotData};
 
 use super::harness::{Backend, Harness, SHARD, delete, event, id, replay_from, save, small};
 use crate::blocking::ThreadBlocking;
-use crate::engine::{Compaction, EngineError, Manner, Row, RunRow, Scan, Table, TableView};
+use crate::engine::{CompactionOutcome, EngineError, IoPriority, Keyspace, KeyspaceView, Row, RunRow, Scan};
 use crate::store::{PositionsRead, Replay, ShardStore, StoreError, read_meta};
 
 type Action = Box<dyn FnOnce() + Send>;
 
 /// A keyspace wrapper that runs an action before the next read, or fails all reads.
 struct Interrupted {
-    real: Arc<dyn Table>,
+    real: Arc<dyn Keyspace>,
     act: Mutex<Option<Action>>,
     is_readable: bool,
 }
 
 impl Interrupted {
-    fn real(&self) -> Result<&dyn Table, EngineError> {
+    fn real(&self) -> Result<&dyn Keyspace, EngineError> {
         let act = self.act.lock().expect("unpoisoned").take();
         if let Some(act) = act {
             act();
@@ -30,7 +30,7 @@ impl Interrupted {
     }
 }
 
-impl TableView for Interrupted {
+impl KeyspaceView for Interrupted {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.real()?.get(key)
     }
@@ -44,9 +44,9 @@ impl TableView for Interrupted {
     }
 }
 
-impl Table for Interrupted {
-    fn ingest_in(&self, manner: Manner, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
-        self.real.ingest_in(manner, run)
+impl Keyspace for Interrupted {
+    fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
+        self.real.ingest_with(priority, run)
     }
 
     fn seek(&self, from: &[u8], to: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -57,7 +57,7 @@ impl Table for Interrupted {
         self.real()?.value_bytes(key)
     }
 
-    fn view(&self) -> Box<dyn TableView> {
+    fn view(&self) -> Box<dyn KeyspaceView> {
         if self.is_readable {
             self.real.view()
         } else {
@@ -65,12 +65,12 @@ impl Table for Interrupted {
         }
     }
 
-    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
+    fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
         self.real.compact(is_wanted)
     }
 
-    fn sweep(&self, is_wanted: &dyn Fn() -> bool) -> Result<Compaction, EngineError> {
-        self.real.sweep(is_wanted)
+    fn gc_blobs(&self, is_wanted: &dyn Fn() -> bool) -> Result<CompactionOutcome, EngineError> {
+        self.real.gc_blobs(is_wanted)
     }
 
     fn compacted_bytes(&self) -> u64 {
@@ -90,15 +90,15 @@ impl Table for Interrupted {
     }
 
     fn live_bytes(&self) -> u64 {
-        self.real().map_or(0, Table::live_bytes)
+        self.real().map_or(0, Keyspace::live_bytes)
     }
 
     fn runs(&self) -> usize {
         self.real.runs()
     }
 
-    fn is_merging_held_up(&self) -> bool {
-        self.real.is_merging_held_up()
+    fn is_compaction_blocked(&self) -> bool {
+        self.real.is_compaction_blocked()
     }
 }
 
@@ -160,7 +160,7 @@ async fn read_while_replaced<T>(
     inner.state_mut().keyspace = Arc::new(Interrupted { real: old, act: Mutex::new(Some(act)), is_readable: true });
     let page = read(here.store()).await;
     assert_eq!(inner.state().generation, generation, "the switch happened during the read");
-    assert_eq!(here.store().statistics().await.damages, 0);
+    assert_eq!(here.store().statistics().await.corruptions, 0);
     page.expect("no corruption is reported")
 }
 
@@ -223,7 +223,7 @@ async fn replay_overtaken_by_shorter_history_fails_without_corruption() {
         let next_page = after.store().read_events(&id(name), Replay { captured, ..replay_from(3) }).await;
         assert_eq!(next_page.err(), Some(StoreError::Replaced), "{name}");
     }
-    assert_eq!(after.store().statistics().await.damages, 0);
+    assert_eq!(after.store().statistics().await.corruptions, 0);
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use crate::store::gc::positions::PositionGc;
 use crate::store::{PositionsRead, Replay, StoreError, StoreSettings};
 
 pub(super) fn is_corrupt<T>(outcome: Result<T, StoreError>) -> bool {
-    matches!(outcome, Err(StoreError::Damaged { .. }))
+    matches!(outcome, Err(StoreError::Corrupt { .. }))
 }
 
 #[tokio::test]
@@ -37,7 +37,7 @@ async fn missing_chunk_is_corruption_at_any_position() {
         assert_eq!(behind.events.len() as u64, 25 - (missing.0 + 2));
         let read = PositionsRead::ALL;
         assert!(is_corrupt(store.read_positions(read).await));
-        assert!(store.statistics().await.damages > 0, "corruption is counted");
+        assert!(store.statistics().await.corruptions > 0, "corruption is counted");
     }
 }
 

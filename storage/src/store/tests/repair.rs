@@ -140,7 +140,7 @@ async fn checkpoint_of_a_corrupt_store_fails_without_stopping_or_quarantining_it
     let (mut harness, file) = with_one_blob_file().await;
     harness.restart().await;
     flip(&file, 100);
-    assert!(matches!(harness.store().digest().await, Err(StoreError::Damaged { .. })));
+    assert!(matches!(harness.store().digest().await, Err(StoreError::Corrupt { .. })));
     assert_eq!(harness.store().corruption(), Some(Corruption::Row));
     restart(&mut harness).await;
     assert!(harness.store().corruption().is_some());

@@ -134,7 +134,7 @@ async fn write_until_half_is_reclaimed(harness: &mut Harness, full: u64) {
         while harness.store().statistics().await.disk_bytes * 2 > full {
             harness.append("small", 1).await;
             harness.flush().await;
-            harness.store().look_after_merges().await;
+            harness.store().poll_compactions().await;
             sleep(Duration::from_millis(10)).await;
         }
     };

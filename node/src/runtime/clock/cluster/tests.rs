@@ -45,7 +45,7 @@ impl Node {
 
 fn member(id: u64, host: u64) -> NodeInfo {
     let (peer_address, client_address) = (format!("{host}:2"), format!("{host}:1"));
-    NodeInfo { node_id: NodeId(id), peer_address, client_address, birth_id: uuid::Uuid::nil() }
+    NodeInfo { node_id: NodeId(id), peer_address, client_address, instance_id: uuid::Uuid::nil() }
 }
 
 #[tokio::test(start_paused = true)]

@@ -82,7 +82,7 @@ async fn excess_is_rejected_immediately_with_the_later_commands_of_its_journal()
     let Item { command, bytes, .. } = large(15);
     let admitted = fixture.admission.admit(1, bytes).expect("is admitted");
     let (submission, mut response) =
-        Submission::of_one(command, bytes, CommandPermits { admitted, pending_proposal: fixture.target.take_in() });
+        Submission::of_one(command, bytes, CommandPermits { admitted, pending_proposal: fixture.target.register_proposal() });
     fixture.proposer.submit(submission);
     assert_eq!(response.try_recv().expect("has a response").expect_err("is rejected").reason(), Reason::Overloaded);
 

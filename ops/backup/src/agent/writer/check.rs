@@ -81,7 +81,7 @@ impl Writer {
         let last = if self.archive.last == 0 { Name::Header } else { Name::Increment(self.archive.last) };
         while !objects.exists(last).await? {
             if self.goal == Goal::FullBackup || (objects.exists(Name::Header).await? && !objects.exists(last).await?) {
-                return Err(Error::Disappeared { object: last.to_string() });
+                return Err(Error::LastIncrementMissing { object: last.to_string() });
             }
             self.agent.note_failure(&Error::ArchiveMissing);
             sleep(RETRY_DELAY).await;

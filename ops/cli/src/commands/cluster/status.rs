@@ -334,9 +334,10 @@ pub(super) fn failure_reason(error: Error) -> String {
 
 async fn view(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration, credentials: &Credentials) -> ClusterView {
     let mut responses = query_members(first, Some(endpoint), deadline, credentials).await;
-    let newest = responses.iter().filter_map(|(_, status)| status.as_ref().ok()).max_by_key(|status| status.committed_in_all());
+    let newest =
+        responses.iter().filter_map(|(_, status)| status.as_ref().ok()).max_by_key(|status| status.committed_index_sum());
     if let Some(newest) =
-        newest.filter(|newest| newest.committed_in_all() > first.committed_in_all() && newest.nodes != first.nodes)
+        newest.filter(|newest| newest.committed_index_sum() > first.committed_index_sum() && newest.nodes != first.nodes)
     {
         responses = query_members(newest, Some(endpoint), deadline, credentials).await;
     }

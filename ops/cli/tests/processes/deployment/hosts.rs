@@ -14,7 +14,7 @@ fn systemd_restarts_a_node_after_an_error_that_can_pass() {
     assert_eq!([option("Restart"), option("StartLimitIntervalSec")], ["on-failure", "0"]);
     let _serial = serialize_tests();
     let root = ClusterDir::new();
-    let endpoints = Cluster::lay_out(&root.cluster(), &["--nodes", "1"]);
+    let endpoints = Cluster::create(&root.cluster(), &["--nodes", "1"]);
     let mut cluster = Cluster::not_started(&root.cluster(), &endpoints, 1);
     let secret = root.cluster().join("secret");
     let start = |cluster: &mut Cluster| {

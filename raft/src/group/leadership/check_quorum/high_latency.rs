@@ -55,7 +55,7 @@ impl QuorumWatch {
     /// Whether the leader keeps losing its lease while the other voters form a quorum and respond slowly.
     async fn is_behind_slow_links(&self, term: u64) -> bool {
         self.lease_lapses_on_idle_links(term).await
-            && self.is_quorum(None, |others| self.peers.greet(others)).await
+            && self.is_quorum(None, |others| self.peers.probe_all(others)).await
             && !self.is_quorum_near().await
             && self.leads_in(term)
     }

@@ -24,8 +24,8 @@ pub struct TransferBackoff {
 impl TransferBackoff {
     /// Records that a node did not take over, or soon lost the shard. Its backoff starts at two `interval`s and doubles. Failures
     /// during a backoff are ignored, so shards that fail together count once.
-    pub fn note(&mut self, successor: NodeId, interval: Duration, now: Instant) {
-        if self.is_left_alone(successor, now) {
+    pub fn record_failure(&mut self, successor: NodeId, interval: Duration, now: Instant) {
+        if self.is_backed_off(successor, now) {
             return;
         }
         let times = self.failures_by_node.get(&successor).map_or(1, |(times, _)| (times + 1).min(PAUSE_DOUBLINGS_MAX));
@@ -40,7 +40,7 @@ impl TransferBackoff {
     pub(crate) fn evaluate(&mut self, leader: impl Fn(ShardId) -> Option<NodeId>, interval: Duration, now: Instant) {
         for (shard, (successor, since)) in std::mem::take(&mut self.on_probation) {
             if leader(shard).is_some_and(|leader| leader != successor) {
-                self.note(successor, interval, now);
+                self.record_failure(successor, interval, now);
             } else if now - since < interval * PROBATION_INTERVALS {
                 self.on_probation.insert(shard, (successor, since));
             } else {
@@ -51,7 +51,7 @@ impl TransferBackoff {
 
     /// Whether the node is in its backoff period.
     #[must_use]
-    pub fn is_left_alone(&self, successor: NodeId, now: Instant) -> bool {
+    pub fn is_backed_off(&self, successor: NodeId, now: Instant) -> bool {
         self.failures_by_node.get(&successor).is_some_and(|(_, until)| now < *until)
     }
 }
@@ -66,9 +66,9 @@ mod tests {
         let (mut failures, interval, start) = (TransferBackoff::default(), BalanceSettings::default().interval, Instant::now());
         let mut tried_at = Vec::new();
         for now in (0..1_800).map(|round| start + interval * round) {
-            assert!(!failures.is_left_alone(NodeId(2), now));
-            if !failures.is_left_alone(NodeId(1), now) {
-                failures.note(NodeId(1), interval, now);
+            assert!(!failures.is_backed_off(NodeId(2), now));
+            if !failures.is_backed_off(NodeId(1), now) {
+                failures.record_failure(NodeId(1), interval, now);
                 tried_at.push((now - start).as_secs());
             }
         }
@@ -85,7 +85,7 @@ mod tests {
                 failures.evaluate(|_| Some(NodeId(if round > rounds_kept { 3 } else { 1 })), interval, now);
             }
             let back = now;
-            while failures.is_left_alone(NodeId(1), now) {
+            while failures.is_backed_off(NodeId(1), now) {
                 now += interval;
             }
             (now - back).as_secs()

@@ -108,8 +108,8 @@ fn batch() -> Batch {
 }
 
 fn upload_abort() -> Batch {
-    let abort = WithdrawUpload { persistence_id: name("i"), save_id: save_id(3) };
-    Batch { moment: Timestamp(1), commands: vec![Command::WithdrawUpload(abort)] }
+    let abort = AbortUpload { persistence_id: name("i"), save_id: save_id(3) };
+    Batch { moment: Timestamp(1), commands: vec![Command::AbortUpload(abort)] }
 }
 
 fn head() -> Head {

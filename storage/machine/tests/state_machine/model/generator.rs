@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId, SaveId, SaveNumber,
-    SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, WithdrawUpload, Write, WriterEpoch, WriterId,
+    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId,
+    SaveId, SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch, WriterId,
 };
 use proptest::prelude::*;
 
@@ -153,7 +153,7 @@ impl Step {
     }
 
     fn abort(&self) -> Command {
-        Command::WithdrawUpload(WithdrawUpload { persistence_id: self.journal(), save_id: self.upload_id() })
+        Command::AbortUpload(AbortUpload { persistence_id: self.journal(), save_id: self.upload_id() })
     }
 
     fn upload_id(&self) -> SaveId {

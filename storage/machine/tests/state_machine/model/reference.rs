@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, Claim, ClaimReply, Command, Criteria, DeleteReply, DeleteSnapshotsReply, DeleteTo, Event, Invalid,
+    AbortUpload, AtomicWrite, Claim, ClaimReply, Command, Criteria, DeleteReply, DeleteSnapshotsReply, DeleteTo, Event, Invalid,
     PersistenceId, Position, Refusal, Reply, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, SnapshotChunk,
-    SnapshotData, Timestamp, WithdrawUpload, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    SnapshotData, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 
 use crate::build::{save_id, writer};
@@ -172,7 +172,7 @@ impl Model {
             Command::Claim(claim) => Reply::Claim(self.claim(claim)),
             Command::DeleteTo(delete) => Reply::DeleteTo(self.delete_to(delete, now)),
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
-            Command::WithdrawUpload(abort) => return self.abort(abort),
+            Command::AbortUpload(abort) => return self.abort(abort),
             Command::SaveSnapshot(save) => Reply::SaveSnapshot(self.save(save, now)),
             Command::DeleteSnapshot(delete) => {
                 let matches = |number: u64, snapshot: &Snapshot| {
@@ -367,10 +367,10 @@ impl Model {
         Ok(existing + 1)
     }
 
-    fn abort(&mut self, abort: &WithdrawUpload) -> (Reply, Vec<&'static str>) {
+    fn abort(&mut self, abort: &AbortUpload) -> (Reply, Vec<&'static str>) {
         let before = self.uploads.len();
         self.uploads.retain(|save_id, upload| *save_id != abort.save_id || upload.owner != abort.persistence_id.as_str());
-        (Reply::WithdrawUpload, Vec::from_iter((self.uploads.len() < before).then_some("withdrawn")))
+        (Reply::AbortUpload, Vec::from_iter((self.uploads.len() < before).then_some("withdrawn")))
     }
 
     /// Drops the idle uploads of all journals, except `own`.
@@ -499,7 +499,7 @@ impl Model {
     }
 
     /// The number of chunks of saved snapshots and of uploads in progress.
-    pub fn chunks_count(&self) -> usize {
+    pub fn chunk_count(&self) -> usize {
         let saved = self.journals.values().flat_map(|journal| journal.snapshots.values());
         let uploaded = self.uploads.values().map(|upload| upload.chunks.len());
         saved.map(|snapshot| snapshot.chunks).sum::<usize>() + uploaded.sum::<usize>()
@@ -547,7 +547,7 @@ impl Model {
 
 fn kind(reply: &Reply) -> &'static str {
     let refusal = match reply {
-        Reply::Write(_) | Reply::WithdrawUpload => unreachable!("writes and aborts label their own replies"),
+        Reply::Write(_) | Reply::AbortUpload => unreachable!("writes and aborts label their own replies"),
         Reply::Claim(Ok(_)) => return "granted",
         Reply::DeleteTo(Ok(_)) => return "deleted",
         Reply::SnapshotChunk(Ok(_)) => return "chunk",

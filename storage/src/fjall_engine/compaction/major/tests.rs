@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use fjall::LsmError;
 
 use super::*;
-use crate::engine::{Engine, Table};
+use crate::engine::{Engine, Keyspace};
 use crate::fjall_engine::compaction::space_check::FREE_BYTES_MIN;
 use crate::fjall_engine::tests::database_with_one_row;
 use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings, SSTS_DIR};
@@ -45,7 +45,7 @@ pub fn bytes_below(dir: &Path) -> u64 {
 }
 
 /// Returns the size before the deletion. Every fourth row is kept, so each blob file is only partly stale.
-fn fill_and_remove_three_quarters(keyspace: &dyn Table) -> u64 {
+fn fill_and_remove_three_quarters(keyspace: &dyn Keyspace) -> u64 {
     for part in 0..8 {
         let mut run = (0..128).map(|number| (key(part * 128 + number), Some(value())));
         keyspace.ingest(&mut run).expect("ingests");
@@ -58,14 +58,14 @@ fn fill_and_remove_three_quarters(keyspace: &dyn Table) -> u64 {
 
 #[test]
 fn reclaims_deleted_blobs_in_one_step_and_level_by_level() {
-    for compacted_at_once_bytes_max in [u64::MAX, 0] {
+    for one_step_bytes_max in [u64::MAX, 0] {
         let dir = tempfile::tempdir().expect("a directory");
-        let engine = FjallEngine::open(dir.path(), FjallSettings { compacted_at_once_bytes_max, ..FjallSettings::default() })
-            .expect("opens");
+        let engine =
+            FjallEngine::open(dir.path(), FjallSettings { one_step_bytes_max, ..FjallSettings::default() }).expect("opens");
         let keyspace = engine.open("t").expect("opens");
         let full = fill_and_remove_three_quarters(&*keyspace);
         assert!(full > 16 * 1024 * 1024, "{full}");
-        assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+        assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
         assert!(keyspace.disk_bytes() < full * 2 / 5, "{} of {full}", keyspace.disk_bytes());
         let left = bytes_below(dir.path());
         assert!(left < full * 2 / 5, "{left} of {full} are on the disk");
@@ -76,9 +76,9 @@ fn reclaims_deleted_blobs_in_one_step_and_level_by_level() {
 
 #[test]
 fn reclaims_inline_rows_in_one_pass_without_later_compaction() {
-    for compacted_at_once_bytes_max in [u64::MAX, 0] {
+    for one_step_bytes_max in [u64::MAX, 0] {
         let dir = tempfile::tempdir().expect("a directory");
-        let settings = FjallSettings { compacted_at_once_bytes_max, ..FjallSettings::default() };
+        let settings = FjallSettings { one_step_bytes_max, ..FjallSettings::default() };
         let queries = Arc::new(AtomicU64::new(0));
         let engine = FjallEngine::open(dir.path(), settings).expect("opens").with_free_bytes({
             let queries = Arc::clone(&queries);
@@ -88,10 +88,10 @@ fn reclaims_inline_rows_in_one_pass_without_later_compaction() {
         keyspace.ingest(&mut (0..8_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
         let full = bytes_below(dir.path());
         keyspace.ingest(&mut (0..8_000).step_by(4).map(|number| (key(number), None))).expect("ingests");
-        assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+        assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
         let left = bytes_below(dir.path());
         assert!(left < full * 4 / 5, "{left} of {full} are on the disk");
-        if compacted_at_once_bytes_max > 0 {
+        if one_step_bytes_max > 0 {
             assert_eq!(queries.load(Ordering::SeqCst), 1, "one free-space query per pass");
         }
     }
@@ -104,9 +104,9 @@ fn waits_for_view_of_any_keyspace_then_reclaims() {
     let keyspace = engine.open("t").expect("opens");
     let full = fill_and_remove_three_quarters(&*keyspace);
     let view = engine.open("other").expect("opens").view();
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::NotItsTurn));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Busy));
     drop(view);
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert!(bytes_below(dir.path()) < full * 2 / 5);
 }
 
@@ -123,13 +123,13 @@ fn is_postponed_by_view_opened_during_compaction() {
         drop(opened.send(weak.upgrade().expect("the compaction holds the keyspace").view()));
         Ok(u64::MAX)
     });
-    assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. })));
+    assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
 }
 
 #[test]
 fn is_postponed_while_view_pins_obsolete_files() {
     let dir = tempfile::tempdir().expect("a directory");
-    let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+    let settings = FjallSettings { one_step_bytes_max: 0, ..FjallSettings::default() };
     let engine = FjallEngine::open(dir.path(), settings).expect("opens");
     let (keyspace, raw) = (engine.open("t").expect("opens"), engine.database.keyspace("t", || engine.options()));
     keyspace.ingest(&mut (0..4_000).map(|number| (key(number), Some(Bytes::from(vec![7; 300]))))).expect("ingests");
@@ -143,9 +143,9 @@ fn is_postponed_while_view_pins_obsolete_files() {
         }
         Ok(u64::MAX)
     });
-    assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. })));
+    assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
     drop(views.try_recv().expect("a view was opened"));
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
 }
 
 #[test]
@@ -155,9 +155,9 @@ fn does_not_start_during_older_read() {
     let keyspace = engine.open("t").expect("opens");
     let full = fill_and_remove_three_quarters(&*keyspace);
     let read = engine.database.keyspace("other", || engine.options()).expect("opens").iter();
-    assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. })));
+    assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
     drop(read);
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert!(bytes_below(dir.path()) < full * 2 / 5);
 }
 
@@ -173,7 +173,7 @@ fn files_once_pinned_by_view_do_not_block_compaction() {
     drop(view);
     assert!(bytes_below(dir.path()) > 3 * live);
     let _engine = engine.with_free_bytes(move |keyspace| Ok(FREE_BYTES_MIN + 4 * live - bytes_below(keyspace)));
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert!(bytes_below(dir.path()) < live * 3 / 2);
 }
 
@@ -182,7 +182,7 @@ fn repeated_postponement_does_not_accumulate_runs() {
     let dir = tempfile::tempdir().expect("a directory");
     let keyspace = open_with_free(dir.path()).0.open("t").expect("opens");
     keyspace.ingest(&mut std::iter::once((key(1), Some(value())))).expect("ingests");
-    (0..20).for_each(|_| assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. }))));
+    (0..20).for_each(|_| assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. }))));
     assert!(keyspace.runs() <= 3, "{} runs", keyspace.runs());
 }
 
@@ -195,16 +195,16 @@ fn relocates_blobs_only_with_enough_free_space() {
     let before = keyspace.disk_bytes();
     assert!(keyspace.compacted_bytes() * 20 < full, "{} of {full}: large values are in blob files", keyspace.compacted_bytes());
     free.store(FREE_BYTES_MIN, Ordering::SeqCst);
-    assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. })));
+    assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
     assert!(keyspace.disk_bytes().abs_diff(before) < full / 100, "{} of {before}", keyspace.disk_bytes());
     // Enough space for the SSTs, but not for the live blobs.
     free.store(FREE_BYTES_MIN + full / 64, Ordering::SeqCst);
-    assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. })));
+    assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
     assert!(keyspace.disk_bytes() * 2 > full, "{} of {full}", keyspace.disk_bytes());
     assert!(keyspace.live_bytes() < full * 2 / 5, "{} of {full} are known to live", keyspace.live_bytes());
     // Enough space for one blob file at a time.
     free.store(FREE_BYTES_MIN + full / 24, Ordering::SeqCst);
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert!(keyspace.disk_bytes() < full * 2 / 5, "{} of {full}", keyspace.disk_bytes());
 }
 
@@ -217,12 +217,12 @@ fn postponed_compaction_repeats_first_pass_only_after_ingestion() {
     free.store(FREE_BYTES_MIN + full / 64, Ordering::SeqCst);
     let raw = engine.database.keyspace("t", || engine.options()).expect("opens");
     let versions = [(); 3].map(|()| {
-        assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. })));
+        assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
         raw.tree.current_version().id()
     });
     assert_eq!(versions, [versions[0]; 3]);
     keyspace.ingest(&mut (0..1024).step_by(4).map(|number| (key(number), None))).expect("ingests");
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert!(keyspace.disk_bytes() < full / 100, "{} of {full}", keyspace.disk_bytes());
 }
 
@@ -244,7 +244,7 @@ fn fjall_blob_gc_is_disabled() {
 
 /// Deletes a row with a run that overlaps the pass's output so far. fjall's worker would move a non-overlapping run down, where
 /// the pass would include it.
-pub fn delete_during_pass(keyspace: &dyn Table, key: Bytes) {
+pub fn delete_during_pass(keyspace: &dyn Keyspace, key: Bytes) {
     let mut run = [(key, None), (Bytes::from_static(&DUMMY_KEY), None)];
     run.sort();
     keyspace.ingest(&mut run.into_iter()).expect("ingests");
@@ -253,9 +253,9 @@ pub fn delete_during_pass(keyspace: &dyn Table, key: Bytes) {
 /// Opens a keyspace that is compacted level by level. `free` maps the number of earlier queries to the free bytes.
 fn with_level_by_level(
     dir: &Path,
-    free: impl Fn(&dyn Table, u64) -> u64 + Send + Sync + 'static,
-) -> (FjallEngine, Arc<dyn Table>, u64) {
-    let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+    free: impl Fn(&dyn Keyspace, u64) -> u64 + Send + Sync + 'static,
+) -> (FjallEngine, Arc<dyn Keyspace>, u64) {
+    let settings = FjallSettings { one_step_bytes_max: 0, ..FjallSettings::default() };
     let engine = FjallEngine::open(dir, settings).expect("opens");
     engine.compactor.stop();
     let keyspace = engine.open("t").expect("opens");
@@ -271,7 +271,7 @@ fn with_level_by_level(
 fn pass_stops_when_space_runs_out_between_levels() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_engine, keyspace, full) = with_level_by_level(dir.path(), |_, queries| if queries == 0 { u64::MAX } else { 0 });
-    assert!(matches!(keyspace.compact(&|| true), Ok(Compaction::Postponed { .. })));
+    assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
     assert!(keyspace.rows_removed_estimate().expect("counts") >= 768 && keyspace.disk_bytes() >= full);
     assert_eq!((keyspace.get(&key(4)), keyspace.get(&key(5))), (Ok(Some(value())), Ok(None)));
 }
@@ -285,7 +285,7 @@ fn rows_deleted_at_each_step_do_not_pin_files() {
         delete_during_pass(keyspace, removed(queries));
         u64::MAX
     });
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert!(bytes_below(dir.path()) < full * 3 / 10, "{} of {full} are on the disk", bytes_below(dir.path()));
     assert_eq!((keyspace.get(&removed(2)), keyspace.get(&key(1020))), (Ok(None), Ok(Some(value()))));
 }
@@ -295,7 +295,7 @@ fn cancellation_takes_effect_after_current_pass() {
     let dir = tempfile::tempdir().expect("a directory");
     let keyspace = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens").open("t").expect("opens");
     let full = fill_and_remove_three_quarters(&*keyspace);
-    assert_eq!(keyspace.compact(&|| false), Ok(Compaction::NotItsTurn));
+    assert_eq!(keyspace.compact(&|| false), Ok(CompactionOutcome::Busy));
     assert!(keyspace.disk_bytes() * 2 > full, "{} of {full}", keyspace.disk_bytes());
 }
 
@@ -306,7 +306,7 @@ fn deleted_rows_are_counted_across_reopen_until_reclaimed() {
     let keyspace = open();
     fill_and_remove_three_quarters(&*keyspace);
     // A compaction that keeps the tombstone but drops its row makes the row count twice.
-    let check = |keyspace: &dyn Table, expected: RangeInclusive<u64>| {
+    let check = |keyspace: &dyn Keyspace, expected: RangeInclusive<u64>| {
         let removed = keyspace.rows_removed_estimate().expect("counts");
         assert!(expected.contains(&removed), "{removed} of {expected:?}");
     };
@@ -314,7 +314,7 @@ fn deleted_rows_are_counted_across_reopen_until_reclaimed() {
     drop(keyspace);
     let keyspace = open();
     check(&*keyspace, 768..=2 * 768);
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     // Only the dummy tombstones remain.
     check(&*keyspace, 0..=2);
 }
@@ -348,7 +348,7 @@ fn fully_stale_files_are_deleted_without_space_for_live_blobs() {
     let full = bytes_below(dir.path());
     keyspace.ingest(&mut (0..4).flat_map(|part| run(part, None))).expect("ingests");
     free.store(FREE_BYTES_MIN + full / 8, Ordering::SeqCst);
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     let left = bytes_below(dir.path());
     assert!(left * 10 < full * 6, "{left} of {full} are on the disk");
 }
@@ -359,11 +359,11 @@ fn major_compactions_are_exclusive() {
     let engine = FjallEngine::open(dir.path(), FjallSettings::default()).expect("opens");
     let keyspace = engine.open("t").expect("opens");
     let other = engine.shared.compacting.lock().expect("the lock is not poisoned");
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::NotItsTurn));
-    assert!(keyspace.is_merging_held_up());
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Busy));
+    assert!(keyspace.is_compaction_blocked());
     drop(other);
-    assert!(!keyspace.is_merging_held_up());
-    assert_eq!(keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert!(!keyspace.is_compaction_blocked());
+    assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn full_disk_postpones_unless_manifest_is_already_current() {
     let engine = FjallEngine::open(&dir, FjallSettings::default()).expect("opens");
     let keyspace = engine.open_keyspace("t").expect("opens");
     let hit_full_disk = || run_exclusive(&keyspace, || Err(io::Error::from(io::ErrorKind::StorageFull).into()));
-    assert!(matches!(hit_full_disk(), Ok(Compaction::Postponed { .. })));
+    assert!(matches!(hit_full_disk(), Ok(CompactionOutcome::Postponed { .. })));
     let ahead = keyspace.raw.tree.current_version().id() + 1;
     std::fs::write(keyspace.raw.path().join(CURRENT_NAME), ahead.to_le_bytes()).expect("writes");
     assert!(matches!(hit_full_disk(), Err(EngineError::Failed { .. })));
@@ -419,8 +419,8 @@ fn truncated_sst_postpones_blob_gc_during_file_selection() {
     let parent = tempfile::tempdir().expect("a directory");
     let engine = FjallEngine::open(&parent.path().join("tables"), FjallSettings::default()).expect("opens");
     let keyspace = with_truncated_sst(&engine);
-    let outcome = keyspace.sweep(&|| true);
-    assert!(matches!(outcome, Ok(Compaction::Postponed { .. })), "{outcome:?}");
+    let outcome = keyspace.gc_blobs(&|| true);
+    assert!(matches!(outcome, Ok(CompactionOutcome::Postponed { .. })), "{outcome:?}");
     assert!(keyspace.check().is_err(), "the corruption is reported");
 }
 

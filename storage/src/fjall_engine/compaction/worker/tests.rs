@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fjall::KeyspaceCreateOptions;
 
 use super::*;
-use crate::engine::{Compaction, Engine, Scan, Table};
+use crate::engine::{CompactionOutcome, Engine, Keyspace, Scan};
 use crate::fjall_engine::{BLOBS_DIR, FjallEngine, FjallSettings, SSTS_DIR};
 
 const NAME: &str = "t";
@@ -16,7 +16,7 @@ const VALUE_BYTES: usize = 500;
 
 /// A keyspace and its expected contents.
 struct Harness {
-    keyspace: Arc<dyn Table>,
+    keyspace: Arc<dyn Keyspace>,
     raw: fjall::Keyspace,
     engine: FjallEngine,
     rows: BTreeMap<Bytes, Bytes>,
@@ -40,7 +40,7 @@ impl Harness {
     }
 
     fn within(dir: tempfile::TempDir, options: impl FnOnce(&FjallEngine) -> KeyspaceCreateOptions) -> Self {
-        let settings = FjallSettings { compacted_at_once_bytes_max: 0, ..FjallSettings::default() };
+        let settings = FjallSettings { one_step_bytes_max: 0, ..FjallSettings::default() };
         let engine = FjallEngine::open(dir.path(), settings).expect("opens");
         let raw = engine.database.keyspace(NAME, || options(&engine)).expect("opens");
         Self { keyspace: engine.open(NAME).expect("opens"), raw, engine, rows: BTreeMap::new(), runs: 0, dir }
@@ -120,7 +120,7 @@ async fn newest_row_wins_across_levels_and_major_compaction() {
         }
     }
     assert!(top_min <= LEVELS - 3, "three levels were in use");
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert_eq!(harness.levels().top(), Some(LEVELS - 1));
     harness.check();
 }
@@ -208,7 +208,7 @@ async fn views_keep_their_values_while_blob_files_are_merged() {
     for (flush, view) in (0..).zip(views) {
         assert_eq!(view.get(b"kz"), Ok(Some(value(flush))));
     }
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     harness.reopened().check();
 }
 
@@ -240,7 +240,7 @@ async fn failing_free_space_query_does_not_fail_compactions() {
         harness.ingest(0..10, |_| false);
     }
     harness.compacted().await;
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     harness.check();
 }
 
@@ -257,7 +257,7 @@ async fn concurrent_major_and_background_compactions_lose_and_resurrect_no_rows(
                 harness.check();
             }
         }
-        assert_eq!(compacting.join().expect("does not panic"), vec![Ok(Compaction::Done); 6]);
+        assert_eq!(compacting.join().expect("does not panic"), vec![Ok(CompactionOutcome::Done); 6]);
     });
     drop(keyspace);
     harness.compacted().await;
@@ -321,7 +321,7 @@ async fn interrupted_four_level_compaction_keeps_rows_and_is_repaired() {
 fn major_compaction_includes_all_runs_of_multi_run_level() {
     let harness = four_levels();
     assert!(stack_onto(&harness.engine.database, &harness.raw, 4..5, 5).expect("moves"));
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(Compaction::Done));
+    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert_eq!((harness.levels().top(), harness.levels().stacked), (Some(6), None));
     harness.check();
 }

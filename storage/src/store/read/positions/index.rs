@@ -2,7 +2,7 @@
 
 use cairn_machine::{Event, Position};
 
-use crate::engine::{Scan, Table};
+use crate::engine::{Keyspace, Scan};
 use crate::keys::position::{self, WriteRef};
 use crate::keys::tag::Tagged;
 use crate::keys::{Family, tag};
@@ -66,7 +66,7 @@ impl<'a> Index<'a> {
     }
 
     /// Always advances if the shard contains `from`. Blocks.
-    pub(super) fn step(self, inner: &Inner, keyspace: &dyn Table, from: Position) -> Result<Step, StoreError> {
+    pub(super) fn step(self, inner: &Inner, keyspace: &dyn Keyspace, from: Position) -> Result<Step, StoreError> {
         let memory_from = {
             let state = inner.state();
             match self.step_in_memory(&state, from) {
@@ -85,7 +85,7 @@ fn event(tagged: &Tagged) -> WriteRef {
     WriteRef { position: tagged.position, journal: tagged.journal, first: tagged.sequence_number, count: 1 }
 }
 
-fn read_records(keyspace: &dyn Table, from: Position) -> Result<Step, StoreError> {
+fn read_records(keyspace: &dyn Keyspace, from: Position) -> Result<Step, StoreError> {
     let (start, end) = (position::key(from), Family::Position.end());
     let rows = keyspace.scan(Scan::ascending(&start, &end, STEP_ROWS / position::WRITES_MAX, usize::MAX))?;
     let mut wanted = position::decode_all(&rows)?;
@@ -96,7 +96,7 @@ fn read_records(keyspace: &dyn Table, from: Position) -> Result<Step, StoreError
     }
 }
 
-fn read_tags(keyspace: &dyn Table, name: &str, from: Position, end: Position) -> Result<Step, StoreError> {
+fn read_tags(keyspace: &dyn Keyspace, name: &str, from: Position, end: Position) -> Result<Step, StoreError> {
     // The seek skips positions without a row or tombstone for free. An old shard has billions of them.
     let Some(start) = keyspace.seek(&tag::key(name, from), &tag::key(name, end))? else { return Ok(Step::new(Vec::new(), end)) };
     let (_, first) = tag::decode_key(&start)?;

@@ -6,7 +6,7 @@ use std::collections::hash_map::Entry;
 use cairn_machine::{JournalId, PersistenceId, SequenceNumber, Slice, StoredWrite};
 
 use super::index::Index;
-use crate::engine::Table;
+use crate::engine::Keyspace;
 use crate::keys::chunk::ChunkKey;
 use crate::keys::position::WriteRef;
 use crate::keys::{chunk, name};
@@ -114,7 +114,7 @@ struct Journal {
 impl<'a> Finder<'a> {
     pub(super) fn new(
         inner: &'a Inner,
-        keyspace: &'a dyn Table,
+        keyspace: &'a dyn Keyspace,
         caches: &'a Caches,
         index: Index<'_>,
         include_deleted: bool,
@@ -151,7 +151,7 @@ impl<'a> Finder<'a> {
 /// The memtables and the engine.
 struct Sources<'a> {
     inner: &'a Inner,
-    keyspace: &'a dyn Table,
+    keyspace: &'a dyn Keyspace,
     caches: &'a Caches,
     /// Whether every write to be looked up has tags.
     is_tagged: bool,
