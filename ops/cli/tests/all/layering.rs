@@ -1,7 +1,10 @@
-//! Checks the crate dependency table in ARCHITECTURE.md against `cargo metadata`, and the pinned versions against the lock file.
+//! Checks the order of crates and modules in ARCHITECTURE.md against the code, and the pinned versions against the lock file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
+
+const ARCHITECTURE: &str = include_str!("../../../../ARCHITECTURE.md");
 
 /// Libraries that only one workspace crate may depend on.
 const ONE_IMPORTER: &[(&str, &str)] = &[
@@ -19,7 +22,7 @@ const NEVER_IN_MACHINE: &[&str] = &["tokio", "futures", "rand", "tonic", "async-
 
 /// The workspace crates that the table allows as normal dependencies of each crate.
 fn may_import() -> BTreeMap<&'static str, BTreeSet<String>> {
-    let rows = include_str!("../../../../ARCHITECTURE.md").lines().filter_map(|line| line.split_once(" imports: "));
+    let rows = ARCHITECTURE.lines().filter_map(|line| line.split_once(" imports: "));
     let row = |(row, imported): (&'static str, &'static str)| {
         let name = row.split_whitespace().next().expect("a row begins with its crate");
         let ours = imported.split(", ").filter(|name| *name != "none of ours");
@@ -67,6 +70,49 @@ fn every_crate_imports_only_what_the_table_allows() {
         let ours = found[*name].iter().filter(|dependency| members.contains(dependency.as_str()));
         let excess: Vec<_> = ours.filter(|dependency| !allowed.contains(*dependency)).collect();
         assert!(excess.is_empty(), "{name} may not import {excess:?}");
+    }
+}
+
+/// The code of a module, without comments and unit tests.
+fn product_code(path: &Path) -> String {
+    if path.file_stem().is_some_and(|name| name == "tests") {
+        String::new()
+    } else if let Ok(entries) = path.read_dir() {
+        entries.map(|entry| product_code(&entry.expect("an entry").path())).collect()
+    } else if let (Some("rs"), Ok(text)) = (path.extension().and_then(|text| text.to_str()), std::fs::read_to_string(path)) {
+        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+        lines.flat_map(|line| [line.split("//").next().unwrap_or_default(), "\n"]).collect()
+    } else {
+        String::new()
+    }
+}
+
+#[test]
+fn modules_import_only_from_lower_layers() {
+    for source in ["node/src", "client/src"] {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(source);
+        let rows =
+            ARCHITECTURE.lines().filter_map(|line| line.strip_prefix("    ")?.strip_prefix(source)?.trim().split_once("  "));
+        let mut lower = BTreeSet::new();
+        for (layer, _) in rows {
+            for module in layer.split(", ") {
+                let root = product_code(&dir.join(module).with_extension("rs"));
+                let code = root.replace("super::", "crate::") + &product_code(&dir.join(module));
+                assert!(!code.contains("super::super::"), "{source}/{module} hides an import from this test: use `crate::`");
+                for path in code.split("crate::").skip(1) {
+                    let imported =
+                        path.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default();
+                    assert!(
+                        imported == module || lower.contains(imported),
+                        "{source}/{module} may not import `crate::{imported}`"
+                    );
+                }
+            }
+            lower.extend(layer.split(", ").map(str::to_owned));
+        }
+        let entries = dir.read_dir().expect("the sources exist").map(|entry| entry.expect("an entry").path());
+        let found = entries.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned())).filter(|name| name != "lib");
+        assert_eq!(found.collect::<BTreeSet<_>>(), lower, "ARCHITECTURE.md lists every module of {source}");
     }
 }
 
