@@ -20,9 +20,10 @@ impl Call<'_> {
         self.text.starts_with(name)
     }
 
-    /// The path arguments.
+    /// The path arguments, each resolved against the directory descriptor before it.
     fn paths(&self) -> Vec<PathBuf> {
-        self.text.split('"').skip(1).step_by(2).map(PathBuf::from).collect()
+        let dirs = self.text.split('"').step_by(2).map(|before| before.rsplit(['<', '>']).nth(1).unwrap_or_default());
+        dirs.zip(self.text.split('"').skip(1).step_by(2)).map(|(dir, path)| Path::new(dir).join(path)).collect()
     }
 
     /// The path of the file descriptor argument.
