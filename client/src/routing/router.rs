@@ -400,7 +400,6 @@ impl Router {
                     self.reconnect(address);
                 }
                 (_, Reason::NotLeader | Reason::NoLeader | Reason::Unavailable) => map.suspect(shard, address, Instant::now()),
-                _ if failed.is_unimplemented() => map.suspect(shard, address, Instant::now()),
                 _ => {}
             },
             Failed::Refused(_) | Failed::NotSent(_) | Failed::Lost(_) => map.suspect(shard, address, Instant::now()),
@@ -554,13 +553,11 @@ impl Router {
         if is_wrong_node(address, &status) {
             self.reconnect(address);
         }
-        let not_a_node = |why: &str| {
-            Failed::Lost(format!("{address} did not respond like a Cairn node; check that this is a node's client port ({why})"))
-        };
         status.map_err(|failed| match failed {
             // A node always attaches a reason. A connection failure has none either, but is transient.
-            Failed::Lost(message) => not_a_node(&message),
-            failed if failed.is_unimplemented() => not_a_node("Unimplemented"),
+            Failed::Lost(message) => Failed::Lost(format!(
+                "{address} did not respond like a Cairn node; check that this is a node's client port ({message})"
+            )),
             failed => failed,
         })
     }

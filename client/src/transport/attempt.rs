@@ -1,12 +1,10 @@
 //! Classifies a failed attempt: whether it may have been applied, and whether to retry it.
 
 use cairn_api::v1::{Applied, Failure, Reason, TooMany};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::error::Error;
 use crate::transport::connector::not_connected;
-
-const UNIMPLEMENTED: &str = "the node does not support this call: upgrade the node";
 
 /// Why an attempt produced no result.
 #[derive(Clone, Debug)]
@@ -30,7 +28,6 @@ impl From<Status> for Failed {
         match not_connected(&status) {
             Some(cause) if cause.is_tls_mismatch() => Self::Refused(cause.to_string()),
             Some(_) => Self::NotSent(status.message().to_owned()),
-            None if status.code() == Code::Unimplemented => Failure::new(Reason::Invalid, UNIMPLEMENTED).into(),
             None => Self::Lost(format!("{:?}: {}", status.code(), status.message())),
         }
     }
@@ -56,11 +53,6 @@ impl Failed {
             Self::Refused(_) | Self::NotSent(_) => true,
             Self::Lost(_) => false,
         }
-    }
-
-    /// Whether the server lacks the RPC: it is an older node, or not a node at all.
-    pub(crate) fn is_unimplemented(&self) -> bool {
-        self.message() == UNIMPLEMENTED
     }
 
     /// Whether the node reported that it is overloaded.

@@ -107,8 +107,9 @@ async fn opening_a_stream_is_limited_to_the_attempt_timeout() {
     }
 }
 
+/// A proxy that is being reconfigured responds with HTTP 404, which is also UNIMPLEMENTED.
 #[tokio::test(start_paused = true)]
-async fn unimplemented_call_is_not_retried() {
+async fn unimplemented_call_is_retried_until_the_deadline() {
     let without_services = |_| async {
         let (near, far) = tokio::io::duplex(64 * 1024);
         let incoming = futures::stream::iter([Ok::<_, io::Error>(far)]);
@@ -116,11 +117,9 @@ async fn unimplemented_call_is_not_retried() {
         Ok::<_, io::Error>(near)
     };
     let cairn = MemoryCairn::new().builder().connector(without_services).build().unwrap();
-    let started = Instant::now();
     let read = cairn.journal("a").unwrap().read_at("old:1").read(..).start().next().await.unwrap_err();
     let subscribe = cairn.subscribe().at("old:1").start().next().await.unwrap_err();
     for error in [read, subscribe] {
-        assert!(matches!(&error, Error::Invalid { message } if message.ends_with("upgrade the node")), "{error}");
+        assert!(matches!(&error, Error::Unavailable { message } if message.contains("Unimplemented")), "{error}");
     }
-    assert!(started.elapsed().as_secs() < 1);
 }
