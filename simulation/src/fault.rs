@@ -73,7 +73,7 @@ pub enum Loss {
     /// Another node's files. The node must refuse to start until its own are restored.
     Foreign,
     /// Its WAL without its state store. The node must rebuild the store from the WAL or fetch it from a peer.
-    StateStore,
+    Tables,
     /// One flipped bit. The node must report or repair the corruption, and is replaced.
     Flipped,
     /// One truncated file. The requirements are the same as for a flipped bit.
@@ -83,12 +83,12 @@ pub enum Loss {
 impl Loss {
     /// Whether the node may have to be replaced.
     pub(crate) fn needs_replacement(self) -> bool {
-        !matches!(self, Self::Foreign | Self::StateStore)
+        !matches!(self, Self::Foreign | Self::Tables)
     }
 
     /// Whether the loss corrupts only some of the files.
     pub(crate) fn is_corruption(self) -> bool {
-        matches!(self, Self::OldFile | Self::Flipped | Self::Truncated | Self::StateStore)
+        matches!(self, Self::OldFile | Self::Flipped | Self::Truncated | Self::Tables)
     }
 }
 
@@ -178,7 +178,7 @@ pub enum Fault {
     },
     /// The machine loses power, and one location in its WAL reads as corrupt for the duration of the fault. The node must refuse
     /// to start. The location is never in the last frame, where corruption is indistinguishable from a torn write.
-    CorruptLog {
+    DamagedLog {
         /// The target node.
         who: Who,
         /// Whether the file is truncated at that location. Otherwise one bit is flipped.
@@ -192,7 +192,7 @@ pub enum Fault {
         micros: i64,
     },
     /// Leadership of every shard is transferred.
-    TransferLeadership,
+    HandOver,
     /// A spare node is added to the cluster.
     Add,
     /// A node is removed permanently, provided that three nodes remain, two of them initial members. Clients start out knowing
@@ -237,7 +237,7 @@ pub enum Fault {
         bytes_sent_max: usize,
     },
     /// The node's responses to clients are lost.
-    LostResponses {
+    LostAnswers {
         /// The target node.
         who: Who,
     },
@@ -255,7 +255,7 @@ pub enum Fault {
         latency_max: Duration,
     },
     /// The node crashes during a disk access. Nothing that it does afterwards reaches the disk.
-    CrashInDiskCall {
+    DiesIn {
         /// The target node.
         who: Who,
         /// The kind of access.
@@ -268,7 +268,7 @@ pub enum Fault {
         power_cut: bool,
     },
     /// The node's state store accepts `flushes` more flushes, then fails as in a power failure.
-    CrashInFlush {
+    DiesInFlush {
         /// The target node.
         who: Who,
         /// The number of flushes that succeed first.
@@ -304,7 +304,7 @@ impl Fault {
             | Self::SlowDisk { who, .. }
             | Self::StuckDisk { who }
             | Self::FullDisk { who, .. }
-            | Self::CorruptLog { who, .. }
+            | Self::DamagedLog { who, .. }
             | Self::ClockJump { who, .. }
             | Self::Pause { who }
             | Self::Remove { who }
@@ -312,17 +312,17 @@ impl Fault {
             | Self::Loss { who, .. }
             | Self::ClockRate { who, .. }
             | Self::Reset { who, .. }
-            | Self::LostResponses { who }
+            | Self::LostAnswers { who }
             | Self::LateDelivery { who }
             | Self::LateForwarding { who }
             | Self::LateAppends { who, .. }
             | Self::Spikes { who, .. }
-            | Self::CrashInDiskCall { who, .. }
-            | Self::CrashInFlush { who, .. } => Some(who),
+            | Self::DiesIn { who, .. }
+            | Self::DiesInFlush { who, .. } => Some(who),
             Self::CrashAll { .. }
             | Self::CrashQuorum { .. }
             | Self::ClientCutOff { .. }
-            | Self::TransferLeadership
+            | Self::HandOver
             | Self::Add
             | Self::RollingRestart => None,
         }
@@ -363,9 +363,9 @@ impl Fault {
             Self::StuckDisk { .. } => "stuck disk",
             Self::FullDisk { bytes: ..NEARLY_FULL_BYTES, .. } => "full disk",
             Self::FullDisk { .. } => "filling disk",
-            Self::CorruptLog { .. } => "damaged log",
+            Self::DamagedLog { .. } => "damaged log",
             Self::ClockJump { .. } => "clock jump",
-            Self::TransferLeadership => "hand over",
+            Self::HandOver => "hand over",
             Self::Add => "add",
             Self::Remove { .. } => "remove",
             Self::Replace { .. } => "replace",
@@ -374,15 +374,15 @@ impl Fault {
             Self::Pause { .. } => "pause",
             Self::ClockRate { .. } => "clock rate",
             Self::Reset { .. } => "reset",
-            Self::LostResponses { .. } => "lost answers",
+            Self::LostAnswers { .. } => "lost answers",
             Self::LateDelivery { .. } => "late delivery",
             Self::LateForwarding { .. } => "late forwarding",
             Self::LateAppends { .. } => "late appends",
             Self::Spikes { .. } => "latency spikes",
-            Self::CrashInDiskCall { access: Access::Read, .. } => "death in a read",
-            Self::CrashInDiskCall { access: Access::Write, .. } => "death in a write",
-            Self::CrashInDiskCall { access: Access::Sync, .. } => "death in a sync",
-            Self::CrashInFlush { .. } => "death in a flush",
+            Self::DiesIn { access: Access::Read, .. } => "death in a read",
+            Self::DiesIn { access: Access::Write, .. } => "death in a write",
+            Self::DiesIn { access: Access::Sync, .. } => "death in a sync",
+            Self::DiesInFlush { .. } => "death in a flush",
         }
     }
 
@@ -393,7 +393,7 @@ impl Fault {
             Loss::Old => "old files",
             Loss::OldFile => "old file",
             Loss::Foreign => "foreign files",
-            Loss::StateStore => "lost tables",
+            Loss::Tables => "lost tables",
             Loss::Flipped => "bit flip",
             Loss::Truncated => "truncation",
         }
@@ -402,12 +402,12 @@ impl Fault {
     /// Whether the fault always takes effect on a running cluster. Membership changes depend on earlier ones, WAL corruption
     /// needs a running node, and the call that a deferred fault waits for may never happen.
     pub(crate) fn is_guaranteed(&self) -> bool {
-        !matches!(self, Self::Add | Self::Remove { .. } | Self::Replace { .. } | Self::CorruptLog { .. }) && !self.is_deferred()
+        !matches!(self, Self::Add | Self::Remove { .. } | Self::Replace { .. } | Self::DamagedLog { .. }) && !self.is_deferred()
     }
 
     /// Whether the fault is deferred: it waits for a call or a cluster state before it takes effect.
     pub(crate) fn is_deferred(&self) -> bool {
-        matches!(self, Self::Loss { .. } | Self::DiskError { .. } | Self::CrashInDiskCall { .. } | Self::CrashInFlush { .. })
+        matches!(self, Self::Loss { .. } | Self::DiskError { .. } | Self::DiesIn { .. } | Self::DiesInFlush { .. })
             || self.fills_disk()
     }
 
@@ -425,10 +425,10 @@ impl Fault {
                 | Self::SlowDisk { .. }
                 | Self::StuckDisk { .. }
                 | Self::FullDisk { .. }
-                | Self::CorruptLog { .. }
+                | Self::DamagedLog { .. }
                 | Self::Loss { .. }
-                | Self::CrashInDiskCall { .. }
-                | Self::CrashInFlush { .. }
+                | Self::DiesIn { .. }
+                | Self::DiesInFlush { .. }
                 | Self::Crash { power_cut: true, .. }
                 | Self::CrashAll { power_cut: true }
                 | Self::CrashQuorum { power_cut: true }

@@ -170,7 +170,7 @@ impl Plan {
         };
         if plan.probes_one_node() && rng.stream("mute leader").chance(0.2) {
             // No client reaches this leader, but the other nodes do and keep following it.
-            plan.remainder = vec![Fault::LostResponses { who: Who::Leader(0) }];
+            plan.remainder = vec![Fault::LostAnswers { who: Who::Leader(0) }];
         }
         plan.faults = generate_faults(&rng, &plan);
         plan.faults.extend(generate_corrupt_logs(&mut rng.stream("damaged logs"), nodes));
@@ -192,7 +192,7 @@ impl Plan {
     /// Whether the client that probes a healed quorum reaches only one node. It does in half of the runs, and always if
     /// a node's responses are lost, because a client that can connect to the leader does not ask for forwarding.
     pub(crate) fn probes_one_node(&self) -> bool {
-        let loses_responses = self.remainder.iter().any(|fault| matches!(fault, Fault::LostResponses { .. }));
+        let loses_responses = self.remainder.iter().any(|fault| matches!(fault, Fault::LostAnswers { .. }));
         loses_responses || SimRng::new(self.seed).stream("probes one node").chance(0.5)
     }
 
@@ -300,7 +300,7 @@ fn generate_corrupt_logs(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
     let first = rng.number(0, nodes - 1);
     let count = if rng.chance(0.3) { rng.number(1, nodes / 2 + 1) } else { 0 };
     let corrupt = (first..first + count).map(|node| Who::Node(node % nodes + 1));
-    corrupt.map(|who| Scheduled { at, lasts, fault: Fault::CorruptLog { who, is_cut: rng.chance(0.3) } }).collect()
+    corrupt.map(|who| Scheduled { at, lasts, fault: Fault::DamagedLog { who, is_cut: rng.chance(0.3) } }).collect()
 }
 
 /// Delays forwarded commands across two leader changes, in runs whose thin client can observe the result. The delay is long
@@ -398,7 +398,7 @@ mod tests {
         for nodes in [3, 5, 7] {
             let corrupt = |seed| {
                 let faults = Plan::generate_with_nodes(seed, nodes).faults;
-                faults.iter().filter(|scheduled| matches!(scheduled.fault, Fault::CorruptLog { .. })).count() as u64
+                faults.iter().filter(|scheduled| matches!(scheduled.fault, Fault::DamagedLog { .. })).count() as u64
             };
             let counts: BTreeSet<_> = (1..=200).map(corrupt).collect();
             assert!(counts.into_iter().eq(0..=nodes / 2 + 1), "of {nodes} nodes");
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn no_plan_has_flush_or_file_faults_that_it_cannot_inject_or_repair() {
-        let fails_flushes = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::CrashInFlush { .. }));
+        let fails_flushes = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::DiesInFlush { .. }));
         assert!(!(1..=400).map(Plan::generate).any(|plan| plan.fjall && fails_flushes(&plan)));
         let loses = |plan: &Plan| plan.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Loss { .. }));
         let (losing, others): (Vec<_>, Vec<_>) = (1..=400).map(Plan::generate).partition(loses);

@@ -126,7 +126,7 @@ mod tests {
     const PLANNED: [Fault; 5] = [
         Fault::Pause { who: WHO },
         Fault::Stop { who: WHO },
-        Fault::TransferLeadership,
+        Fault::HandOver,
         Fault::Hold { who: WHO },
         Fault::Partition { who: WHO, cut: Cut::Mute },
     ];

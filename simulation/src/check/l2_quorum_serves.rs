@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn leader_that_no_client_reaches_serves_through_a_follower() {
-        let (remainder, faults_end) = (vec![Fault::LostResponses { who: Who::Leader(0) }], Duration::from_secs(5));
+        let (remainder, faults_end) = (vec![Fault::LostAnswers { who: Who::Leader(0) }], Duration::from_secs(5));
         let plan = Plan { fjall: false, faults: Vec::new(), faults_end, remainder, ..Plan::generate_with_nodes(1, 3) };
         let report = crate::simulator::report_of(plan);
         assert_eq!(report.violation, None);

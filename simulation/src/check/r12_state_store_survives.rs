@@ -13,7 +13,7 @@ pub(crate) fn unexplained_loss(
     marks: &BTreeMap<&'static str, u64>,
     faults: &BTreeMap<&'static str, u64>,
 ) -> Option<&'static str> {
-    let is_explained = faults.contains_key(Fault::kind_of_loss(Loss::StateStore));
+    let is_explained = faults.contains_key(Fault::kind_of_loss(Loss::Tables));
     let is_found = marks.get(STATE_STORE_LOST).is_some_and(|times| *times > 0);
     (is_found && !is_explained).then_some("a node found its state store lost, but no fault removed it")
 }
@@ -29,6 +29,6 @@ mod tests {
                 .is_some()
         };
         assert!(is_found(1, Loss::Flipped));
-        assert!(!is_found(1, Loss::StateStore) && !is_found(0, Loss::Flipped));
+        assert!(!is_found(1, Loss::Tables) && !is_found(0, Loss::Flipped));
     }
 }

@@ -13,7 +13,7 @@ pub(crate) fn wrong_to_run(loss: Loss, has_reported: bool, serves: bool) -> Opti
         Loss::Foreign => Some("started with another node's files"),
         Loss::Wiped if serves => Some("was wiped and serves under its old identity"),
         _ if has_reported => Some("reported corrupt files but is running with them"),
-        Loss::Wiped | Loss::Old | Loss::OldFile | Loss::StateStore | Loss::Flipped | Loss::Truncated => None,
+        Loss::Wiped | Loss::Old | Loss::OldFile | Loss::Tables | Loss::Flipped | Loss::Truncated => None,
     }
 }
 

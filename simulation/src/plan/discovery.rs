@@ -45,8 +45,8 @@ impl Plan {
     /// Adds faults during bootstrap. Drops those that need an operator or a spare, which [`Self::disk_faults`] replace.
     pub(crate) fn for_discovery(self) -> Self {
         let is_kept = |scheduled: &Scheduled| {
-            use Fault::{Add, CorruptLog, Loss, Remove, Replace};
-            !matches!(scheduled.fault, Add | Remove { .. } | Replace { .. } | Loss { .. } | CorruptLog { .. })
+            use Fault::{Add, DamagedLog, Loss, Remove, Replace};
+            !matches!(scheduled.fault, Add | Remove { .. } | Replace { .. } | Loss { .. } | DamagedLog { .. })
                 && scheduled.at < self.faults_end
         };
         let later = self.faults.iter().map(|it| Scheduled { at: it.at + (BOOTSTRAP_FOR - FAULTS_FROM), ..*it }).filter(is_kept);
@@ -124,5 +124,5 @@ fn generate_bootstrap(rng: &mut SimRng, nodes: u64) -> Vec<Scheduled> {
 pub(crate) fn power_cut_in_startup(who: Who, rng: &mut SimRng) -> Fault {
     let (access, moment) = (*rng.pick(&[Access::Write, Access::Sync]), *rng.pick(&[Moment::Before, Moment::After]));
     let calls_max = *rng.pick(&[10, 40]);
-    Fault::CrashInDiskCall { who, access, moment, calls_before: rng.number(0, calls_max), power_cut: true }
+    Fault::DiesIn { who, access, moment, calls_before: rng.number(0, calls_max), power_cut: true }
 }

@@ -15,7 +15,7 @@ const LOSSES: [(u32, Loss); 7] = [
     (3, Loss::Old),
     (2, Loss::OldFile),
     (1, Loss::Foreign),
-    (3, Loss::StateStore),
+    (3, Loss::Tables),
     (2, Loss::Flipped),
     (2, Loss::Truncated),
 ];
@@ -66,7 +66,7 @@ pub(super) const KINDS: [Kind; 30] = [
     // Only workloads with large payloads write enough to fill the disk.
     uncertain(|plan| if plan.load.padding_max < PADDING_LARGE { 0 } else { 4 }, filling_disk),
     guaranteed(clock_jump),
-    guaranteed(|_| Fault::TransferLeadership),
+    guaranteed(|_| Fault::HandOver),
     uncertain(|plan| u32::from(plan.spares > 0), |_| Fault::Add),
     uncertain(|_| 1, |inputs| Fault::Remove { who: inputs.who }),
     uncertain(|plan| u32::from(plan.spares > 0), |inputs| Fault::Replace { who: inputs.who }),
@@ -76,12 +76,12 @@ pub(super) const KINDS: [Kind; 30] = [
     guaranteed(|inputs| Fault::Pause { who: inputs.who }),
     guaranteed(|inputs| Fault::ClockRate { who: inputs.who, thousandths: *inputs.rng.pick(&[800, 900, 1_100, 1_200]) }),
     guaranteed(|inputs| Fault::Reset { who: inputs.who, bytes_sent_max: inputs.rng.count(0, 2_000) }),
-    guaranteed(|inputs| Fault::LostResponses { who: inputs.who }),
+    guaranteed(|inputs| Fault::LostAnswers { who: inputs.who }),
     guaranteed(|inputs| Fault::LateDelivery { who: inputs.who }),
     guaranteed(|inputs| Fault::Spikes { who: inputs.who, latency_max: millis(inputs.rng, 50, 800) }),
     uncertain(|_| 1, crash_in_disk_call),
     // The simulator cannot fail fjall's flushes.
-    uncertain(|plan| u32::from(!plan.fjall), |inputs| Fault::CrashInFlush { who: inputs.who, flushes: inputs.rng.number(0, 2) }),
+    uncertain(|plan| u32::from(!plan.fjall), |inputs| Fault::DiesInFlush { who: inputs.who, flushes: inputs.rng.number(0, 2) }),
     guaranteed(|inputs| Fault::CrashQuorum { power_cut: inputs.rng.chance(0.7) }),
 ];
 
@@ -126,7 +126,7 @@ fn loss(FaultInputs { who, rng, .. }: FaultInputs<'_>) -> Fault {
 }
 
 fn crash_in_disk_call(FaultInputs { who, rng, .. }: FaultInputs<'_>) -> Fault {
-    Fault::CrashInDiskCall {
+    Fault::DiesIn {
         who,
         access: *rng.pick(&[Access::Read, Access::Write, Access::Write, Access::Sync, Access::Sync]),
         moment: *rng.pick(&[Moment::Before, Moment::After]),

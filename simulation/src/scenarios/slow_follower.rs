@@ -12,7 +12,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     steps: "leadership of two shards is transferred 12 times in a row, and one node's fsyncs take up to 300 ms for the first 7 s",
     shape: |plan| {
         let slow = step(3, 7, Fault::SlowDisk { who: Who::Node(2), sync_max: Duration::from_millis(300) });
-        let transfers = (0..12).map(|count| step_millis(3_000 + 300 * count, 0, Fault::TransferLeadership));
+        let transfers = (0..12).map(|count| step_millis(3_000 + 300 * count, 0, Fault::HandOver));
         Plan {
             nodes: 3,
             shards: 2,

@@ -123,7 +123,7 @@ impl Simulator {
             Fault::Remove { .. } => self.losing.is_none() && self.begin_remove(machine.id()),
             Fault::Replace { .. } => self.losing.is_none() && self.begin_replace(machine.id()),
             Fault::Loss { loss, .. } => self.begin_loss(&machine, loss, lasts),
-            Fault::CorruptLog { .. } => self.can_corrupt_log(&machine),
+            Fault::DamagedLog { .. } => self.can_corrupt_log(&machine),
             Fault::ClientCutOff { client } => {
                 (1..=self.plan.load.clients).contains(&client) && !self.user_clients.targets_finished_client(client)
             }
@@ -154,7 +154,7 @@ impl Simulator {
             && matches!(fault, Fault::Crash { .. } | Fault::Remove { .. } | Fault::Replace { .. });
         let has_taken_effect =
             fault.who().is_none() || needs_no_node || machine.node().is_some() || self.is_discovering(&machine);
-        if has_taken_effect && !fault.is_deferred() && !matches!(fault, Fault::TransferLeadership | Fault::RollingRestart) {
+        if has_taken_effect && !fault.is_deferred() && !matches!(fault, Fault::HandOver | Fault::RollingRestart) {
             self.count_fault(fault.kind());
         }
         let mut hit = machine.id();
@@ -177,9 +177,9 @@ impl Simulator {
             Fault::Stop { .. } => machine.request_stop(),
             Fault::DiskError { access, .. } => machine.disk().fail_next(access),
             Fault::FullDisk { bytes, .. } => machine.disk().set_free_space(Some(bytes)),
-            Fault::CorruptLog { is_cut, .. } => self.corrupt_log(&machine, is_cut),
+            Fault::DamagedLog { is_cut, .. } => self.corrupt_log(&machine, is_cut),
             Fault::ClockJump { micros, .. } => machine.clock().jump(micros),
-            Fault::TransferLeadership => self.leader_transfers.push(self.operator.submit(Command::TransferLeadership)),
+            Fault::HandOver => self.leader_transfers.push(self.operator.submit(Command::TransferLeadership)),
             Fault::RollingRestart => self.rolling = Rolling { nodes: self.present().into(), has_taken_effect: false },
             Fault::Reset { bytes_sent_max, .. } => machine.network().reset_all(bytes_sent_max),
             Fault::LateDelivery { .. } => machine.network().hold_requests(),
@@ -187,8 +187,8 @@ impl Simulator {
                 let node = machine.node().map_or(NodeId(machine.id()), |node| node.identity().node_id);
                 drop(self.operator.submit(Command::MoveAwayAndBack(node)));
             }
-            Fault::CrashInDiskCall { .. } => machine.disk().set_crash_point(crash_point_of(fault)),
-            Fault::CrashInFlush { flushes, .. } => {
+            Fault::DiesIn { .. } => machine.disk().set_crash_point(crash_point_of(fault)),
+            Fault::DiesInFlush { flushes, .. } => {
                 if let Backend::Memory(state_store) = machine.state_store() {
                     state_store.crash_after(flushes);
                 }
@@ -197,7 +197,7 @@ impl Simulator {
             Fault::Remove { .. } | Fault::Replace { .. } | Fault::Loss { .. } => {}
             // `set_state` applies these to the machine,
             Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
-            Fault::ClockRate { .. } | Fault::LostResponses { .. } | Fault::LateAppends { .. } => {}
+            Fault::ClockRate { .. } | Fault::LostAnswers { .. } | Fault::LateAppends { .. } => {}
             // and `set_links` applies these to the links.
             Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
             Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
@@ -241,7 +241,7 @@ impl Simulator {
         }
         self.leader_transfers.retain_mut(|outcome| match outcome.try_recv() {
             Ok(Outcome::Done) => {
-                kinds.push(Fault::TransferLeadership.kind());
+                kinds.push(Fault::HandOver.kind());
                 false
             }
             Ok(_) | Err(TryRecvError::Closed) => false,
@@ -250,9 +250,9 @@ impl Simulator {
         kinds.into_iter().for_each(|kind| self.count_fault(kind));
     }
 
-    /// Counts a `CrashInFlush` fault if the node exited because of the injected flush failure.
+    /// Counts a `DiesInFlush` fault if the node exited because of the injected flush failure.
     pub(super) fn count_flush(&mut self, machine: &Machine, ended: &ExitReason) {
-        let takes_effect = |active: &&Active| active.node == machine.id() && matches!(active.fault, Fault::CrashInFlush { .. });
+        let takes_effect = |active: &&Active| active.node == machine.id() && matches!(active.fault, Fault::DiesInFlush { .. });
         if let (ExitReason::Failed(why), Some(active)) = (ended, self.active.iter().find(takes_effect))
             && why.contains(crate::check::exits::FAILED_FLUSH_TEXT)
         {
@@ -280,7 +280,7 @@ impl Simulator {
         self.end_those(|active| match active.fault {
             _ if active.node != machine.id() => false,
             Fault::Pause { .. } => was_running,
-            Fault::CrashInDiskCall { .. } | Fault::CrashInFlush { .. } => true,
+            Fault::DiesIn { .. } | Fault::DiesInFlush { .. } => true,
             Fault::StuckDisk { .. } | Fault::FullDisk { .. } => is_disk_healed,
             _ => false,
         });
@@ -365,23 +365,23 @@ impl Simulator {
         let same_kind = self.faults_of(&machine).filter(|other| discriminant(other) == discriminant(&active.fault)).last();
         match active.fault {
             Fault::FullDisk { .. } => machine.disk().set_free_space(same_kind.and_then(free_space_of)),
-            Fault::CrashInDiskCall { .. } => machine.disk().set_crash_point(same_kind.and_then(crash_point_of)),
-            Fault::CrashInFlush { .. } => match (machine.state_store(), same_kind) {
-                (Backend::Memory(state_store), Some(Fault::CrashInFlush { flushes, .. })) => state_store.crash_after(flushes),
+            Fault::DiesIn { .. } => machine.disk().set_crash_point(same_kind.and_then(crash_point_of)),
+            Fault::DiesInFlush { .. } => match (machine.state_store(), same_kind) {
+                (Backend::Memory(state_store), Some(Fault::DiesInFlush { flushes, .. })) => state_store.crash_after(flushes),
                 (Backend::Memory(state_store), _) => state_store.restart(),
                 (Backend::Fjall(_), _) => {}
             },
             // Another fault of the same kind is still active and takes over.
             _ if same_kind.is_some() => {}
-            Fault::CorruptLog { .. } => self.repair_log(&machine),
+            Fault::DamagedLog { .. } => self.repair_log(&machine),
             Fault::LateDelivery { .. } => machine.network().deliver(),
             // These leave nothing to undo,
             Fault::Crash { .. } | Fault::CrashAll { .. } | Fault::CrashQuorum { .. } | Fault::Stop { .. } => {}
             Fault::DiskError { .. } | Fault::ClockJump { .. } | Fault::Reset { .. } | Fault::Loss { .. } => {}
-            Fault::TransferLeadership | Fault::RollingRestart | Fault::Add | Fault::Remove { .. } | Fault::Replace { .. } => {}
+            Fault::HandOver | Fault::RollingRestart | Fault::Add | Fault::Remove { .. } | Fault::Replace { .. } => {}
             // and these are recomputed from the active faults.
             Fault::SlowDisk { .. } | Fault::StuckDisk { .. } | Fault::Pause { .. } => {}
-            Fault::ClockRate { .. } | Fault::LostResponses { .. } | Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
+            Fault::ClockRate { .. } | Fault::LostAnswers { .. } | Fault::SlowLinks { .. } | Fault::Spikes { .. } => {}
             Fault::Partition { .. } | Fault::ClientCutOff { .. } | Fault::Flap { .. } | Fault::Hold { .. } => {}
             Fault::LateForwarding { .. } | Fault::LateAppends { .. } => {}
         }
@@ -414,7 +414,7 @@ impl Simulator {
         } else {
             machine.time_control().resume();
         }
-        machine.network().lose_responses(self.faults_of(machine).any(|fault| matches!(fault, Fault::LostResponses { .. })));
+        machine.network().lose_responses(self.faults_of(machine).any(|fault| matches!(fault, Fault::LostAnswers { .. })));
         machine.network().delay_peer_requests(peer_delay);
         machine.network().hold_forwarded(self.faults_of(machine).any(|fault| matches!(fault, Fault::LateForwarding { .. })));
     }
@@ -500,7 +500,7 @@ impl Simulator {
                 continue;
             }
             let crash_point = self.active.iter().rev().find_map(|active| match active.fault {
-                Fault::CrashInDiskCall { power_cut, .. } if active.node == machine.id() => Some((active.fault.kind(), power_cut)),
+                Fault::DiesIn { power_cut, .. } if active.node == machine.id() => Some((active.fault.kind(), power_cut)),
                 _ => None,
             });
             self.note(format!("{} crashes in a disk call", machine.host()));
@@ -598,7 +598,7 @@ fn free_space_of(fault: Fault) -> Option<u64> {
 
 /// The fault's crash point, if it has one.
 fn crash_point_of(fault: Fault) -> Option<CrashPoint> {
-    let Fault::CrashInDiskCall { access, moment, calls_before, .. } = fault else { return None };
+    let Fault::DiesIn { access, moment, calls_before, .. } = fault else { return None };
     Some(CrashPoint { access, moment, calls_before })
 }
 

@@ -118,9 +118,7 @@ impl Simulator {
 
     /// Whether a machine has restarted with changed files. A lost state store does not count, because the node must recover it.
     pub(crate) fn has_other_files(&self, id: u64) -> bool {
-        self.losing
-            .as_ref()
-            .is_some_and(|losing| losing.victim == id && losing.has_restarted() && losing.loss != Loss::StateStore)
+        self.losing.as_ref().is_some_and(|losing| losing.victim == id && losing.has_restarted() && losing.loss != Loss::Tables)
     }
 
     /// Advances the file loss in progress, if any.
@@ -258,14 +256,14 @@ impl Simulator {
                     format!("swapped for those of {}", other.host())
                 })
             }
-            Loss::StateStore => {
+            Loss::Tables => {
                 corruption::wipe_state_store(state_store);
                 Some("its state store".to_owned())
             }
             Loss::Flipped => corruption::flip(files, &mut self.rng),
             Loss::Truncated => corruption::truncate(files, &mut self.rng),
         };
-        if losing.loss == Loss::StateStore {
+        if losing.loss == Loss::Tables {
             machine.disk().forget_state_store();
         } else {
             let held = losing.held.insert(machine.disk().forget());
@@ -335,7 +333,7 @@ impl Simulator {
     fn end_watch(&mut self, losing: &mut ActiveLoss, machine: &Machine) -> bool {
         match losing.loss {
             Loss::Old if !losing.has_reported => false,
-            Loss::StateStore => false,
+            Loss::Tables => false,
             Loss::Foreign => {
                 self.take_down(machine, false, Duration::ZERO);
                 if let (Some(copy), Some(held), Backend::Memory(state_store)) =

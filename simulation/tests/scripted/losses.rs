@@ -70,7 +70,7 @@ fn node_with_one_stale_file_reports_it_and_is_replaced() {
 /// The final check of every run verifies that the node serves again and matches the others.
 #[test]
 fn node_without_its_state_store_fetches_it_and_stays_a_member() {
-    let report = run_with_loss_after_events(120, 14, Loss::StateStore);
+    let report = run_with_loss_after_events(120, 14, Loss::Tables);
     assert_eq!(report.faults.get("lost tables"), Some(&1));
     assert_eq!(["state store lost", "state store fetched"].map(|mark| report.log.marks.get(mark)), [Some(&1); 2]);
     assert!(!has_logged(&report, "Replace"), "the node is not replaced");
@@ -82,7 +82,7 @@ fn nodes_with_corrupt_logs_report_it_and_stay_down_while_the_others_serve() {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         append_for(&mut account, Duration::from_secs(1)).await?;
         for is_cut in [false, true] {
-            cluster.begin(Fault::CorruptLog { who: Who::Leader(0), is_cut }).await;
+            cluster.begin(Fault::DamagedLog { who: Who::Leader(0), is_cut }).await;
             account.append("meanwhile").await?;
         }
         cluster.heal().await;
@@ -98,7 +98,7 @@ fn corrupt_majority_is_unavailable_but_loses_nothing() {
         let mut account = cluster.client().journal("account-1")?.claim().await?;
         append_for(&mut account, Duration::from_secs(1)).await?;
         for node in [1, 2] {
-            let fault = Fault::CorruptLog { who: Who::Node(node), is_cut: false };
+            let fault = Fault::DamagedLog { who: Who::Node(node), is_cut: false };
             cluster.begin_for(fault, Duration::from_secs(5)).await;
         }
         let without_response = cluster.client().with_deadline(Duration::from_secs(2)).journal("account-1")?.highest().await;
@@ -114,7 +114,7 @@ fn ready_waits_for_a_file_loss_to_finish() {
     let report = Simulation::new(17).time_max(Duration::from_secs(60)).run(|cluster| async move {
         cluster.client().journal("account-1")?.claim().await?.append("before").await?;
         for _ in 0..2 {
-            cluster.begin(Fault::Loss { who: Who::Follower(0), loss: Loss::StateStore }).await;
+            cluster.begin(Fault::Loss { who: Who::Follower(0), loss: Loss::Tables }).await;
             cluster.ready().await;
         }
         Ok(())

@@ -306,7 +306,7 @@ fn applied_index_never_exceeds_the_last_index_during_leader_changes_on_a_slow_di
             let end = Instant::now() + LASTS;
             let transfer = async {
                 while Instant::now() < end {
-                    cluster.begin_for(Fault::TransferLeadership, Duration::ZERO).await;
+                    cluster.begin_for(Fault::HandOver, Duration::ZERO).await;
                     tokio::time::sleep(Duration::from_millis(300)).await;
                 }
                 Ok::<_, Error>(())

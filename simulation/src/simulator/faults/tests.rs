@@ -26,7 +26,7 @@ async fn takes_writes(cluster: &Cluster) -> bool {
 
 /// The node crashes in a write, after `calls_before` successful ones.
 fn crashes_in_call(calls_before: u64) -> Fault {
-    Fault::CrashInDiskCall { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false }
+    Fault::DiesIn { who: WHO, access: Access::Write, moment: Moment::Before, calls_before, power_cut: false }
 }
 
 /// Asserts that after `steps`, the node performs more than ten writes without crashing.
@@ -44,7 +44,7 @@ fn no_crash_follows<Steps: Future<Output = ()> + 'static>(steps: fn(Cluster) -> 
 #[test]
 fn ending_one_fault_does_not_undo_another() {
     let (stuck, full, mute) =
-        (Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }, Fault::LostResponses { who: WHO });
+        (Fault::StuckDisk { who: WHO }, Fault::FullDisk { who: WHO, bytes: 15_000 }, Fault::LostAnswers { who: WHO });
     for (stays, passes) in [(stuck, Fault::Pause { who: WHO }), (stuck, stuck), (full, full), (mute, mute)] {
         Simulation::new(1).nodes(1).run(move |cluster| async move {
             overlap(&cluster, stays, passes).await;
@@ -228,7 +228,7 @@ fn two_nodes_have_no_minority() {
 
 /// The node crashes in a flush, after `flushes` successful ones.
 fn crashes_in_flush(flushes: u64) -> Fault {
-    Fault::CrashInFlush { who: WHO, flushes }
+    Fault::DiesInFlush { who: WHO, flushes }
 }
 
 /// How often the node crashed in a flush during a write, `steps`, and a shutdown, which flushes.
