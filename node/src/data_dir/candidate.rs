@@ -48,7 +48,7 @@ pub(crate) async fn write(fs: &dyn Fs, dir: &Path, candidate: &Candidate) -> io:
     write_file_atomically(fs, &dir.join(FILE), Bytes::from(encode(candidate))).await
 }
 
-/// Ends the candidacy of a directory that has an identity. `asks_to_join` is false for an initial member, and for a
+/// Ends the candidacy of a directory that has an identity. `requests_join` is false for an initial member, and for a
 /// node that an operator adds.
 pub(crate) async fn end(fs: &dyn Fs, dir: &Path, requests_join: bool) -> io::Result<()> {
     let path = dir.join(FILE);

@@ -86,12 +86,6 @@ impl DiskState {
     }
 }
 
-/// Whether a peer counts as nearly full, given its probe response and the peers that were full `before`. A peer that is not
-/// serving yet keeps its previous state, because an older version may not have checked its disk yet.
-pub(crate) fn counts_as_full(hello: &ProbeResponse, before: &BTreeSet<NodeId>) -> bool {
-    hello.disk_nearly_full || !hello.serves && before.contains(&hello.node.node_id)
-}
-
 /// How suitable each responding member is to replace a nearly full leader.
 type Successors = BTreeMap<NodeId, Fitness>;
 
@@ -255,7 +249,7 @@ impl Members {
         self.nearly_full.retain(|id| members.iter().any(|node| node.node_id == *id));
         self.probed = peers.probe_all(members).await;
         for (id, hello) in &self.probed {
-            if counts_as_full(hello, &self.nearly_full) {
+            if hello.disk_nearly_full {
                 self.nearly_full.insert(*id);
             } else {
                 self.nearly_full.remove(id);
@@ -285,15 +279,5 @@ pub(crate) mod tests {
             has_moved: false,
             heartbeat: None,
         }
-    }
-
-    #[test]
-    fn only_a_serving_node_clears_its_nearly_full_state() {
-        let node_id = NodeId(2);
-        let hello = |serves, disk_nearly_full| ProbeResponse { serves, disk_nearly_full, ..healthy(node_id) };
-        let believed =
-            |before| [hello(true, false), hello(false, false), hello(false, true)].map(|hello| counts_as_full(&hello, before));
-        let (none, it) = (BTreeSet::new(), BTreeSet::from([node_id]));
-        assert_eq!((believed(&none), believed(&it)), ([false, false, true], [false, true, true]));
     }
 }

@@ -13,7 +13,6 @@ use cairn_raft::{NodeInfo, ProbeResponse, is_majority};
 use super::steps::probe_voters;
 use super::unsafe_change;
 use crate::core::{Core, Shard};
-use crate::limits::disk_space::counts_as_full;
 
 /// Fails if a shard would become read-only once `leaves` is removed and `joins` is added.
 pub(super) async fn check_free_space(
@@ -24,10 +23,10 @@ pub(super) async fn check_free_space(
 ) -> Result<(), Failure> {
     let mut probed = core.peers.probe_all(joins.into_iter().cloned().collect()).await;
     // Probes the voters only if needed, because a dead node takes 1 s to time out.
-    if core.disk.borrow().is_nearly_full_anywhere() || probed.values().any(|hello| hello.disk_nearly_full) {
+    if core.disk.borrow().is_nearly_full_anywhere() || probed.values().any(|probe| probe.disk_nearly_full) {
         probed.extend(probe_voters(core).await);
     }
-    let disks = Disks { probed, nearly_full_before: core.disk.borrow().others_nearly_full.clone() };
+    let disks = Disks { probed };
     for shard in shards {
         let now: BTreeSet<_> = shard.group.status().members.voters.iter().map(|node| node.node_id).collect();
         // The replacement of a learner stays a learner.
@@ -47,18 +46,16 @@ pub(super) async fn check_free_space(
 /// The known state of the voters' disks.
 struct Disks {
     probed: BTreeMap<NodeId, ProbeResponse>,
-    /// As of the disk monitor's last poll.
-    nearly_full_before: BTreeSet<NodeId>,
 }
 
 impl Disks {
     /// Returns a nearly full voter if the shard is writable with the voters `now` but not with the voters `then`.
     fn blocking_voter(&self, shard: ShardId, now: &BTreeSet<NodeId>, then: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let sound = |voter: &NodeId| self.probed.get(voter).filter(|hello| hello.is_consistent_in(shard));
-        let is_full = |voter: &NodeId| sound(voter).map(|hello| counts_as_full(hello, &self.nearly_full_before));
+        let consistent = |voter: &NodeId| self.probed.get(voter).filter(|probe| probe.is_consistent_in(shard));
+        let is_full = |voter: &NodeId| consistent(voter).map(|probe| probe.disk_nearly_full);
         let has_space = |voter: &NodeId| is_full(voter) == Some(false);
         // Assumes the worst of a node that is not serving: it may be fetching this shard's state store for hours.
-        let is_relied_on = |voter: &NodeId| has_space(voter) && sound(voter).is_some_and(|hello| hello.serves);
+        let is_relied_on = |voter: &NodeId| has_space(voter) && consistent(voter).is_some_and(|probe| probe.serves);
         let takes_writes = is_majority(now.iter().filter(|voter| has_space(voter)).count(), now.len());
         let will_take_writes = is_majority(then.iter().filter(|voter| is_relied_on(voter)).count(), then.len());
         then.iter().copied().find(|voter| is_full(voter) == Some(true)).filter(|_| takes_writes && !will_take_writes)
@@ -78,7 +75,7 @@ mod tests {
         let mut probed = BTreeMap::from(voters.map(|voter| (voter, healthy(voter))));
         probed.insert(full, ProbeResponse { disk_nearly_full: true, ..healthy(full) });
         probed.insert(other, second(healthy(other)));
-        let disks = Disks { probed, nearly_full_before: BTreeSet::new() };
+        let disks = Disks { probed };
         let (now, then) = (BTreeSet::from(voters), voters.into_iter().filter(|voter| *voter != leaves).collect());
         [0, 1].map(|shard| disks.blocking_voter(ShardId(shard), &now, &then))
     }

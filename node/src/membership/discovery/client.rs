@@ -71,9 +71,7 @@ pub(super) fn describe(status: &Status) -> String {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     match causes.last() {
         Some(cause) => cause.to_string(),
-        None if status.code() == Code::Unimplemented => {
-            "this is not its peer port, or it runs an older release without --peers".to_owned()
-        }
+        None if status.code() == Code::Unimplemented => "this is not its peer port".to_owned(),
         None => status.message().to_owned(),
     }
 }

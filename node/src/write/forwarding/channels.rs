@@ -71,9 +71,7 @@ impl Channels {
         let channel = self.channel(&address)?;
         let response = tokio::time::timeout(OPEN_MAX, send(channel, self.peers.request_to(node, message))).await;
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node did not respond in time")));
-        // An older node lacks some methods, and its connection works for the others.
-        let is_response = |status: &Status| status.code() == tonic::Code::Unimplemented || Failure::from_status(status).is_some();
-        if response.as_ref().is_err_and(|status| !is_response(status)) {
+        if response.as_ref().is_err_and(|status| Failure::from_status(status).is_none()) {
             self.lock().remove(&address);
         }
         response.map(Response::into_inner)
@@ -98,7 +96,6 @@ impl Channels {
 mod tests {
     use cairn_machine::NodeId;
     use cairn_raft::Identity;
-    use tonic::Code;
     use uuid::Uuid;
 
     use super::*;
@@ -113,13 +110,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connection_outlasts_an_unknown_method_but_not_a_failure() {
+    async fn connection_outlasts_a_rejection_but_not_a_transport_failure() {
         let identity = Identity { cluster_id: Uuid::nil(), node_id: NodeId(1), instance_id: Uuid::nil() };
         let channels = Channels::new(Peers::new(identity, Arc::new(Unused), None), Arc::new(Unused));
         let (peer_address, client_address) = ("peer:1".to_owned(), "peer:2".to_owned());
         let peer = NodeInfo { node_id: NodeId(2), instance_id: Uuid::nil(), peer_address, client_address };
-        for (code, is_kept) in [(Code::Unimplemented, true), (Code::Unavailable, false)] {
-            let response = channels.call_on(&peer, (), |_, _| async { Err::<Response<()>, _>(Status::new(code, "")) }).await;
+        for (status, is_kept) in [(Failure::new(Reason::Invalid, "").into(), true), (Status::unavailable(""), false)] {
+            let code = status.code();
+            let response = channels.call_on(&peer, (), |_, _| async { Err::<Response<()>, _>(status) }).await;
             assert_eq!(response.map_err(|status| status.code()), Err(code));
             assert_eq!(channels.lock().contains_key("peer:1"), is_kept, "{code}");
         }
