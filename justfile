@@ -5,6 +5,7 @@ check:
 # Format the code and apply clippy's fixes.
 fix:
     cargo fmt --all
+    cargo fmt --manifest-path ops/bench/peers/Cargo.toml
     cargo clippy --workspace --all-targets --fix --allow-dirty
 
 # Run the three-node failover demo.

@@ -42,7 +42,8 @@ pub fn open(path: &Path) -> Result<Option<OutputFile>, ExitError> {
 
 impl OutputFile {
     fn open(path: &Path) -> io::Result<Self> {
-        let is_descriptor = ["/dev/fd", "/dev/stderr", "/proc"].iter().any(|start| path.starts_with(start));
+        let is_descriptor =
+            path == Path::new("/dev/stderr") || path.is_symlink() && path.parent().is_some_and(|dir| dir.ends_with("fd"));
         let is_directory = [&b"/"[..], b"/."].iter().any(|end| path.as_os_str().as_encoded_bytes().ends_with(end));
         // This also rejects a write-protected file, as shell redirection does.
         match File::options().append(true).open(path) {

@@ -35,7 +35,8 @@ impl<'a> Json<'a> {
         if path == Path::new("-") || stdout.is_some() && found.clone().map(identity) == stdout {
             return Ok(Self::StandardOutput);
         }
-        let is_descriptor = ["/dev/fd", "/dev/stderr", "/proc"].iter().any(|start| path.starts_with(start));
+        let is_descriptor =
+            path == Path::new("/dev/stderr") || path.is_symlink() && path.parent().is_some_and(|dir| dir.ends_with("fd"));
         let opened = if is_descriptor || found.is_some_and(|found| !found.is_file()) {
             File::options().append(true).open(path).map(Self::Appended)
         } else {

@@ -317,14 +317,7 @@ mod tests {
             format!("heads_cached_max = {}", sizes.heads_max),
         ];
         for line in shown {
-            assert!(
-                DEFAULT_FILE.contains(&format!(
-                    "
-# {line}
-"
-                )),
-                "{line}"
-            );
+            assert!(DEFAULT_FILE.contains(&format!("\n# {line}\n")), "{line}");
         }
     }
 

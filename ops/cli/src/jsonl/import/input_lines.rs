@@ -10,6 +10,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 use super::InputError;
 use crate::jsonl::format::LineError;
 
+const BYTE_ORDER_MARK: &str = "\u{feff}";
+
 /// Reads records of bounded length from UTF-8 input.
 pub struct InputLines<R> {
     /// `None` after EOF, because a terminal would deliver more input.
@@ -59,6 +61,8 @@ struct Splitter {
     column: u64,
     /// The line on which the enclosing array began.
     array: Option<u64>,
+    /// Bytes read of a byte order mark. Concatenated files have several.
+    mark: usize,
     record: Option<Record>,
 }
 
@@ -93,6 +97,8 @@ impl Splitter {
     /// Returns 1 if it consumed the byte, or 0 if a record begins with it.
     fn between_records(&mut self, byte: u8) -> Result<usize, InputError> {
         match (byte, self.array) {
+            _ if byte == BYTE_ORDER_MARK.as_bytes()[self.mark] => self.mark = (self.mark + 1) % BYTE_ORDER_MARK.len(),
+            _ if self.mark > 0 => return Err(self.no_record()),
             (b'{', _) => {
                 self.record = Some(Record { line: self.line, column: self.column, last: b'[', ..Record::default() });
                 return Ok(0);
@@ -101,10 +107,14 @@ impl Splitter {
             (b']', Some(_)) => self.array = None,
             (b',', Some(_)) => {}
             _ if byte.is_ascii_whitespace() => {}
-            _ => return Err(InputError::Line { line: self.line, source: LineError::NoRecord { column: self.column + 1 } }),
+            _ => return Err(self.no_record()),
         }
         self.advance(&[byte]);
         Ok(1)
+    }
+
+    fn no_record(&self) -> InputError {
+        InputError::Line { line: self.line, source: LineError::NoRecord { column: self.column + 1 } }
     }
 
     fn advance(&mut self, bytes: &[u8]) {
@@ -120,6 +130,7 @@ impl Splitter {
         match (&self.record, self.array) {
             (Some(record), _) => Err(record.error(LineError::Incomplete)),
             (None, Some(line)) => Err(InputError::Line { line, source: LineError::OpenArray }),
+            (None, None) if self.mark > 0 => Err(self.no_record()),
             (None, None) => Ok(()),
         }
     }
@@ -221,7 +232,7 @@ mod tests {
         let array = json!([a, b]);
         for (text, lines) in [
             (format!("{a}\n{b}"), [1, 2]),
-            (format!("{a}\r\n\r\n{b}\r\n"), [1, 3]),
+            (format!("\u{feff}{a}\r\n\r\n\u{feff}{b}\r\n"), [1, 3]),
             (format!("{a}{b}\n"), [1, 1]),
             (format!("{a:#}\n{b:#}\n"), [1, 10]),
             (format!("{array}"), [1, 1]),
