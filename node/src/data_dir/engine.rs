@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_storage::fjall_engine::quarantine_paths;
-use cairn_storage::fs::Fs;
 use cairn_storage::{Engine, EngineError, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine};
 
 use super::old_files;

@@ -10,7 +10,6 @@ use cairn_machine::{Batch, PersistenceId, Reply, ShardId};
 use cairn_raft::{
     Group, GroupComponents, GroupSettings, Groups, Identity, NodeDescriptor, NodeInfo, PeerConnector, PeerService, Peers, Timing,
 };
-use cairn_storage::blocking::BlockingExt;
 use cairn_storage::log::{Log, LogSettings, ShardLog};
 use cairn_storage::{Engine, ShardStore, StoreSettings};
 use futures::future::BoxFuture;
