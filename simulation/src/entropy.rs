@@ -74,7 +74,7 @@ pub enum NotDeterministic {
 /// Checks that this program can run deterministic simulations.
 ///
 /// # Errors
-/// [`NotDeterministic`], whose message says how to fix the build.
+/// `NotDeterministic`, whose message says how to fix the build.
 pub fn check_determinism() -> Result<(), NotDeterministic> {
     if !cfg!(tokio_unstable) {
         return Err(NotDeterministic::Scheduler);

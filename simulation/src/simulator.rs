@@ -115,7 +115,7 @@ static RUN_LOCK: Mutex<()> = Mutex::new(());
 /// adjusted plan.
 ///
 /// # Errors
-/// [`NotDeterministic`] if this program cannot run deterministically.
+/// `NotDeterministic` if this program cannot run deterministically.
 ///
 /// # Panics
 /// If the thread cannot be spawned, or a tick never ends.
