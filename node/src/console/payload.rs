@@ -58,7 +58,7 @@ impl Decoded<'_> {
 /// Recognizes and decodes a whole payload.
 ///
 /// ```
-/// use cairn_node::payload::decode;
+/// use cairn_node::internals::payload::decode;
 ///
 /// assert_eq!(decode(0, b"\xa1\x65cents\x18\x2a").json(), Some(r#"{"cents":42}"#));
 /// ```

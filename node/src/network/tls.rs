@@ -351,7 +351,7 @@ mod tests {
         let mut listener = called.listen(address).await.expect("listens");
         let accept = async {
             let mut io = listener.accept().await.expect("accepts");
-            io.flush().await.expect("completes the handshake");
+            assert_eq!(io.write(&[]).await.expect("completes the handshake"), 0);
             io
         };
         tokio::join!(caller.connect(address).map(|io| io.expect("connects")), accept)
