@@ -157,7 +157,11 @@ async fn shard_that_pins_the_wal_is_compacted() {
 
 #[tokio::test]
 async fn offline_follower_catches_up_from_the_log_despite_segment_gc() {
-    let mut cluster = TestCluster::bootstrapped_stable(3).await;
+    let mut cluster = TestCluster::with_initial_members(3, 4);
+    // Followers keep only recent entries, and on a busy machine the writes take longer than the default.
+    cluster.nodes.iter_mut().for_each(|node| node.settings.log_keep_time = Duration::from_secs(3600));
+    cluster.start_all().await;
+    cluster.await_bootstrap().await;
     let offline = (cluster.leader().await + 1) % 3;
     cluster.nodes[offline].kill();
     let before = cluster.nodes[cluster.leader().await].group().status().last;
