@@ -73,10 +73,18 @@ fn shard_state(shard: &Shard, status: GroupStatus) -> v1::Shard {
     let ids = |nodes: &[cairn_raft::NodeInfo]| nodes.iter().map(|node| node.node_id.0).collect();
     let (state_hash_index, state_hash) = status.state_hash.unwrap_or_default();
     let differing = shard.group.divergent_replicas().into_iter().filter(|node| status.members.get(*node).is_some());
-    // A membership that cannot be decoded stops the shard.
+    // Read after `status`, and stored with the first applied entry, so they are complete if it has an applied index. A
+    // membership that cannot be decoded stops the shard.
     let ancestors = cairn_raft::restore::ancestors(shard.store()).unwrap_or_default();
     v1::Shard {
         restored_at_position: ancestors.iter().map(|ancestor| ancestor.fork.to_wire()).min(),
+        ancestors: ancestors
+            .iter()
+            .map(|ancestor| v1::shard::Ancestor {
+                cluster_id: ancestor.cluster_id.to_string(),
+                fork_position: ancestor.fork.to_wire(),
+            })
+            .collect(),
         differing: differing.map(|node| node.0).collect(),
         shard: u32::from(shard.id.0),
         leader: status.leader.map_or(0, |leader| leader.node_id.0),
